@@ -22,6 +22,7 @@ use std::{
 /// The workspace crates that each crate may depend on, including dev-dependencies. Every crate must
 /// be listed here.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("holdfast-accounts", &[]),
     (
         "holdfast-api",
         &[
@@ -37,6 +38,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-authn",
         &[
+            "holdfast-accounts",
             "holdfast-auth",
             "holdfast-certs",
             "holdfast-config",
@@ -63,6 +65,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-connections",
         &[
+            "holdfast-accounts",
             "holdfast-certs",
             "holdfast-config",
             "holdfast-metrics",
@@ -95,6 +98,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-metrics",
         &[
+            "holdfast-accounts",
             "holdfast-audit",
             "holdfast-auth",
             "holdfast-authn",
@@ -108,6 +112,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-node",
         &[
+            "holdfast-accounts",
             "holdfast-api",
             "holdfast-audit",
             "holdfast-auth",
@@ -138,6 +143,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-replica",
         &[
+            "holdfast-accounts",
             "holdfast-auth",
             "holdfast-consensus",
             "holdfast-storage",
@@ -147,6 +153,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-server",
         &[
+            "holdfast-accounts",
             "holdfast-api",
             "holdfast-audit",
             "holdfast-auth",
@@ -180,7 +187,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("holdfast-storage", &["holdfast-threads"]),
     ("holdfast-telemetry", &["holdfast-config"]),
-    ("holdfast-tenant", &["holdfast-auth", "holdfast-storage"]),
+    (
+        "holdfast-tenant",
+        &["holdfast-accounts", "holdfast-auth", "holdfast-storage"],
+    ),
     ("holdfast-tests", &["holdfast-certs", "holdfast-proto"]),
     ("holdfast-threads", &[]),
     ("holdfast-transport", &[]),
