@@ -100,6 +100,8 @@ fn auth_code(error: &AuthError) -> Code {
         | AuthError::InvalidManagement
         | AuthError::LoginFailed
         | AuthError::NameTooLong
+        | AuthError::InvalidLimit(_)
+        | AuthError::LimitOfBuiltInRole
         | AuthError::BadName => Code::InvalidArgument,
         AuthError::NoRootUser
         | AuthError::RootWithoutRootRole

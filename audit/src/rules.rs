@@ -121,6 +121,8 @@ const CHANGES: &[&str] = &[
     "KV/Txn",
     "Lease/LeaseRevoke",
     "Auth/*",
+    "Admin/SetUserLimits",
+    "Admin/SetRoleLimits",
     "Tenants/*",
 ];
 

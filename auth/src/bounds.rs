@@ -12,3 +12,5 @@ pub const KEY_BYTES_PER_ROLE: usize = 1 << 20;
 pub const ROLES_PER_USER: usize = 1_000;
 /// Bytes of a user or role name.
 pub const NAME_BYTES: usize = 256;
+/// The weight of a user, role or tenant.
+pub const WEIGHT: u64 = 10_000;

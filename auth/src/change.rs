@@ -1,8 +1,8 @@
 //! Replicated changes of users and roles, and the result of applying them.
 
 use crate::{
-    KeyRange, PLATFORM_ADMIN, PasswordHash, Permission, RequiredAccess, RequiredRole, User, UserId,
-    Verb,
+    KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash, Permission, RequiredAccess, RequiredRole,
+    User, UserId, UserLimit, Verb,
 };
 use bytes::Bytes;
 use std::fmt;
@@ -72,6 +72,20 @@ pub enum AuthChange {
         /// Exactly the key range of the permission.
         keys: KeyRange,
     },
+    /// Change the limits of a user. Its tokens stay valid.
+    UserSetLimits {
+        /// Name of the user.
+        name: String,
+        /// The new values.
+        changes: LimitChanges,
+    },
+    /// Change the limits of a role. They apply to each of its holders separately.
+    RoleSetLimits {
+        /// Name of the role.
+        name: String,
+        /// The new values.
+        changes: LimitChanges,
+    },
     /// Replace a hash after a successful login, for example an imported bcrypt hash. Has no effect
     /// if the password changed since, and does not count as a change of the user.
     UpgradePassword {
@@ -103,6 +117,8 @@ impl RequiredAccess for AuthChange {
             | AuthChange::RoleDelete { .. }
             | AuthChange::RoleGrantPermission { .. }
             | AuthChange::RoleRevokePermission { .. }
+            | AuthChange::UserSetLimits { .. }
+            | AuthChange::RoleSetLimits { .. }
             | AuthChange::UpgradePassword { .. } => RequiredRole::Admin,
         }
     }
@@ -218,6 +234,12 @@ pub enum AuthError {
     /// The name contains control characters, which could corrupt log output.
     #[error("etcdserver: user or role name holds control characters")]
     BadName,
+    /// The value of a limit is not one of [`UserLimit::values`].
+    #[error("etcdserver: limit \"{}\" must be between {} and {}", .0.name(), .0.values().start(), .0.values().end())]
+    InvalidLimit(UserLimit),
+    /// The record of a built-in role has no effect.
+    #[error("etcdserver: a built-in role has no limits, set them for its users")]
+    LimitOfBuiltInRole,
     /// A limit of [`bounds`](crate::bounds) is reached.
     #[error("etcdserver: too many {0}")]
     TooMany(&'static str),

@@ -1,6 +1,6 @@
 //! Permissions, and roles, which are sets of permissions.
 
-use crate::{AuthError, Grants, KeyRange, bounds};
+use crate::{AuthError, Grants, KeyRange, UserLimits, bounds};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -65,12 +65,13 @@ pub struct Role {
     permissions: BTreeMap<(Bytes, Bytes), Permission>,
     /// Bytes of keys and range ends.
     key_bytes: usize,
+    limits: UserLimits,
     grants: OnceLock<Arc<Grants>>,
 }
 
 impl PartialEq for Role {
     fn eq(&self, other: &Role) -> bool {
-        self.permissions == other.permissions
+        self.permissions == other.permissions && self.limits == other.limits
     }
 }
 
@@ -80,6 +81,15 @@ impl Role {
     /// The permissions, ordered by key and range end.
     pub fn permissions(&self) -> impl ExactSizeIterator<Item = &Permission> {
         self.permissions.values()
+    }
+
+    /// The limits of each user with this role.
+    pub fn limits(&self) -> UserLimits {
+        self.limits
+    }
+
+    pub(crate) fn with_limits(self, limits: UserLimits) -> Role {
+        Role { limits, ..self }
     }
 
     /// The union of all permissions.
@@ -111,6 +121,7 @@ impl Role {
         let mut role = Role {
             permissions: self.permissions.clone(),
             key_bytes: self.key_bytes,
+            limits: self.limits,
             grants: OnceLock::new(),
         };
         role.insert(permission.clone())?;
@@ -142,6 +153,7 @@ impl Role {
         Some(Role {
             permissions,
             key_bytes: self.key_bytes - pair.0.len() - pair.1.len(),
+            limits: self.limits,
             grants: OnceLock::new(),
         })
     }

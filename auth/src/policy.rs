@@ -86,12 +86,28 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/grpc.health.v1.Health/Check", Policy::Public),
     ("/grpc.health.v1.Health/Watch", Policy::Public),
     (
+        "/holdfast.admin.v1.Admin/GetRoleLimits",
+        Policy::Authenticated,
+    ),
+    (
+        "/holdfast.admin.v1.Admin/GetUserLimits",
+        Policy::Authenticated,
+    ),
+    (
         "/holdfast.admin.v1.Admin/ListTokenKeys",
         Policy::PlatformAdmin,
     ),
     (
         "/holdfast.admin.v1.Admin/RotateTokenKey",
         Policy::PlatformAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Admin/SetRoleLimits",
+        Policy::TenantAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Admin/SetUserLimits",
+        Policy::TenantAdmin,
     ),
     (
         "/holdfast.admin.v1.Admin/UpgradeProfile",

@@ -1,7 +1,7 @@
 //! Users.
 
 use crate::permission::Role;
-use crate::{Grants, PasswordHash};
+use crate::{Grants, PasswordHash, UserLimits};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
@@ -39,6 +39,10 @@ pub struct User {
     /// Auth revision at which the password was last set. A stream opened with a token ends when it
     /// changes.
     pub credential: u64,
+    /// The user's own limits.
+    pub limits: UserLimits,
+    /// The limits that apply: the user's own, otherwise the largest of its roles.
+    pub effective_limits: UserLimits,
     /// The records of `roles`, without built-in ones.
     pub(crate) held: Arc<[Arc<Role>]>,
     pub(crate) grants: OnceLock<Arc<Grants>>,
@@ -52,6 +56,7 @@ impl PartialEq for User {
             && self.roles == other.roles
             && self.epoch == other.epoch
             && self.credential == other.credential
+            && self.limits == other.limits
             && self.held == other.held
     }
 }

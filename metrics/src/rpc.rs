@@ -136,6 +136,10 @@ mod table {
         RotateTokenKey = Unary "holdfast.admin.v1.Admin" "RotateTokenKey";
         ListTokenKeys = Unary "holdfast.admin.v1.Admin" "ListTokenKeys";
         UpgradeProfile = Unary "holdfast.admin.v1.Admin" "UpgradeProfile";
+        GetUserLimits = Unary "holdfast.admin.v1.Admin" "GetUserLimits";
+        SetUserLimits = Unary "holdfast.admin.v1.Admin" "SetUserLimits";
+        GetRoleLimits = Unary "holdfast.admin.v1.Admin" "GetRoleLimits";
+        SetRoleLimits = Unary "holdfast.admin.v1.Admin" "SetRoleLimits";
         TenantCreate = Unary "holdfast.admin.v1.Tenants" "TenantCreate";
         TenantList = Unary "holdfast.admin.v1.Tenants" "TenantList";
         TenantUpdate = Unary "holdfast.admin.v1.Tenants" "TenantUpdate";

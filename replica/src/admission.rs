@@ -120,6 +120,8 @@ pub fn security_change(command: &Command) -> Option<String> {
             | AuthChange::RoleRevokePermission { role, .. } => {
                 format!("change the permissions of role {role:?}")
             }
+            AuthChange::UserSetLimits { name, .. } => format!("change the limits of user {name:?}"),
+            AuthChange::RoleSetLimits { name, .. } => format!("change the limits of role {name:?}"),
             AuthChange::UpgradePassword { user, .. } => {
                 format!("replace the password hash of user {}", user.0)
             }

@@ -6,8 +6,8 @@ use super::record;
 use crate::permission::Role;
 use crate::user::is_built_in;
 use crate::{
-    Affected, Applied, AuthChange, AuthError, KeyRange, PLATFORM_ADMIN, PasswordHash, Permission,
-    ROOT, RecordChange, User, UserId, bounds,
+    Affected, Applied, AuthChange, AuthError, KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash,
+    Permission, ROOT, RecordChange, User, UserId, UserLimits, bounds,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -36,6 +36,8 @@ impl AuthState {
                 self.role_grant(role, permission.as_ref())
             }
             AuthChange::RoleRevokePermission { role, keys } => self.role_revoke(role, keys),
+            AuthChange::UserSetLimits { name, changes } => self.user_set_limits(name, changes),
+            AuthChange::RoleSetLimits { name, changes } => self.role_set_limits(name, changes),
             AuthChange::UpgradePassword {
                 user,
                 credential,
@@ -84,6 +86,8 @@ impl AuthState {
             roles: Arc::default(),
             epoch: revision,
             credential: revision,
+            limits: UserLimits::default(),
+            effective_limits: UserLimits::default(),
             held: Arc::default(),
             grants: OnceLock::new(),
         });
@@ -221,6 +225,30 @@ impl AuthState {
         Ok(self.role_changed(name, changed))
     }
 
+    fn user_set_limits(&mut self, name: &str, changes: &LimitChanges) -> Outcome {
+        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
+        let mut changed = User::clone(user);
+        changed.limits = user.limits.changed(changes)?;
+        self.advance();
+        Ok(Applied {
+            affected: Affected::Nobody,
+            ..self.user_changed(changed)
+        })
+    }
+
+    fn role_set_limits(&mut self, name: &str, changes: &LimitChanges) -> Outcome {
+        if is_built_in(name) {
+            return Err(AuthError::LimitOfBuiltInRole);
+        }
+        let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
+        let changed = Role::clone(role).with_limits(role.limits().changed(changes)?);
+        self.advance();
+        Ok(Applied {
+            affected: Affected::Nobody,
+            ..self.role_changed(name, changed)
+        })
+    }
+
     fn upgrade_password(
         &mut self,
         id: UserId,
@@ -320,7 +348,8 @@ impl AuthState {
             .collect()
     }
 
-    pub(super) fn put_user(&mut self, user: User) -> Arc<User> {
+    pub(super) fn put_user(&mut self, mut user: User) -> Arc<User> {
+        user.effective_limits = user.limits.or_of_roles(user.held.iter().map(Arc::as_ref));
         let user = Arc::new(user);
         self.by_id.insert(user.id, Arc::clone(&user));
         self.users.insert(Arc::clone(&user.name), Arc::clone(&user));

@@ -9,17 +9,24 @@
 //!   roles (u16 count, then u16 length and name each, ascending).
 //! * role: permissions (u16 count, then each: kind (u8: 1 read, 2 write, 3 both), key and range end
 //!   (u32 length and bytes), ascending).
+//!
+//! A user or role with limits has format 2. Its limits precede the other fields: u8 count, then
+//! number (u8) and value (u64) each, ascending.
 
 use super::AuthState;
 use super::apply::check_name;
 use crate::permission::{Permission, PermissionKind, Role};
 use crate::user::is_built_in;
-use crate::{KeyRange, PasswordHash, ROOT, RecordChange, User, UserId, bounds};
+use crate::{
+    KeyRange, LimitChanges, PasswordHash, ROOT, RecordChange, User, UserId, UserLimit, UserLimits,
+    bounds,
+};
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_LIMITS: u8 = 2;
 const SETTINGS: u8 = b's';
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
@@ -87,7 +94,8 @@ impl AuthState {
         let mut state = AuthState::new();
         for (key, value) in records {
             let (&kind, name) = key.split_first().ok_or(RecordError::Kind)?;
-            let mut fields = Fields::new(&value)?;
+            let mut fields = Fields(&value);
+            let limits = decode_head(kind, &mut fields)?;
             match kind {
                 SETTINGS if name.is_empty() => {
                     if settings.replace(decode_settings(&mut fields)?).is_some() {
@@ -96,11 +104,11 @@ impl AuthState {
                 }
                 USER => {
                     let name = decode_name(name)?;
-                    let user = decode_user(Arc::clone(&name), &mut fields)?;
+                    let user = decode_user(Arc::clone(&name), limits, &mut fields)?;
                     insert_once(&mut users, name, user, bounds::USERS, "users")?;
                 }
                 ROLE => {
-                    let role = Arc::new(decode_role(&mut fields)?);
+                    let role = Arc::new(decode_role(&mut fields)?.with_limits(limits));
                     let name = decode_name(name)?;
                     insert_once(&mut state.roles, name, role, bounds::ROLES, "roles")?;
                 }
@@ -206,8 +214,44 @@ fn decode_settings(fields: &mut Fields<'_>) -> Result<(bool, u64, u64), RecordEr
     Ok((enabled, revision, tokens_since))
 }
 
+/// The format byte and the limits. Older members can read a record without limits.
+fn encode_head(limits: UserLimits) -> Vec<u8> {
+    if limits == UserLimits::default() {
+        return vec![FORMAT];
+    }
+    let mut out = vec![FORMAT_WITH_LIMITS, limits.values().count() as u8];
+    for (limit, value) in limits.values() {
+        out.put_u8(limit.code());
+        out.put_u64_le(value);
+    }
+    out
+}
+
+fn decode_head(kind: u8, fields: &mut Fields<'_>) -> Result<UserLimits, RecordError> {
+    match fields.number()? {
+        [FORMAT] => return Ok(UserLimits::default()),
+        [FORMAT_WITH_LIMITS] if kind != SETTINGS => {}
+        [format] => return Err(RecordError::Format(format)),
+    }
+    let invalid = RecordError::Field("limit");
+    let mut set = LimitChanges::new();
+    let [count] = fields.number()?;
+    for _ in 0..count {
+        let [code] = fields.number()?;
+        let limit = UserLimit::from_code(code).ok_or(invalid)?;
+        if set.keys().any(|earlier| *earlier >= limit) {
+            return Err(invalid);
+        }
+        set.insert(limit, Some(u64::from_le_bytes(fields.number()?)));
+    }
+    if set.is_empty() {
+        return Err(invalid);
+    }
+    UserLimits::default().changed(&set).map_err(|_| invalid)
+}
+
 fn encode_user(user: &User) -> Bytes {
-    let mut out = vec![FORMAT];
+    let mut out = encode_head(user.limits);
     for number in [user.id.0, user.epoch, user.credential] {
         out.put_u64_le(number);
     }
@@ -222,7 +266,11 @@ fn encode_user(user: &User) -> Bytes {
 }
 
 /// Decodes a user, without the records of its roles.
-fn decode_user(name: Arc<str>, fields: &mut Fields<'_>) -> Result<User, RecordError> {
+fn decode_user(
+    name: Arc<str>,
+    limits: UserLimits,
+    fields: &mut Fields<'_>,
+) -> Result<User, RecordError> {
     let id = u64::from_le_bytes(fields.number()?);
     let epoch = u64::from_le_bytes(fields.number()?);
     let credential = u64::from_le_bytes(fields.number()?);
@@ -256,13 +304,15 @@ fn decode_user(name: Arc<str>, fields: &mut Fields<'_>) -> Result<User, RecordEr
         roles: Arc::new(roles),
         epoch,
         credential,
+        limits,
+        effective_limits: limits,
         held: Arc::default(),
         grants: OnceLock::new(),
     })
 }
 
 fn encode_role(role: &Role) -> Bytes {
-    let mut out = vec![FORMAT];
+    let mut out = encode_head(role.limits());
     // At most `bounds::PERMISSIONS_PER_ROLE`, which fits.
     out.put_u16_le(role.permissions().len() as u16);
     for permission in role.permissions() {
@@ -326,14 +376,6 @@ fn short_text(text: &str, out: &mut Vec<u8>) {
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn new(value: &'a [u8]) -> Result<Fields<'a>, RecordError> {
-        match value.split_first() {
-            Some((&FORMAT, fields)) => Ok(Fields(fields)),
-            Some((&format, _)) => Err(RecordError::Format(format)),
-            None => Err(RecordError::Truncated),
-        }
-    }
-
     fn number<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
         let (number, rest) = self.0.split_first_chunk().ok_or(RecordError::Truncated)?;
         self.0 = rest;

@@ -7,6 +7,7 @@ mod cert;
 mod endpoint;
 pub(crate) mod kv;
 mod lease;
+mod limit;
 mod maintenance;
 mod profile;
 mod recover;
@@ -125,6 +126,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::RoleList => role::list(&context).await,
         Action::RoleGrantPermission => role::grant_permission(&context).await,
         Action::RoleRevokePermission => role::revoke_permission(&context).await,
+        Action::UserLimit | Action::RoleLimit => limit::run(&context, *action).await,
         Action::TokenKeyRotate => token_key::rotate(&context).await,
         Action::TokenKeyList => token_key::list(&context).await,
         Action::ProfileUpgrade => profile::upgrade(&context).await,
@@ -173,6 +175,8 @@ fn has_table(action: Action) -> bool {
         | Action::SnapshotStatus
         | Action::AuthEnable
         | Action::AuthDisable
+        | Action::UserLimit
+        | Action::RoleLimit
         | Action::TokenKeyList
         | Action::Tenant(_)
         | Action::CreateClientCa

@@ -18,7 +18,7 @@ use crate::{
     Exit, Failure,
     cli::{Read, TenantAction},
     connect::{Link, Retry},
-    go_syntax::{parse_int, quote},
+    go_syntax::quote,
     output::{self, Answer, utc_text},
 };
 
@@ -417,24 +417,8 @@ fn client_ca(line: &Read) -> Result<String, Failure> {
 
 /// The values of --limit. The server checks the names.
 fn limits(line: &Read) -> Result<HashMap<String, i64>, Failure> {
-    let mut limits = HashMap::new();
     let given = line.text("limit").split(',');
-    for limit in given.filter(|limit| !limit.is_empty()) {
-        let parsed = limit.split_once('=').and_then(|(name, value)| {
-            let value = parse_int(value.trim(), 10).ok()?;
-            Some((name.trim(), value))
-        });
-        let shown = quote(limit.as_bytes());
-        let Some((name, value)) = parsed.filter(|(name, _)| !name.is_empty()) else {
-            return bad_arguments(format!(
-                "--limit {shown}: expected name=value with an integer"
-            ));
-        };
-        if limits.insert(name.to_owned(), value).is_some() {
-            return bad_arguments(format!("--limit {shown}: this limit is given twice"));
-        }
-    }
-    Ok(limits)
+    super::limit::parse("--limit", given.filter(|limit| !limit.is_empty()))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use holdfast_proto::{
-    admin::Tenant,
+    admin::{Limit, Tenant},
     etcdserverpb::{
         DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, StatusResponse,
         TxnResponse, response_op::Response,
@@ -116,6 +116,7 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
                 .collect();
             writeln!(lines.out, "\"Roles\" :{}", names.concat())
         }
+        Answer::Limits(limits) => limits.iter().try_for_each(|limit| lines.limit(limit)),
         Answer::TokenKeys(response) => {
             for key in &response.keys {
                 lines.text("KeyID", &key.key_id)?;
@@ -262,6 +263,20 @@ impl Lines<'_> {
             }
         }
         Ok(())
+    }
+
+    fn limit(&mut self, limit: &Limit) -> io::Result<()> {
+        self.text("Limit", &limit.name)?;
+        for (name, value) in [
+            ("Own", limit.own),
+            ("Effective", limit.effective),
+            ("Used", limit.used),
+        ] {
+            if let Some(value) = value {
+                self.plain(name, value)?;
+            }
+        }
+        self.end()
     }
 
     fn tenant(&mut self, tenant: &Tenant) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! The format `json`, with the field names of etcd's Go structs.
 
 use holdfast_proto::{
-    admin::TokenKey,
+    admin::{Limit, TokenKey},
     authpb::Permission,
     etcdserverpb::{
         DeleteRangeResponse, HashKvResponse, Member, MemberListResponse, PutResponse,
@@ -120,6 +120,7 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
             header_member(response.header.as_ref(), o);
             o.texts_unless_empty("roles", &response.roles);
         }
+        Answer::Limits(limits) => limits.iter().for_each(|each| limit(each, o)),
         Answer::TokenKeys(response) => o.array("keys", &response.keys, token_key),
         Answer::TokenKeyRotated(EndpointAnswer { endpoint, response }) => {
             o.text("endpoint", endpoint);
@@ -310,6 +311,21 @@ fn permission(permission: &Permission, out: &mut Vec<u8>) {
         o.number_unless_zero("permType", permission.perm_type);
         o.bytes_unless_empty("key", &permission.key);
         o.bytes_unless_empty("range_end", &permission.range_end);
+    });
+}
+
+fn limit(limit: &Limit, o: &mut Object<'_>) {
+    let values = [
+        ("own", limit.own),
+        ("effective", limit.effective),
+        ("used", limit.used),
+    ];
+    o.object(&limit.name, |o| {
+        for (name, value) in values {
+            if let Some(value) = value {
+                o.number(name, value);
+            }
+        }
     });
 }
 

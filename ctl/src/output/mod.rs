@@ -14,7 +14,7 @@ mod utc;
 use std::io::{self, Write};
 
 use holdfast_proto::{
-    admin::{ListTokenKeysResponse, RotateTokenKeyResponse, Tenant},
+    admin::{Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant},
     etcdserverpb::{
         AlarmResponse, AlarmType, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
         AuthUserGetResponse, AuthUserListResponse, DeleteRangeResponse, HashKvResponse,
@@ -94,6 +94,8 @@ pub enum Answer<'a> {
     },
     /// `role list`
     Roles(&'a AuthRoleListResponse),
+    /// `user limit` and `role limit`
+    Limits(&'a [Limit]),
     /// `token-key list`
     TokenKeys(&'a ListTokenKeysResponse),
     /// `token-key rotate`

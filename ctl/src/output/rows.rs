@@ -2,7 +2,7 @@
 //! `table`.
 
 use holdfast_proto::{
-    admin::TokenKey,
+    admin::{Limit, TokenKey},
     etcdserverpb::{Member, StatusResponse},
 };
 
@@ -71,6 +71,7 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
                 })
                 .collect(),
         ),
+        Answer::Limits(limits) => (LIMIT_COLUMNS, limits.iter().map(limit).collect()),
         Answer::TokenKeys(response) => (
             &["key ID", "member ID", "made", "retires"],
             response.keys.iter().map(token_key).collect(),
@@ -102,6 +103,18 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
         ),
         _ => return None,
     })
+}
+
+const LIMIT_COLUMNS: &[&str] = &["limit", "own", "effective", "used"];
+
+fn limit(limit: &Limit) -> Vec<String> {
+    let text = |value: Option<i64>| value.map_or("-".to_owned(), |value| value.to_string());
+    vec![
+        limit.name.clone(),
+        text(limit.own),
+        text(limit.effective),
+        text(limit.used),
+    ]
 }
 
 fn member(member: &Member) -> Vec<String> {

@@ -103,6 +103,7 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
         Answer::Members(_)
         | Answer::Status(_)
         | Answer::HashKv(_)
+        | Answer::Limits(_)
         | Answer::TokenKeys(_)
         | Answer::TenantUsage(_)
         | Answer::Backup(_) => {

@@ -25,7 +25,7 @@ use tonic::{Code, Request, Status};
 const TOKEN_LEFT_SECONDS: u64 = 30;
 
 /// A read of users or roles, which needs no permission on keys.
-struct Look<'a>(RequiredRole<'a>);
+pub(super) struct Look<'a>(pub(super) RequiredRole<'a>);
 
 impl RequiredAccess for Look<'_> {
     fn required_role(&self) -> RequiredRole<'_> {
@@ -437,6 +437,15 @@ fn object_of(change: &AuthChange) -> String {
             None => role.clone(),
         },
         AuthChange::RoleRevokePermission { role, keys } => format!("{role}, {}", range(keys)),
+        AuthChange::UserSetLimits { name, changes }
+        | AuthChange::RoleSetLimits { name, changes } => {
+            changes
+                .iter()
+                .fold(name.clone(), |text, (limit, value)| match value {
+                    Some(value) => format!("{text}, {}={value}", limit.name()),
+                    None => format!("{text}, reset {}", limit.name()),
+                })
+        }
     }
 }
 
@@ -507,7 +516,7 @@ impl Connection {
         )))
     }
 
-    async fn change(
+    pub(super) async fn change(
         self: &Arc<Self>,
         call: &Call<'_>,
         change: AuthChange,

@@ -16,6 +16,7 @@ mod range_stream;
 mod snapshot;
 mod tenant_audit;
 mod tenants;
+mod user_limits;
 mod watch;
 mod watch_sink;
 mod work;

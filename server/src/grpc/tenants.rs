@@ -368,7 +368,14 @@ fn limits(wire: &HashMap<String, i64>) -> Result<TenantLimits, Status> {
         let value = u64::try_from(*value).map_err(|_| {
             Status::invalid_argument(format!("etcdserver: limit {name:?} must not be negative"))
         })?;
-        Ok((limit(name)?, value))
+        let limit = limit(name)?;
+        if !limit.values().contains(&value) {
+            let (least, most) = limit.values().into_inner();
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: limit {name:?} must be between {least} and {most}"
+            )));
+        }
+        Ok((limit, value))
     });
     checked.collect()
 }

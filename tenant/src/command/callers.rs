@@ -7,8 +7,8 @@ use super::{DecodeError, RESERVE};
 use crate::token_key::TokenKeyRecord;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::{
-    AuthChange, Caller, KeyRange, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId,
-    bounds,
+    AuthChange, Caller, KeyRange, LimitChanges, PasswordHash, Permission, PermissionKind,
+    TokenEpochs, UserId, UserLimit, bounds,
 };
 use std::sync::Arc;
 
@@ -104,6 +104,9 @@ const ROLE_DELETE: u8 = 9;
 const ROLE_GRANT_PERMISSION: u8 = 10;
 const ROLE_REVOKE_PERMISSION: u8 = 11;
 const UPGRADE_PASSWORD: u8 = 12;
+/// Since [`crate::USER_LIMITS_LEVEL`], like the next one.
+const USER_SET_LIMITS: u8 = 13;
+const ROLE_SET_LIMITS: u8 = 14;
 
 pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
     let mut named = |kind: u8, names: &[&str]| {
@@ -141,6 +144,14 @@ pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
         AuthChange::RoleRevokePermission { role, keys } => {
             named(ROLE_REVOKE_PERMISSION, &[role]);
             encode_keys(keys, out);
+        }
+        AuthChange::UserSetLimits { name, changes } => {
+            named(USER_SET_LIMITS, &[name]);
+            encode_limits(changes, out);
+        }
+        AuthChange::RoleSetLimits { name, changes } => {
+            named(ROLE_SET_LIMITS, &[name]);
+            encode_limits(changes, out);
         }
         AuthChange::UpgradePassword {
             user,
@@ -203,6 +214,14 @@ pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
             role: take_text(body)?,
             keys: decode_keys(body)?,
         },
+        USER_SET_LIMITS => AuthChange::UserSetLimits {
+            name: take_text(body)?,
+            changes: decode_limits(body)?,
+        },
+        ROLE_SET_LIMITS => AuthChange::RoleSetLimits {
+            name: take_text(body)?,
+            changes: decode_limits(body)?,
+        },
         UPGRADE_PASSWORD => AuthChange::UpgradePassword {
             password: take_password(body)?.ok_or(DecodeError::Unknown("password hash"))?,
             user: UserId(take_unsigned(body)?),
@@ -210,6 +229,31 @@ pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
         },
         _ => return Err(DecodeError::Unknown("change of users or roles")),
     })
+}
+
+fn encode_limits(changes: &LimitChanges, out: &mut Vec<u8>) {
+    unsigned(changes.len() as u64, out);
+    for (limit, value) in changes {
+        out.put_u8(limit.code());
+        out.put_u8(u8::from(value.is_some()));
+        if let Some(value) = value {
+            unsigned(*value, out);
+        }
+    }
+}
+
+fn decode_limits(body: &mut Bytes) -> Result<LimitChanges, DecodeError> {
+    let mut changes = LimitChanges::new();
+    for _ in 0..take_count(body)? {
+        let limit = UserLimit::from_code(take_u8(body)?).ok_or(DecodeError::Unknown("limit"))?;
+        let value = match take_u8(body)? {
+            0 => None,
+            1 => Some(take_unsigned(body)?),
+            _ => return Err(DecodeError::Unknown("flag")),
+        };
+        changes.insert(limit, value);
+    }
+    Ok(changes)
 }
 
 pub(super) fn encode_token_key(

@@ -4,7 +4,9 @@ use super::Command;
 use crate::answer::Refusal;
 use crate::membership::{
     LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_KEYS_LEVEL, Membership, TENANTS_LEVEL,
+    USER_LIMITS_LEVEL,
 };
+use crate::registry::{TenantChange, TenantLimit};
 use holdfast_auth::{AuthChange, PLATFORM_ADMIN};
 
 /// The level of the first release that ran in clusters.
@@ -21,6 +23,13 @@ impl Command {
             } => LATER_VOTES_LEVEL,
             Command::EnableLeaseOwnership => LEASE_OWNERSHIP_LEVEL,
             Command::MemberKey { .. } => MEMBER_KEYS_LEVEL,
+            Command::Auth(AuthChange::UserSetLimits { .. } | AuthChange::RoleSetLimits { .. }) => {
+                USER_LIMITS_LEVEL
+            }
+            Command::Tenant(TenantChange::Create { limits, .. }) => level_of(limits.keys()),
+            Command::Tenant(TenantChange::Limit { set, reset, .. }) => {
+                level_of(set.keys().chain(reset))
+            }
             Command::Tenant(_) | Command::SetClientCas(_) => TENANTS_LEVEL,
             // Older members would not let the user administer the platform.
             Command::Auth(AuthChange::UserGrantRole { role, .. }) if role == PLATFORM_ADMIN => {
@@ -45,6 +54,14 @@ impl Command {
             | Command::MemberUpdate { .. }
             | Command::MemberPublish { .. } => FIRST_LEVEL,
         }
+    }
+}
+
+/// The level of a change of tenants that names these limits.
+fn level_of<'a>(mut limits: impl Iterator<Item = &'a TenantLimit>) -> u32 {
+    match limits.any(|limit| *limit >= TenantLimit::Weight) {
+        true => USER_LIMITS_LEVEL,
+        false => TENANTS_LEVEL,
     }
 }
 
@@ -112,6 +129,27 @@ mod tests {
                 members.after(&command).expect("a change")
             })
         };
+        let reset = |limit| {
+            Command::Tenant(TenantChange::Limit {
+                name: "a".to_owned(),
+                set: [].into(),
+                reset: vec![limit],
+            })
+        };
+        let of_user = Command::Auth(AuthChange::UserSetLimits {
+            name: "a".to_owned(),
+            changes: [].into(),
+        });
+        for command in [
+            of_user,
+            reset(TenantLimit::Weight),
+            reset(TenantLimit::UserQuotaBytes),
+        ] {
+            let refused = members(&[8, 7]).check_readable(&command);
+            assert_eq!(refused, Err(Refusal::OlderMembers("m2".to_owned())));
+            assert_eq!(members(&[8, 8]).check_readable(&command), Ok(()));
+        }
+        assert_eq!(reset(TenantLimit::RequestsPerSecond).level(), TENANTS_LEVEL);
         let mixed = members(&[3, 2, 3, 2]);
         let refused = mixed.check_readable(&Command::EnableLeaseOwnership);
         assert_eq!(refused, Err(Refusal::OlderMembers("m2, m4".to_owned())));

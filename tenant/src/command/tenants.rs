@@ -133,7 +133,11 @@ fn decode_limits(body: &mut Bytes) -> Result<TenantLimits, DecodeError> {
     let count = take_count(body)?;
     let mut limits = TenantLimits::new();
     for _ in 0..count {
-        limits.insert(take_limit(body)?, take_unsigned(body)?);
+        let (limit, value) = (take_limit(body)?, take_unsigned(body)?);
+        if !limit.values().contains(&value) {
+            return Err(DecodeError::Unknown("value of a limit"));
+        }
+        limits.insert(limit, value);
     }
     Ok(limits)
 }

@@ -3,7 +3,9 @@
 use super::*;
 use crate::registry::{TenantLimit, TenantMode};
 use crate::request::{Compare, Op, Operand, Order, Range, Relation, RevisionFilter, SortTarget};
-use holdfast_auth::{PasswordHash, Permission, PermissionKind, TokenEpochs, UserId};
+use holdfast_auth::{
+    LimitChanges, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId, UserLimit,
+};
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -176,6 +178,10 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
         (text(), proptest::option::of(permission))
             .prop_map(|(role, permission)| AuthChange::RoleGrantPermission { role, permission }),
         (text(), keys()).prop_map(|(role, keys)| AuthChange::RoleRevokePermission { role, keys }),
+        (text(), limit_changes())
+            .prop_map(|(name, changes)| AuthChange::UserSetLimits { name, changes }),
+        (text(), limit_changes())
+            .prop_map(|(name, changes)| AuthChange::RoleSetLimits { name, changes }),
         (any::<u64>(), any::<u64>(), hash()).prop_map(|(user, credential, password)| {
             AuthChange::UpgradePassword {
                 user: UserId(user),
@@ -184,6 +190,11 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
             }
         }),
     ]
+}
+
+fn limit_changes() -> impl Strategy<Value = LimitChanges> {
+    let values = proptest::collection::vec(any::<Option<u64>>(), 0..=UserLimit::ALL.len());
+    values.prop_map(|values| UserLimit::ALL.into_iter().zip(values).collect())
 }
 
 fn token_key() -> impl Strategy<Value = Command> {
@@ -251,7 +262,16 @@ fn client_cas() -> impl Strategy<Value = Vec<ClientCa>> {
 fn of_tenants() -> impl Strategy<Value = TenantChange> {
     let limits = || {
         let values = proptest::collection::vec(any::<u64>(), 0..=TenantLimit::ALL.len());
-        values.prop_map(|values| TenantLimit::ALL.iter().copied().zip(values).collect())
+        values.prop_map(|values| {
+            let all = TenantLimit::ALL.iter().zip(values);
+            all.map(|(limit, value)| {
+                (
+                    *limit,
+                    value.clamp(*limit.values().start(), *limit.values().end()),
+                )
+            })
+            .collect()
+        })
     };
     let mode = prop_oneof![
         Just(TenantMode::Active),

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// limited. 3: leases can get owners later ([`crate::Command::EnableLeaseOwnership`]). 4: token keys
 /// are limited per member, and a transaction keeps few bytes of values. 5: learners that become
 /// voters automatically ([`Member::wants_vote`]). 6: the commands of an entry together keep few
-/// bytes of values. 7: tenants ([`crate::Command::Tenant`]).
-pub const MEMBER_LEVEL: u32 = 7;
+/// bytes of values. 7: tenants ([`crate::Command::Tenant`]). 8: see [`USER_LIMITS_LEVEL`].
+pub const MEMBER_LEVEL: u32 = 8;
 /// From this level on every member has a key.
 pub const MEMBER_KEYS_LEVEL: u32 = 2;
 /// From this level on members know [`crate::Command::EnableLeaseOwnership`].
@@ -26,6 +26,9 @@ pub const LEASE_OWNERSHIP_LEVEL: u32 = 3;
 pub const LATER_VOTES_LEVEL: u32 = 5;
 /// From this level on members know other tenants than `default`.
 pub const TENANTS_LEVEL: u32 = 7;
+/// From this level on members know the limits of users and roles, and the tenant limits `weight`,
+/// `units-per-second` and `user-quota-bytes`.
+pub const USER_LIMITS_LEVEL: u32 = 8;
 
 /// From this level on each member has its own limit of token keys.
 const TOKEN_KEYS_LEVEL: u32 = 4;

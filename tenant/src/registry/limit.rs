@@ -1,8 +1,10 @@
 //! The limits of a tenant.
 
 use super::{Registry, TenantRecord};
+use holdfast_auth::UserLimit;
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where limits are set for all tenants that have none of their own. No tenant can have this name.
@@ -35,6 +37,12 @@ pub enum TenantLimit {
     Roles,
     /// Requests per second on each member.
     RequestsPerSecond,
+    /// The tenant's share under overload, relative to other tenants.
+    Weight,
+    /// Request units per second on each member.
+    UnitsPerSecond,
+    /// The quota of each user who is not an administrator and has no other quota.
+    UserQuotaBytes,
 }
 
 impl TenantLimit {
@@ -52,6 +60,9 @@ impl TenantLimit {
         TenantLimit::Users,
         TenantLimit::Roles,
         TenantLimit::RequestsPerSecond,
+        TenantLimit::Weight,
+        TenantLimit::UnitsPerSecond,
+        TenantLimit::UserQuotaBytes,
     ];
 
     /// Its name for operators.
@@ -69,6 +80,9 @@ impl TenantLimit {
             TenantLimit::Users => "users",
             TenantLimit::Roles => "roles",
             TenantLimit::RequestsPerSecond => "requests-per-second",
+            TenantLimit::Weight => "weight",
+            TenantLimit::UnitsPerSecond => "units-per-second",
+            TenantLimit::UserQuotaBytes => "user-quota-bytes",
         }
     }
 
@@ -76,6 +90,15 @@ impl TenantLimit {
     pub fn from_name(name: &str) -> Option<TenantLimit> {
         let mut all = TenantLimit::ALL.iter().copied();
         all.find(|limit| limit.name() == name)
+    }
+
+    /// Its valid values.
+    pub fn values(self) -> RangeInclusive<u64> {
+        match self {
+            TenantLimit::Weight => UserLimit::Weight.values(),
+            TenantLimit::UnitsPerSecond => UserLimit::UnitsPerSecond.values(),
+            _ => 0..=u64::MAX,
+        }
     }
 
     /// Whether a low value refuses all requests.
@@ -86,6 +109,7 @@ impl TenantLimit {
                 | TenantLimit::Streams
                 | TenantLimit::Connections
                 | TenantLimit::RequestsPerSecond
+                | TenantLimit::UnitsPerSecond
         )
     }
 

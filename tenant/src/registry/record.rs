@@ -178,7 +178,11 @@ fn decode_limits(value: &mut Bytes) -> Result<TenantLimits, RecordError> {
     for _ in 0..take(value, Buf::try_get_u16_le)? {
         let limit = TenantLimit::from_code(take(value, Buf::try_get_u16_le)?)
             .ok_or(RecordError::Invalid("limit"))?;
-        limits.insert(limit, take(value, Buf::try_get_u64_le)?);
+        let number = take(value, Buf::try_get_u64_le)?;
+        if !limit.values().contains(&number) {
+            return Err(RecordError::Invalid("value of a limit"));
+        }
+        limits.insert(limit, number);
     }
     Ok(limits)
 }

@@ -236,6 +236,9 @@ impl AuthModel {
                     return Err(AuthError::PermissionNotGranted);
                 }
             }
+            AuthChange::UserSetLimits { .. } | AuthChange::RoleSetLimits { .. } => {
+                unreachable!("limits are not generated: they decide no command")
+            }
             AuthChange::UpgradePassword { .. } => return Ok(()),
         }
         self.revision = next;

@@ -351,6 +351,32 @@ fn rows() -> Vec<Row> {
         admin::RotateTokenKeyRequest::default(),
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Admin/GetUserLimits",
+        Root,
+        admin::GetLimitsRequest { name: name() },
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Admin/SetUserLimits",
+        Root,
+        admin::SetLimitsRequest {
+            name: name(),
+            ..Default::default()
+        },
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Admin/GetRoleLimits",
+        Root,
+        admin::GetLimitsRequest { name: name() },
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Admin/SetRoleLimits",
+        Root,
+        admin::SetLimitsRequest {
+            name: name(),
+            ..Default::default()
+        },
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Root,
         admin::UpgradeProfileRequest { check_only: true },

@@ -9,6 +9,13 @@ const INTERACTIVE: Flag = flag(
     "prompt for the password twice; with =false, read it from one line of standard input",
 );
 
+const RESET: Flag = flag(
+    "reset",
+    Kind::List,
+    "",
+    "name of a limit to remove. Can be repeated",
+);
+
 pub(super) const AUTH: Command = group(
     "auth",
     "Authentication. While it is disabled, every client has full access.",
@@ -89,6 +96,15 @@ pub(super) const USER: Command = group(
             "Grant a role to a user.",
             &[],
         ),
+        leaf(
+            "limit",
+            "<user name> [limit=value]...",
+            Action::UserLimit,
+            "Show or change the limits of a user: weight, units-per-second, quota-bytes (Holdfast only).\n\
+             A user without a value of its own has the largest of its roles.\n\
+             With -w simple: limit, own value, effective value, used.",
+            &[RESET],
+        ),
         leaf("list", "", Action::UserList, "List all users.", &[]),
         leaf(
             "passwd",
@@ -138,6 +154,15 @@ pub(super) const ROLE: Command = group(
             Action::RoleGrantPermission,
             "Grant a role a permission on a key, or on the range from key up to but not including endkey.",
             &[FROM_KEY, PREFIX],
+        ),
+        leaf(
+            "limit",
+            "<role name> [limit=value]...",
+            Action::RoleLimit,
+            "Show or change the limits of a role: weight, units-per-second, quota-bytes (Holdfast only).\n\
+             They apply to each of its users separately.\n\
+             With -w simple: limit, own value, effective value, used.",
+            &[RESET],
         ),
         leaf("list", "", Action::RoleList, "List all roles.", &[]),
         leaf(

@@ -8,7 +8,7 @@ const LIMIT: Flag = flag(
     Kind::List,
     "",
     "limit as name=integer: bytes (of all data), keys, value-bytes, request-bytes, txn-operations, leases, watches, streams, \
-     connections, users, roles, requests-per-second. Can be repeated",
+     connections, users, roles, requests-per-second, units-per-second, weight, user-quota-bytes. Can be repeated",
 );
 
 pub(super) const TENANT: Command = group(

@@ -1,0 +1,72 @@
+//! user limit and role limit.
+
+use std::collections::HashMap;
+
+use holdfast_proto::admin::{GetLimitsRequest, SetLimitsRequest};
+
+use super::{Context, bad_arguments, text};
+use crate::{
+    Failure,
+    cli::Action,
+    connect::Retry,
+    go_syntax::{parse_int, quote},
+    output::Answer,
+};
+
+pub(super) async fn run(context: &Context<'_>, action: Action) -> Result<(), Failure> {
+    let [name, limits @ ..] = context.line.positional() else {
+        return bad_arguments("limit command requires a name as its first argument");
+    };
+    let limits = limits.iter().map(|limit| text(limit, "limit"));
+    let limits: Vec<String> = limits.collect::<Result<_, _>>()?;
+    let reset = context.line.text("reset").split(',');
+    let request = SetLimitsRequest {
+        name: text(name, "name")?,
+        limits: parse("limit", limits.iter().map(String::as_str))?,
+        reset_limits: reset
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
+    };
+    let is_read = request.limits.is_empty() && request.reset_limits.is_empty();
+    let retry = if is_read { Retry::Safe } else { Retry::Unsafe };
+    let response = context.client.call(retry, |link| {
+        let set = request.clone();
+        let get = GetLimitsRequest {
+            name: set.name.clone(),
+        };
+        async move {
+            match (action, is_read) {
+                (Action::UserLimit, true) => link.admin().get_user_limits(get).await,
+                (Action::UserLimit, false) => link.admin().set_user_limits(set).await,
+                (_, true) => link.admin().get_role_limits(get).await,
+                (_, false) => link.admin().set_role_limits(set).await,
+            }
+        }
+    });
+    context.show(Answer::Limits(&response.await?.limits))
+}
+
+/// Parses limits as `name=value`, which errors call `what`. The server checks the names.
+pub(super) fn parse<'a>(
+    what: &str,
+    given: impl Iterator<Item = &'a str>,
+) -> Result<HashMap<String, i64>, Failure> {
+    let mut limits = HashMap::new();
+    for limit in given {
+        let parsed = limit.split_once('=').and_then(|(name, value)| {
+            let value = parse_int(value.trim(), 10).ok()?;
+            Some((name.trim(), value))
+        });
+        let shown = quote(limit.as_bytes());
+        let Some((name, value)) = parsed.filter(|(name, _)| !name.is_empty()) else {
+            return bad_arguments(format!(
+                "{what} {shown}: expected name=value with an integer"
+            ));
+        };
+        if limits.insert(name.to_owned(), value).is_some() {
+            return bad_arguments(format!("{what} {shown}: this limit is given twice"));
+        }
+    }
+    Ok(limits)
+}
