@@ -42,7 +42,7 @@ impl Threshold {
         let shared = u128::from(self.available().saturating_sub(reserve));
         let alpha = u128::from(ALPHA * weight.get());
         // This solves `held = alpha * (shared - held)`.
-        let limit = (shared * alpha).div_ceil(alpha + u128::from(Weight::DEFAULT.get()));
+        let limit = shared * alpha / (alpha + u128::from(Weight::DEFAULT.get()));
         (limit as u64).max(self.fair_share())
     }
 }

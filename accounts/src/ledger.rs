@@ -1,0 +1,160 @@
+//! The root of the account tree: who holds what, and how much each may hold.
+
+use crate::waiting::Waiting;
+use crate::{Account, Pool, Resource, Threshold, Weight};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// If a user's other resources take all of its limit, each resource can still have one part in this
+/// many. A limit falls when others arrive, and the user's requests must not fail for that.
+const RESOURCE_PARTS: u64 = 256;
+
+/// What an account holds, with all accounts below it. Changes only under the lock of the pool.
+#[derive(Default)]
+pub struct Holdings {
+    by_resource: [AtomicU64; Resource::ALL.len()],
+    by_pool: [AtomicU64; Pool::ALL.len()],
+    /// How many accounts directly below it hold something; for a user, how many resources.
+    holders: [AtomicU64; Pool::ALL.len()],
+}
+
+impl Holdings {
+    /// The amount of a resource.
+    pub fn of(&self, resource: Resource) -> u64 {
+        self.by_resource[resource as usize].load(Relaxed)
+    }
+
+    /// What all resources take of a pool.
+    pub fn in_pool(&self, pool: Pool) -> u64 {
+        self.by_pool[pool as usize].load(Relaxed)
+    }
+
+    /// The level below this account, as the one sees it who holds `own` there.
+    fn level(&self, pool: Pool, capacity: u64, own: u64) -> Threshold {
+        let holders = self.holders[pool as usize].load(Relaxed);
+        Threshold {
+            capacity,
+            held_by_others: self.in_pool(pool).saturating_sub(own),
+            others: holders.saturating_sub(u64::from(own > 0)),
+        }
+    }
+}
+
+/// Replaces a part of a sum. Returns 1 or 0 for whether the sum was positive, before and after.
+fn replace_part(sum: &AtomicU64, from: u64, to: u64) -> (u64, u64) {
+    let before = sum.load(Relaxed);
+    let after = before - from + to;
+    sum.store(after, Relaxed);
+    (u64::from(before > 0), u64::from(after > 0))
+}
+
+/// The pools of one server, and the account of the platform.
+pub struct Ledger {
+    capacities: [AtomicU64; Pool::ALL.len()],
+    holdings: Holdings,
+    pub(crate) pools: [Mutex<Waiting>; Pool::ALL.len()],
+    ids: AtomicU64,
+    clock: Box<dyn Fn() -> Duration + Send + Sync>,
+}
+
+impl Ledger {
+    /// `clock` returns the time since any fixed moment.
+    pub fn new(
+        capacity: impl Fn(Pool) -> u64,
+        clock: impl Fn() -> Duration + Send + Sync + 'static,
+    ) -> Arc<Ledger> {
+        Arc::new(Ledger {
+            capacities: Pool::ALL.map(|pool| AtomicU64::new(capacity(pool))),
+            holdings: Holdings::default(),
+            pools: Default::default(),
+            ids: AtomicU64::new(1),
+            clock: Box::new(clock),
+        })
+    }
+
+    /// The size of a pool.
+    pub fn capacity(&self, pool: Pool) -> u64 {
+        self.capacities[pool as usize].load(Relaxed)
+    }
+
+    /// Changes the size of a pool. Nothing is taken from those who hold more than they now may.
+    pub fn set_capacity(&self, pool: Pool, capacity: u64) {
+        self.capacities[pool as usize].store(capacity, Relaxed);
+        Waiting::serve(self.pools[pool as usize].lock());
+    }
+
+    /// What all accounts hold.
+    pub fn holdings(&self) -> &Holdings {
+        &self.holdings
+    }
+
+    pub(crate) fn next_id(&self) -> u64 {
+        self.ids.fetch_add(1, Relaxed)
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        (self.clock)()
+    }
+}
+
+/// What may be held at each level now.
+pub(crate) struct Limits {
+    /// By the tenant, of the pool.
+    pub(crate) tenant: u64,
+    /// By the user, of the pool.
+    pub(crate) user: u64,
+    /// By the user, of the resource.
+    pub(crate) resource: u64,
+}
+
+impl Account {
+    /// The most that it may hold of a resource, as long as nothing else changes.
+    pub fn limit(&self, resource: Resource) -> u64 {
+        self.limits(resource).resource
+    }
+
+    /// The limit of each level is the capacity of the one below it. A user's resources are a level
+    /// too, so that its requests cannot take the memory that their own responses need.
+    pub(crate) fn limits(&self, resource: Resource) -> Limits {
+        let pool = resource.pool();
+        let capacity = self.capacity(pool);
+        let all = self.tenant.ledger.holdings();
+        let (of_tenant, of_user) = (self.tenant.holdings(), self.holdings());
+        let tenants = all.level(pool, capacity, of_tenant.in_pool(pool));
+        let tenant = tenants.limit(self.tenant.weight());
+        let users = of_tenant.level(pool, tenant, of_user.in_pool(pool));
+        let user = users.limit(self.node.weight());
+        let own = of_user.of(resource) * resource.size();
+        let mut most = user;
+        if pool == Pool::Memory {
+            let free = capacity.saturating_sub(all.in_pool(pool));
+            let least = (user / RESOURCE_PARTS).min(own + free / 2);
+            let resources = of_user.level(pool, user, own);
+            most = resources.limit(Weight::DEFAULT).max(least);
+        }
+        Limits {
+            tenant,
+            user,
+            resource: (most / resource.size()).min(resource.ceiling(capacity)),
+        }
+    }
+
+    /// Replaces an amount that it holds, on all levels. The caller has the lock of the pool.
+    pub(crate) fn book(&self, resource: Resource, from: u64, to: u64) {
+        let (pool, size) = (resource.pool() as usize, resource.size());
+        let all = self.tenant.ledger.holdings();
+        let mut below = None;
+        for holdings in [self.holdings(), self.tenant.holdings(), all] {
+            let own = replace_part(&holdings.by_resource[resource as usize], from, to);
+            let (held, holds) = below.unwrap_or(own);
+            replace_part(&holdings.holders[pool], held, holds);
+            below = Some(replace_part(
+                &holdings.by_pool[pool],
+                from * size,
+                to * size,
+            ));
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! What accounts can hold.
+
+/// Something of which the server has a fixed amount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pool {
+    /// Bytes of memory.
+    Memory,
+    /// Client connections.
+    Connections,
+    /// Threads for long reads.
+    ReadThreads,
+    /// Concurrent computations of a hash over a tenant's data.
+    Hashes,
+    /// Concurrent snapshots for clients.
+    Snapshots,
+}
+
+impl Pool {
+    /// All pools, in the order of their numbers.
+    pub const ALL: [Pool; 5] = [
+        Pool::Memory,
+        Pool::Connections,
+        Pool::ReadThreads,
+        Pool::Hashes,
+        Pool::Snapshots,
+    ];
+}
+
+struct Row {
+    label: &'static str,
+    noun: &'static str,
+    pool: Pool,
+    size: u64,
+    eighths: u64,
+}
+
+macro_rules! resources {
+    ($($name:ident $label:literal $noun:literal $pool:ident $size:literal $eighths:literal;)*) => {
+        /// One use of a [`Pool`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Resource {
+            $(#[doc = concat!("Counts ", $noun, ".")] $name,)*
+        }
+
+        impl Resource {
+            /// All resources, in the order of their numbers.
+            pub const ALL: &[Resource] = &[$(Resource::$name),*];
+        }
+
+        const ROWS: &[Row] = &[$(Row {
+            label: $label,
+            noun: $noun,
+            pool: Pool::$pool,
+            size: $size,
+            eighths: $eighths,
+        }),*];
+    };
+}
+
+// The last columns: what one of them takes of its pool, and how many eighths of the pool a user may
+// have in this way. What a client can keep for ever gets few, so that others can still read much.
+resources! {
+    Requests "requests" "bytes of unfinished requests" Memory 1 2;
+    Responses "responses" "bytes of unsent responses" Memory 1 2;
+    LongReads "long_reads" "bytes for long reads" Memory 1 5;
+    ManyRows "many_rows" "bytes for writes that return many keys" Memory 1 1;
+    FewRows "few_rows" "bytes for writes that return few keys" Memory 1 3;
+    QueuedEvents "queued_events" "bytes of queued events" Memory 1 1;
+    LongEvents "long_events" "bytes for events of large transactions" Memory 1 2;
+    WatchKeys "watch_keys" "bytes of watched keys" Memory 1 1;
+    Watches "watches" "watches" Memory 512 3;
+    Streams "streams" "streams" Memory 8192 3;
+    KeepAliveStreams "keep_alive_streams" "keep-alive streams" Memory 8192 2;
+    Connections "connections" "connections" Connections 1 8;
+    ReadThreads "read_threads" "threads for long reads" ReadThreads 1 8;
+    Hashes "hashes" "hash computations" Hashes 1 8;
+    Snapshots "snapshots" "snapshots" Snapshots 1 8;
+}
+
+impl Resource {
+    /// Its name in metrics.
+    pub fn label(self) -> &'static str {
+        ROWS[self as usize].label
+    }
+
+    /// What follows an amount of it in a sentence.
+    pub fn noun(self) -> &'static str {
+        ROWS[self as usize].noun
+    }
+
+    /// The pool that it uses.
+    pub fn pool(self) -> Pool {
+        ROWS[self as usize].pool
+    }
+
+    /// What one of it takes of its pool.
+    pub fn size(self) -> u64 {
+        ROWS[self as usize].size
+    }
+
+    /// The most that one user can hold of it, in a pool of this capacity.
+    pub fn ceiling(self, capacity: u64) -> u64 {
+        capacity.saturating_mul(ROWS[self as usize].eighths) / 8 / self.size()
+    }
+}

@@ -1,0 +1,61 @@
+//! The lowest level of the account tree: what one connection or stream holds.
+
+use crate::{Account, Charge, OverShare, Resource};
+use std::sync::Arc;
+
+/// A step is this many times the included bytes.
+const STEP_FACTOR: u64 = 4;
+
+/// A number of bytes that changes with every request. It is charged in steps, so that most changes
+/// need no lock that other threads use.
+pub struct SteppedCharge {
+    charge: Charge,
+    /// Bytes that need no charge, and so are never refused.
+    included: u64,
+}
+
+impl SteppedCharge {
+    /// Holds nothing yet.
+    pub fn new(account: &Arc<Account>, resource: Resource, included: u64) -> SteppedCharge {
+        SteppedCharge {
+            charge: account.empty(resource),
+            included,
+        }
+    }
+
+    /// The amount to charge for `bytes`.
+    fn amount_for(&self, bytes: u64) -> u64 {
+        let (needed, held) = (bytes.saturating_sub(self.included), self.charge.amount());
+        let step = (STEP_FACTOR * self.included).max(1);
+        match needed > 0 && (needed..needed + 2 * step).contains(&held) {
+            true => held,
+            false => needed.next_multiple_of(step),
+        }
+    }
+
+    /// Like [`Charge::resize`].
+    ///
+    /// # Errors
+    /// The account's share does not permit it.
+    pub fn resize(&mut self, bytes: u64) -> Result<(), OverShare> {
+        self.charge.resize(self.amount_for(bytes))
+    }
+
+    /// Like [`Charge::set`].
+    pub fn set(&mut self, bytes: u64) {
+        self.charge.set(self.amount_for(bytes));
+    }
+
+    /// Releases what `bytes` do not need, and never takes more.
+    pub fn shrink(&mut self, bytes: u64) {
+        let amount = self.amount_for(bytes).min(self.charge.amount());
+        self.charge.set(amount);
+    }
+
+    /// Charges the bytes to another account, regardless of its share.
+    pub fn move_to(&mut self, account: &Arc<Account>) {
+        let mut moved = account.empty(self.charge.resource());
+        moved.set(self.charge.amount());
+        self.charge = moved;
+    }
+}
