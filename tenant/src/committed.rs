@@ -2,7 +2,7 @@
 //! applied.
 
 use crate::answer::Refusal;
-use crate::read::{AnswerLimit, Rows, rows_at_once};
+use crate::read::{AnswerLimit, Rows};
 use crate::registry::TenantLimit;
 use crate::tenants::Tenants;
 use crate::txn;
@@ -11,9 +11,10 @@ use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::atomic::Ordering;
 
-/// Maximum rows that are read at once while nothing can be applied. These are rows that a reader
-/// missed because it was too early, usually a few.
-const SETTLED_ROWS: usize = 256;
+/// Maximum rows that are read before they are counted.
+const ROWS_AT_ONCE: usize = 256;
+/// The same in bytes, without the last row.
+const BYTES_AT_ONCE: usize = 256 << 10;
 
 /// Rows of applied entries.
 pub(crate) struct CommittedRows<'a> {
@@ -25,13 +26,11 @@ pub(crate) struct CommittedRows<'a> {
 impl Rows for CommittedRows<'_> {
     fn fetch(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
         let mut rows = Vec::with_capacity(revisions.len());
-        let (mut rest, mut bytes) = (revisions, 0);
-        while !rest.is_empty() {
-            let (some, others) = rest.split_at(rows_at_once(rows.len(), bytes).min(rest.len()));
-            let mut found = self.read(some)?;
-            bytes += self.limit.take(&found)?;
+        while rows.len() < revisions.len() {
+            let rest = &revisions[rows.len()..];
+            let mut found = self.read(&rest[..rest.len().min(ROWS_AT_ONCE)])?;
+            self.limit.take(&found)?;
             rows.append(&mut found);
-            rest = others;
         }
         Ok(rows)
     }
@@ -42,6 +41,7 @@ impl Rows for CommittedRows<'_> {
 }
 
 impl CommittedRows<'_> {
+    /// Reads the first of the rows, at least one.
     fn read(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
         let store = &self.tenants.store;
         let unreadable = |error: holdfast_storage::backend::ReadError| {
@@ -61,19 +61,15 @@ impl CommittedRows<'_> {
         }
         let mut found = Vec::new();
         store
-            .get_many(self.tenant, revisions, &mut found)
+            .get_first(self.tenant, revisions, BYTES_AT_ONCE, &mut found)
             .map_err(unreadable)?;
-        let missing: Vec<usize> = (0..found.len()).filter(|at| found[*at].is_none()).collect();
-        let mut again = Vec::new();
-        for some in missing.chunks(SETTLED_ROWS) {
-            let wanted: Vec<Revision> = some.iter().map(|at| revisions[*at]).collect();
-            let _settled = self.tenants.applying.read();
-            store
-                .get_many(self.tenant, &wanted, &mut again)
-                .map_err(unreadable)?;
-            for ((at, revision), row) in some.iter().zip(wanted).zip(again.drain(..)) {
-                found[*at] = Some(row.ok_or_else(|| txn::missing(revision))?);
-            }
+        // The reader was too early for these. They are in memory once the entry is applied.
+        for (row, revision) in found
+            .iter_mut()
+            .zip(revisions)
+            .filter(|(row, _)| row.is_none())
+        {
+            *row = self.read(&[*revision])?.pop();
         }
         Ok(found.into_iter().flatten().collect())
     }

@@ -29,23 +29,6 @@ pub(crate) struct AnswerLimit {
     left: Cell<u64>,
 }
 
-/// Rows that are read before they are counted: few at first, since their length is unknown, and
-/// more as long as they are short.
-const ROWS_AT_FIRST: usize = 8;
-const ROWS_AT_ONCE: usize = 256;
-/// Bytes that are read before they are counted, estimated from the mean of the previous rows.
-const BYTES_AT_ONCE: u64 = 1 << 20;
-
-/// The number of rows to read next, if `read` rows took `bytes` bytes.
-pub(crate) fn rows_at_once(read: usize, bytes: u64) -> usize {
-    if read == 0 {
-        return ROWS_AT_FIRST;
-    }
-    let mean = bytes / read as u64 + 1;
-    let fitting = usize::try_from(BYTES_AT_ONCE / mean).unwrap_or(ROWS_AT_ONCE);
-    fitting.clamp(1, ROWS_AT_ONCE)
-}
-
 impl AnswerLimit {
     pub(crate) fn new(limit: u64) -> AnswerLimit {
         AnswerLimit {
@@ -64,6 +47,16 @@ impl AnswerLimit {
             }
             None => Err(Refusal::AnswerTooLarge { limit: self.limit }),
         }
+    }
+}
+
+/// The length of the keys that delimit a range.
+pub(crate) fn key_bytes(keys: &KeyRange) -> usize {
+    match keys {
+        KeyRange::Point(key) => key.len(),
+        KeyRange::Span { start, end } => start.len() + end.len(),
+        KeyRange::From(start) => start.len(),
+        KeyRange::All => 0,
     }
 }
 

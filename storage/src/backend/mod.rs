@@ -266,6 +266,21 @@ impl Store {
         revisions: &[Revision],
         out: &mut Vec<Option<Row>>,
     ) -> Result<(), ReadError> {
+        self.get_first(tenant, revisions, usize::MAX, out)
+    }
+
+    /// Like [`Store::get_many`], but `out` ends with the row at which more than `bytes_max` were
+    /// read from the disk.
+    ///
+    /// # Errors
+    /// As [`Store::get_many`].
+    pub fn get_first(
+        &self,
+        tenant: TenantId,
+        revisions: &[Revision],
+        bytes_max: usize,
+        out: &mut Vec<Option<Row>>,
+    ) -> Result<(), ReadError> {
         loop {
             let generation = self.staged.generation();
             out.clear();
@@ -288,17 +303,25 @@ impl Store {
                 // The rows from the cache are of replaced contents.
                 continue;
             }
+            let (mut count, mut bytes) = (0, 0);
             for ((place, lookup), &revision) in out.iter_mut().zip(lookups).zip(revisions) {
+                if bytes > bytes_max {
+                    break;
+                }
+                count += 1;
                 if place.is_none() {
                     *place = match lookup {
                         Some(Lookup::Found(row)) => Some(row),
                         Some(Lookup::Dropped) => None,
                         // Between the two lookups the row may have moved from staged to the engine,
                         // never back.
-                        Some(Lookup::Absent) | None => self.fetch(&engine, tenant, revision)?,
+                        Some(Lookup::Absent) | None => self
+                            .fetch(&engine, tenant, revision)?
+                            .inspect(|row| bytes += row.key.len() + row.value.len()),
                     };
                 }
             }
+            out.truncate(count);
             return Ok(());
         }
     }
