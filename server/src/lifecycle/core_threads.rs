@@ -1,5 +1,5 @@
 //! The essential threads of a node; if one fails, the process stops. Their names are `hf-raft`,
-//! `hf-apply`, `hf-spares`, `hf-compact`, `hf-watch` and `hf-persist`.
+//! `hf-apply`, `hf-spares`, `hf-compact`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
 
 use super::{AnyError, chain};
 use crate::compaction::remove_compacted;
@@ -8,6 +8,7 @@ use crate::spare_segments;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;
 use holdfast_tenant::watch::{Hub, Message};
+use holdfast_threads::{Priority, lower_thread_priority};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -30,12 +31,13 @@ impl CoreThreads {
     /// Starts the threads. If one fails, its error is sent to `failed`.
     pub(super) fn start(
         node: &Arc<Node>,
-        hub: Hub,
+        mut hub: Hub,
         checkpointer: Checkpointer,
         failed: &UnboundedSender<String>,
     ) -> Result<CoreThreads, AnyError> {
         let (raft, applying) = (node.group.clone(), node.group.clone());
         let (spares, compacting, persisting) = (node.clone(), node.clone(), node.clone());
+        let slow_lane = hub.slow_lane();
         let threads = vec![
             spawn("raft", failed, move || Ok(raft.run()?))?,
             spawn("apply", failed, move || {
@@ -51,6 +53,11 @@ impl CoreThreads {
             })?,
             spawn("watch", failed, move || {
                 hub.run();
+                Ok(())
+            })?,
+            spawn("watch-slow", failed, move || {
+                lower_thread_priority(Priority::BehindRequests);
+                slow_lane.run();
                 Ok(())
             })?,
         ];

@@ -4,7 +4,7 @@ use super::{AuthNotice, Rights, SharedSink, StreamId, Transaction, WatchRequest}
 use holdfast_auth::Caller;
 use holdfast_storage::TenantId;
 use parking_lot::{Condvar, Mutex};
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// A message to the hub.
@@ -70,19 +70,21 @@ pub enum Message {
         /// Its id.
         stream: StreamId,
     },
+    /// The slow lane has finished some work.
+    Continue,
     /// Stop the hub's thread.
     Stop,
 }
 
 /// Maximum transactions that wait for the hub. More are dropped here, and the watches catch up from
 /// the store: a burst of writes costs neither memory nor the writers' time.
-const BACKLOG_MAX: usize = 16_384;
+pub(super) const BACKLOG_MAX: usize = 16_384;
 /// Maximum bytes of changes that wait for the hub, because a few large values take as much memory
 /// as many small ones.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
+pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Maximum users and roles in the changes that wait for the hub: some ten megabytes. Such a change
 /// must not be dropped; above the limit, all watches that it may affect end.
-const RIGHTS_MAX: usize = 100_000;
+pub(super) const RIGHTS_MAX: usize = 100_000;
 
 /// The hub's queue. Transactions are limited by [`BACKLOG_MAX`] and [`BACKLOG_BYTES_MAX`]. A
 /// stream's requests are read only while its sink has room. Changes of users and roles are never
@@ -193,8 +195,7 @@ impl Queue {
                     self.bytes = 0;
                     self.overflowed = true;
                 }
-                let events = transactions.iter().flat_map(|t| &t.events);
-                let bytes = events.map(|event| event.row.key.len() + event.row.value.len());
+                let bytes = transactions.iter().map(Transaction::bytes);
                 self.transactions += transactions.len();
                 self.bytes += bytes.sum::<usize>();
             }
@@ -211,18 +212,27 @@ impl Queue {
         self.messages.push(message);
     }
 
-    /// Keeps only the first notice of each tenant, which then stands for all of them: it ends all
-    /// watches that exist at that position. Later watches are checked with the state at their
-    /// creation, which has all of these changes.
+    /// Keeps only the first notice of the tenant that has the most. It then stands for all of them:
+    /// it ends all watches that exist at that position. Later watches are checked with the state at
+    /// their creation, which has all of these changes.
     fn forget_rights(&mut self) {
-        let mut seen: HashSet<TenantId> = HashSet::new();
+        let mut weights: BTreeMap<TenantId, usize> = BTreeMap::new();
+        for message in &self.messages {
+            if let Message::Auth(notice) = message {
+                *weights.entry(notice.tenant).or_default() += notice.weight();
+            }
+        }
+        let Some((tenant, weight)) = weights.into_iter().max_by_key(|(_, weight)| *weight) else {
+            return;
+        };
+        let mut is_first = true;
         self.messages.retain_mut(|message| match message {
-            Message::Auth(notice) => {
+            Message::Auth(notice) if notice.tenant == tenant => {
                 notice.rights = Rights::Unknown;
-                seen.insert(notice.tenant)
+                std::mem::take(&mut is_first)
             }
             _ => true,
         });
-        self.rights = seen.len();
+        self.rights -= weight - 1;
     }
 }

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use std::hash::{BuildHasher, RandomState};
+use std::ops::ControlFlow;
 
 type Link = Option<u32>;
 
@@ -63,8 +64,12 @@ impl Intervals {
         self.root = self.remove_below(self.root, &start, id);
     }
 
-    /// Calls `found` with the id of every interval that holds `key`.
-    pub(super) fn stab(&self, key: &[u8], found: &mut impl FnMut(u32)) {
+    /// Calls `found` with the id of every interval that holds `key`, until it breaks.
+    pub(super) fn stab(
+        &self,
+        key: &[u8],
+        found: &mut impl FnMut(u32) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         let mut pending = vec![self.root];
         while let Some(link) = pending.pop() {
             let Some(at) = link else { continue };
@@ -75,11 +80,12 @@ impl Intervals {
             pending.push(node.left);
             if node.start <= key {
                 if node.end.as_ref().is_none_or(|end| key < end) {
-                    found(node.id);
+                    found(node.id)?;
                 }
                 pending.push(node.right);
             }
         }
+        ControlFlow::Continue(())
     }
 
     fn before(&self, a: u32, start: &Bytes, id: u32) -> bool {
@@ -149,6 +155,8 @@ impl Intervals {
         let (left, right) = (node.left, node.right);
         if node.id == id && node.start == *start {
             let joined = self.join(left, right);
+            let node = &mut self.nodes[at as usize];
+            (node.start, node.end, node.reach) = (Bytes::new(), None, None);
             self.free.push(at);
             return joined;
         }
@@ -159,6 +167,19 @@ impl Intervals {
         }
         self.refresh(at);
         Some(at)
+    }
+}
+
+/// The smallest range that contains both.
+pub(super) fn hull(a: &KeyRange, b: &KeyRange) -> KeyRange {
+    let (a, b) = (interval(a), interval(b));
+    let start = a.0.min(b.0);
+    match a.1.zip(b.1) {
+        Some((a, b)) => KeyRange::Span {
+            start,
+            end: a.max(b),
+        },
+        None => KeyRange::From(start),
     }
 }
 
@@ -235,7 +256,10 @@ mod tests {
                 list.push((keys, id as u32));
             }
             let mut found = Vec::new();
-            tree.stab(&[key], &mut |id| found.push(id));
+            let _ = tree.stab(&[key], &mut |id| {
+                found.push(id);
+                ControlFlow::Continue(())
+            });
             found.sort_unstable();
             let mut expected: Vec<_> = list
                 .iter()

@@ -21,12 +21,13 @@ mod inbox;
 mod intervals;
 mod permission;
 
-pub use hub::{Hub, HubLimits};
+pub use hub::{Hub, HubLimits, SlowLane};
 pub use inbox::{HubLoad, Inbox, Message};
 pub(crate) use permission::may_watch;
 pub use permission::{AuthNotice, INTERRUPTED, Rights, denial_reason};
 
 use bytes::Bytes;
+use holdfast_accounts::Account;
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
@@ -49,6 +50,15 @@ pub struct Transaction {
     pub main: i64,
     /// The changes.
     pub events: Vec<Event>,
+}
+
+impl Transaction {
+    /// The approximate memory of the changes.
+    fn bytes(&self) -> usize {
+        let rows = self.events.iter().map(|event| &event.row);
+        rows.map(|row| size_of::<Event>() + row.key.len() + row.value.len())
+            .sum()
+    }
 }
 
 /// The id of a stream, unique in the process.
@@ -146,6 +156,11 @@ pub trait WatchSink: Send + Sync {
     /// One of the stream's requests ([`Message::Create`], [`Message::Cancel`],
     /// [`Message::Progress`]) was processed. The stream can use this to limit its pending requests.
     fn handled(&self) {}
+
+    /// Whose stream it is. The streams of a tenant that have no account share one turn.
+    fn account(&self) -> Option<&Arc<Account>> {
+        None
+    }
 }
 
 /// Wakes the readers of all sinks that were pushed to since the last call.

@@ -1,7 +1,7 @@
 //! Catch-up: feeds watches that are behind from the store.
 
 use super::fan_out::{deliver, length, wants};
-use super::{Hub, State, Watch};
+use super::shard::{CHANGE_NANOS, ROW_NANOS, Shard, State, VISIT_NANOS, Watch};
 use crate::watch::permission::UNREADABLE;
 use crate::watch::{EncodeEvent, History};
 use bytes::Bytes;
@@ -18,55 +18,12 @@ const ROUND_BYTES: usize = 8 * CATCH_UP_BYTES;
 /// Maximum watches served by one catch-up round (etcd's limit).
 const CATCH_UP_WATCHES: usize = 512;
 
-impl Hub {
+impl Shard {
     /// One round: serves the watch that has waited longest, and those that need the same part of
     /// the history.
-    pub(super) fn catch_up(&mut self) -> bool {
-        let is_behind = |hub: &Hub, tenant: &TenantId| {
-            let watches = hub.tenants.get(tenant);
-            watches.is_some_and(|watches| !watches.behind.is_empty())
-        };
-        let mut tenants: Vec<TenantId> = self.active.iter().copied().collect();
-        tenants.retain(|tenant| is_behind(self, tenant));
-        for tenant in &tenants {
-            self.catch_up_tenant(*tenant);
-        }
-        tenants.iter().any(|tenant| is_behind(self, tenant))
-    }
-
-    fn catch_up_tenant(&mut self, tenant: TenantId) {
-        let Some(watches) = self.tenants.get_mut(&tenant) else {
-            return;
-        };
-        let Some((_, first)) = watches.turns.first() else {
-            return;
-        };
-        let from = self.watches[*first as usize]
-            .as_ref()
-            .map_or(i64::MIN, |watch| watch.next);
-        let taken: Vec<(i64, u32)> = watches
-            .behind
-            .range((from, *first)..)
-            .take(CATCH_UP_WATCHES)
-            .copied()
-            .collect();
-        let mut chosen: Vec<u32> = Vec::with_capacity(taken.len());
-        for behind in taken {
-            let index = behind.1;
-            watches.behind.remove(&behind);
-            if let Some(watch) = &self.watches[index as usize] {
-                watches.turns.remove(&(watch.turn, index));
-            }
-            chosen.push(index);
-        }
-        let from = chosen
-            .iter()
-            .filter_map(|index| self.watches[*index as usize].as_ref())
-            .map(|watch| watch.next)
-            .min()
-            .unwrap_or(1);
-        let (readable, unfed) = (watches.readable, watches.unfed);
-        let fanned_out = watches.fanned_out;
+    pub(super) fn catch_up(&mut self) {
+        let (tenant, readable) = (self.tenant, self.readable);
+        let (from, chosen) = self.choose();
         let read = read_history(&*self.history, tenant, from, readable);
         let compacted = self.history.compacted(tenant);
         let (rows, through) = match read {
@@ -80,14 +37,18 @@ impl Hub {
                 return;
             }
         };
+        let fed_after = self.fanned_out.max(self.unfed);
+        self.rows_read += rows.len() as u64;
+        self.cost += rows.len() as u64 * ROW_NANOS;
         let mut round = Round {
             rows: &rows,
             tenant,
             encoded: HashMap::new(),
             bytes: 0,
+            delivery_bytes_max: self.delivery_bytes_max(),
         };
         for index in chosen {
-            let Some(watch) = &mut self.watches[index as usize] else {
+            let Some(watch) = self.watches.get_mut(index) else {
                 continue;
             };
             if watch.next < compacted {
@@ -98,14 +59,12 @@ impl Hub {
                 watch.state = State::Stalled;
                 continue;
             }
-            let is_beyond = through < watch.next && watch.next <= fanned_out.max(unfed);
+            let is_beyond = through < watch.next && watch.next <= fed_after;
             if is_beyond || round.bytes >= ROUND_BYTES {
                 // The rows that were read end before the watch's position, or other watches have
                 // used up the limit of this round. The watch keeps its turn.
-                if let Some(watches) = self.tenants.get_mut(&tenant) {
-                    watches.behind.insert((watch.next, index));
-                    watches.turns.insert((watch.turn, index));
-                }
+                self.behind.insert((watch.next, index));
+                self.turns.insert((watch.turn, index));
                 continue;
             }
             if watch.waits_for > 0 && !watch.sink.has_room_for(watch.waits_for) {
@@ -113,7 +72,12 @@ impl Hub {
                 continue;
             }
             let (events, through) = round.events(watch, through, &*self.history, self.encode);
+            self.cost += CHANGE_NANOS + events.len() as u64 * VISIT_NANOS;
             let bytes = length(&events);
+            if bytes > round.delivery_bytes_max {
+                self.end_too_long(index, through);
+                continue;
+            }
             if !watch.sink.has_room_for(bytes) {
                 watch.state = State::Stalled;
                 watch.waits_for = bytes;
@@ -125,13 +89,40 @@ impl Hub {
                 deliver(watch, events, readable, self.limits.fragment_bytes);
             }
             // Later events are still in the inbox.
-            if watch.next > fanned_out.max(unfed) {
+            if watch.next > fed_after {
                 watch.state = State::Current;
             } else {
                 let next = watch.next;
                 self.fall_behind(index, next);
             }
         }
+    }
+
+    /// Takes the watches for a round out of the queue. Also returns the first revision they need.
+    fn choose(&mut self) -> (i64, Vec<u32>) {
+        let Some((_, first)) = self.turns.first() else {
+            return (i64::MAX, Vec::new());
+        };
+        let from = self
+            .watches
+            .get(*first)
+            .map_or(i64::MIN, |watch| watch.next);
+        let taken: Vec<(i64, u32)> = self
+            .behind
+            .range((from, *first)..)
+            .take(CATCH_UP_WATCHES)
+            .copied()
+            .collect();
+        let mut chosen: Vec<u32> = Vec::with_capacity(taken.len());
+        for behind in taken {
+            let index = behind.1;
+            self.behind.remove(&behind);
+            if let Some(watch) = self.watches.get(index) {
+                self.turns.remove(&(watch.turn, index));
+            }
+            chosen.push(index);
+        }
+        (from, chosen)
     }
 }
 
@@ -142,6 +133,7 @@ struct Round<'a> {
     /// By the row's position, and whether with the previous row.
     encoded: HashMap<(usize, bool), Bytes>,
     bytes: usize,
+    delivery_bytes_max: usize,
 }
 
 impl Round<'_> {
@@ -154,14 +146,14 @@ impl Round<'_> {
         history: &dyn History,
         encode: EncodeEvent,
     ) -> (Vec<Bytes>, i64) {
-        let previous = watch.request.previous;
+        let (previous, most) = (watch.request.previous, self.delivery_bytes_max);
         let first = self
             .rows
             .partition_point(|row| row.revision.main < watch.next);
         let mut events = Vec::new();
         let (mut bytes, mut last) = (0, watch.next);
         for (at, row) in self.rows.iter().enumerate().skip(first) {
-            if bytes >= CATCH_UP_BYTES && row.revision.main > last {
+            if bytes > most || bytes >= CATCH_UP_BYTES && row.revision.main > last {
                 return (events, last);
             }
             last = row.revision.main;
@@ -179,7 +171,7 @@ impl Round<'_> {
             bytes += event.len();
             events.push(event.clone());
         }
-        (events, through)
+        (events, if bytes > most { last } else { through })
     }
 }
 
@@ -216,7 +208,7 @@ fn read_history(
             }
             revisions += 1;
         }
-        bytes += row.key.len() + row.value.len();
+        bytes += size_of::<Row>() + row.key.len() + row.value.len();
         rows.push(row);
         true
     })?;

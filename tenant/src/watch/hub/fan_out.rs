@@ -1,88 +1,187 @@
 //! Fan-out: delivers a transaction to the watches that are up to date.
 
 use super::catch_up::replaced_by;
-use super::{Hub, State, Watch};
+use super::shard::{CHANGE_NANOS, Job, ROW_NANOS, Shard, State, VISIT_NANOS, Watch};
 use crate::watch::{
     Delivery, DeliveryKind, EncodeEvent, Event, History, Transaction, WatchRequest,
 };
 use bytes::Bytes;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{Row, TenantId};
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
-impl Hub {
-    pub(super) fn fan_out(&mut self, transaction: &Transaction) {
-        let Some(watches) = self.tenants.get_mut(&transaction.tenant) else {
-            return;
+/// Maximum pairs of watch and event that are looked up at once. With more, each watch of the shard
+/// looks for its own events, which can be interrupted and needs no memory.
+const MATCHES_MAX: usize = 16_384;
+/// Maximum events of a transaction that are looked up on the hub's own thread.
+const QUICK_EVENTS_MAX: usize = 512;
+/// Maximum previous values that are read for a transaction on the hub's own thread.
+const QUICK_ROWS_MAX: usize = 4;
+
+/// A transaction on its way to the watches of a shard.
+pub(super) struct FanOut {
+    transaction: Arc<Transaction>,
+    /// Whether the work for one watch may take long.
+    pub(super) is_slow: bool,
+    targets: Targets,
+    /// Each event without and with the previous row.
+    encoded: Vec<[Option<Bytes>; 2]>,
+}
+
+enum Targets {
+    Unknown,
+    /// Pairs of watch and event in ascending order, and how many are done.
+    Matches(Vec<(u32, u32)>, usize),
+    /// All watches from this one on, with the events in the order of their keys.
+    All(u32, Vec<u32>),
+}
+
+impl Shard {
+    pub(super) fn begin_fan_out(&mut self, transaction: Arc<Transaction>) {
+        self.fanned_out = self.fanned_out.max(transaction.main);
+        let events = &transaction.events;
+        let is_concerned = |event: &Event| {
+            let key = &event.row.key;
+            let stop = &mut |_| ControlFlow::Break(());
+            self.points.contains_key(key) || self.ranges.stab(key, stop).is_break()
         };
-        let mut touched = std::mem::take(&mut self.touched);
-        for (at, event) in transaction.events.iter().enumerate() {
-            let all = &mut self.watches;
+        let targets = match events.len() {
+            ..=QUICK_EVENTS_MAX => self.targets(events),
+            // Others' large transactions must not make this shard wait for the slow lane.
+            count if !events.iter().any(is_concerned) => {
+                self.cost += count as u64 * VISIT_NANOS;
+                return;
+            }
+            _ => Targets::Unknown,
+        };
+        let reads_row = |(index, _): &(u32, u32)| {
+            let watch = self.watches.get(*index);
+            watch.is_some_and(|watch| watch.request.previous)
+        };
+        let is_slow = match &targets {
+            Targets::Matches(matches, _) if matches.is_empty() => return,
+            _ if events.len() <= QUICK_ROWS_MAX => false,
+            Targets::Matches(matches, _) => matches.iter().any(reads_row),
+            Targets::Unknown | Targets::All(..) => true,
+        };
+        self.jobs.push_back(Job::FanOut(FanOut {
+            encoded: vec![[None, None]; events.len()],
+            transaction,
+            is_slow,
+            targets,
+        }));
+    }
+
+    fn targets(&mut self, events: &[Event]) -> Targets {
+        let mut matches = Vec::new();
+        let found = (0..).zip(events).try_for_each(|(at, event)| {
             let mut matched = |index: u32| {
-                if let Some(watch) = &mut all[index as usize]
-                    && watch.state == State::Current
-                    && watch.next <= transaction.main
-                    && wants(&watch.request, &event.row)
-                {
-                    if watch.matched.is_empty() {
-                        touched.push(index);
-                    }
-                    watch.matched.push(at as u32);
+                matches.push((index, at));
+                match matches.len() > MATCHES_MAX {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
                 }
             };
-            if let Some(points) = watches.points.get(&event.row.key) {
-                points.iter().copied().for_each(&mut matched);
+            if let Some(points) = self.points.get(&event.row.key) {
+                points.iter().copied().try_for_each(&mut matched)?;
             }
-            watches.ranges.stab(&event.row.key, &mut matched);
+            self.ranges.stab(&event.row.key, &mut matched)
+        });
+        self.cost += (2 * events.len() + matches.len()) as u64 * VISIT_NANOS;
+        if found.is_continue() {
+            // Ranges are found in random order, which must not decide who gets a stream's last room.
+            matches.sort_unstable();
+            return Targets::Matches(matches, 0);
         }
-        watches.fanned_out = watches.fanned_out.max(transaction.main);
+        let mut by_key: Vec<u32> = (0..events.len() as u32).collect();
+        by_key.sort_unstable_by_key(|at| &events[*at as usize].row.key);
+        Targets::All(0, by_key)
+    }
 
-        // Ranges are found in random order, which must not decide who gets a stream's last room.
-        touched.sort_unstable();
-        let mut plain = vec![None; transaction.events.len()];
-        let mut with_previous = vec![None; transaction.events.len()];
-        for index in touched.drain(..) {
-            let Some(watch) = &mut self.watches[index as usize] else {
-                continue;
-            };
-            let matched = std::mem::take(&mut watch.matched);
-            if !watch.sink.has_room() {
-                watch.next = transaction.main + i64::from(is_planted(Defect::EventWithoutRoomLost));
-                watch.state = State::Stalled;
-                continue;
+    /// Serves the next watch. `None` after the last.
+    pub(super) fn fan_out(&mut self, job: &mut FanOut) -> Option<()> {
+        let transaction = &job.transaction;
+        match &mut job.targets {
+            Targets::Unknown => job.targets = self.targets(&transaction.events),
+            Targets::Matches(matches, done) => {
+                let own = matches[*done..].chunk_by(|a, b| a.0 == b.0).next()?;
+                *done += own.len();
+                let events = own.iter().map(|(_, at)| *at);
+                self.feed(own[0].0, events, transaction, &mut job.encoded);
             }
-            let events: Vec<Bytes> = matched
-                .iter()
-                .map(|at| {
-                    let event = &transaction.events[*at as usize];
-                    let cached = if watch.request.previous {
-                        &mut with_previous[*at as usize]
-                    } else {
-                        &mut plain[*at as usize]
-                    };
-                    cached
-                        .get_or_insert_with(|| {
-                            encode_applied(
-                                &*self.history,
-                                self.encode,
-                                transaction.tenant,
-                                event,
-                                watch.request.previous,
-                            )
-                        })
-                        .clone()
-                })
-                .collect();
-            let bytes = length(&events);
-            if !watch.sink.has_room_for(bytes) {
-                watch.next = transaction.main;
-                watch.state = State::Stalled;
-                watch.waits_for = bytes;
-                continue;
+            Targets::All(next, by_key) => {
+                let index = self.next_watch(next)?;
+                let watch = self.watches.get(index);
+                let Some(watch) = watch.filter(|watch| watch.state == State::Current) else {
+                    return Some(());
+                };
+                let key = |at: &u32| &transaction.events[*at as usize].row.key[..];
+                let first = match watch.request.keys.bounds().0 {
+                    Bound::Included(start) => by_key.partition_point(|at| key(at) < start),
+                    Bound::Excluded(start) => by_key.partition_point(|at| key(at) <= start),
+                    Bound::Unbounded => 0,
+                };
+                let rest = &by_key[first..];
+                let count = rest.partition_point(|at| watch.request.keys.contains(key(at)));
+                let mut own = rest[..count].to_vec();
+                own.sort_unstable();
+                self.feed(index, own.into_iter(), transaction, &mut job.encoded);
             }
-            watch.next = transaction.main + 1;
-            deliver(watch, events, transaction.main, self.limits.fragment_bytes);
         }
-        self.touched = touched;
+        Some(())
+    }
+
+    /// Delivers the events at these positions to a watch, as far as it wants them.
+    fn feed(
+        &mut self,
+        index: u32,
+        positions: impl ExactSizeIterator<Item = u32>,
+        transaction: &Transaction,
+        encoded: &mut [[Option<Bytes>; 2]],
+    ) {
+        let (main, count) = (transaction.main, positions.len());
+        let most = self.delivery_bytes_max();
+        self.cost += count as u64 * VISIT_NANOS;
+        let Some(watch) = self.watches.get_mut(index) else {
+            return;
+        };
+        let mut wanted = positions
+            .map(|at| (at as usize, &transaction.events[at as usize]))
+            .filter(|(_, event)| wants(&watch.request, &event.row))
+            .peekable();
+        if watch.state != State::Current || watch.next > main || wanted.peek().is_none() {
+            return;
+        }
+        self.cost += CHANGE_NANOS;
+        if !watch.sink.has_room() {
+            watch.next = main + i64::from(is_planted(Defect::EventWithoutRoomLost));
+            watch.state = State::Stalled;
+            return;
+        }
+        let previous = watch.request.previous;
+        let (mut events, mut bytes) = (Vec::with_capacity(count), 0);
+        while bytes <= most
+            && let Some((at, event)) = wanted.next()
+        {
+            let event = encoded[at][usize::from(previous)].get_or_insert_with(|| {
+                let new = encode_applied(&*self.history, self.encode, self.tenant, event, previous);
+                self.cost += new.len() as u64 / 4 + if previous { ROW_NANOS } else { 0 };
+                new
+            });
+            bytes += event.len();
+            events.push(event.clone());
+        }
+        if bytes > most {
+            self.end_too_long(index, main);
+        } else if watch.sink.has_room_for(bytes) {
+            watch.next = main + 1;
+            deliver(watch, events, main, self.limits.fragment_bytes);
+        } else {
+            watch.next = main;
+            watch.state = State::Stalled;
+            watch.waits_for = bytes;
+        }
     }
 }
 

@@ -1,22 +1,38 @@
-//! The watch hub: one thread that delivers transactions to watches, and feeds watches that are
-//! behind from the store.
+//! The watch hub: delivers transactions to watches, and feeds watches that are behind from the
+//! store.
+//!
+//! The watches of each account are a shard, with a backlog of its own. The hub distributes the
+//! inbox to the backlogs, and lets the shards work in turn. So a user with many watches delays only
+//! its own events.
 
+mod backlog;
 mod catch_up;
+mod charges;
+mod dispatch;
 mod fan_out;
 mod progress;
 mod register;
 mod revoke;
+mod shard;
+mod slab;
 
 use super::intervals::Intervals;
-use super::{EncodeEvent, History, Inbox, Message, SharedSink, StreamId, Wake, WatchRequest};
-use bytes::Bytes;
-use holdfast_auth::Caller;
+use super::{EncodeEvent, History, Inbox, Message, StreamId, Wake};
+use backlog::{Backlog, Position};
+use holdfast_accounts::{Account, FairQueue, Flow};
+use holdfast_auth::KeyRange;
 use holdfast_storage::TenantId;
-use holdfast_storage::planted::{Defect, is_planted};
-use revoke::Holder;
+use shard::Shard;
+use slab::Slab;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
+
+/// Estimated nanoseconds of work after which the hub wakes the streams and looks at the inbox again.
+const TURN_NANOS: u64 = 100_000;
+/// The same if only one account has watch streams.
+const LONE_TURN_NANOS: u64 = 4_000_000;
 
 /// The hub's limits.
 #[derive(Clone, Copy, Debug)]
@@ -29,71 +45,64 @@ pub struct HubLimits {
     pub progress_interval: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// Fed by the inbox.
-    Current,
-    /// Waits for a catch-up round.
-    Behind,
-    /// Behind, and its stream has no room.
-    Stalled,
-}
-
-struct Watch {
-    stream: StreamId,
-    tenant: TenantId,
-    request: WatchRequest,
-    caller: Caller,
-    /// The next revision to deliver: everything before it was delivered, or does not match the
-    /// watch.
-    next: i64,
-    state: State,
-    /// The length of an answer for which the sink had no memory; 0 if there is none. Avoids
-    /// encoding it again and again.
-    waits_for: usize,
-    /// Whether something was delivered since the last progress tick.
-    active: bool,
-    sink: SharedSink,
-    /// See [`TenantWatches::turns`].
-    turn: u64,
-    /// Its position among the watches of its key, if it watches a single one.
-    place: u32,
-    /// The matching events of the current transaction; empty between transactions.
-    matched: Vec<u32>,
-}
-
-struct Stream {
-    tenant: TenantId,
-    sink: SharedSink,
-    /// Ordered by id, so that the same requests lead to the same answers in the same order.
-    watches: BTreeMap<i64, u32>,
-    next_id: i64,
-    /// A progress request that waits until everything up to this revision was fanned out.
-    progress_at: Option<i64>,
-}
-
+/// The tenant of some shards.
 #[derive(Default)]
-struct TenantWatches {
-    /// Open streams.
-    streams: usize,
-    points: HashMap<Bytes, Vec<u32>>,
-    ranges: Intervals,
-    /// All watches, by their holders.
-    holders: BTreeSet<(Holder, u32)>,
-    /// Everything up to here was fanned out.
-    fanned_out: i64,
-    /// The highest revision that catch-up may read: the one published before the inbox was taken.
-    /// Everything that ends watches up to there has been handled. So no watch gets events from the
-    /// store that came after the end of its permission.
-    readable: i64,
-    /// Up to this revision, only the store may have the events: the inbox dropped them, or did not
-    /// collect them because there were no watches.
-    unfed: i64,
-    behind: BTreeSet<(i64, u32)>,
-    /// The same watches by the turn that each got when it was last served, so that a watch that is
-    /// far behind cannot block the others.
-    turns: BTreeSet<(u64, u32)>,
-    next_turn: u64,
+struct TenantShards {
+    /// By the number of their account.
+    shards: BTreeMap<u64, u32>,
+    /// The [`Slot::hull`] of each, so that a change costs nothing for users with other keys.
+    hulls: Intervals,
+    /// How far the inbox was distributed.
+    position: Position,
+    watches: Arc<AtomicUsize>,
+}
+
+/// A shard, and what waits for it.
+struct Slot {
+    tenant: TenantId,
+    account: Option<Arc<Account>>,
+    /// `None` while the [`SlowLane`] has it.
+    shard: Option<Box<Shard>>,
+    backlog: Backlog,
+    /// A range with all keys that were ever watched in the shard.
+    hull: Option<KeyRange>,
+    open_streams: usize,
+    /// Whether it is in [`Hub::ready`].
+    is_ready: bool,
+    /// Its part of [`Hub::load`].
+    load: (usize, usize),
+}
+
+impl Slot {
+    fn flow(&self) -> Flow {
+        match &self.account {
+            Some(account) => account.flow(),
+            None => Flow::new(self.tenant.0.into(), 0),
+        }
+    }
+}
+
+/// A shard and its number, on the way between two threads.
+type Lent = (u32, Box<Shard>);
+
+/// Does the work that reads much from the store, and so cannot be divided into short turns.
+pub struct SlowLane {
+    work: mpsc::Receiver<Lent>,
+    done: mpsc::Sender<Lent>,
+    inbox: Arc<Inbox>,
+}
+
+impl SlowLane {
+    /// Runs until the hub is dropped.
+    pub fn run(self) {
+        for (id, mut shard) in self.work {
+            shard.continue_job(LONE_TURN_NANOS);
+            if self.done.send((id, shard)).is_err() {
+                return;
+            }
+            self.inbox.push(Message::Continue);
+        }
+    }
 }
 
 /// The hub. [`Hub::run`] drives it on a thread; [`Hub::step`] does one round, for tests and
@@ -104,19 +113,23 @@ pub struct Hub {
     wake: Arc<dyn Wake>,
     encode: EncodeEvent,
     limits: HubLimits,
-    watches: Vec<Option<Watch>>,
-    free: Vec<u32>,
-    streams: HashMap<StreamId, Stream>,
-    /// The tenants that have a stream.
-    tenants: HashMap<TenantId, TenantWatches>,
+    slots: Slab<Slot>,
+    /// The slots of the open streams.
+    streams: HashMap<StreamId, u32>,
+    /// The tenants that have a shard.
+    tenants: HashMap<TenantId, TenantShards>,
     /// Those whose published revision may have changed since it was read, or that have watches
     /// behind. There may be thousands of tenants, and most of them are idle.
     active: BTreeSet<TenantId>,
-    touched: Vec<u32>,
-    /// Streams with a waiting progress request.
-    asking: Vec<StreamId>,
-    /// The memory of all watches in bytes.
-    bytes: usize,
+    /// The slots that have work.
+    ready: FairQueue<u32>,
+    /// The slots that need [`backlog::Work::Upkeep`] in this round or the next.
+    unsettled: BTreeSet<u32>,
+    /// Bytes of the transactions in all backlogs.
+    backlog_bytes: usize,
+    /// All watches, and those that are behind.
+    load: (usize, usize),
+    slow_lane: Option<(mpsc::Sender<Lent>, mpsc::Receiver<Lent>)>,
     next_tick: Instant,
     stopped: bool,
 }
@@ -128,16 +141,6 @@ struct Published {
     through: i64,
     /// The current revision. Events up to there arrive within microseconds.
     revision: i64,
-}
-
-impl TenantWatches {
-    /// Queues a watch for the catch-up rounds.
-    fn wait(&mut self, watch: &mut Watch, index: u32) {
-        watch.turn = self.next_turn;
-        self.next_turn += 1;
-        self.behind.insert((watch.next, index));
-        self.turns.insert((watch.turn, index));
-    }
 }
 
 impl Hub {
@@ -156,17 +159,26 @@ impl Hub {
             wake,
             encode,
             limits,
-            watches: Vec::new(),
-            free: Vec::new(),
+            slots: Slab::default(),
             streams: HashMap::new(),
             tenants: HashMap::new(),
             active: BTreeSet::new(),
-            touched: Vec::new(),
-            asking: Vec::new(),
-            bytes: 0,
+            ready: FairQueue::default(),
+            unsettled: BTreeSet::new(),
+            backlog_bytes: 0,
+            load: (0, 0),
+            slow_lane: None,
             next_tick: now + limits.progress_interval,
             stopped: false,
         }
+    }
+
+    /// Separates the slow work, for another thread. Otherwise the hub does it itself.
+    pub fn slow_lane(&mut self) -> SlowLane {
+        let ((lend, work), (done, returned)) = (mpsc::channel(), mpsc::channel());
+        self.slow_lane = Some((lend, returned));
+        let inbox = self.inbox.clone();
+        SlowLane { work, done, inbox }
     }
 
     /// Runs until [`Message::Stop`].
@@ -179,7 +191,7 @@ impl Hub {
         }
     }
 
-    /// Processes the inbox and one catch-up round. Returns whether there is more work.
+    /// Distributes the inbox, and works for one turn. Returns whether there is more work.
     pub fn step(&mut self, now: Instant) -> bool {
         // Read before the inbox is taken, which then has everything published by now.
         let published: Vec<Published> = std::mem::take(&mut self.active)
@@ -190,192 +202,92 @@ impl Hub {
                 revision: self.history.revision(tenant),
             })
             .collect();
-        let behind = published
-            .iter()
-            .filter_map(|published| self.tenants.get(&published.tenant))
-            .map(|watches| watches.behind.len());
-        let taken = self
-            .inbox
-            .take(self.watches.len() - self.free.len(), behind.sum());
+        let taken = self.inbox.take(self.load.0, self.load.1);
         if taken.overflowed {
             self.all_fall_behind();
         }
         for message in taken.messages {
-            self.handle(message);
+            self.dispatch(message);
         }
         for published in published {
-            if let Some(watches) = self.tenants.get_mut(&published.tenant) {
-                watches.fanned_out = watches.fanned_out.max(published.through);
-                watches.readable = published.through;
-                if published.through < published.revision || !watches.behind.is_empty() {
+            if let Some(TenantShards { position, .. }) = self.tenants.get_mut(&published.tenant) {
+                position.fanned_out = position.fanned_out.max(published.through);
+                position.readable = published.through;
+                if published.through < published.revision {
                     self.active.insert(published.tenant);
                 }
             }
         }
-        let mut more = self.catch_up();
-        more |= self.answer_progress();
-        if now >= self.next_tick {
-            self.tick();
+        let is_tick = now >= self.next_tick;
+        if is_tick {
             self.next_tick = now + self.limits.progress_interval;
         }
+        self.queue_upkeep(is_tick);
+        self.work();
         self.wake.wake();
-        more
+        !self.ready.is_empty() || !self.unsettled.is_empty()
     }
 
-    fn handle(&mut self, message: Message) {
-        match message {
-            Message::Applied(transactions) => {
-                for transaction in transactions {
-                    self.active.insert(transaction.tenant);
-                    self.fan_out(&transaction);
-                }
-            }
-            Message::Open {
-                stream,
-                tenant,
-                sink,
-            } => {
-                self.tenants.entry(tenant).or_default().streams += 1;
-                self.active.insert(tenant);
-                self.streams.insert(
-                    stream,
-                    Stream {
-                        tenant,
-                        sink,
-                        watches: BTreeMap::new(),
-                        next_id: 0,
-                        progress_at: None,
-                    },
-                );
-            }
-            Message::Auth(notice) => self.revoke(&notice),
-            Message::Installed { .. } if is_planted(Defect::InstallNotToldToHub) => {}
-            Message::Installed { tenant, revision } => self.installed(tenant, revision),
-            Message::Create {
-                stream,
-                request,
-                caller,
-            } => {
-                self.create(stream, request, caller);
-                self.handled(stream);
-            }
-            Message::Refuse {
-                stream,
-                revision,
-                reason,
-            } => {
-                self.refuse(stream, revision, reason);
-                self.handled(stream);
-            }
-            Message::Cancel { stream, watch_id } => {
-                self.cancel(stream, watch_id);
-                self.handled(stream);
-            }
-            Message::Progress { stream } => {
-                if let Some(entry) = self.streams.get_mut(&stream)
-                    && !entry.watches.is_empty()
-                {
-                    let revision = self.history.revision(entry.tenant);
-                    if entry.progress_at.replace(revision).is_none() {
-                        self.asking.push(stream);
-                    }
-                }
-                self.handled(stream);
-            }
-            Message::Room { stream } => self.unstall(stream),
-            Message::Close { stream } => {
-                if let Some(stream) = self.streams.remove(&stream) {
-                    for watch in stream.watches.into_values() {
-                        self.remove(watch);
-                    }
-                    if let Some(watches) = self.tenants.get_mut(&stream.tenant) {
-                        watches.streams -= 1;
-                        if watches.streams == 0 {
-                            self.tenants.remove(&stream.tenant);
-                        }
-                    }
-                }
-            }
-            Message::Stop => self.stopped = true,
-        }
-    }
-
-    fn handled(&self, stream: StreamId) {
-        if let Some(stream) = self.streams.get(&stream) {
-            stream.sink.handled();
-        }
-    }
-
-    fn fall_behind(&mut self, index: u32, next: i64) {
-        let Some(watch) = &mut self.watches[index as usize] else {
-            return;
-        };
-        watch.next = next;
-        watch.state = if watch.sink.has_room() {
-            State::Behind
+    fn work(&mut self) {
+        let is_alone = self.slots.len() == 1;
+        let mut left = if is_alone {
+            LONE_TURN_NANOS
         } else {
-            State::Stalled
+            TURN_NANOS
         };
-        if watch.state == State::Behind
-            && let Some(watches) = self.tenants.get_mut(&watch.tenant)
+        while left > 0
+            && let Some((_, id)) = self.ready.pop()
         {
-            self.active.insert(watch.tenant);
-            watches.wait(watch, index);
-        }
-    }
-
-    /// The inbox has dropped transactions: everything after the last one that was fanned out must
-    /// be read from the store.
-    fn all_fall_behind(&mut self) {
-        for (tenant, watches) in &mut self.tenants {
-            watches.unfed = self.history.revision(*tenant);
-            self.active.insert(*tenant);
-        }
-        self.unfed_fall_behind();
-    }
-
-    /// A received state has replaced the previous one: its events up to `revision` that were not
-    /// fanned out yet never come through the inbox.
-    fn installed(&mut self, tenant: TenantId, revision: i64) {
-        if let Some(watches) = self.tenants.get_mut(&tenant) {
-            watches.unfed = watches.unfed.max(revision);
-            self.active.insert(tenant);
-            self.unfed_fall_behind();
-        }
-    }
-
-    /// Handles watches that are current, but lack events that only the store has.
-    fn unfed_fall_behind(&mut self) {
-        for index in 0..self.watches.len() {
-            if let Some(watch) = &self.watches[index]
-                && watch.state == State::Current
-            {
-                let (fanned_out, unfed) = self
-                    .tenants
-                    .get(&watch.tenant)
-                    .map_or((0, 0), |watches| (watches.fanned_out, watches.unfed));
-                let next = watch.next.max(fanned_out + 1);
-                if next <= unfed {
-                    self.fall_behind(index as u32, next);
+            let Some(slot) = self.slots.get_mut(id) else {
+                continue;
+            };
+            slot.is_ready = false;
+            let Some(mut shard) = slot.shard.take() else {
+                continue;
+            };
+            let slow_lane = self.slow_lane.as_ref().filter(|_| !is_alone);
+            self.backlog_bytes -= slot.backlog.bytes();
+            let is_slow = shard.work(&mut slot.backlog, left, slow_lane.is_some());
+            self.backlog_bytes += slot.backlog.bytes();
+            left = left.saturating_sub(shard.cost.max(1));
+            match slow_lane.filter(|_| is_slow) {
+                Some((lend, _)) => {
+                    if let Err(mpsc::SendError(lent)) = lend.send((id, shard)) {
+                        // Its thread was never started.
+                        self.slow_lane = None;
+                        self.end_turn(lent);
+                    }
                 }
+                None => self.end_turn((id, shard)),
             }
         }
     }
 
-    fn unstall(&mut self, stream: StreamId) {
-        let Some(stream) = self.streams.get(&stream) else {
+    /// Charges a shard for its work, and queues it again if it has more.
+    fn end_turn(&mut self, (id, mut shard): Lent) {
+        let Some(slot) = self.slots.get_mut(id) else {
             return;
         };
-        for index in stream.watches.values() {
-            if let Some(watch) = &mut self.watches[*index as usize]
-                && watch.state == State::Stalled
-            {
-                watch.state = State::Behind;
-                if let Some(watches) = self.tenants.get_mut(&watch.tenant) {
-                    self.active.insert(watch.tenant);
-                    watches.wait(watch, *index);
-                }
-            }
+        self.ready
+            .charge(slot.flow(), std::mem::take(&mut shard.cost));
+        let rows = std::mem::take(&mut shard.rows_read);
+        if let Some(account) = slot.account.as_ref().filter(|_| rows > 0) {
+            account.spend(rows);
+        }
+        let before = std::mem::replace(&mut slot.load, shard.load());
+        self.load.0 = self.load.0 - before.0 + slot.load.0;
+        self.load.1 = self.load.1 - before.1 + slot.load.1;
+        if shard.needs_upkeep() {
+            self.unsettled.insert(id);
+            self.active.insert(slot.tenant);
+        }
+        let has_work = !shard.jobs.is_empty() || !slot.backlog.is_empty();
+        slot.shard = Some(shard);
+        if has_work {
+            slot.is_ready = true;
+            self.ready.push(slot.flow(), id);
+        } else if slot.open_streams == 0 {
+            self.remove_slot(id);
         }
     }
 }

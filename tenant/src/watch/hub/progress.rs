@@ -1,69 +1,72 @@
 //! Progress notifications, on request and periodically.
 
-use super::{Hub, State};
-use crate::watch::{Delivery, DeliveryKind};
+use super::shard::{CHANGE_NANOS, Job, Shard, State};
+use crate::watch::{Delivery, DeliveryKind, StreamId};
 
-impl Hub {
-    /// Answers progress requests whose revision was fanned out. Returns whether one still waits for
-    /// the inbox.
-    pub(super) fn answer_progress(&mut self) -> bool {
-        let mut waiting = Vec::new();
-        for id in std::mem::take(&mut self.asking) {
-            // A stream may have ended since it asked.
-            let Some(stream) = self.streams.get_mut(&id) else {
-                continue;
-            };
-            let Some(at) = stream.progress_at else {
-                continue;
-            };
-            let fanned_out = self
-                .tenants
-                .get(&stream.tenant)
-                .map_or(0, |watches| watches.fanned_out);
-            if fanned_out < at {
-                // The transaction is applied, but its events are not in the inbox yet. They arrive
-                // within microseconds.
-                waiting.push(id);
-                continue;
-            }
-            stream.progress_at = None;
-            let synced = !stream.watches.is_empty()
-                && stream.watches.values().all(|index| {
-                    self.watches[*index as usize].as_ref().is_some_and(|watch| {
-                        watch.state == State::Current && watch.next <= fanned_out + 1
-                    })
-                });
-            if synced {
-                stream.sink.push(Delivery {
-                    watch_id: -1,
-                    revision: fanned_out,
-                    kind: DeliveryKind::Progress,
-                });
+impl Shard {
+    pub(super) fn ask_progress(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id)
+            && !stream.watches.is_empty()
+        {
+            let revision = self.history.revision(self.tenant);
+            if stream.progress_at.replace(revision).is_none() {
+                self.asking.push(id);
             }
         }
-        self.asking = waiting;
-        !self.asking.is_empty()
     }
 
-    pub(super) fn tick(&mut self) {
-        for watch in self.watches.iter_mut().flatten() {
-            let idle = !std::mem::take(&mut watch.active);
-            let fanned_out = self
-                .tenants
-                .get(&watch.tenant)
-                .map_or(0, |watches| watches.fanned_out);
-            if watch.request.progress
-                && idle
-                && watch.state == State::Current
-                && watch.next <= fanned_out + 1
-                && watch.sink.has_room()
-            {
-                watch.sink.push(Delivery {
-                    watch_id: watch.request.id,
-                    revision: fanned_out,
-                    kind: DeliveryKind::Progress,
-                });
+    /// Begins to answer the progress requests whose revision was fanned out.
+    pub(super) fn begin_progress(&mut self) {
+        self.asking.retain(|id| {
+            // A stream may have ended since it asked.
+            let Some(stream) = self.streams.get_mut(id) else {
+                return false;
+            };
+            if stream.progress_at.is_some_and(|at| self.fanned_out < at) {
+                // The transaction is applied, but its events have not arrived yet.
+                return true;
             }
+            stream.progress_at = None;
+            self.jobs.push_back(Job::Progress(*id, -1));
+            false
+        });
+    }
+
+    /// Checks that the stream's next watch is up to date, and answers after the last one.
+    pub(super) fn check_progress(&mut self, id: StreamId, last: &mut i64) -> Option<()> {
+        if let Some(index) = self.next_of_stream(id, last) {
+            let watch = self.watches.get(index)?;
+            let is_synced = watch.state == State::Current && watch.next <= self.fanned_out + 1;
+            return is_synced.then_some(());
+        }
+        let stream = self.streams.get(&id)?;
+        if !stream.watches.is_empty() {
+            stream.sink.push(Delivery {
+                watch_id: -1,
+                revision: self.fanned_out,
+                kind: DeliveryKind::Progress,
+            });
+        }
+        None
+    }
+
+    pub(super) fn tick(&mut self, index: u32) {
+        let Some(watch) = self.watches.get_mut(index) else {
+            return;
+        };
+        let idle = !std::mem::take(&mut watch.active);
+        if watch.request.progress
+            && idle
+            && watch.state == State::Current
+            && watch.next <= self.fanned_out + 1
+            && watch.sink.has_room()
+        {
+            self.cost += CHANGE_NANOS;
+            watch.sink.push(Delivery {
+                watch_id: watch.request.id,
+                revision: self.fanned_out,
+                kind: DeliveryKind::Progress,
+            });
         }
     }
 }

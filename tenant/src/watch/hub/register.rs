@@ -1,39 +1,32 @@
 //! Creates, ends and finds watches.
 
-use super::{Holder, Hub, State, Watch};
+use super::revoke::Holder;
+use super::shard::{ROW_NANOS, Shard, State, Watch};
 use crate::watch::{Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
 use holdfast_auth::{Caller, KeyRange};
-use holdfast_storage::TenantId;
+use std::sync::atomic::Ordering;
 
-/// Maximum bytes of all watches together. Each may have keys as long as a request, so a limit of
-/// their number is not enough.
-const WATCHES_BYTES_MAX: usize = 512 << 20;
-/// The size of a watch besides its keys, in bytes.
-const WATCH_BYTES: usize = 500;
-
-impl Hub {
+impl Shard {
     pub(super) fn create(
         &mut self,
         stream_id: StreamId,
         mut request: WatchRequest,
         caller: Caller,
     ) {
-        let tenant = self.streams.get(&stream_id).map(|stream| stream.tenant);
-        let has_max_watches = tenant.is_some_and(|tenant| self.has_max_watches(tenant));
+        let has_max_watches =
+            self.of_tenant.load(Ordering::Relaxed) >= self.history.max_watches(self.tenant);
         let Some(stream) = self.streams.get_mut(&stream_id) else {
             return;
         };
-        let current = self.history.revision(stream.tenant);
+        let current = self.history.revision(self.tenant);
         // Checked again, because a change that was applied since the server's check may have passed
         // the inbox before this request.
-        let permission = self
-            .history
-            .may_watch(stream.tenant, &caller, &request.keys);
+        let permission = self.history.may_watch(self.tenant, &caller, &request.keys);
         let refusal = if let Err(denied) = permission {
             Some(denial_reason(denied))
         } else if stream.watches.len() >= self.limits.watches_per_stream {
             Some("etcdserver: too many watches on the stream".to_owned())
-        } else if has_max_watches || self.bytes + watch_bytes(&request.keys) > WATCHES_BYTES_MAX {
+        } else if has_max_watches {
             Some("etcdserver: too many watches".to_owned())
         } else if request.start < 0 {
             Some("etcdserver: mvcc: required revision has been compacted".to_owned())
@@ -44,7 +37,9 @@ impl Hub {
         } else if request.id != 0 && stream.watches.contains_key(&request.id) {
             Some("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
         } else {
-            None
+            let charges = self.charges.as_mut();
+            let refused = charges.and_then(|charges| charges.add(&request.keys).err());
+            refused.map(|over| format!("etcdserver: too many watches: {over}"))
         };
         if let Some(reason) = refusal {
             return self.refuse(stream_id, current, reason);
@@ -66,49 +61,46 @@ impl Hub {
         } else {
             request.start
         };
-        let index = self.free.pop().unwrap_or(self.watches.len() as u32);
-        stream.watches.insert(request.id, index);
-        let mut watch = Watch {
+        let sink = stream.sink.clone();
+        let index = self.insert(Watch {
             stream: stream_id,
-            tenant: stream.tenant,
             next,
             state: State::Current,
             waits_for: 0,
             active: false,
-            sink: stream.sink.clone(),
+            sink,
             turn: 0,
             place: 0,
-            matched: Vec::new(),
             request,
             caller,
-        };
-        self.bytes += watch_bytes(&watch.request.keys);
-        let watches = self.tenants.entry(watch.tenant).or_default();
-        watches.holders.insert((Holder::of(&watch.caller), index));
-        match &watch.request.keys {
-            KeyRange::Point(key) => {
-                let list = watches.points.entry(key.clone()).or_default();
-                watch.place = list.len() as u32;
-                list.push(index);
-            }
-            keys => watches.ranges.insert(keys, index),
-        }
-        let behind = next <= current;
-        if index as usize == self.watches.len() {
-            self.watches.push(Some(watch));
-        } else {
-            self.watches[index as usize] = Some(watch);
-        }
-        if behind {
-            watches.unfed = watches.unfed.max(current);
+        });
+        if next <= current {
+            self.unfed = self.unfed.max(current);
             self.fall_behind(index, next);
         }
     }
 
-    fn has_max_watches(&self, tenant: TenantId) -> bool {
-        let watches = self.tenants.get(&tenant);
-        let count = watches.map_or(0, |watches| watches.holders.len());
-        count >= self.history.max_watches(tenant)
+    fn insert(&mut self, mut watch: Watch) -> u32 {
+        self.of_tenant.fetch_add(1, Ordering::Relaxed);
+        *self.holders.entry(Holder::of(&watch.caller)).or_default() += 1;
+        let (stream, id) = (watch.stream, watch.request.id);
+        let index;
+        match watch.request.keys.clone() {
+            KeyRange::Point(key) => {
+                let list = self.points.entry(key).or_default();
+                watch.place = list.len() as u32;
+                index = self.watches.insert(watch);
+                list.push(index);
+            }
+            keys => {
+                index = self.watches.insert(watch);
+                self.ranges.insert(&keys, index);
+            }
+        }
+        if let Some(stream) = self.streams.get_mut(&stream) {
+            stream.watches.insert(id, index);
+        }
+        index
     }
 
     pub(super) fn refuse(&self, stream: StreamId, revision: i64, reason: String) {
@@ -128,7 +120,7 @@ impl Hub {
         if let Some(index) = stream.watches.remove(&watch_id) {
             stream.sink.push(Delivery {
                 watch_id,
-                revision: self.history.revision(stream.tenant),
+                revision: self.history.revision(self.tenant),
                 kind: DeliveryKind::Canceled {
                     compacted: 0,
                     reason: String::new(),
@@ -140,43 +132,59 @@ impl Hub {
 
     /// Removes a watch that its stream has removed already.
     pub(super) fn remove(&mut self, index: u32) {
-        let Some(watch) = self.watches[index as usize].take() else {
+        let Some(watch) = self.watches.remove(index) else {
             return;
         };
-        self.free.push(index);
-        self.bytes -= watch_bytes(&watch.request.keys);
-        if let Some(watches) = self.tenants.get_mut(&watch.tenant) {
-            match &watch.request.keys {
-                KeyRange::Point(key) => {
-                    if let Some(list) = watches.points.get_mut(key)
-                        && (watch.place as usize) < list.len()
-                    {
-                        // Thousands of watches may have the same key, and end together.
-                        list.swap_remove(watch.place as usize);
-                        match list.get(watch.place as usize) {
-                            Some(moved) => {
-                                if let Some(moved) = &mut self.watches[*moved as usize] {
-                                    moved.place = watch.place;
-                                }
+        self.cost += ROW_NANOS;
+        self.of_tenant.fetch_sub(1, Ordering::Relaxed);
+        if let Some(charges) = &mut self.charges {
+            charges.remove(&watch.request.keys);
+        }
+        match &watch.request.keys {
+            KeyRange::Point(key) => {
+                if let Some(list) = self.points.get_mut(key)
+                    && (watch.place as usize) < list.len()
+                {
+                    // Thousands of watches may have the same key, and end together.
+                    list.swap_remove(watch.place as usize);
+                    match list.get(watch.place as usize) {
+                        Some(moved) => {
+                            if let Some(moved) = self.watches.get_mut(*moved) {
+                                moved.place = watch.place;
                             }
-                            None if list.is_empty() => {
-                                watches.points.remove(key);
-                            }
-                            None => {}
                         }
+                        None if list.is_empty() => {
+                            self.points.remove(key);
+                        }
+                        None => {}
                     }
                 }
-                keys => watches.ranges.remove(keys, index),
             }
-            watches.holders.remove(&(Holder::of(&watch.caller), index));
-            watches.behind.remove(&(watch.next, index));
-            watches.turns.remove(&(watch.turn, index));
+            keys => self.ranges.remove(keys, index),
         }
+        let holder = Holder::of(&watch.caller);
+        match self.holders.get_mut(&holder) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.holders.remove(&holder)),
+        }
+        self.behind.remove(&(watch.next, index));
+        self.turns.remove(&(watch.turn, index));
+        if self.watches.len() == 0 {
+            // Releases the memory of unused places.
+            (self.watches, self.points, self.ranges) = Default::default();
+        }
+    }
+
+    /// Ends a watch whose events of one revision do not fit into memory. Clients react to a compacted
+    /// revision by reading the current state, which is the only way to continue.
+    pub(super) fn end_too_long(&mut self, index: u32, revision: i64) {
+        let reason = "etcdserver: the events of one revision exceed the server's memory budget";
+        self.end(index, 0, revision + 1, reason.to_owned());
     }
 
     /// Ends a watch without a request of its client.
     pub(super) fn end(&mut self, index: u32, revision: i64, compacted: i64, reason: String) {
-        let Some(watch) = &self.watches[index as usize] else {
+        let Some(watch) = self.watches.get(index) else {
             return;
         };
         watch.sink.push(Delivery {
@@ -190,14 +198,4 @@ impl Hub {
         }
         self.remove(index);
     }
-}
-
-fn watch_bytes(keys: &KeyRange) -> usize {
-    let keys = match keys {
-        KeyRange::Point(key) => key.len(),
-        KeyRange::Span { start, end } => start.len() + end.len(),
-        KeyRange::From(start) => start.len(),
-        KeyRange::All => 0,
-    };
-    WATCH_BYTES + keys
 }

@@ -1,13 +1,15 @@
 //! Revocation: a change of users or roles ends the watches that have lost their permission, before
 //! any later event is delivered.
 
-use super::Hub;
+use super::shard::{CHANGE_NANOS, Job, Shard};
 use crate::watch::permission::{
     PERMISSION_UNSURE, TOO_MANY_CHANGES, denial_reason, may_watch, was_permitted_throughout,
 };
 use crate::watch::{AuthNotice, Rights};
 use holdfast_auth::{Affected, Caller, Denied, UserId};
 use holdfast_storage::planted::{Defect, is_planted};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The holder by which watches are found when users or roles change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,57 +31,67 @@ impl Holder {
     }
 }
 
-impl Hub {
-    pub(super) fn revoke(&mut self, notice: &AuthNotice) {
-        let Some(watches) = self.tenants.get(&notice.tenant) else {
-            return;
-        };
+impl Shard {
+    pub(super) fn begin_revoke(&mut self, notice: Arc<AuthNotice>) {
         if is_planted(Defect::RevocationForgotten) {
             return;
         }
-        let of = |holder: Holder| {
-            let held = watches.holders.range((holder, 0)..=(holder, u32::MAX));
-            held.map(|(_, index)| *index)
-        };
-        let everyone = || watches.holders.iter().map(|(_, index)| *index).collect();
-        let concerned: Vec<u32> = match &notice.rights {
-            Rights::Unknown | Rights::Replaced { .. } => everyone(),
-            Rights::NewUser(_) => of(Holder::External).collect(),
+        let external = || Some(vec![Holder::External]);
+        let concerned = match &notice.rights {
+            Rights::Unknown | Rights::Replaced { .. } => None,
+            Rights::NewUser(_) => external(),
             Rights::Changed { affected, .. } => match affected {
                 Affected::Nobody => return,
-                Affected::Everyone => everyone(),
-                Affected::NamedLike(_) => of(Holder::External).collect(),
+                Affected::Everyone => None,
+                Affected::NamedLike(_) => external(),
                 Affected::Some { users, roles } => {
-                    let users = users.iter().flat_map(|(id, _)| of(Holder::User(*id)));
-                    let external = (!roles.is_empty()).then(|| of(Holder::External));
-                    users.chain(external.into_iter().flatten()).collect()
+                    self.cost += users.len() as u64;
+                    let users = users.iter().map(|(id, _)| Holder::User(*id));
+                    let external = (!roles.is_empty()).then_some(Holder::External);
+                    Some(users.chain(external).collect())
                 }
             },
         };
-        for index in concerned {
-            let Some(watch) = &self.watches[index as usize] else {
-                continue;
-            };
-            let (caller, keys) = (&watch.caller, &watch.request.keys);
-            let reason = match &notice.rights {
-                Rights::Unknown => TOO_MANY_CHANGES.to_owned(),
-                Rights::NewUser(name) => match caller {
-                    Caller::External { subject, .. } if subject == name => {
-                        denial_reason(Denied::InvalidToken)
-                    }
-                    _ => continue,
-                },
-                Rights::Changed { state, .. } => match may_watch(state, caller, keys) {
-                    Ok(()) => continue,
-                    Err(denied) => denial_reason(denied),
-                },
-                Rights::Replaced { before, after } => match may_watch(after, caller, keys) {
-                    Ok(()) if was_permitted_throughout(before, after, caller) => continue,
-                    Ok(()) => PERMISSION_UNSURE.to_owned(),
-                    Err(denied) => denial_reason(denied),
-                },
-            };
-            self.end(index, notice.revision, 0, reason);
+        let is_here = |holder: &Holder| self.holders.contains_key(holder);
+        let holders = concerned.map(|all| all.into_iter().filter(is_here).collect());
+        if !holders.as_ref().is_some_and(BTreeSet::is_empty) {
+            self.jobs.push_back(Job::Revoke(notice, holders, 0));
         }
+    }
+
+    /// Ends a watch of one of `holders` if it has lost its permission.
+    pub(super) fn revoke(
+        &mut self,
+        index: u32,
+        notice: &AuthNotice,
+        holders: Option<&BTreeSet<Holder>>,
+    ) {
+        let Some(watch) = self.watches.get(index) else {
+            return;
+        };
+        if holders.is_some_and(|holders| !holders.contains(&Holder::of(&watch.caller))) {
+            return;
+        }
+        self.cost += CHANGE_NANOS;
+        let (caller, keys) = (&watch.caller, &watch.request.keys);
+        let reason = match &notice.rights {
+            Rights::Unknown => TOO_MANY_CHANGES.to_owned(),
+            Rights::NewUser(name) => match caller {
+                Caller::External { subject, .. } if subject == name => {
+                    denial_reason(Denied::InvalidToken)
+                }
+                _ => return,
+            },
+            Rights::Changed { state, .. } => match may_watch(state, caller, keys) {
+                Ok(()) => return,
+                Err(denied) => denial_reason(denied),
+            },
+            Rights::Replaced { before, after } => match may_watch(after, caller, keys) {
+                Ok(()) if was_permitted_throughout(before, after, caller) => return,
+                Ok(()) => PERMISSION_UNSURE.to_owned(),
+                Err(denied) => denial_reason(denied),
+            },
+        };
+        self.end(index, notice.revision, 0, reason);
     }
 }

@@ -1,0 +1,347 @@
+//! The watches of one account. Work that visits many of them is a job, which can be interrupted.
+
+use super::HubLimits;
+use super::backlog::{Backlog, Work};
+use super::charges::WatchCharges;
+use super::fan_out::FanOut;
+use super::revoke::Holder;
+use super::slab::Slab;
+use crate::watch::intervals::Intervals;
+use crate::watch::{AuthNotice, EncodeEvent, History, Message, SharedSink, StreamId, WatchRequest};
+use bytes::Bytes;
+use holdfast_accounts::Account;
+use holdfast_auth::Caller;
+use holdfast_storage::TenantId;
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+/// Estimated nanoseconds to look at a watch or an event. The hub has no clock, so that the same
+/// messages always lead to the same deliveries.
+pub(super) const VISIT_NANOS: u64 = 30;
+/// The same for a delivery, or for a change of a watch's state.
+pub(super) const CHANGE_NANOS: u64 = 300;
+/// The same for a row from the store, and for a request of a stream.
+pub(super) const ROW_NANOS: u64 = 1_500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// Fed by the inbox.
+    Current,
+    /// Waits for a catch-up round.
+    Behind,
+    /// Behind, and its stream has no room.
+    Stalled,
+}
+
+pub(super) struct Watch {
+    pub(super) stream: StreamId,
+    pub(super) request: WatchRequest,
+    pub(super) caller: Caller,
+    /// The next revision to deliver: everything before it was delivered, or does not match the
+    /// watch.
+    pub(super) next: i64,
+    pub(super) state: State,
+    /// The length of an answer for which the sink had no memory; 0 if there is none. Avoids
+    /// encoding it again and again.
+    pub(super) waits_for: usize,
+    /// Whether something was delivered since the last progress tick.
+    pub(super) active: bool,
+    pub(super) sink: SharedSink,
+    /// See [`Shard::turns`].
+    pub(super) turn: u64,
+    /// Its position among the watches of its key, if it watches a single one.
+    pub(super) place: u32,
+}
+
+pub(super) struct Stream {
+    pub(super) sink: SharedSink,
+    /// Ordered by id, so that the same requests lead to the same answers in the same order.
+    pub(super) watches: BTreeMap<i64, u32>,
+    pub(super) next_id: i64,
+    /// A progress request that waits until everything up to this revision was fanned out.
+    pub(super) progress_at: Option<i64>,
+}
+
+/// Work that has begun. The last field is the number or id of the watch with which it continues.
+pub(super) enum Job {
+    FanOut(FanOut),
+    CatchUp,
+    /// With the holders that it concerns; `None` for all.
+    Revoke(Arc<AuthNotice>, Option<BTreeSet<Holder>>, u32),
+    FallBehind(u32),
+    Tick(u32),
+    Unstall(StreamId, i64),
+    Progress(StreamId, i64),
+    Close(StreamId),
+}
+
+pub(super) struct Shard {
+    pub(super) tenant: TenantId,
+    pub(super) history: Arc<dyn History>,
+    pub(super) encode: EncodeEvent,
+    pub(super) limits: HubLimits,
+    /// The number of watches in all shards of the tenant.
+    pub(super) of_tenant: Arc<AtomicUsize>,
+    /// `None` without an account.
+    pub(super) charges: Option<WatchCharges>,
+    pub(super) watches: Slab<Watch>,
+    pub(super) streams: HashMap<StreamId, Stream>,
+    pub(super) points: HashMap<Bytes, Vec<u32>>,
+    pub(super) ranges: Intervals,
+    /// The number of watches of each holder.
+    pub(super) holders: BTreeMap<Holder, usize>,
+    /// See [`super::backlog::Position`].
+    pub(super) fanned_out: i64,
+    pub(super) readable: i64,
+    /// Up to this revision, only the store may have the events: they were dropped, or not collected
+    /// because there were no watches.
+    pub(super) unfed: i64,
+    pub(super) behind: BTreeSet<(i64, u32)>,
+    /// The same watches by the turn that each got when it was last served, so that a watch that is
+    /// far behind cannot block the others.
+    pub(super) turns: BTreeSet<(u64, u32)>,
+    next_turn: u64,
+    /// Streams with a waiting progress request.
+    pub(super) asking: Vec<StreamId>,
+    /// All are finished before the next work of the backlog begins.
+    pub(super) jobs: VecDeque<Job>,
+    /// Estimated nanoseconds of work in this turn.
+    pub(super) cost: u64,
+    /// Rows that catch-up has read in this turn.
+    pub(super) rows_read: u64,
+}
+
+impl Shard {
+    pub(super) fn new(
+        tenant: TenantId,
+        history: Arc<dyn History>,
+        encode: EncodeEvent,
+        limits: HubLimits,
+        of_tenant: Arc<AtomicUsize>,
+        account: Option<&Arc<Account>>,
+    ) -> Shard {
+        Shard {
+            tenant,
+            history,
+            encode,
+            limits,
+            of_tenant,
+            charges: account.map(WatchCharges::new),
+            watches: Slab::default(),
+            streams: HashMap::new(),
+            points: HashMap::new(),
+            ranges: Intervals::default(),
+            holders: BTreeMap::new(),
+            fanned_out: 0,
+            readable: 0,
+            unfed: 0,
+            behind: BTreeSet::new(),
+            turns: BTreeSet::new(),
+            next_turn: 0,
+            asking: Vec::new(),
+            jobs: VecDeque::new(),
+            cost: 0,
+            rows_read: 0,
+        }
+    }
+
+    /// The number of its watches, and of those that are behind.
+    pub(super) fn load(&self) -> (usize, usize) {
+        (self.watches.len(), self.behind.len())
+    }
+
+    /// The most bytes that a stream can ever have room for.
+    pub(super) fn delivery_bytes_max(&self) -> usize {
+        let charges = self.charges.as_ref();
+        charges.map_or(usize::MAX, WatchCharges::delivery_bytes_max)
+    }
+
+    pub(super) fn needs_upkeep(&self) -> bool {
+        !self.behind.is_empty() || !self.asking.is_empty()
+    }
+
+    /// Works until the cost reaches `most`. With `leaves_slow`, it stops before a job that may take
+    /// long, and returns `true`.
+    pub(super) fn work(&mut self, backlog: &mut Backlog, most: u64, leaves_slow: bool) -> bool {
+        while self.cost < most {
+            match self.jobs.front() {
+                Some(Job::CatchUp) if leaves_slow => return true,
+                Some(Job::FanOut(fan_out)) if leaves_slow && fan_out.is_slow => return true,
+                Some(_) => self.continue_job(most),
+                None => {
+                    let Some((position, work)) = backlog.pop() else {
+                        break;
+                    };
+                    self.fanned_out = self.fanned_out.max(position.fanned_out);
+                    self.readable = position.readable;
+                    self.begin(work);
+                }
+            }
+        }
+        false
+    }
+
+    fn begin(&mut self, work: Work) {
+        self.cost += VISIT_NANOS;
+        match work {
+            Work::Applied(transaction, _) => self.begin_fan_out(transaction),
+            Work::Auth(notice) => self.begin_revoke(notice),
+            Work::Gap(revision) => {
+                self.unfed = self.unfed.max(revision);
+                self.jobs.push_back(Job::FallBehind(0));
+            }
+            Work::OfStream(message) => self.handle(*message),
+            Work::Upkeep => {
+                if !self.behind.is_empty() {
+                    self.jobs.push_back(Job::CatchUp);
+                }
+                self.begin_progress();
+            }
+            Work::Tick => self.jobs.push_back(Job::Tick(0)),
+        }
+    }
+
+    /// Continues the first job until it is done, or the cost reaches `most`.
+    pub(super) fn continue_job(&mut self, most: u64) {
+        let Some(mut job) = self.jobs.pop_front() else {
+            return;
+        };
+        while self.advance(&mut job).is_some() {
+            self.cost += VISIT_NANOS;
+            if self.cost >= most {
+                return self.jobs.push_front(job);
+            }
+        }
+    }
+
+    /// Does a job for one watch. `None` if the job is done.
+    fn advance(&mut self, job: &mut Job) -> Option<()> {
+        match job {
+            Job::FanOut(fan_out) => self.fan_out(fan_out)?,
+            Job::CatchUp => {
+                self.catch_up();
+                return None;
+            }
+            Job::Revoke(notice, holders, next) => {
+                self.revoke(self.next_watch(next)?, notice, holders.as_ref());
+            }
+            Job::FallBehind(next) => self.fall_behind_if_unfed(self.next_watch(next)?),
+            Job::Tick(next) => self.tick(self.next_watch(next)?),
+            Job::Unstall(stream, last) => {
+                let index = self.next_of_stream(*stream, last)?;
+                if self.watches.get(index)?.state == State::Stalled {
+                    self.wait(index);
+                }
+            }
+            Job::Progress(stream, last) => self.check_progress(*stream, last)?,
+            Job::Close(stream) => match self.streams.get_mut(stream)?.watches.pop_first() {
+                Some((_, index)) => self.remove(index),
+                None => drop(self.streams.remove(stream)),
+            },
+        }
+        Some(())
+    }
+
+    /// Counts through the numbers that watches may have.
+    pub(super) fn next_watch(&self, next: &mut u32) -> Option<u32> {
+        *next += 1;
+        Some(*next - 1).filter(|index| *index < self.watches.end())
+    }
+
+    /// The stream's watch after the one with the id `last`, which is -1 at first.
+    pub(super) fn next_of_stream(&mut self, stream: StreamId, last: &mut i64) -> Option<u32> {
+        self.cost += 2 * VISIT_NANOS;
+        let watches = &self.streams.get(&stream)?.watches;
+        let (id, index) = watches.range(last.checked_add(1)?..).next()?;
+        *last = *id;
+        Some(*index)
+    }
+
+    fn handle(&mut self, message: Message) {
+        self.cost += ROW_NANOS;
+        let asked = match message {
+            Message::Open { stream, sink, .. } => {
+                let opened = Stream {
+                    sink,
+                    watches: BTreeMap::new(),
+                    next_id: 0,
+                    progress_at: None,
+                };
+                self.streams.insert(stream, opened);
+                return;
+            }
+            Message::Create {
+                stream,
+                request,
+                caller,
+            } => {
+                self.create(stream, request, caller);
+                stream
+            }
+            Message::Refuse {
+                stream,
+                revision,
+                reason,
+            } => {
+                self.refuse(stream, revision, reason);
+                stream
+            }
+            Message::Cancel { stream, watch_id } => {
+                self.cancel(stream, watch_id);
+                stream
+            }
+            Message::Progress { stream } => {
+                self.ask_progress(stream);
+                stream
+            }
+            Message::Room { stream } => return self.jobs.push_back(Job::Unstall(stream, -1)),
+            Message::Close { stream } => return self.jobs.push_back(Job::Close(stream)),
+            // The hub handles these itself.
+            Message::Applied(_)
+            | Message::Auth(_)
+            | Message::Installed { .. }
+            | Message::Continue
+            | Message::Stop => return,
+        };
+        if let Some(stream) = self.streams.get(&asked) {
+            stream.sink.handled();
+        }
+    }
+
+    /// Queues a watch for the catch-up rounds.
+    fn wait(&mut self, index: u32) {
+        let Some(watch) = self.watches.get_mut(index) else {
+            return;
+        };
+        self.cost += CHANGE_NANOS;
+        watch.state = State::Behind;
+        watch.turn = self.next_turn;
+        self.next_turn += 1;
+        self.behind.insert((watch.next, index));
+        self.turns.insert((watch.turn, index));
+    }
+
+    pub(super) fn fall_behind(&mut self, index: u32, next: i64) {
+        let Some(watch) = self.watches.get_mut(index) else {
+            return;
+        };
+        watch.next = next;
+        match watch.sink.has_room() {
+            true => self.wait(index),
+            false => watch.state = State::Stalled,
+        }
+    }
+
+    /// Handles a watch that is current, but lacks events that only the store has.
+    fn fall_behind_if_unfed(&mut self, index: u32) {
+        if let Some(watch) = self.watches.get(index)
+            && watch.state == State::Current
+        {
+            let next = watch.next.max(self.fanned_out + 1);
+            if next <= self.unfed {
+                self.fall_behind(index, next);
+            }
+        }
+    }
+}
