@@ -109,6 +109,8 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/SetUserLimits",
         Policy::TenantAdmin,
     ),
+    // For administrators of either kind: see its required role.
+    ("/holdfast.admin.v1.Admin/Top", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Policy::PlatformAdmin,

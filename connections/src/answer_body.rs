@@ -65,6 +65,7 @@ impl<T: Message> Reply<T> {
     /// Attaches the reservation in [`LongAnswers`](crate::long_answers::LongAnswers), released when
     /// the client has read the response.
     pub fn with_share(self, share: Share) -> Reply<T> {
+        share.shrink(self.message.len() as u64);
         Reply {
             share: Some(share),
             ..self
@@ -100,8 +101,8 @@ pub struct AnswerBody {
     unsent: CountedAnswer,
     /// Counts the message until its bytes are counted in pieces.
     pending: Option<PendingAnswer>,
-    /// Whether other tasks could run since the last piece.
-    yielded: bool,
+    /// Bytes that were sent since this body last let other tasks run.
+    unyielded_bytes: usize,
 }
 
 impl AnswerBody {
@@ -115,7 +116,7 @@ impl AnswerBody {
             content,
             unsent: CountedAnswer::new(memory, share.map(Arc::new)),
             pending,
-            yielded: false,
+            unyielded_bytes: 0,
         }
     }
 
@@ -208,18 +209,25 @@ impl Body for AnswerBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
-        if !this.unsent.is_empty() && !std::mem::replace(&mut this.yielded, true) {
-            // Writing a piece takes long, so yield to other responses between two pieces.
+        if this.unyielded_bytes >= BATCH_BYTES {
+            // Encoding and writing that much takes long, so yield to other responses.
+            this.unyielded_bytes = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        this.yielded = false;
         if let Some(piece) = this.unsent.next() {
+            this.unyielded_bytes += piece.len();
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
         let frame = ready!(this.poll_content(context));
-        let begun =
-            frame.map(|frame| frame.map(|frame| frame.map_data(|bytes| this.unsent.begin(bytes))));
+        let begun = frame.map(|frame| {
+            frame.map(|frame| {
+                frame.map_data(|bytes| {
+                    this.unyielded_bytes += bytes.len();
+                    this.unsent.begin(bytes)
+                })
+            })
+        });
         this.pending = None;
         Poll::Ready(begun)
     }

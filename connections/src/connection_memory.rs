@@ -7,29 +7,26 @@
 
 use crate::long_answers::Share;
 use bytes::Bytes;
+use holdfast_accounts::{Account, OverShare, Resource, SteppedCharge};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tonic::Status;
 
 /// Bytes of unsent responses of one connection at which its next calls wait.
 const UNSENT_MAX: usize = 16 << 20;
-/// The same limit while all connections together exceed the budget.
-const UNSENT_CROWDED: usize = 1 << 20;
+/// Bytes of requests, and of responses, that a connection may have whatever its account holds. So
+/// keep-alives, logins and administration always get through.
+pub const INCLUDED_BYTES: usize = 16 << 10;
 /// Bytes of unsent responses to large reads of one connection at which its next large reads wait.
 /// [`LongAnswers`](crate::long_answers::LongAnswers) also limits the total of all connections.
 const LONG_UNSENT_MAX: usize = 64 << 20;
 /// Bytes of unfinished requests of one connection; more are rejected. A hundred requests of the
 /// default maximum size fit.
 const INBOUND_MAX: usize = 192 << 20;
-/// The same limit while all connections together exceed the budget.
-const INBOUND_CROWDED: usize = 4 << 20;
-/// The same limit while all connections together exceed twice the budget. It is small because a
-/// client can open many connections cheaply.
-const INBOUND_FULL: usize = 64 << 10;
-
 /// Concurrent commands of one connection that return rows. The threads that build their responses
 /// cannot wait for the client to read them.
 const PERMITS: u32 = 128;
@@ -53,32 +50,19 @@ const PIECE: usize = 256 << 10;
 /// Frames below this size are not counted: a connection can hold at most 20 MB of them.
 const COUNTED_MIN: usize = 1 << 10;
 
-/// Memory accounting of all connections together.
-#[derive(Debug)]
-pub struct MemoryBudget {
-    bytes: usize,
-    unsent: AtomicUsize,
-    inbound: AtomicUsize,
-}
-
-impl MemoryBudget {
-    /// While the total exceeds `bytes`, each connection gets lower limits.
-    pub fn new(bytes: u64) -> Arc<MemoryBudget> {
-        Arc::new(MemoryBudget {
-            bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
-            unsent: AtomicUsize::new(0),
-            inbound: AtomicUsize::new(0),
-        })
-    }
+/// What a connection holds of its account's share.
+struct Charges {
+    account: Arc<Account>,
+    inbound: usize,
+    requests: SteppedCharge,
+    responses: SteppedCharge,
 }
 
 /// Memory accounting of one connection.
-#[derive(Debug)]
 pub struct ConnectionMemory {
-    budget: Arc<MemoryBudget>,
+    charges: Mutex<Charges>,
     unsent: AtomicUsize,
     long: AtomicUsize,
-    inbound: AtomicUsize,
     /// Bytes that the client has read so far.
     taken: AtomicU64,
     /// Bytes that the client has sent so far.
@@ -109,12 +93,17 @@ pub enum Kind {
 
 impl ConnectionMemory {
     /// Starts the accounting of a new connection.
-    pub fn new(budget: Arc<MemoryBudget>) -> Arc<ConnectionMemory> {
+    pub fn new(account: Arc<Account>) -> Arc<ConnectionMemory> {
+        let charge = |resource| SteppedCharge::new(&account, resource, INCLUDED_BYTES as u64);
         Arc::new(ConnectionMemory {
-            budget,
+            charges: Mutex::new(Charges {
+                inbound: 0,
+                requests: charge(Resource::Requests),
+                responses: charge(Resource::Responses),
+                account,
+            }),
             unsent: AtomicUsize::new(0),
             long: AtomicUsize::new(0),
-            inbound: AtomicUsize::new(0),
             taken: AtomicU64::new(0),
             received: AtomicU64::new(0),
             waiting: Mutex::default(),
@@ -124,10 +113,40 @@ impl ConnectionMemory {
         })
     }
 
+    /// The account that is charged for the connection.
+    pub fn account(&self) -> Arc<Account> {
+        self.charges.lock().account.clone()
+    }
+
+    /// Charges another account, because the client has turned out to be someone else.
+    pub fn move_to(&self, account: &Arc<Account>) {
+        let mut charges = self.charges.lock();
+        charges.requests.move_to(account);
+        charges.responses.move_to(account);
+        charges.account = account.clone();
+    }
+
+    /// Counts request units.
+    pub fn spend(&self, units: u64) {
+        if units > 0 {
+            self.charges.lock().account.spend(units);
+        }
+    }
+
+    /// Whether the account has its whole share of unsent responses. Those of more than
+    /// [`INCLUDED_BYTES`] must then reserve their memory before they are built.
+    pub fn is_crowded(&self) -> bool {
+        let account = &self.charges.lock().account;
+        account.holdings().of(Resource::Responses) > 0 && !account.has_room(Resource::Responses, 1)
+    }
+
     /// Whether the connection may build another response of this kind.
     pub fn has_room(&self, kind: Kind) -> bool {
         match kind {
-            Kind::Short => self.unsent.load(Ordering::Relaxed) < self.unsent_max(),
+            Kind::Short => {
+                let unsent = self.unsent.load(Ordering::Relaxed);
+                unsent < INCLUDED_BYTES || unsent < self.unsent_max()
+            }
             Kind::Long => self.long.load(Ordering::Relaxed) < LONG_UNSENT_MAX,
         }
     }
@@ -169,18 +188,25 @@ impl ConnectionMemory {
     }
 
     fn unsent_max(&self) -> usize {
-        if self.budget.unsent.load(Ordering::Relaxed) > self.budget.bytes {
-            UNSENT_CROWDED
+        if self.is_crowded() {
+            INCLUDED_BYTES
         } else {
             UNSENT_MAX
         }
+    }
+
+    fn charge_unsent(&self) {
+        let mut charges = self.charges.lock();
+        charges
+            .responses
+            .set(self.unsent.load(Ordering::Relaxed) as u64);
     }
 
     fn to_send(&self, kind: Kind, bytes: usize) {
         match kind {
             Kind::Short => {
                 self.unsent.fetch_add(bytes, Ordering::Relaxed);
-                self.budget.unsent.fetch_add(bytes, Ordering::Relaxed);
+                self.charge_unsent();
             }
             Kind::Long => {
                 self.long.fetch_add(bytes, Ordering::Relaxed);
@@ -191,8 +217,9 @@ impl ConnectionMemory {
     fn uncount(&self, kind: Kind, bytes: usize) {
         let left = match kind {
             Kind::Short => {
-                self.budget.unsent.fetch_sub(bytes, Ordering::Relaxed);
-                self.unsent.fetch_sub(bytes, Ordering::Relaxed) - bytes
+                let before = self.unsent.fetch_sub(bytes, Ordering::Relaxed);
+                self.charge_unsent();
+                before - bytes
             }
             Kind::Long => self.long.fetch_sub(bytes, Ordering::Relaxed) - bytes,
         };
@@ -378,8 +405,15 @@ impl CountedAnswer {
     }
 }
 
+/// etcd's error for overload.
+pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+
+/// The error for an account that has its whole share.
+pub fn over_share(over: OverShare) -> Status {
+    Status::resource_exhausted(format!("{TOO_MANY_REQUESTS}: {over}"))
+}
+
 /// Memory accounting of one request, until it is dropped.
-#[derive(Debug)]
 pub struct CountedRequest {
     memory: Arc<ConnectionMemory>,
     bytes: AtomicUsize,
@@ -394,43 +428,37 @@ impl CountedRequest {
         }
     }
 
-    /// Counts the headers of a new call; returns `false` like [`add`](Self::add). A name or value
-    /// that the client sent once counts for each header that refers to it in HPACK's table.
-    #[must_use]
-    pub fn begin(&self, headers: &http::HeaderMap) -> bool {
+    /// Counts the headers of a new call. A name or value that the client sent once counts for each
+    /// header that refers to it in HPACK's table.
+    ///
+    /// # Errors
+    /// The connection exceeds its limit, or its account its share.
+    pub fn begin(&self, headers: &http::HeaderMap) -> Result<(), Status> {
         let headers = headers
             .iter()
             .map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
         self.add(CALL_BYTES + headers.sum::<usize>())
     }
 
-    /// Counts more bytes; returns `false` when the connection exceeds its limit.
-    #[must_use]
-    pub(crate) fn add(&self, bytes: usize) -> bool {
+    /// Counts more bytes, with the errors of [`begin`](Self::begin).
+    pub(crate) fn add(&self, bytes: usize) -> Result<(), Status> {
+        let mut charges = self.memory.charges.lock();
+        let all = charges.inbound + bytes;
+        if all > INBOUND_MAX {
+            return Err(Status::resource_exhausted(TOO_MANY_REQUESTS));
+        }
+        charges.requests.resize(all as u64).map_err(over_share)?;
+        charges.inbound = all;
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let all = self
-            .memory
-            .budget
-            .inbound
-            .fetch_add(bytes, Ordering::Relaxed)
-            + bytes;
-        let own = self.memory.inbound.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let most = match all / self.memory.budget.bytes.max(1) {
-            0 => INBOUND_MAX,
-            1 => INBOUND_CROWDED,
-            _ => INBOUND_FULL,
-        };
-        own <= most
+        Ok(())
     }
 
     /// A message of the request is complete: starts to count the next one at zero.
     pub(crate) fn reset(&self) {
         let bytes = self.bytes.swap(0, Ordering::Relaxed);
-        self.memory.inbound.fetch_sub(bytes, Ordering::Relaxed);
-        self.memory
-            .budget
-            .inbound
-            .fetch_sub(bytes, Ordering::Relaxed);
+        let charges = &mut *self.memory.charges.lock();
+        charges.inbound -= bytes;
+        charges.requests.shrink(charges.inbound as u64);
     }
 }
 
@@ -438,6 +466,14 @@ impl Drop for CountedRequest {
     fn drop(&mut self) {
         self.reset();
     }
+}
+
+/// The only account of a server with this much memory.
+#[cfg(test)]
+pub(crate) fn lone_account(bytes: u64) -> Arc<Account> {
+    use holdfast_accounts::{Class, Ledger, TenantAccount};
+    let tenant = TenantAccount::new(Ledger::new(|_| bytes, Duration::default));
+    Account::new(tenant, Class::User, "alice".into())
 }
 
 #[cfg(test)]
@@ -456,7 +492,7 @@ mod tests {
 
     #[test]
     fn calls_wait_until_the_client_has_read() {
-        let memory = ConnectionMemory::new(MemoryBudget::new(1 << 30));
+        let memory = ConnectionMemory::new(lone_account(1 << 30));
         let mut unsent = CountedAnswer::new(memory.clone(), None);
         let mut pieces = vec![unsent.begin(vec![0; UNSENT_MAX].into())];
         while let Some(piece) = unsent.next() {
@@ -475,20 +511,20 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_given_up_is_no_longer_counted() {
-        let budget = MemoryBudget::new(1 << 30);
-        let memory = ConnectionMemory::new(budget.clone());
+        let account = lone_account(1 << 30);
+        let memory = ConnectionMemory::new(account.clone());
         let mut unsent = CountedAnswer::new(memory.clone(), None);
         let piece = unsent.begin(vec![0; 3 * PIECE].into());
         assert_eq!(piece.len(), PIECE);
-        assert_eq!(budget.unsent.load(Ordering::Relaxed), 3 * PIECE);
+        assert_eq!(account.holdings().of(Resource::Responses), 3 * PIECE as u64);
         drop(unsent);
         drop(piece);
-        assert_eq!(budget.unsent.load(Ordering::Relaxed), 0);
+        assert_eq!(account.holdings().of(Resource::Responses), 0);
     }
 
     #[test]
     fn who_does_not_read_is_stalled_and_who_reads_slowly_is_not() {
-        let memory = ConnectionMemory::new(MemoryBudget::new(1 << 30));
+        let memory = ConnectionMemory::new(lone_account(1 << 30));
         let mut unsent = CountedAnswer::new(memory.clone(), None);
         let first = unsent.begin(vec![0; 32 << 20].into());
         let mut look = ReadProgress::default();
@@ -505,21 +541,16 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_leaves_less_for_each() {
-        let budget = MemoryBudget::new(10 << 20);
-        let one = CountedRequest::new(ConnectionMemory::new(budget.clone()));
-        assert!(one.add(9 << 20));
-        let two = CountedRequest::new(ConnectionMemory::new(budget.clone()));
-        assert!(two.add(3 << 20));
-        assert!(!two.add(2 << 20));
+    fn the_connections_of_an_account_have_one_share() {
+        let account = lone_account(40 << 20);
+        let one = CountedRequest::new(ConnectionMemory::new(account.clone()));
+        one.add(10 << 20).unwrap();
+        let two = CountedRequest::new(ConnectionMemory::new(account.clone()));
+        two.add(INCLUDED_BYTES).unwrap();
+        two.add(1).unwrap_err();
         drop(one);
-        assert!(two.add(1 << 20));
-        let three = CountedRequest::new(ConnectionMemory::new(budget.clone()));
-        assert!(three.add(4 << 20));
-        let four = CountedRequest::new(ConnectionMemory::new(budget.clone()));
-        assert!(!four.add(10 << 20) && !four.add(1));
-        drop((three, four));
+        two.add(1 << 20).unwrap();
         two.reset();
-        assert_eq!(budget.inbound.load(Ordering::Relaxed), 0);
+        assert_eq!(account.holdings().of(Resource::Requests), 0);
     }
 }

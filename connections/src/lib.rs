@@ -11,3 +11,4 @@ pub mod listen;
 pub mod long_answers;
 pub mod metered;
 pub mod request_body;
+pub mod scheduler;

@@ -1,18 +1,17 @@
 //! The memory shared by large responses: large reads, and watch events of large transactions.
 //!
 //! While a call waits for memory, clients that stop reading or read too slowly are disconnected,
-//! since their unread responses use that memory. If no call waits, clients may read at any speed.
+//! since their unread responses use that memory. If no call waits, clients may read at any speed. So may
+//! those whose account holds little, unless it waits itself.
 
 use crate::connection_memory::ConnectionMemory;
+use holdfast_accounts::{Account, Charge, Pool, Resource};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-/// The unit in which memory is reserved.
-const UNIT_BYTES: u64 = 4 << 10;
 /// How long a client may stop reading while other calls wait for memory.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// A client that reads this many bytes counts as reading.
@@ -24,8 +23,6 @@ const READERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory shared by large responses.
 pub struct LongAnswers {
-    free: Arc<Semaphore>,
-    units: u32,
     sent: Mutex<Sent>,
 }
 
@@ -34,10 +31,13 @@ struct Sent {
     next: u64,
     due: BTreeMap<u64, Due>,
     looked: Instant,
+    /// The accounts that have waited since then.
+    waiting: BTreeSet<u64>,
 }
 
 /// A large response that its client has not read completely.
 struct Due {
+    account: Arc<Account>,
     memory: Arc<ConnectionMemory>,
     /// Since when other calls wait for memory, and how many bytes the client had read by then.
     since: (Instant, u64),
@@ -49,6 +49,7 @@ impl Due {
     fn new(memory: Arc<ConnectionMemory>) -> Due {
         let now = (Instant::now(), memory.all_taken());
         Due {
+            account: memory.account(),
             memory,
             since: now,
             reading: now,
@@ -59,6 +60,15 @@ impl Due {
     fn begin(&mut self, now: Instant) {
         self.since = (now, self.memory.all_taken());
         self.reading = self.since;
+    }
+
+    /// Whether its account holds so much that others may be waiting because of it.
+    fn holds_much(&self) -> bool {
+        let held = self.account.tenant().holdings().in_pool(Pool::Memory);
+        let own = self.account.holdings().in_pool(Pool::Memory);
+        !self
+            .account
+            .has_room(Resource::LongReads, held.min(4 * own))
     }
 
     fn is_late(&mut self, now: Instant) -> bool {
@@ -81,104 +91,86 @@ pub struct Share {
     memory: Arc<ConnectionMemory>,
     /// Its key in [`Sent::due`].
     place: Mutex<Option<u64>>,
-    permit: Mutex<OwnedSemaphorePermit>,
+    charge: Mutex<Charge>,
 }
 
-/// The server is shutting down.
-#[derive(Debug)]
-pub struct Stopped;
+/// A response that needs more than any account can have reserves all of that.
+fn attainable(account: &Account, resource: Resource, bytes: u64) -> u64 {
+    bytes.min(account.ceiling(resource))
+}
 
 impl LongAnswers {
-    /// Shares `bytes` between all large responses.
-    pub fn new(bytes: u64) -> Arc<LongAnswers> {
-        let units = u32::try_from(bytes / UNIT_BYTES)
-            .unwrap_or(u32::MAX)
-            .clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize) as u32);
+    /// Without any response.
+    pub fn new() -> Arc<LongAnswers> {
         Arc::new(LongAnswers {
-            free: Arc::new(Semaphore::new(units as usize)),
-            units,
             sent: Mutex::new(Sent {
                 next: 0,
                 due: BTreeMap::new(),
                 looked: Instant::now(),
+                waiting: BTreeSet::new(),
             }),
         })
     }
 
-    /// Total size in bytes.
-    pub fn bytes(&self) -> u64 {
-        u64::from(self.units) * UNIT_BYTES
-    }
-
-    /// A response that needs more than the total reserves all of it.
-    fn units_for(&self, bytes: u64) -> u32 {
-        let units = bytes.div_ceil(UNIT_BYTES).clamp(1, u64::from(self.units));
-        u32::try_from(units).unwrap_or(self.units)
-    }
-
-    fn share(
-        self: &Arc<Self>,
-        permit: OwnedSemaphorePermit,
-        memory: &Arc<ConnectionMemory>,
-    ) -> Share {
+    fn share(self: &Arc<Self>, charge: Charge, memory: &Arc<ConnectionMemory>) -> Share {
         Share {
             pool: self.clone(),
             memory: memory.clone(),
             place: Mutex::new(None),
-            permit: Mutex::new(permit),
+            charge: Mutex::new(charge),
         }
     }
 
-    /// Whether `bytes` can be reserved without waiting.
-    pub fn has_free(&self, bytes: u64) -> bool {
-        self.free.available_permits() >= self.units_for(bytes) as usize
-    }
-
-    /// Reserves memory for a response on a connection, if some is free and no other call waits for
-    /// it.
-    pub fn try_take(self: &Arc<Self>, bytes: u64, memory: &Arc<ConnectionMemory>) -> Option<Share> {
-        let permit = self
-            .free
-            .clone()
-            .try_acquire_many_owned(self.units_for(bytes));
-        match permit {
-            Ok(permit) => Some(self.share(permit, memory)),
-            Err(TryAcquireError::NoPermits | TryAcquireError::Closed) => None,
-        }
-    }
-
-    /// Waits for memory for a response on a connection, in the order of the calls.
-    ///
-    /// # Errors
-    /// The server is shutting down.
-    pub async fn take(
-        self: Arc<Self>,
+    /// Reserves memory for a response on a connection, if its account need not wait for it.
+    pub fn try_take(
+        self: &Arc<Self>,
+        resource: Resource,
         bytes: u64,
-        memory: Arc<ConnectionMemory>,
-    ) -> Result<Share, Stopped> {
-        let units = self.units_for(bytes);
-        let mut permit = pin!(self.free.clone().acquire_many_owned(units));
+        memory: &Arc<ConnectionMemory>,
+    ) -> Option<Share> {
+        let account = memory.account();
+        let charge = account.try_take(resource, attainable(&account, resource, bytes));
+        Some(self.share(charge.ok()?, memory))
+    }
+
+    /// Waits for memory for a response on a connection.
+    pub async fn take(
+        self: &Arc<Self>,
+        resource: Resource,
+        bytes: u64,
+        memory: &Arc<ConnectionMemory>,
+    ) -> Share {
+        let account = memory.account();
         loop {
-            match tokio::time::timeout(READERS_POLL_INTERVAL, permit.as_mut()).await {
-                Ok(permit) => return Ok(self.share(permit.map_err(|_| Stopped)?, &memory)),
-                Err(_) => self.close_late(Instant::now()),
+            let wanted = attainable(&account, resource, bytes);
+            let mut charge = pin!(account.take(resource, wanted));
+            // The pool shrinks when the indexes grow.
+            while wanted <= account.ceiling(resource) {
+                match tokio::time::timeout(READERS_POLL_INTERVAL, charge.as_mut()).await {
+                    Ok(charge) => return self.share(charge, memory),
+                    Err(_) => self.close_late(&account, Instant::now()),
+                }
             }
         }
     }
 
     /// Disconnects clients that read too slowly while other calls wait for memory.
-    fn close_late(&self, now: Instant) {
+    fn close_late(&self, waiting: &Account, now: Instant) {
         let mut sent = self.sent.lock();
+        sent.waiting.insert(waiting.flow().user);
         let passed = now.saturating_duration_since(sent.looked);
         if passed < READERS_POLL_INTERVAL / 2 {
             return;
         }
         sent.looked = now;
         let is_new = passed > 3 * READERS_POLL_INTERVAL;
+        let waiting = std::mem::take(&mut sent.waiting);
         for due in sent.due.values_mut() {
             if is_new {
                 due.begin(now);
-            } else if due.is_late(now) {
+            } else if due.is_late(now)
+                && (waiting.contains(&due.account.flow().user) || due.holds_much())
+            {
                 due.memory.close();
             }
         }
@@ -188,15 +180,15 @@ impl LongAnswers {
 impl Share {
     /// Releases the memory that a response of `bytes` does not need.
     pub fn shrink(&self, bytes: u64) {
-        let needed = self.pool.units_for(bytes) as usize;
-        let mut permit = self.permit.lock();
-        let unused = permit.num_permits().saturating_sub(needed);
-        drop(permit.split(unused));
+        let mut charge = self.charge.lock();
+        let needed = bytes.min(charge.amount());
+        charge.set(needed);
     }
 
     /// Whether the reservation is large enough for `bytes`.
     pub fn is_for(&self, bytes: u64) -> bool {
-        self.permit.lock().num_permits() >= self.pool.units_for(bytes) as usize
+        let charge = self.charge.lock();
+        charge.amount() >= attainable(charge.account(), charge.resource(), bytes)
     }
 
     /// The response is built: from now on the client's read progress is measured.
@@ -222,34 +214,38 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection_memory::MemoryBudget;
+    use crate::connection_memory::lone_account;
 
-    fn memory() -> Arc<ConnectionMemory> {
-        ConnectionMemory::new(MemoryBudget::new(1 << 30))
-    }
+    const EVENTS: Resource = Resource::LongEvents;
 
     #[tokio::test]
     async fn who_reads_in_time_is_left_in_peace_and_who_does_not_is_not() {
-        let pool = LongAnswers::new(8 * UNIT_BYTES);
+        let (pool, account) = (LongAnswers::new(), lone_account(3_200));
+        let memory = || ConnectionMemory::new(account.clone());
         let (reads, does_not) = (memory(), memory());
-        let read = pool.try_take(4 * UNIT_BYTES, &reads).expect("half of it");
-        let unread = pool.try_take(4 * UNIT_BYTES, &does_not).expect("the rest");
-        assert!(pool.try_take(1, &reads).is_none());
+        // Nobody waits because of this one.
+        let modest = ConnectionMemory::new(lone_account(3_200));
+        let little = pool.try_take(EVENTS, 10, &modest).expect("room");
+        little.sent();
+        let read = pool.try_take(EVENTS, 400, &reads).expect("half of it");
+        let unread = pool.try_take(EVENTS, 400, &does_not).expect("the rest");
+        assert!(pool.try_take(EVENTS, 1, &reads).is_none());
         read.sent();
         unread.sent();
         drop(read);
         // The first check only starts the measurement.
         let begun = Instant::now() + PAUSE_MAX;
-        pool.close_late(begun + READERS_POLL_INTERVAL);
+        pool.close_late(&account, begun + READERS_POLL_INTERVAL);
         assert!(!does_not.is_closed());
-        pool.close_late(begun + 2 * READERS_POLL_INTERVAL);
-        pool.close_late(begun + 4 * READERS_POLL_INTERVAL);
-        pool.close_late(begun + 2 * READERS_POLL_INTERVAL + PAUSE_MAX);
+        pool.close_late(&account, begun + 2 * READERS_POLL_INTERVAL);
+        pool.close_late(&account, begun + 4 * READERS_POLL_INTERVAL);
+        pool.close_late(&account, begun + 2 * READERS_POLL_INTERVAL + PAUSE_MAX);
         assert!(does_not.is_closed() && !reads.is_closed());
-        drop(unread);
+        assert!(!modest.is_closed());
+        drop((unread, little));
         assert!(pool.sent.lock().due.is_empty());
         // A request for more than the total reserves all of it.
-        let all = pool.clone().take(u64::MAX, memory()).await.expect("runs");
-        assert!(all.is_for(u64::MAX) && pool.try_take(1, &reads).is_none());
+        let all = pool.take(EVENTS, u64::MAX, &memory()).await;
+        assert!(all.is_for(u64::MAX) && pool.try_take(EVENTS, 1, &reads).is_none());
     }
 }

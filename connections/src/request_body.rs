@@ -126,11 +126,7 @@ impl<B> CountedBody<B> {
             }
         };
         self.is_begun |= counted > 0;
-        if self.inbound.add(counted) {
-            Ok(())
-        } else {
-            Err(too_many_requests())
-        }
+        self.inbound.add(counted)
     }
 
     /// Returns `Pending` until the deadline of an incomplete request has passed.
@@ -146,11 +142,6 @@ impl<B> CountedBody<B> {
             "etcdserver: request was not received completely in time",
         ))
     }
-}
-
-/// The error for a connection that exceeds its limit of unfinished requests.
-pub fn too_many_requests() -> Status {
-    Status::resource_exhausted("etcdserver: too many requests")
 }
 
 impl<B> Body for CountedBody<B>
@@ -190,7 +181,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection_memory::{ConnectionMemory, MemoryBudget};
+    use crate::connection_memory::{ConnectionMemory, lone_account};
     use futures::StreamExt;
     use http_body_util::{BodyExt, StreamBody};
 
@@ -206,7 +197,7 @@ mod tests {
             .map(|bytes| Ok(Frame::data(Bytes::from_static(bytes))))
             .collect();
         let body = StreamBody::new(futures::stream::iter(frames).chain(futures::stream::pending()));
-        let inbound = CountedRequest::new(ConnectionMemory::new(MemoryBudget::new(1 << 20)));
+        let inbound = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
         let mut counted = CountedBody::new(body, Arc::new(inbound), streams, 1 << 10);
         counted.complete_max = SHORT;
         counted

@@ -432,6 +432,7 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
             requests: 4_567,
             received_bytes: 89_000,
             sent_bytes: 1_234_567,
+            units: 48_255,
             keys: 12,
             bytes: 20_480,
             revision: 345,

@@ -5,6 +5,7 @@
 //! for every request: a series is found by its position, never by its labels. Values that other
 //! parts of the server already keep are read at scrape time, through [`Gauges`].
 
+mod accounts;
 mod applies;
 mod calls;
 mod clients;
@@ -14,6 +15,7 @@ mod rpc;
 mod security;
 mod tenants;
 
+pub use accounts::AccountGauges;
 pub use calls::CODES;
 pub use clients::is_api_version;
 pub use process::fd_limit;

@@ -73,6 +73,8 @@ pub struct Gauges {
     pub tenants: Vec<TenantGauges>,
     /// Users, logins and the audit log.
     pub security: SecurityGauges,
+    /// What the accounts of clients hold and do.
+    pub accounts: crate::AccountGauges,
 }
 
 pub(super) struct ScrapeGauges {
@@ -272,6 +274,7 @@ impl ScrapeGauges {
         security.set(&now.security);
         self.set_process(process);
         let mut families = registry.gather();
+        families.extend(now.accounts.families());
         if !now.tenants.is_empty() {
             families.extend(self.other_tenants.families(now.tenants.clone()));
         }

@@ -140,6 +140,7 @@ mod table {
         SetUserLimits = Unary "holdfast.admin.v1.Admin" "SetUserLimits";
         GetRoleLimits = Unary "holdfast.admin.v1.Admin" "GetRoleLimits";
         SetRoleLimits = Unary "holdfast.admin.v1.Admin" "SetRoleLimits";
+        Top = Unary "holdfast.admin.v1.Admin" "Top";
         TenantCreate = Unary "holdfast.admin.v1.Tenants" "TenantCreate";
         TenantList = Unary "holdfast.admin.v1.Tenants" "TenantList";
         TenantUpdate = Unary "holdfast.admin.v1.Tenants" "TenantUpdate";

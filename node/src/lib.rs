@@ -1,6 +1,7 @@
 //! One member: the state that its request handlers share, the batches of its commands, and its part
 //! in the cluster. It runs no listener and serves no RPC.
 
+pub mod accounts;
 pub mod audit;
 pub mod clock;
 pub mod cluster;
@@ -11,8 +12,8 @@ pub mod disk_space;
 pub mod errors;
 pub mod lease_expiry;
 pub mod lease_renewal;
+pub mod log_window;
 pub mod mailbox;
-pub mod memory_budgets;
 pub mod propose;
 pub mod readiness;
 pub mod state_observer;
@@ -22,13 +23,14 @@ pub mod version;
 pub mod worker;
 mod write_pace;
 
+use crate::accounts::Accounts;
 use crate::clock::Clock;
 use crate::cluster_state::Cluster;
 use crate::compaction::Compaction;
 use crate::disk_space::Disks;
 use crate::lease_expiry::LeaseExpiry;
+use crate::log_window::LogWindow;
 use crate::mailbox::{Expected, Mailbox, Mailboxes};
-use crate::memory_budgets::MemoryBudgets;
 use crate::propose::{ProposeError, applied, readable};
 use crate::readiness::Readiness;
 use crate::state_observer::StateObserver;
@@ -41,6 +43,7 @@ use holdfast_authn::Tokens;
 use holdfast_authn::login::Logins;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
+use holdfast_connections::long_answers::LongAnswers;
 use holdfast_consensus::{Condition, Group, Status, Submission};
 use holdfast_metrics::Metrics;
 use holdfast_replica::Applier;
@@ -105,10 +108,8 @@ pub struct Node {
     pub auditor: Auditor,
     /// Signs the audit log's checkpoints.
     pub audit_key: NodeKey,
-    /// Limits concurrent snapshots, each of which needs as much disk space as the store.
-    pub snapshots: Semaphore,
-    /// Limits concurrent hash computations, each of which reads the whole store on a blocking
-    /// thread.
+    /// Limits concurrent hash computations for the members, each of which reads the whole store on a
+    /// blocking thread.
     pub hashes: Semaphore,
     /// The folder for snapshots that are being sent to clients.
     pub snap_dir: PathBuf,
@@ -116,8 +117,12 @@ pub struct Node {
     pub store_condition: StoreCondition,
     /// The free space on the disks.
     pub disks: Disks,
-    /// The limits of the memory for responses.
-    pub memory: MemoryBudgets,
+    /// The accounts of tenants and users.
+    pub accounts: Accounts,
+    /// Large responses that clients have not read yet.
+    pub long_answers: Arc<LongAnswers>,
+    /// The queue of clients' commands before the log.
+    pub log_window: Arc<LogWindow>,
     /// Whether clients are served.
     pub readiness: Readiness,
     /// Set to `true` when the process stops.

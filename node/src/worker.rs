@@ -1,15 +1,15 @@
 //! A worker's commands, which are batched before they are submitted to the raft group.
 
-use crate::Node;
-use crate::mailbox::Mailbox;
+use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
+use crate::{Node, request_timeout};
+use holdfast_accounts::{Account, units};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -34,24 +34,6 @@ pub struct Worker {
     gathered: Mutex<Gathered>,
     gathered_reads: Mutex<Vec<Ticket>>,
     flush: Notify,
-    /// Bytes of the values that commands in flight keep.
-    kept_bytes: Arc<AtomicU64>,
-}
-
-/// Maximum bytes of the values that a worker's commands in flight keep, except for the last one.
-/// Such a command is short, but writes the whole value again. Only these commands are refused.
-const KEPT_BYTES_MAX: u64 = 64 << 20;
-
-/// The share of a command in [`KEPT_BYTES_MAX`], until it is applied.
-struct KeptBytes {
-    all: Arc<AtomicU64>,
-    bytes: u64,
-}
-
-impl Drop for KeptBytes {
-    fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
 }
 
 /// Commands waiting to be submitted to the raft group, in order of arrival.
@@ -124,31 +106,45 @@ impl Worker {
             gathered: Mutex::default(),
             gathered_reads: Mutex::default(),
             flush: Notify::new(),
-            kept_bytes: Arc::default(),
         }
     }
 
-    /// Commits a client's command through the log.
-    pub async fn propose(
+    /// Commits a client's command through the log, when it is its account's turn. `held` is a
+    /// resource that the response needs; it is kept until the command is applied, even if the handler
+    /// is cancelled.
+    pub async fn propose<H: Send + 'static>(
         &self,
         tenant: &Tenant,
-        command: Authorized<Command>,
-    ) -> Result<Answer, ProposeError> {
-        self.submit(tenant, command.caller(), command.request(), ())
-            .await
-            .map(|(answer, ())| answer)
-    }
-
-    /// Like [`propose`](Self::propose). `held` is a resource that the response needs; it is kept
-    /// until the command is applied, even if the handler is cancelled.
-    pub async fn propose_with<H: Send + 'static>(
-        &self,
-        tenant: &Tenant,
+        account: &Account,
         command: Authorized<Command>,
         held: H,
     ) -> Result<(Answer, H), ProposeError> {
-        self.submit(tenant, command.caller(), command.request(), held)
-            .await
+        let begun = Instant::now();
+        let (caller, command) = (command.caller(), command.request());
+        if !tenant.is_writable() {
+            return Err(Refusal::from(TenantError::Suspended).into());
+        }
+        let kept = self.node.tenants.kept_bytes(tenant, command);
+        let cost = units::of_write(command.payload_bytes() + kept, tenant.cost_of(command));
+        account.spend(cost);
+        let window = &self.node.log_window;
+        let place = match window.try_enter(account.flow(), cost, begun) {
+            Ok(place) => place,
+            Err(turn) => {
+                let turn = tokio::time::timeout(request_timeout(&self.node.config), turn);
+                let place = Box::pin(turn).await.ok().and_then(Result::ok);
+                let place = place.ok_or(ProposeError::TimedOut);
+                self.node.count_failed(&place);
+                place?
+            }
+        };
+        let expected = self.submit(tenant, caller, command, kept, begun)?;
+        let (completion, (held, place)) = expected.with((held, place)).await;
+        let result = applied(completion);
+        self.node.count_failed(&result);
+        let answer = result?;
+        place.applied();
+        Ok((answer, held))
     }
 
     /// Commits a command of the server itself: lease expiry, checkpoints, alarms and
@@ -158,36 +154,22 @@ impl Worker {
         tenant: &Tenant,
         command: &Command,
     ) -> Result<Answer, ProposeError> {
-        self.submit(tenant, &Caller::Server, command, ())
-            .await
-            .map(|(answer, ())| answer)
+        let expected = self.submit(tenant, &Caller::Server, command, 0, Instant::now())?;
+        let result = applied(expected.await);
+        self.node.count_failed(&result);
+        result
     }
 
-    fn reserve_kept(&self, bytes: u64) -> Result<Option<KeptBytes>, ProposeError> {
-        if bytes == 0 {
-            return Ok(None);
-        }
-        if self.kept_bytes.load(Ordering::Relaxed) > KEPT_BYTES_MAX {
-            return Err(ProposeError::Failure(Failure::Overloaded));
-        }
-        self.kept_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let all = self.kept_bytes.clone();
-        Ok(Some(KeptBytes { all, bytes }))
-    }
-
-    async fn submit<H: Send + 'static>(
+    /// Adds a command to the batch. It keeps values of `kept_bytes`, and has waited since `begun`.
+    fn submit(
         &self,
         tenant: &Tenant,
         caller: &Caller,
         command: &Command,
-        held: H,
-    ) -> Result<(Answer, H), ProposeError> {
-        if *caller != Caller::Server && !tenant.is_writable() {
-            return Err(Refusal::from(TenantError::Suspended).into());
-        }
+        kept_bytes: u64,
+        begun: Instant,
+    ) -> Result<Expected, ProposeError> {
         self.node.tenants.check_readable(command)?;
-        let kept = self.reserve_kept(self.node.tenants.kept_bytes(tenant, command))?;
-        let kept_bytes = kept.as_ref().map_or(0, |kept| kept.bytes);
         let expected = {
             let mut gathered = self.gathered.lock();
             if gathered.bytes > GATHERED_BYTES_MAX {
@@ -197,7 +179,7 @@ impl Worker {
             let encode = |data: &mut Vec<u8>| command.encode(tenant.id, caller, data);
             let mut expected = None;
             let ticket = || {
-                let (ticket, waiting) = self.mailbox.register(Instant::now());
+                let (ticket, waiting) = self.mailbox.register(begun);
                 expected = Some(waiting);
                 ticket
             };
@@ -205,10 +187,7 @@ impl Worker {
             expected.ok_or(ProposeError::TooLarge)?
         };
         self.flush.notify_one();
-        let (completion, (held, _kept)) = expected.with((held, kept)).await;
-        let result = applied(completion);
-        self.node.count_failed(&result);
-        Ok((result?, held))
+        Ok(expected)
     }
 
     /// Waits until a read of the applied state is linearizable. A single member needs no wait. One

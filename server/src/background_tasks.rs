@@ -150,3 +150,11 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
         }
     }
 }
+
+/// Keeps the accounts up to date. Runs as one task and never returns.
+pub(crate) async fn review_accounts(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(holdfast_node::accounts::REVIEW_INTERVAL).await;
+        node.accounts.review(&node.tenants);
+    }
+}

@@ -2,12 +2,15 @@
 //! name to which it connects.
 
 use crate::tenant_domain::tenant_label;
+use holdfast_accounts::Account;
+use holdfast_auth::Caller;
 use holdfast_authn::ConnectionIdentity;
 use holdfast_certs::CertificateIdentity;
 use holdfast_config::Profile;
 use holdfast_node::Node;
 use holdfast_storage::TenantId;
 use holdfast_tenant::Tenant;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -17,8 +20,8 @@ pub(crate) struct ClientIdentity {
     /// The tenant's name at that time, which may have decided the tenant.
     pub(crate) tenant_name: Arc<str>,
     user: CertifiedUser,
-    /// The name under which the connection is counted; `None` without a certificate.
-    pub(crate) counted_as: Option<String>,
+    /// What the certificate is called in accounts; `None` without one.
+    certificate: Option<String>,
 }
 
 /// What the certificate says about the user.
@@ -36,7 +39,7 @@ impl ClientIdentity {
             tenant: node.default_tenant.clone(),
             tenant_name: node.default_tenant.name(),
             user: CertifiedUser::OfTenant(Some(user)),
-            counted_as: None,
+            certificate: None,
         }
     }
 
@@ -64,15 +67,9 @@ impl ClientIdentity {
                 host.name, certified.name
             ));
         }
-        let counted_as = certificate.map(|certificate| match &by_certificate {
-            // A tenant can issue any number of certificates, so they count together.
-            Some(NamedTenant { tenant, .. }) if tenant.id != TenantId::DEFAULT => {
-                format!("tenant {}", tenant.id)
-            }
-            _ => {
-                let name = user.as_deref().or(certificate.common_name.as_deref());
-                name.unwrap_or(&certificate.fingerprint_sha256).to_owned()
-            }
+        let certificate = certificate.map(|certificate| {
+            let name = user.as_deref().or(certificate.common_name.as_deref());
+            name.unwrap_or(&certificate.fingerprint_sha256).to_owned()
         });
         let is_certified = by_certificate.is_some();
         let found = by_certificate
@@ -88,13 +85,38 @@ impl ClientIdentity {
             tenant: found.tenant,
             tenant_name: found.name,
             user,
-            counted_as,
+            certificate,
         })
     }
 
     /// Whether the client's certificate is of the tenant. Otherwise it only knows a host name.
     pub(crate) fn is_of_tenant(&self) -> bool {
         matches!(self.user, CertifiedUser::OfTenant(_))
+    }
+
+    /// The account of the connection until a token names a user. A client that has yet to log in is
+    /// not in the tenant's account, unless the tenant has issued its certificate.
+    pub(crate) fn account(&self, node: &Node, address: Option<SocketAddr>) -> Arc<Account> {
+        let auth = self.tenant.auth().clone();
+        if auth.is_enabled()
+            && let CertifiedUser::OfTenant(Some(name)) = &self.user
+            && let Some(user) = auth.user(name)
+        {
+            let caller = Caller::User {
+                id: user.id,
+                token: None,
+            };
+            return node.accounts.of_user(&self.tenant, name.clone(), &caller);
+        }
+        let needs_login = self.tenant.id == TenantId::DEFAULT && auth.is_enabled();
+        let tenant = (self.is_of_tenant() && !needs_login).then_some(&*self.tenant);
+        node.accounts
+            .of_client(tenant, self.certificate.as_deref(), address)
+    }
+
+    /// Whether the client has shown a certificate.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.certificate.is_some()
     }
 
     /// The authentication state of the connection.

@@ -207,6 +207,7 @@ impl Probe for TenantProbe {
                 true => tenant_gauges(node),
                 false => Vec::new(),
             },
+            accounts: node.accounts.gauges(),
             security: SecurityGauges {
                 auth_revision: tenant.auth().revision(),
                 auth_enabled: tenant.auth().is_enabled(),

@@ -3,11 +3,12 @@
 
 use crate::background_tasks;
 use crate::client_identity::ClientIdentity;
-use crate::grpc::Connection;
+use crate::grpc::{Connection, Payer};
 use crate::probe::NodeProbe;
 use crate::router::{Router, Surfaces};
 use crate::tenants::{self, TenantConnections};
 use crate::tls::ListenerTls;
+use holdfast_accounts::Resource;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::authority::WithAuthority;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
@@ -15,6 +16,8 @@ use holdfast_connections::listen::{
     self, Incoming, PendingHandshakes, Permit, Purpose, Stream, Throttle, TlsMode,
 };
 use holdfast_connections::metered::{ByteCounts, Metered};
+use holdfast_connections::scheduler::{Scheduler, Tasks};
+use holdfast_node::accounts::blocking_threads;
 use holdfast_node::audit;
 use holdfast_node::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::worker::Worker;
@@ -23,7 +26,7 @@ use holdfast_storage::TenantId;
 use holdfast_tenant::Tenant;
 use holdfast_threads::{Priority, lower_thread_priority};
 use holdfast_transport::Coalesce;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use parking_lot::Mutex;
 use std::io;
@@ -79,25 +82,33 @@ pub(crate) fn spawn_worker(
     let (dealer, incoming) = mpsc::unbounded_channel();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(4)
+        .max_blocking_threads(blocking_threads(shared.node.mailboxes.workers()))
         .on_thread_start(|| lower_thread_priority(Priority::BehindRequests))
         .thread_name(format!("hf-blocking-{index}"))
         .build()?;
     let thread = std::thread::Builder::new()
         .name(format!("hf-worker-{index}"))
         .spawn(move || {
-            runtime.block_on(work(index, shared, incoming));
+            let scheduler = Arc::new(Scheduler::default());
+            runtime.block_on(work(index, shared, &scheduler, incoming));
             // Long reads in progress must not delay shutdown.
             runtime.shutdown_background();
+            scheduler.clear();
         })?;
     Ok((dealer, thread))
 }
 
-async fn work(index: usize, shared: Arc<Shared>, mut incoming: mpsc::UnboundedReceiver<Incoming>) {
+async fn work(
+    index: usize,
+    shared: Arc<Shared>,
+    scheduler: &Arc<Scheduler>,
+    mut incoming: mpsc::UnboundedReceiver<Incoming>,
+) {
     let node = &shared.node;
     let worker = Arc::new(Worker::new(node.clone(), index));
     tokio::spawn(worker.mailbox.clone().serve(request_timeout(&node.config)));
     tokio::spawn(worker.clone().flush_commands());
+    tokio::spawn(scheduler.clone().run());
     if index == 0 {
         tokio::spawn(background_tasks::leases(worker.clone()));
         tokio::spawn(background_tasks::auto_compaction(worker.clone()));
@@ -110,12 +121,11 @@ async fn work(index: usize, shared: Arc<Shared>, mut incoming: mpsc::UnboundedRe
         tokio::select! {
             arrival = incoming.recv() => match arrival {
                 Some(arrival) => {
-                    tokio::spawn(connection(
-                        shared.clone(),
-                        worker.clone(),
-                        arrival,
-                        alive.clone(),
-                    ));
+                    let tasks = scheduler.tasks(node.accounts.of_client(None, None, arrival.peer));
+                    let (shared, worker) = (shared.clone(), worker.clone());
+                    let served = connection(shared, worker, tasks.clone(), arrival, alive.clone());
+                    // So the end of the runtime cancels it.
+                    tokio::spawn(tasks.spawn(served).fallible());
                 }
                 None => break,
             },
@@ -137,6 +147,7 @@ async fn work(index: usize, shared: Arc<Shared>, mut incoming: mpsc::UnboundedRe
 async fn connection(
     shared: Arc<Shared>,
     worker: Arc<Worker>,
+    tasks: Tasks,
     arrival: Incoming,
     _alive: mpsc::Sender<()>,
 ) {
@@ -166,12 +177,12 @@ async fn connection(
         certificate,
         host,
     );
-    let Some(mut client) = client else {
+    let Some(client) = client else {
         return;
     };
     let traffic = node.traffic.of(client.tenant.id);
-    let open = match count(&shared, &mut client, &mut permit, &traffic) {
-        Ok(open) => open,
+    let (payer, open) = match count(node, &client, client_address, &mut permit, &traffic) {
+        Ok(counted) => counted,
         Err(excess) => {
             if let Some(held_back) = shared.refusals.pass(Instant::now()) {
                 tracing::warn!(
@@ -186,7 +197,8 @@ async fn connection(
             return;
         }
     };
-    let memory = ConnectionMemory::new(shared.node.memory.connections.clone());
+    let memory = ConnectionMemory::new(payer.account.clone());
+    tasks.move_to(&payer.account);
     let connection = Arc::new(Connection {
         tenant: client.tenant.clone(),
         tenant_name: client.tenant_name.clone(),
@@ -200,6 +212,8 @@ async fn connection(
         plans: Mutex::default(),
         client_address,
         memory: memory.clone(),
+        tasks,
+        payer: Mutex::new(payer),
     });
     let router = Router {
         connection,
@@ -241,27 +255,31 @@ struct Excess {
     setting: &'static str,
 }
 
-/// Counts a connection for its identity and its tenant, or refuses it. Whoever only knows a tenant's
+/// Counts a connection for its account and its tenant, or refuses it. Whoever only knows a tenant's
 /// host name does not count for it, and so cannot use up its limit.
 fn count(
-    shared: &Shared,
-    client: &mut ClientIdentity,
+    node: &Node,
+    client: &ClientIdentity,
+    address: Option<SocketAddr>,
     permit: &mut Permit,
     traffic: &Arc<TenantTraffic>,
-) -> Result<Option<OpenConnection>, Excess> {
-    let metrics = &shared.node.metrics;
-    if let Some(identity) = client.counted_as.take()
-        && let Err(refusal) = permit.is_of(&identity)
-    {
+) -> Result<(Arc<Payer>, Option<OpenConnection>), Excess> {
+    let metrics = &node.metrics;
+    let account = client.account(node, address);
+    let has_share = client.has_certificate() && permit.leave_source();
+    let charge = has_share.then(|| account.try_take(Resource::Connections, 1));
+    let charge = charge.transpose().map_err(|_| {
+        let refusal = listen::Refusal::OfIdentity;
         refusal.count(metrics);
-        return Err(Excess {
-            identity,
+        Excess {
+            identity: format!("{account} of tenant {}", client.tenant_name),
             reason: refusal.reason(),
             setting: refusal.setting(),
-        });
-    }
+        }
+    })?;
+    let payer = Payer::first(account, charge);
     if !client.is_of_tenant() {
-        return Ok(None);
+        return Ok((payer, None));
     }
     let open = traffic.connect(&client.tenant).map_err(|_| {
         let reason = "too_many_of_tenant";
@@ -272,7 +290,7 @@ fn count(
             setting: "the tenant's limit `connections`",
         }
     })?;
-    Ok(Some(open))
+    Ok((payer, Some(open)))
 }
 
 /// Decides whose connection it is. If that is invalid, the connection must be closed; the refusal is
@@ -392,7 +410,7 @@ async fn serve(
     stream: Stream,
     router: Router,
 ) {
-    let builder = protocol(node);
+    let builder = protocol(node, router.connection.tasks.clone());
     let stream = Metered::new(
         Coalesce::new(stream),
         node.metrics.clone(),
@@ -490,9 +508,9 @@ const SEND_BUFFER: usize = 1 << 20;
 /// a few kilobytes.
 const STREAMS_MAX: u32 = 20_000;
 
-fn protocol(node: &Node) -> Builder<TokioExecutor> {
+fn protocol(node: &Node, tasks: Tasks) -> Builder<Tasks> {
     let keepalive = &node.config.grpc_keepalive;
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = Builder::new(tasks);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -1,5 +1,4 @@
-//! Connection limits: in total, per source and per identity. Also the connection count of each
-//! worker.
+//! Connection limits: in total and per source. Also the connection count of each worker.
 
 use holdfast_metrics::Metrics;
 use holdfast_transport::Source;
@@ -15,7 +14,7 @@ pub enum Refusal {
     InAll,
     /// `--max-connections-per-source`.
     FromSource,
-    /// `--max-connections`, for one identity: three quarters of what other clients leave free.
+    /// `--max-connections`, for one account: its share.
     OfIdentity,
 }
 
@@ -54,7 +53,6 @@ pub(super) struct Connections {
 struct Open {
     total: usize,
     by_source: HashMap<Source, usize>,
-    by_identity: HashMap<Arc<str>, usize>,
     by_worker: Vec<usize>,
     /// The worker that is preferred among equals (round robin).
     next: usize,
@@ -74,7 +72,7 @@ impl Connections {
             open: Mutex::new(Open {
                 total: 0,
                 by_source: HashMap::new(),
-                by_identity: HashMap::new(),
+
                 by_worker: vec![0; workers.max(1)],
                 next: 0,
             }),
@@ -118,7 +116,7 @@ impl Connections {
         Ok(Permit {
             connections: self.clone(),
             source,
-            identity: None,
+
             worker,
         })
     }
@@ -139,7 +137,6 @@ impl Open {
 pub struct Permit {
     connections: Arc<Connections>,
     source: Option<Source>,
-    identity: Option<Arc<str>>,
     worker: usize,
 }
 
@@ -149,34 +146,15 @@ impl Permit {
         self.worker
     }
 
-    /// Records that the client has authenticated with a valid certificate. If there is a limit per
-    /// source, the connection now counts for this identity instead of its address. One identity may
-    /// have three quarters of the connections that others leave free: a Kubernetes API server needs
-    /// thousands. This leaves room for other clients, however many identities one client has.
-    ///
-    /// # Errors
-    ///
-    /// The identity has reached its limit.
-    pub fn is_of(&mut self, identity: &str) -> Result<(), Refusal> {
-        let Some(source) = self.source else {
-            return Ok(());
+    /// Records that the client has a valid certificate. The connection then counts for its account
+    /// instead of its address: a Kubernetes API server needs thousands. Returns whether connections
+    /// are limited by source.
+    pub fn leave_source(&mut self) -> bool {
+        let Some(source) = self.source.take() else {
+            return false;
         };
-        let mut open = self.connections.open.lock();
-        let (name, count): (Arc<str>, usize) = match open.by_identity.get_key_value(identity) {
-            Some((name, count)) => (name.clone(), *count),
-            None => (identity.into(), 0),
-        };
-        // `total` includes this connection.
-        let of_others = open.total - 1 - count;
-        let free = self.connections.most - of_others;
-        if count + 1 > (free * 3 / 4).max(1) {
-            return Err(Refusal::OfIdentity);
-        }
-        *open.by_identity.entry(name.clone()).or_default() += 1;
-        open.leave_source(source);
-        self.source = None;
-        self.identity = Some(name);
-        Ok(())
+        self.connections.open.lock().leave_source(source);
+        true
     }
 }
 
@@ -187,14 +165,6 @@ impl Drop for Permit {
         open.by_worker[self.worker] -= 1;
         if let Some(source) = self.source {
             open.leave_source(source);
-        }
-        if let Some(identity) = &self.identity
-            && let Some(count) = open.by_identity.get_mut(identity)
-        {
-            *count -= 1;
-            if *count == 0 {
-                open.by_identity.remove(identity);
-            }
         }
         drop(open);
         self.connections.metrics.connection_closed();
@@ -253,20 +223,12 @@ mod tests {
         let mut permits: Vec<_> = (0..6)
             .map(|_| {
                 let mut permit = connections.admit(ip).expect("room");
-                permit.is_of("apiserver").expect("room");
+                assert!(permit.leave_source());
                 permit
             })
             .collect();
-        let mut seventh = connections.admit(ip).expect("room");
-        assert_eq!(seventh.is_of("apiserver"), Err(Refusal::OfIdentity));
-        seventh.is_of("coredns").expect("room of its own");
-        // A second identity cannot take the remaining connections either.
-        let mut eighth = connections.admit(ip).expect("room");
-        assert_eq!(eighth.is_of("coredns"), Err(Refusal::OfIdentity));
         permits.clear();
-        drop((seventh, eighth));
-        let open = connections.open.lock();
-        assert!(open.by_source.is_empty() && open.by_identity.is_empty());
+        assert!(connections.open.lock().by_source.is_empty());
     }
 
     #[test]

@@ -299,7 +299,8 @@ impl Lines<'_> {
         self.plain("Connections", usage.connections)?;
         self.plain("Requests", usage.requests)?;
         self.plain("ReceivedBytes", usage.received_bytes)?;
-        self.plain("SentBytes", usage.sent_bytes)
+        self.plain("SentBytes", usage.sent_bytes)?;
+        self.plain("Units", usage.units)
     }
 
     fn status(&mut self, each: &EndpointAnswer<StatusResponse>) -> io::Result<()> {

@@ -32,6 +32,7 @@ pub(super) const USAGE_COLUMNS: &[&str] = &[
     "requests",
     "received",
     "sent",
+    "units",
 ];
 
 /// The mode, or `deleted`.
@@ -92,6 +93,7 @@ pub(super) fn usage_row(tenant: &Tenant) -> Vec<String> {
         usage.requests.to_string(),
         size(usage.received_bytes),
         size(usage.sent_bytes),
+        usage.units.to_string(),
     ]
 }
 
@@ -130,6 +132,7 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
         o.number("requests", usage.requests);
         o.number("received_bytes", usage.received_bytes);
         o.number("sent_bytes", usage.sent_bytes);
+        o.number("units", usage.units);
     });
 }
 

@@ -18,8 +18,10 @@ use holdfast_bootstrap::Identity;
 use holdfast_bootstrap::{self as bootstrap, Bootstrap};
 use holdfast_certs::MemberKey;
 use holdfast_config::{AuditSink, Config, Profile};
+use holdfast_connections::long_answers::LongAnswers;
 use holdfast_consensus::{CoreOptions, GroupOptions};
 use holdfast_metrics::Metrics;
+use holdfast_node::accounts::Accounts;
 use holdfast_node::audit::PeerAudit;
 use holdfast_node::clock::Clock;
 use holdfast_node::cluster::{Links, peer_version};
@@ -27,8 +29,8 @@ use holdfast_node::cluster_state::Cluster;
 use holdfast_node::compaction::Compaction;
 use holdfast_node::disk_space::Disks;
 use holdfast_node::lease_expiry::LeaseExpiry;
+use holdfast_node::log_window::LogWindow;
 use holdfast_node::mailbox::Mailboxes;
-use holdfast_node::memory_budgets::MemoryBudgets;
 use holdfast_node::readiness::Readiness;
 use holdfast_node::state_observer::StateObserver;
 use holdfast_node::store_condition::StoreCondition;
@@ -76,9 +78,6 @@ const MEMBER_KEY_HEADER: &str = "holdfast-member-key 1";
 /// Long-term share of CPU time for password hashing: about ten logins per second on two cores,
 /// after a burst of about 250.
 const HASHING_SHARE: f64 = 0.06;
-
-/// Maximum number of snapshots sent at the same time.
-const SNAPSHOTS_MAX: usize = 4;
 
 /// A node, and the objects that must live as long as it does.
 pub(crate) struct Booted {
@@ -146,8 +145,9 @@ pub(crate) fn boot(
     let data_dir = directory.data_dir;
     let node = Arc::new(Node {
         lease_expiry: LeaseExpiry::default(),
-        memory: MemoryBudgets::new(config.memory_budget_bytes),
-        snapshots: Semaphore::new(SNAPSHOTS_MAX),
+        accounts: Accounts::new(&config, workers),
+        long_answers: LongAnswers::new(),
+        log_window: LogWindow::new(),
         hashes: Semaphore::new(1),
         status: group.status().clone(),
         snap_dir: data_dir.snap_dir(),

@@ -1,9 +1,11 @@
 //! One call: authentication, authorization, audit log and metrics.
 
-use super::{Connection, StreamGuard};
+use super::{Connection, Payer, StreamGuard};
+use holdfast_accounts::{Account, Charge, Resource, units};
 use holdfast_api::status;
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy, RequiredAccess, Verb, policy};
 use holdfast_authn::{How, Identified};
+use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::audit::Entry;
@@ -28,13 +30,23 @@ fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Status | Rpc::Alarm | Rpc::MemberList)
 }
 
+/// RPCs about users, members and tenants.
+fn is_administration(rpc: Rpc) -> bool {
+    matches!(rpc.service(), "etcdserverpb.Auth" | "etcdserverpb.Cluster")
+        || rpc.service().starts_with("holdfast.admin.")
+}
+
 /// A call in progress.
 pub(super) struct Call<'a> {
     connection: &'a Arc<Connection>,
     rpc: Rpc,
     begun: Instant,
     who: Result<Arc<Identified>, Denied>,
-    /// Why this member could not check whether other members know the caller.
+    payer: Arc<Payer>,
+    /// The charge for a stream.
+    stream: Option<Arc<Charge>>,
+    /// Why the call cannot be served: its account has no room for it, or this member could not check
+    /// whether other members know the caller.
     failed: Option<Status>,
     /// Whether the caller's token was valid until its user or the membership changed.
     is_outdated: bool,
@@ -66,7 +78,15 @@ impl Connection {
         rpc: Rpc,
         metadata: &MetadataMap,
     ) -> Call<'_> {
-        let call = self.call(rpc, metadata).await;
+        let mut call = self.call(rpc, metadata).await;
+        let resource = match rpc {
+            Rpc::LeaseKeepAlive => Resource::KeepAliveStreams,
+            _ => Resource::Streams,
+        };
+        match call.account().try_take(resource, 1) {
+            Ok(charge) => call.stream = Some(Arc::new(charge)),
+            Err(over) => call.failed = Some(over_share(over)),
+        }
         self.node().metrics.started(rpc);
         call
     }
@@ -126,7 +146,13 @@ impl Connection {
             self.node().metrics.denied(*denied);
         }
         let entry = self.audit_entry(rpc, who.as_ref().ok());
+        let payer = who.as_ref().ok().map(|who| self.payer_for(who));
+        let payer = payer.and_then(|payer| payer.map_err(|status| failed = Some(status)).ok());
+        let payer = payer.unwrap_or_else(|| self.payer.lock().clone());
+        payer.account.count_request();
         Call {
+            payer,
+            stream: None,
             connection: self,
             rpc,
             begun,
@@ -143,6 +169,11 @@ impl Connection {
 }
 
 impl Call<'_> {
+    /// The account that is charged for the call.
+    pub(super) fn account(&self) -> &Arc<Account> {
+        &self.payer.account
+    }
+
     /// The call's audit record.
     pub(super) fn entry(&self) -> &Entry {
         &self.entry
@@ -201,6 +232,7 @@ impl Call<'_> {
         if self.connection.tenant.is_frozen() {
             return Err(status::refused(&TenantError::Suspended.into()));
         }
+        self.spend_units()?;
         self.check_traffic()?;
         if node.is_revoked() && self.rpc != Rpc::Status {
             return Err(status::revoked());
@@ -216,6 +248,25 @@ impl Call<'_> {
         }
         if self.wants_leader && !node.has_leader_soon().await {
             return Err(status::failed(Failure::NoLeader));
+        }
+        Ok(())
+    }
+
+    /// Charges for the call, unless the account has used too many units. Even then its leases must
+    /// stay alive, and an administrator must be able to change the limit.
+    fn spend_units(&self) -> Result<(), Status> {
+        let is_reserved = || match self.rpc {
+            Rpc::LeaseKeepAlive | Rpc::Authenticate => true,
+            rpc if is_administration(rpc) => self.who.as_ref().is_ok_and(|who| {
+                let auth = self.connection.tenant.auth();
+                let access = auth.access(&who.caller);
+                access.is_ok_and(|access| access.is_admin() || access.is_platform_admin())
+            }),
+            _ => false,
+        };
+        match self.connection.check_units(self.account()) {
+            Err(status) if !is_reserved() => return Err(status),
+            _ => self.account().spend(units::REQUEST),
         }
         Ok(())
     }
@@ -250,6 +301,7 @@ impl Call<'_> {
         let traffic = &self.connection.traffic;
         StreamGuard {
             open: self.counts_for_tenant().then(|| traffic.open_stream()),
+            charge: self.stream.clone(),
             connection: self.connection.clone(),
             rpc: self.rpc,
             begun: Instant::now(),

@@ -3,7 +3,7 @@
 use super::{Connection, MESSAGE_OVERHEAD_BYTES};
 use holdfast_connections::answer_body::{AnswerBody, message_stream, message_stream_in_parts};
 use holdfast_connections::connection_memory::{CountedRequest, Kind};
-use holdfast_connections::request_body::{CountedBody, read_one, read_stream, too_many_requests};
+use holdfast_connections::request_body::{CountedBody, read_one, read_stream};
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
 use hyper::body::Incoming;
@@ -25,8 +25,8 @@ impl Connection {
         let connection = self.clone();
         let memory = self.memory.clone();
         let inbound = Arc::new(CountedRequest::new(memory.clone()));
-        if !inbound.begin(request.headers()) {
-            let refusal = AnswerBody::refusal(memory, too_many_requests());
+        if let Err(status) = inbound.begin(request.headers()) {
+            let refusal = AnswerBody::refusal(memory, status);
             return Some(Box::pin(std::future::ready(refusal)));
         }
         let max_bytes = self.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
@@ -111,6 +111,7 @@ impl Connection {
             Rpc::SetUserLimits => unary!(set_user_limits),
             Rpc::GetRoleLimits => unary!(get_role_limits),
             Rpc::SetRoleLimits => unary!(set_role_limits),
+            Rpc::Top => unary!(top),
             Rpc::TenantCreate => unary!(tenant_create),
             Rpc::TenantList => unary!(tenant_list),
             Rpc::TenantUpdate => unary!(tenant_update),

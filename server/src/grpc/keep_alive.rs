@@ -3,6 +3,7 @@
 use super::lease::{ASK_AGAIN, leader_of, not_leader};
 use super::{Connection, StreamEnd, StreamGuard};
 use futures::{FutureExt, StreamExt};
+use holdfast_accounts::units;
 use holdfast_api::status;
 use holdfast_auth::{Caller, Denied};
 use holdfast_authn::Identified;
@@ -110,6 +111,9 @@ impl KeepAlives {
                 Some(None) | None => break,
             }
         }
+        self.connection
+            .memory
+            .spend(ids.len() as u64 * units::MESSAGE);
         let (traffic, tenant) = (&self.connection.traffic, &self.connection.tenant);
         if let Err(refusal) = ids.iter().try_for_each(|_| traffic.check_rate(tenant)) {
             return self.refuse(status::refused(&refusal));

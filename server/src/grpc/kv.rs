@@ -3,12 +3,13 @@
 use super::call::Call;
 use super::range_stream::Pages;
 use super::work::{LONG_RANGE_BYTES, Work, returns_rows};
-use super::{AnswerStream, Connection, off_runtime};
+use super::{AnswerStream, Connection};
+use holdfast_accounts::Resource;
 use holdfast_api::{from_wire, status, to_wire};
 use holdfast_auth::{Authorized, Policy, RequiredAccess};
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory;
-use holdfast_connections::long_answers::{LongAnswers, Share, Stopped};
+use holdfast_connections::long_answers::Share;
 use holdfast_metrics::Rpc;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tenant::request::{Order, Range, Txn};
@@ -17,7 +18,7 @@ use holdfast_tenant::{
     check_key_lengths, put_cost, txn_cost, validate_put, validate_txn,
 };
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
 
 /// The error for a response of the wrong type, which is a bug in the server.
@@ -278,7 +279,7 @@ type Reserved = (Option<KeyReservation>, Option<LeaseReservation>);
 
 /// The memory reserved for the rows that a command returns.
 enum RowsShare {
-    UntilMade(#[expect(dead_code, reason = "memory, not looked at")] Share),
+    UntilMade(Share),
     UntilRead(Share),
 }
 
@@ -291,6 +292,10 @@ const SHORT_ANSWER_BYTES: u64 = 64 << 10;
 
 /// If a read exceeds its estimated size, it is retried with a limit multiplied by this factor.
 const LONGER_READ_FACTOR: u64 = 4;
+/// Memory of a long read for each key, besides its name and value: selection, row and message.
+const READ_KEY_BYTES: u64 = 128;
+/// How long a call waits for memory. Other accounts may never release what it needs.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl Connection {
     /// Rejects requests that would block other writes for too long, now or when the keys are
@@ -309,13 +314,22 @@ impl Connection {
         Ok((keys, checked.map_err(refuse)?))
     }
 
+    /// The size up to which a response is built on the runtime, without reserving memory.
+    fn short_read_bytes(&self) -> u64 {
+        match self.memory.is_crowded() {
+            true => connection_memory::INCLUDED_BYTES as u64,
+            false => LONG_RANGE_BYTES,
+        }
+    }
+
     async fn read(
         self: &Arc<Self>,
         range: Authorized<Range>,
     ) -> Result<Reply<pb::RangeResponse>, Status> {
         let work = self.work(range.request());
+        self.memory.spend(work.units());
         if !work.is_long() {
-            match self.read_now(&range, LONG_RANGE_BYTES) {
+            match self.read_now(&range, self.short_read_bytes()) {
                 Err(Unread::TooLong) => {}
                 Err(Unread::Failed(status)) => return Err(status),
                 Ok(answer) => return Ok(self.reply(answer)),
@@ -337,6 +351,7 @@ impl Connection {
         work: Work,
         read: impl Fn(&Connection) -> Result<M, Status> + Clone + Send + 'static,
     ) -> Result<Reply<M>, Status> {
+        self.memory.spend(work.units());
         if !work.is_long() {
             return Ok(self.reply(read(self)?));
         }
@@ -349,7 +364,7 @@ impl Connection {
     }
 
     /// Reads off the runtime, with memory reserved for the response. The index does not know the
-    /// size of rows, so the first estimate may be too low.
+    /// size of rows, so the read counts them, and starts again with more memory if it must.
     pub(super) async fn read_long<T, F>(
         self: &Arc<Self>,
         work: Work,
@@ -359,22 +374,37 @@ impl Connection {
         T: Send + 'static,
         F: FnOnce() -> Result<T, Unread> + Send + 'static,
     {
-        let budget = self.node().memory.long_answers.bytes();
-        let mut bytes = work.bytes.max(LONG_RANGE_BYTES);
+        let account = self.memory.account();
+        let ceiling = account.ceiling(Resource::LongReads);
+        let of_keys = work.keys.saturating_mul(READ_KEY_BYTES).min(ceiling / 4);
+        // The response is in memory twice: as it was read, and as it is sent.
+        let fitting = |memory: u64| memory.saturating_sub(of_keys) / 2;
+        let limit = fitting(ceiling);
+        let (mut too_few, mut bytes) = (0, work.bytes.max(LONG_RANGE_BYTES));
         loop {
-            let most = bytes.min(budget);
-            let memory = self.hold_memory(most).await?;
+            // Do not wait for other accounts because of an estimate. Their holdings may still grow.
+            let attainable = fitting(account.limit(Resource::LongReads)) * 3 / 4;
+            let most = bytes
+                .min(attainable.max(too_few * 3 / 2).max(SHORT_ANSWER_BYTES))
+                .min(limit);
+            // A client with many unread bytes has to read them first.
+            self.memory.room(connection_memory::Kind::Long).await;
+            let memory = self
+                .share_of(Resource::LongReads, 2 * most + of_keys)
+                .await?;
             let read = read(self.clone(), most);
             // A cancelled call does not stop the read, so the read owns the reservation.
-            let (answer, memory) = off_runtime(move || (read(), memory)).await?;
+            let (answer, memory) = self
+                .in_turn(Resource::ReadThreads, move || (read(), memory))
+                .await?;
             match answer {
                 Ok(answer) => return Ok((answer, memory)),
                 Err(Unread::Failed(status)) => return Err(status),
-                Err(Unread::TooLong) if most < budget => {
-                    bytes = most.saturating_mul(LONGER_READ_FACTOR);
+                Err(Unread::TooLong) if most < limit => {
+                    (too_few, bytes) = (most, most.saturating_mul(LONGER_READ_FACTOR));
                 }
                 Err(Unread::TooLong) => {
-                    return Err(refuse(Refusal::AnswerTooLarge { limit: budget }));
+                    return Err(refuse(Refusal::AnswerTooLarge { limit }));
                 }
             }
         }
@@ -385,8 +415,9 @@ impl Connection {
         txn: Authorized<Txn>,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let work = self.work_of_txn(txn.request());
+        self.memory.spend(work.units());
         if !work.is_long() {
-            match self.read_txn_now(&txn, LONG_RANGE_BYTES) {
+            match self.read_txn_now(&txn, self.short_read_bytes()) {
                 Err(Unread::TooLong) => {}
                 Err(Unread::Failed(status)) => return Err(status),
                 Ok(answer) => return Ok(self.reply(answer)),
@@ -410,18 +441,12 @@ impl Connection {
         Ok(to_wire::txn(answer, header))
     }
 
-    /// Reserves memory for a large response of `bytes`: one copy as read and one as sent. A
-    /// response that needs more than the whole budget reserves all of it. A client with many unread
-    /// bytes has to read them first.
-    async fn hold_memory(&self, bytes: u64) -> Result<Share, Status> {
-        self.memory.room(connection_memory::Kind::Long).await;
-        self.share_of(&self.node().memory.long_answers, bytes.saturating_mul(2))
-            .await
-    }
-
-    async fn share_of(&self, pool: &Arc<LongAnswers>, bytes: u64) -> Result<Share, Status> {
-        let share = pool.clone().take(bytes, self.memory.clone()).await;
-        share.map_err(|Stopped| status::failed(holdfast_consensus::Failure::Stopped))
+    /// Reserves memory for a response.
+    pub(super) async fn share_of(&self, resource: Resource, bytes: u64) -> Result<Share, Status> {
+        let share = self.node().long_answers.take(resource, bytes, &self.memory);
+        // Boxed, because few calls get here.
+        let share = Box::pin(tokio::time::timeout(MEMORY_WAIT_MAX, share)).await;
+        share.map_err(|_| connection_memory::over_share(self.memory.account().refuse(resource)))
     }
 
     fn read_now(&self, range: &Authorized<Range>, most: u64) -> Result<pb::RangeResponse, Unread> {
@@ -457,13 +482,7 @@ impl Connection {
         call: &Call<'_>,
         command: Authorized<Command>,
     ) -> Result<Answer, Status> {
-        let answer = self
-            .worker
-            .propose(&self.tenant, command)
-            .await
-            .map_err(|error| self.unanswered(error))?;
-        call.entry().revision(revision_of(&answer));
-        Ok(answer)
+        self.commit_reserved(call, command, ()).await
     }
 
     /// Like [`commit`](Self::commit), for commands that reserve a part of a limit.
@@ -473,7 +492,9 @@ impl Connection {
         command: Authorized<Command>,
         reserved: R,
     ) -> Result<Answer, Status> {
-        let proposed = self.worker.propose_with(&self.tenant, command, reserved);
+        let proposed = self
+            .worker
+            .propose(&self.tenant, call.account(), command, reserved);
         let (answer, _reserved) = proposed.await.map_err(|error| self.unanswered(error))?;
         call.entry().revision(revision_of(&answer));
         Ok(answer)
@@ -501,16 +522,24 @@ impl Connection {
         let value = (self.node().config.max_request_bytes as u64).min(VALUE_BYTES_ASSUMED);
         let most = rows.saturating_mul(value).min(ANSWER_BYTES_MAX);
         let is_many = rows > FEW_ROWS;
-        let pool = match is_many {
-            true => &self.node().memory.answers_to_writes,
-            // A separate budget, so that these writes do not wait for other clients to read.
-            false => &self.node().memory.answers_in_log,
+        let resource = match is_many {
+            true => Resource::ManyRows,
+            // A separate resource, so that these writes do not wait for other clients to read.
+            false => Resource::FewRows,
         };
-        let waits = !self.memory.has_permits(is_many) || !pool.has_free(most);
+        let mut waits = !self.memory.has_permits(is_many);
         let _turn = self.memory.permit(is_many).await;
         let share = loop {
             self.memory.room(connection_memory::Kind::Short).await;
-            let share = self.share_of(pool, most).await?;
+            let at_once = self
+                .node()
+                .long_answers
+                .try_take(resource, most, &self.memory);
+            waits |= at_once.is_none();
+            let share = match at_once {
+                Some(share) => share,
+                None => self.share_of(resource, most).await?,
+            };
             // Other responses of the connection may have been built during the wait.
             if self.memory.has_room(connection_memory::Kind::Short) {
                 break share;
@@ -522,7 +551,9 @@ impl Connection {
             tokio::task::yield_now().await;
         }
         let held = (share, reserved);
-        let proposed = self.worker.propose_with(&self.tenant, command, held);
+        let proposed = self
+            .worker
+            .propose(&self.tenant, call.account(), command, held);
         let (answer, (share, _reserved)) =
             proposed.await.map_err(|error| self.unanswered(error))?;
         call.entry().revision(revision_of(&answer));
@@ -550,8 +581,10 @@ impl Connection {
     ) -> Result<Reply<M>, Status> {
         let share = match share {
             None => return Ok(Reply::new(answer)),
-            Some(RowsShare::UntilMade(_)) => return Ok(self.reply(answer)),
-            Some(RowsShare::UntilRead(share)) => share,
+            Some(RowsShare::UntilMade(_)) if !self.memory.is_crowded() => {
+                return Ok(self.reply(answer));
+            }
+            Some(RowsShare::UntilMade(share) | RowsShare::UntilRead(share)) => share,
         };
         let bytes = answer.encoded_len() as u64;
         if bytes < SHORT_ANSWER_BYTES {
@@ -559,7 +592,10 @@ impl Connection {
         }
         share.shrink(bytes);
         let reply = match bytes > LONG_RANGE_BYTES {
-            true => off_runtime(|| Reply::new(answer)).await?,
+            true => {
+                self.in_turn(Resource::ReadThreads, || Reply::new(answer))
+                    .await?
+            }
             false => Reply::new(answer),
         };
         Ok(reply.with_share(share))

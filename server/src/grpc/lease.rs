@@ -3,7 +3,8 @@
 use super::keep_alive::KeepAlives;
 use super::kv::{refuse, unexpected};
 use super::work::Work;
-use super::{AnswerStream, Connection, off_runtime};
+use super::{AnswerStream, Connection};
+use holdfast_accounts::Resource;
 use holdfast_api::status;
 use holdfast_auth::{Access, Caller, Denied, KeyRange, RequiredAccess, Verb};
 use holdfast_connections::answer_body::Reply;
@@ -180,7 +181,10 @@ impl Connection {
                 })
             };
             Ok(match share {
-                Some(share) => off_runtime(answer).await?.with_share(share),
+                Some(share) => self
+                    .in_turn(Resource::ReadThreads, answer)
+                    .await?
+                    .with_share(share),
                 None => answer(),
             })
         })

@@ -2,8 +2,9 @@
 
 use super::call::Call;
 use super::kv::{refuse, unexpected};
-use super::{AnswerStream, Connection, off_runtime, snapshot};
+use super::{AnswerStream, Connection, snapshot};
 use crate::probe::cluster_version;
+use holdfast_accounts::{Resource, units};
 use holdfast_api::{status, to_wire};
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_authn::Identified;
@@ -310,17 +311,18 @@ impl Connection {
         who: &Identified,
         revision: i64,
     ) -> Result<holdfast_tenant::KvHash, Status> {
-        // The semaphore is never closed.
-        let _turn = self.node().hashes.acquire().await;
+        self.memory
+            .spend(self.tenant.size_bytes() / units::TRANSFERRED_BYTES);
         let connection = self.clone();
-        let hash = off_runtime(move || {
-            let begun = Instant::now();
-            let node = connection.node();
-            let hash = node.tenants.hash_kv(&connection.tenant, revision);
-            node.metrics.hashed(begun.elapsed());
-            hash.map_err(refuse)
-        })
-        .await?;
+        let hash = self
+            .in_turn(Resource::Hashes, move || {
+                let begun = Instant::now();
+                let node = connection.node();
+                let hash = node.tenants.hash_kv(&connection.tenant, revision);
+                node.metrics.hashed(begun.elapsed());
+                hash.map_err(refuse)
+            })
+            .await?;
         snapshot::check(self, who)?;
         hash
     }

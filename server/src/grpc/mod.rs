@@ -1,5 +1,6 @@
 //! etcd's gRPC services: validation, authorization, execution and response.
 
+mod account;
 mod admin;
 mod audited;
 mod auth;
@@ -16,18 +17,23 @@ mod range_stream;
 mod snapshot;
 mod tenant_audit;
 mod tenants;
+mod top;
 mod user_limits;
 mod watch;
 mod watch_sink;
 mod work;
 
+pub(crate) use account::Payer;
+
 use crate::tenant_domain;
 use crate::tls::ListenerTls;
+use holdfast_accounts::Charge;
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::{ConnectionIdentity, Identified};
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::ConnectionMemory;
+use holdfast_connections::scheduler::Tasks;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
 use holdfast_node::Node;
@@ -69,6 +75,8 @@ pub(crate) struct Connection {
     pub(crate) client_address: Option<SocketAddr>,
     /// Memory accounting of the connection.
     pub(crate) memory: Arc<ConnectionMemory>,
+    pub(crate) tasks: Tasks,
+    pub(crate) payer: Mutex<Arc<Payer>>,
 }
 
 /// How much a gRPC message may exceed `max-request-bytes`. Longer watch responses are split for
@@ -191,6 +199,8 @@ impl Connection {
 pub(super) struct StreamGuard {
     /// `None` if the stream does not count for the tenant.
     open: Option<OpenStream>,
+    /// `None` if the stream is refused.
+    charge: Option<Arc<Charge>>,
     connection: Arc<Connection>,
     rpc: Rpc,
     begun: Instant,

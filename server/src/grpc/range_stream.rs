@@ -1,16 +1,19 @@
 //! RangeStream: reads a range page by page at one revision.
 
+use super::Connection;
 use super::work::LONG_RANGE_KEYS;
-use super::{Connection, off_runtime};
+use holdfast_accounts::Resource;
 use holdfast_api::{status, to_wire};
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy};
 use holdfast_authn::Identified;
 use holdfast_connections::connection_memory::{Kind, PendingAnswer};
+use holdfast_connections::long_answers::Share;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_tenant::Refusal;
 use holdfast_tenant::request::Range;
 use parking_lot::Mutex;
+use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
@@ -39,6 +42,8 @@ pub(super) struct Pages {
     /// Number of keys that may still be sent; `None` without a limit.
     left: Option<u64>,
     total: u64,
+    /// The memory of the last page, until the connection has room for the next.
+    share: Option<Share>,
     /// The caller. Each page is authorized again.
     who: Arc<Identified>,
 }
@@ -56,10 +61,11 @@ impl Pages {
     ) -> Result<Pages, Status> {
         let range = range.into_request();
         let is_short = range.revision <= 0 || !connection.work(&range).is_long();
-        let count = move || Pages::count(connection, range, who, is_short);
+        let counting = connection.clone();
+        let count = move || Pages::count(counting, range, who, is_short);
         let opened = match is_short {
             true => count(),
-            false => off_runtime(count).await?,
+            false => connection.in_turn(Resource::ReadThreads, count).await?,
         };
         let pages = opened.map_err(|refusal| status::refused(&refusal))?;
         let kept = Arc::downgrade(&pages.snapshot);
@@ -100,6 +106,7 @@ impl Pages {
             is_short,
             page_keys: FIRST_PAGE_KEYS,
             total,
+            share: None,
             connection,
             who,
         })
@@ -114,7 +121,10 @@ impl Pages {
     pub(super) async fn next_page(
         mut self,
     ) -> Result<(Option<pb::RangeStreamResponse>, Pages), Status> {
-        if std::mem::take(&mut self.is_short) || self.rest.is_none() {
+        self.share = None;
+        let connection = self.connection.clone();
+        let is_short = std::mem::take(&mut self.is_short) && !connection.memory.is_crowded();
+        if is_short || self.rest.is_none() {
             return Ok((self.read_next()?, self));
         }
         // Count the page during the read, since many streams of one connection may read at once.
@@ -124,12 +134,18 @@ impl Pages {
         memory.room(Kind::Short).await;
         let page_bytes = 2 * self.connection.node().config.max_request_bytes;
         let reading = PendingAnswer::new(memory, page_bytes);
+        let share = connection
+            .share_of(Resource::LongReads, page_bytes as u64)
+            .await?;
         let read = move || {
-            let page = self.read_next();
+            let page = self.read_next()?;
             drop(reading);
-            Ok((page?, self))
+            share.shrink(page.as_ref().map_or(0, Message::encoded_len) as u64);
+            share.sent();
+            self.share = Some(share);
+            Ok((page, self))
         };
-        off_runtime(read).await?
+        connection.in_turn(Resource::ReadThreads, read).await?
     }
 
     fn read_next(&mut self) -> Result<Option<pb::RangeStreamResponse>, Status> {
@@ -188,6 +204,7 @@ impl Pages {
             }
         };
         let sent = answer.rows.len() as u64;
+        connection.memory.spend(sent);
         if let Some(left) = &mut self.left {
             *left -= sent;
         }

@@ -6,6 +6,7 @@
 
 use super::{Connection, StreamGuard, off_runtime};
 use bytes::Bytes;
+use holdfast_accounts::Resource;
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
@@ -48,20 +49,24 @@ pub(super) fn stream(
 ) -> Pin<Box<dyn Stream<Item = Item> + Send>> {
     let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
     let (failed, failure) = oneshot::channel();
-    tokio::spawn(async move {
-        // Move the whole guard; otherwise the closure captures only the field that it uses.
-        let mut guard = guard;
-        match send(&connection, &who, &sender).await {
-            Ok(()) => guard.code = Code::Ok,
-            Err(Unsent::Gone) => {}
-            Err(Unsent::Failed(status)) => {
-                guard.code = status.code();
-                tracing::error!(error = status.message(), "cannot send a snapshot");
-                // The client may have disconnected.
-                let _ = failed.send(status);
+    connection
+        .tasks
+        .clone()
+        .spawn(async move {
+            // Move the whole guard; otherwise the closure captures only the field that it uses.
+            let mut guard = guard;
+            match send(&connection, &who, &sender).await {
+                Ok(()) => guard.code = Code::Ok,
+                Err(Unsent::Gone) => {}
+                Err(Unsent::Failed(status)) => {
+                    guard.code = status.code();
+                    tracing::error!(error = status.message(), "cannot send a snapshot");
+                    // The client may have disconnected.
+                    let _ = failed.send(status);
+                }
             }
-        }
-    });
+        })
+        .detach();
     // A separate channel for the error, because the message queue may be full.
     let end = futures::stream::once(failure).filter_map(|failure| failure.ok().map(Err));
     Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver).chain(end))
@@ -111,7 +116,7 @@ async fn send(
     let begun = Instant::now();
     let node = connection.node();
     let _turn = tokio::select! {
-        turn = node.snapshots.acquire() => turn,
+        turn = connection.memory.account().take(Resource::Snapshots, 1) => turn,
         () = sender.closed() => return Err(Unsent::Gone),
     };
     let writer = connection.clone();

@@ -1,7 +1,8 @@
 //! Shows the administrators of a tenant its audit records.
 
 use super::snapshot::check;
-use super::{AnswerStream, Connection, StreamGuard, off_runtime};
+use super::{AnswerStream, Connection, StreamGuard};
+use holdfast_accounts::Resource;
 use holdfast_audit::read::{self, Filter, FilterError, Grep, TimePrefix};
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_authn::Identified;
@@ -140,7 +141,12 @@ async fn next(
             }
         });
         let read = match checked {
-            Ok(()) => off_runtime(move || read_page(search)).await,
+            Ok(()) => {
+                let connection = search.connection.clone();
+                connection
+                    .in_turn(Resource::ReadThreads, move || read_page(search))
+                    .await
+            }
             Err(status) => {
                 search.guard.code = status.code();
                 return Some((Err(status), None));

@@ -331,6 +331,7 @@ impl Connection {
             requests: counts.all_requests() as i64,
             received_bytes: counts.received_bytes as i64,
             sent_bytes: counts.sent_bytes as i64,
+            units: self.node().accounts.units_of(id) as i64,
         });
         let pems = record.client_cas.iter();
         pb::Tenant {

@@ -3,6 +3,7 @@
 
 use super::watch_sink::Sink;
 use super::{AnswerStream, Connection, StreamEnd, StreamGuard};
+use holdfast_accounts::units;
 use holdfast_api::{from_wire, status};
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_authn::{How, Identified};
@@ -70,8 +71,10 @@ impl Connection {
             id,
             inbox.clone(),
             self.worker.mailbox.clone(),
-            self.node().memory.long_events.clone(),
+            self.node().long_answers.clone(),
             self.memory.clone(),
+            call.account().clone(),
+            guard.charge.clone(),
         ));
         self.tenant.watch_stream_opened();
         let shared: SharedSink = sink.clone();
@@ -133,11 +136,11 @@ impl RequiredAccess for Watched<'_> {
     }
 }
 
-fn is_longer(keys: &KeyRange, limit: usize) -> bool {
+fn longest_key(keys: &KeyRange) -> usize {
     match keys {
-        KeyRange::Point(key) | KeyRange::From(key) => key.len() > limit,
-        KeyRange::Span { start, end } => start.len().max(end.len()) > limit,
-        KeyRange::All => false,
+        KeyRange::Point(key) | KeyRange::From(key) => key.len(),
+        KeyRange::Span { start, end } => start.len().max(end.len()),
+        KeyRange::All => 0,
     }
 }
 
@@ -161,7 +164,10 @@ impl WatchStream {
 
     /// Sends a request of the client to the hub.
     fn ask(&self, message: Message) {
-        self.sink.asked();
+        self.sink.asked(match &message {
+            Message::Create { request, .. } => 2 * longest_key(&request.keys),
+            _ => 0,
+        });
         self.push(message);
     }
 
@@ -186,9 +192,12 @@ impl WatchStream {
         {
             return self.created(request, Err(status::refused(&refusal)), &entry, begun);
         }
+        if let Err(status) = self.connection.check_units(&self.sink.account) {
+            return self.created(request, Err(status), &entry, begun);
+        }
         let now = who.map(|who| permit(&self.connection, who, &request));
         if let Some(limit) = self.connection.node().settings().max_key_bytes
-            && is_longer(&request.keys, limit.get())
+            && longest_key(&request.keys) > limit.get()
         {
             // No such keys exist, and the keys of all watches share a memory limit.
             let refusal = Refusal::KeyTooLong { limit: limit.get() };
@@ -273,6 +282,7 @@ impl WatchStream {
             .node()
             .metrics
             .messages_received(Rpc::Watch, 1);
+        self.sink.account.spend(units::MESSAGE);
         match wire.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(from_wire::watch(create)),
             Some(RequestUnion::CancelRequest(cancel)) => self.ask(Message::Cancel {

@@ -1,7 +1,8 @@
 //! The queue between the watch hub and one watch stream.
 
+use holdfast_accounts::{Account, Charge, Resource, SteppedCharge};
 use holdfast_connections::connection_memory::ConnectionMemory;
-use holdfast_connections::long_answers::{LongAnswers, Share, Stopped};
+use holdfast_connections::long_answers::{LongAnswers, Share};
 use holdfast_node::mailbox::Mailbox;
 use holdfast_tenant::watch::{Delivery, DeliveryKind, Inbox, Message, StreamId, WatchSink};
 use parking_lot::Mutex;
@@ -16,12 +17,17 @@ use std::time::Duration;
 /// together; it needs a reservation in the memory for large responses.
 const ROOM_BYTES: usize = 1 << 20;
 
+/// Bytes in the queue that the charge for the stream includes.
+const INCLUDED_BYTES: usize = 4 << 10;
 /// How long memory stays reserved for a watch that waited for it, since the watch may have ended.
 const KEPT_FOR_WATCH: Duration = Duration::from_secs(3);
 
 /// Maximum number of a stream's requests that the hub has not handled. Without it a client could
 /// fill the memory when the hub is slow.
 const AHEAD_MAX: usize = 1024;
+
+/// The memory of such a request, without its keys.
+const REQUEST_BYTES: usize = 256;
 
 /// The state of the reservation for the next large delivery.
 #[derive(Default)]
@@ -38,8 +44,9 @@ enum Memory {
     Due(Share),
 }
 
-#[derive(Default)]
 struct Queue {
+    /// For the deliveries that have no reservation.
+    charge: SteppedCharge,
     deliveries: VecDeque<(Delivery, Option<Share>)>,
     memory: Memory,
     /// Whether other watches wait until this reservation is used.
@@ -49,9 +56,18 @@ struct Queue {
     starved: bool,
     /// Number of requests that the hub has not handled yet.
     ahead: usize,
+    /// The length of the keys in all requests since there were none.
+    key_bytes: usize,
     /// Whether the stream handles no requests until the hub catches up.
     too_far: bool,
     waker: Option<std::task::Waker>,
+}
+
+impl Queue {
+    /// The bytes of the deliveries, and of the requests that will become some.
+    fn with_requests(&self) -> u64 {
+        (self.bytes + self.ahead * REQUEST_BYTES + self.key_bytes) as u64
+    }
 }
 
 pub(super) struct Sink {
@@ -60,6 +76,9 @@ pub(super) struct Sink {
     mailbox: Arc<Mailbox>,
     long_answers: Arc<LongAnswers>,
     memory: Arc<ConnectionMemory>,
+    pub(super) account: Arc<Account>,
+    /// The stream counts until the hub has dropped it, too.
+    _stream: Option<Arc<Charge>>,
     queue: Mutex<Queue>,
 }
 
@@ -70,6 +89,8 @@ impl Sink {
         mailbox: Arc<Mailbox>,
         long_answers: Arc<LongAnswers>,
         memory: Arc<ConnectionMemory>,
+        account: Arc<Account>,
+        charge: Option<Arc<Charge>>,
     ) -> Sink {
         Sink {
             stream,
@@ -77,7 +98,20 @@ impl Sink {
             mailbox,
             long_answers,
             memory,
-            queue: Mutex::default(),
+            queue: Mutex::new(Queue {
+                charge: SteppedCharge::new(&account, Resource::QueuedEvents, INCLUDED_BYTES as u64),
+                deliveries: VecDeque::new(),
+                memory: Memory::Unasked,
+                others_wait: false,
+                bytes: 0,
+                starved: false,
+                ahead: 0,
+                key_bytes: 0,
+                too_far: false,
+                waker: None,
+            }),
+            account,
+            _stream: charge,
         }
     }
 
@@ -98,12 +132,10 @@ impl Sink {
         drop(queue);
         let sink = self.clone();
         Some(async move {
-            let pool = sink.long_answers.clone();
-            let share = match pool.take(bytes as u64, sink.memory.clone()).await {
-                Ok(share) => share,
-                // The server is shutting down, and the stream ends, too.
-                Err(Stopped) => return,
-            };
+            let share = sink
+                .long_answers
+                .take(Resource::LongEvents, bytes as u64, &sink.memory)
+                .await;
             sink.queue.lock().memory = Memory::Kept(share);
             sink.room();
             tokio::time::sleep(KEPT_FOR_WATCH).await;
@@ -120,8 +152,14 @@ impl Sink {
     /// Returns the next delivery, or registers the task's waker.
     pub(super) fn poll_next(&self, context: &Context<'_>) -> Poll<(Delivery, Option<Share>)> {
         let mut queue = self.queue.lock();
+        // The previous delivery now counts for the connection.
+        let bytes = queue.with_requests();
+        queue.charge.shrink(bytes);
         let Some((delivery, share)) = queue.deliveries.pop_front() else {
-            if queue.too_far && queue.ahead < AHEAD_MAX {
+            queue
+                .deliveries
+                .shrink_to(INCLUDED_BYTES / size_of::<(Delivery, Option<Share>)>());
+            if queue.too_far && queue.ahead == 0 {
                 // The hub has caught up since `takes_requests` was called.
                 context.waker().wake_by_ref();
             }
@@ -140,13 +178,21 @@ impl Sink {
     /// Whether the stream may handle more requests, whose responses also need queue space.
     pub(super) fn takes_requests(&self) -> bool {
         let mut queue = self.queue.lock();
-        queue.too_far = queue.ahead >= AHEAD_MAX;
-        queue.bytes < ROOM_BYTES && !queue.too_far
+        if queue.bytes >= ROOM_BYTES {
+            return false;
+        }
+        let bytes = queue.with_requests();
+        queue.too_far = queue.ahead >= AHEAD_MAX
+            || queue.key_bytes > ROOM_BYTES
+            || queue.charge.resize(bytes).is_err();
+        !queue.too_far
     }
 
     /// Counts a request that is sent to the hub.
-    pub(super) fn asked(&self) {
-        self.queue.lock().ahead += 1;
+    pub(super) fn asked(&self, key_bytes: usize) {
+        let mut queue = self.queue.lock();
+        queue.ahead += 1;
+        queue.key_bytes += key_bytes;
     }
 }
 
@@ -185,10 +231,17 @@ impl WatchSink for Sink {
     }
 
     fn has_room_for(&self, bytes: usize) -> bool {
-        if bytes <= ROOM_BYTES {
-            return true;
-        }
         let mut queue = self.queue.lock();
+        if bytes <= ROOM_BYTES {
+            let all = queue.with_requests() + bytes as u64;
+            if queue.charge.resize(all).is_ok() {
+                return true;
+            }
+            if queue.bytes > 0 {
+                queue.starved = true;
+                return false;
+            }
+        }
         let wanted = bytes as u64;
         let share = match std::mem::take(&mut queue.memory) {
             Memory::Kept(share) | Memory::Due(share) if share.is_for(wanted) => Some(share),
@@ -198,7 +251,10 @@ impl WatchSink for Sink {
                 queue.others_wait = true;
                 return false;
             }
-            Memory::Unasked | Memory::Due(_) => self.long_answers.try_take(wanted, &self.memory),
+            Memory::Unasked | Memory::Due(_) => {
+                self.long_answers
+                    .try_take(Resource::LongEvents, wanted, &self.memory)
+            }
         };
         if let Some(share) = share {
             queue.memory = Memory::Due(share);
@@ -213,9 +269,16 @@ impl WatchSink for Sink {
         false
     }
 
+    fn account(&self) -> Option<&Arc<Account>> {
+        Some(&self.account)
+    }
+
     fn handled(&self) {
         let mut queue = self.queue.lock();
         queue.ahead = queue.ahead.saturating_sub(1);
+        if queue.ahead == 0 {
+            queue.key_bytes = 0;
+        }
         if !queue.too_far || queue.ahead > AHEAD_MAX / 2 {
             return;
         }

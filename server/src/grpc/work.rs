@@ -33,6 +33,11 @@ impl Work {
         }
     }
 
+    /// Request units for the keys. The units of the call include the first.
+    pub(super) fn units(self) -> u64 {
+        self.keys.saturating_sub(1).min(u32::MAX.into())
+    }
+
     /// Whether to read off the runtime at once. The size of rows is unknown before they are read; a
     /// read on the runtime stops at [`LONG_RANGE_BYTES`].
     pub(super) fn is_long(self) -> bool {

@@ -236,6 +236,7 @@ fn start_tasks(
 ) -> Result<(), AnyError> {
     let limit = holdfast_node::request_timeout(&node.config);
     tokio::spawn(node.mailbox.clone().serve(limit));
+    tokio::spawn(crate::background_tasks::review_accounts(node.clone()));
     for task in tasks(node) {
         tokio::spawn(task);
     }

@@ -149,10 +149,17 @@ impl Machine {
         let Some(tenant) = self.tenants.get(tenant) else {
             return 1;
         };
+        tenant.cost_of(command)
+    }
+}
+
+impl Tenant {
+    /// The same as [`Machine::cost`], for one command.
+    pub fn cost_of(&self, command: &Command) -> u64 {
         match command {
-            Command::DeleteRange(delete) => of_delete(tenant.mvcc.read().view(), delete),
-            Command::Txn(txn) => of_txn(tenant.mvcc.read().view(), txn),
-            Command::LeaseRevoke { id } => 1 + tenant.leases.lock().key_count(*id) as u64,
+            Command::DeleteRange(delete) => of_delete(self.mvcc.read().view(), delete),
+            Command::Txn(txn) => of_txn(self.mvcc.read().view(), txn),
+            Command::LeaseRevoke { id } => 1 + self.leases.lock().key_count(*id) as u64,
             _ => 1,
         }
     }
@@ -212,4 +219,38 @@ fn keys(view: View<'_>, range: &KeyRange) -> u64 {
         KeyRange::Point(_) => 1,
         _ => view.count_at(read::span(range), view.revision()).max(1),
     }
+}
+
+impl Command {
+    /// The approximate bytes of keys and values that the command takes in the log.
+    pub fn payload_bytes(&self) -> u64 {
+        match self {
+            Command::Put(put) => put_bytes(put),
+            Command::DeleteRange(delete) => range_bytes(&delete.keys),
+            Command::Txn(txn) => txn_bytes(txn),
+            _ => 0,
+        }
+    }
+}
+
+fn put_bytes(put: &Put) -> u64 {
+    (put.key.len() + put.value.len()) as u64
+}
+
+fn range_bytes(keys: &KeyRange) -> u64 {
+    read::key_bytes(keys) as u64
+}
+
+fn txn_bytes(txn: &Txn) -> u64 {
+    let compares = txn.compares.iter().map(|compare| match &compare.operand {
+        Operand::Value(value) => range_bytes(&compare.keys) + value.len() as u64,
+        _ => range_bytes(&compare.keys),
+    });
+    let ops = txn.arms().map(|op| match op {
+        Op::Put(put) => put_bytes(put),
+        Op::Range(range) => range_bytes(&range.keys),
+        Op::DeleteRange(delete) => range_bytes(&delete.keys),
+        Op::Txn(inner) => txn_bytes(inner),
+    });
+    compares.chain(ops).sum()
 }

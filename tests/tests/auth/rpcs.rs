@@ -377,6 +377,11 @@ fn rows() -> Vec<Row> {
         },
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Admin/Top",
+        Root,
+        admin::TopRequest::default(),
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Root,
         admin::UpgradeProfileRequest { check_only: true },

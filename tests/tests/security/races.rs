@@ -50,8 +50,8 @@ async fn a_read_that_waited_is_judged_again() {
     let options = ServerOptions::new().flag("--memory-budget-bytes=16777216");
     let guarded = Guarded::start_with(options).await;
     let root = &guarded.root;
-    // Both ranges are large and exceed the memory budget together.
-    fill(root, "/app/", 2_300, &"v".repeat(6 << 10)).await;
+    // Both ranges are large and exceed the share of a user together.
+    fill(root, "/app/", 2_300, &"v".repeat(2 << 10)).await;
     fill(root, "/secret/", 2_100, "old").await;
     for loss in [Loss::User, Loss::Role, Loss::Permission] {
         let permissions = [

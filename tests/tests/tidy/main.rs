@@ -127,6 +127,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-replica",
             "holdfast-storage",
             "holdfast-tenant",
+            "holdfast-transport",
         ],
     ),
     (

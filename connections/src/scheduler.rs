@@ -1,0 +1,175 @@
+//! Shares the time of one worker thread between accounts.
+//!
+//! Tokio runs tasks in the order in which they become ready, so a client with 10,000 requests gets
+//! 10,000 times the time of a client with one. Here, the tasks of a connection have a queue of their
+//! own. Connections take turns by their accounts, which are charged the time that was really used:
+//! for TLS, HTTP/2, decoding, short reads and encoding alike.
+
+use async_task::{Runnable, Task};
+use holdfast_accounts::{Account, FairQueue};
+use parking_lot::Mutex;
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
+
+/// How long tasks run before the worker looks for new requests and submits the commands so far.
+const ROUND: Duration = Duration::from_micros(150);
+/// The same while one account uses the worker: larger batches are cheaper.
+const LONE_ROUND: Duration = Duration::from_millis(1);
+/// How long a worker counts as shared after it has served two accounts.
+const SHARED_FOR: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static CURRENT_POLL: Cell<(u64, bool)> = const { Cell::new((0, false)) };
+}
+
+/// A number that changes whenever a task is polled, and whether several accounts use the worker.
+pub(crate) fn current_poll() -> (u64, bool) {
+    CURRENT_POLL.get()
+}
+
+/// Runs the tasks of one worker's connections.
+#[derive(Default)]
+pub struct Scheduler {
+    ready: Mutex<Ready>,
+}
+
+#[derive(Default)]
+struct Ready {
+    connections: FairQueue<Tasks>,
+    /// Set while the scheduler waits.
+    waker: Option<Waker>,
+}
+
+/// The tasks of one connection.
+#[derive(Clone)]
+pub struct Tasks(Arc<Mutex<Queue>>);
+
+struct Queue {
+    scheduler: Arc<Scheduler>,
+    account: Arc<Account>,
+    ready: VecDeque<Runnable>,
+    /// Whether the connection waits for its turn, or has it.
+    is_scheduled: bool,
+}
+
+impl Scheduler {
+    /// The tasks of a new connection.
+    pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> Tasks {
+        Tasks(Arc::new(Mutex::new(Queue {
+            scheduler: self.clone(),
+            account,
+            ready: VecDeque::new(),
+            is_scheduled: false,
+        })))
+    }
+
+    /// Runs as one task of the worker's runtime, and never returns.
+    pub async fn run(self: Arc<Self>) {
+        let mut last = (0, Instant::now());
+        let rounds = async {
+            loop {
+                std::future::poll_fn(|context| self.round(&mut last, context.waker())).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        // Tokio's budget is for one task. Ours yield by themselves.
+        tokio::task::coop::unconstrained(rounds).await
+    }
+
+    /// Runs tasks until the round is over, or none is ready. `last` is the account that was served
+    /// last, and until when the worker is shared.
+    fn round(&self, last: &mut (u64, Instant), waker: &Waker) -> Poll<()> {
+        let begun = Instant::now();
+        let mut now = begun;
+        loop {
+            let mut ready = self.ready.lock();
+            let Some((flow, tasks)) = ready.connections.pop() else {
+                ready.waker = Some(waker.clone());
+                return Poll::Pending;
+            };
+            drop(ready);
+            if last.0 != flow.user {
+                *last = (flow.user, now + SHARED_FOR);
+            }
+            let is_shared = now < last.1;
+            let end = begun + if is_shared { ROUND } else { LONE_ROUND };
+            let turn = now;
+            while now < end
+                && let Some(task) = tasks.next()
+            {
+                CURRENT_POLL.set((CURRENT_POLL.get().0 + 1, is_shared));
+                task.run();
+                now = Instant::now();
+            }
+            let mut queue = tasks.0.lock();
+            let mut ready = self.ready.lock();
+            ready
+                .connections
+                .charge(flow, (now - turn).as_nanos() as u64);
+            queue.is_scheduled = !queue.ready.is_empty();
+            if queue.is_scheduled {
+                ready.connections.push(queue.account.flow(), tasks.clone());
+            }
+            if now >= end {
+                return Poll::Ready(());
+            }
+        }
+    }
+
+    /// Drops the tasks that are ready, after the runtime has ended. That wakes and ends the others.
+    pub fn clear(&self) {
+        let next = || self.ready.lock().connections.pop();
+        while let Some((_, tasks)) = next() {
+            while let Some(task) = tasks.next() {
+                drop(task);
+            }
+        }
+    }
+}
+
+impl Tasks {
+    /// Charges another account from the next turn on.
+    pub fn move_to(&self, account: &Arc<Account>) {
+        self.0.lock().account = account.clone();
+    }
+
+    /// Starts a task, which is cancelled when the result is dropped.
+    pub fn spawn<F>(&self, future: F) -> Task<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let tasks = self.clone();
+        let (runnable, task) = async_task::spawn(future, move |task| tasks.schedule(task));
+        self.schedule(runnable);
+        task
+    }
+
+    fn next(&self) -> Option<Runnable> {
+        self.0.lock().ready.pop_front()
+    }
+
+    fn schedule(&self, task: Runnable) {
+        let mut queue = self.0.lock();
+        queue.ready.push_back(task);
+        if std::mem::replace(&mut queue.is_scheduled, true) {
+            return;
+        }
+        let mut ready = queue.scheduler.ready.lock();
+        ready.connections.push(queue.account.flow(), self.clone());
+        let waker = ready.waker.take();
+        drop(ready);
+        drop(queue);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks {
+    fn execute(&self, future: F) {
+        self.spawn(future).detach();
+    }
+}

@@ -1,0 +1,212 @@
+//! The queue of clients' commands before the log.
+//!
+//! What is in the log is applied in order, so that everybody waits for it. Therefore only a window
+//! of request units may be on its way, and other commands wait here, where accounts take turns: the
+//! algorithm SFQ(D) of Jin, Chase and Kaur (2004).
+
+use holdfast_accounts::{FairQueue, Flow};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// The window while one account writes, in units: thousands of puts, or 8 MB.
+const LONE_UNITS: u64 = 64_000;
+/// The smallest window while several accounts write: about a millisecond of work.
+const SHARED_UNITS: u64 = 1_000;
+/// How long the log counts as shared after two accounts have written, and how long the shortest
+/// time of a commit is remembered.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Units that an account may have on their way even if the window is full.
+const MODEST_UNITS: u64 = 50;
+/// The same for all accounts together.
+const ALL_MODEST_UNITS: u64 = 1_000;
+
+/// Limits the commands between their submission and their result.
+pub struct LogWindow {
+    state: Mutex<State>,
+}
+
+struct State {
+    units: u64,
+    /// Further units, which entered a full window.
+    modest_units: u64,
+    /// What each account has on its way or waiting, if anything.
+    by_account: BTreeMap<u64, u64>,
+    waiting: FairQueue<(u64, oneshot::Sender<Place>)>,
+    last_writer: Option<u64>,
+    shared_until: Instant,
+    /// The shortest commit of late, and when it ended.
+    fastest: (Duration, Instant),
+}
+
+/// A command's part of the window, until this is dropped.
+pub struct Place {
+    /// `None` if it was given back already.
+    window: Option<Arc<LogWindow>>,
+    account: u64,
+    units: u64,
+    is_modest: bool,
+    /// Whether the time of its commit matters, because the log is shared.
+    is_timed: bool,
+    since: Instant,
+}
+
+impl State {
+    /// With slow disks or distant members, the window must be larger for the same throughput. It
+    /// then adds at most half to the time of a commit.
+    fn is_full(&self, now: Instant) -> bool {
+        let shared = (self.fastest.0.as_micros() as u64 / 2).clamp(SHARED_UNITS, LONE_UNITS);
+        self.units
+            >= if now < self.shared_until {
+                shared
+            } else {
+                LONE_UNITS
+            }
+    }
+
+    fn forget(&mut self, account: u64, units: u64) {
+        match self.by_account.get_mut(&account) {
+            Some(all) if *all > units => *all -= units,
+            _ => drop(self.by_account.remove(&account)),
+        }
+    }
+}
+
+impl LogWindow {
+    /// An empty window.
+    pub fn new() -> Arc<LogWindow> {
+        let now = Instant::now();
+        Arc::new(LogWindow {
+            state: Mutex::new(State {
+                units: 0,
+                modest_units: 0,
+                by_account: BTreeMap::new(),
+                waiting: FairQueue::default(),
+                last_writer: None,
+                shared_until: now,
+                fastest: (Duration::ZERO, now),
+            }),
+        })
+    }
+
+    fn place(self: &Arc<Self>, flow: Flow, units: u64, since: Instant) -> Place {
+        Place {
+            window: Some(self.clone()),
+            account: flow.user,
+            units,
+            is_modest: false,
+            is_timed: true,
+            since,
+        }
+    }
+
+    /// Takes a place for a command.
+    ///
+    /// # Errors
+    /// The command has to wait, and gets its place from the receiver.
+    pub fn try_enter(
+        self: &Arc<Self>,
+        flow: Flow,
+        units: u64,
+        now: Instant,
+    ) -> Result<Place, oneshot::Receiver<Place>> {
+        let mut state = self.state.lock();
+        if state
+            .last_writer
+            .replace(flow.user)
+            .is_some_and(|last| last != flow.user)
+        {
+            state.shared_until = now + PERIOD;
+        }
+        let own = state.by_account.entry(flow.user).or_default();
+        *own += units;
+        let is_modest = *own <= MODEST_UNITS;
+        let is_full = state.is_full(now) || !state.waiting.is_empty();
+        if is_full && !(is_modest && state.modest_units < ALL_MODEST_UNITS) {
+            let (sender, turn) = oneshot::channel();
+            state.waiting.push(flow, (units, sender));
+            return Err(turn);
+        }
+        let mut place = self.place(flow, units, now);
+        place.is_modest = is_full;
+        place.is_timed = now < state.shared_until;
+        match place.is_modest {
+            true => state.modest_units += units,
+            false => state.units += units,
+        }
+        state.waiting.charge(flow, units);
+        Ok(place)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let Some(window) = self.window.take() else {
+            return;
+        };
+        let mut state = window.state.lock();
+        state.forget(self.account, self.units);
+        match self.is_modest {
+            true => state.modest_units -= self.units,
+            false => state.units -= self.units,
+        }
+        if state.waiting.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        while !state.is_full(now)
+            && let Some((flow, (units, sender))) = state.waiting.pop()
+        {
+            match sender.send(window.place(flow, units, now)) {
+                Ok(()) => {
+                    state.units += units;
+                    state.waiting.charge(flow, units);
+                }
+                // The call was cancelled.
+                Err(mut place) => {
+                    place.window = None;
+                    state.forget(flow.user, units);
+                }
+            }
+        }
+    }
+}
+
+impl Place {
+    /// Gives the place back after its command was applied.
+    pub fn applied(self) {
+        if let Some(window) = self.window.as_ref().filter(|_| self.is_timed) {
+            let now = Instant::now();
+            let fastest = &mut window.state.lock().fastest;
+            if now - self.since < fastest.0 || now > fastest.1 + PERIOD {
+                *fastest = (now - self.since, now);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accounts_take_turns_and_cancelled_commands_leave_nothing() {
+        let window = LogWindow::new();
+        let enter = |user, units| window.try_enter(Flow::new(0, user), units, Instant::now());
+        let first = enter(1, LONE_UNITS).ok().unwrap();
+        let wait = |user| enter(user, SHARED_UNITS).err().unwrap();
+        let mut backlog: Vec<_> = (0..100).map(|_| wait(1)).collect();
+        assert!(enter(2, MODEST_UNITS).is_ok());
+        let mut other = wait(2);
+        drop(first);
+        drop(backlog[0].try_recv().unwrap());
+        let place = other.try_recv().unwrap();
+        assert!(backlog[1].try_recv().is_err());
+        drop((backlog, place));
+        let state = window.state.lock();
+        assert_eq!((state.units, state.modest_units), (0, 0));
+        assert!(state.by_account.is_empty() && state.waiting.is_empty());
+    }
+}
