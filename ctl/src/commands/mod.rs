@@ -16,6 +16,7 @@ mod snapshot;
 mod tenant;
 mod tenant_files;
 mod token_key;
+mod top;
 mod txn;
 mod user;
 mod watch;
@@ -127,6 +128,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::RoleGrantPermission => role::grant_permission(&context).await,
         Action::RoleRevokePermission => role::revoke_permission(&context).await,
         Action::UserLimit | Action::RoleLimit => limit::run(&context, *action).await,
+        Action::Top => top::run(&context).await,
         Action::TokenKeyRotate => token_key::rotate(&context).await,
         Action::TokenKeyList => token_key::list(&context).await,
         Action::ProfileUpgrade => profile::upgrade(&context).await,
@@ -156,7 +158,7 @@ fn has_fields(action: Action, line: &Read) -> bool {
         Action::AuditVerify | Action::AuditTail | Action::AuditGrep => false,
         Action::DevCluster | Action::SnapshotRestore => false,
         Action::RecoverRoot | Action::RecoverStatus => false,
-        Action::ProfileUpgrade => false,
+        Action::ProfileUpgrade | Action::Top => false,
         Action::UserGet => line.flag("detail"),
         _ => true,
     }
@@ -177,6 +179,7 @@ fn has_table(action: Action) -> bool {
         | Action::AuthDisable
         | Action::UserLimit
         | Action::RoleLimit
+        | Action::Top
         | Action::TokenKeyList
         | Action::Tenant(_)
         | Action::CreateClientCa

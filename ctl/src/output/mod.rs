@@ -9,6 +9,7 @@ mod rows;
 mod simple;
 mod table;
 mod tenant;
+pub(crate) mod top;
 mod utc;
 
 use std::io::{self, Write};

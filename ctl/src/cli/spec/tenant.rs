@@ -201,3 +201,22 @@ pub(super) const CERT: Command = group(
         ),
     ],
 );
+
+pub(super) const TOP: Command = leaf(
+    "top",
+    "",
+    Action::Top,
+    "Show who uses what on one member now, by tenant and by user, until interrupted (Holdfast only).\n\
+     Administrators of the platform see all tenants, those of a tenant their own.",
+    &[
+        flag("interval", Kind::Duration, "2s", "time between two updates"),
+        switch("once", "print once and exit"),
+        flag("rows", Kind::Int, "15", "maximum rows in each table"),
+        flag(
+            "sort",
+            Kind::Text,
+            "units",
+            "units, requests, memory, watches or leases",
+        ),
+    ],
+);
