@@ -5,6 +5,7 @@ use crate::{
     compare::{self, CompareError, Comparison, Cost, Mode},
     flag_tables,
     flags::{FlagError, Flags, help},
+    hostile::{self, HostileError},
     load::{self, Load, LoadError, Settings},
     noop::{self, NoopError, NoopSettings, ServerFiles},
     progress::Progress,
@@ -31,6 +32,8 @@ pub(crate) enum CommandError {
     Compare(#[from] CompareError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Hostile(#[from] HostileError),
     #[error("cannot make certificates: {0}")]
     Certificates(#[from] IssueError),
     #[error("make-certs needs a directory")]
@@ -57,6 +60,7 @@ pub(crate) fn run(command: Option<&str>, arguments: Vec<String>) -> Result<ExitC
         Some("cluster") => cluster::run_cluster(arguments),
         Some("failover") => cluster::run_failover(arguments),
         Some("catchup") => cluster::run_catchup(arguments),
+        Some("hostile") => hostile::run(arguments),
         Some("tenants") => tenants::run(arguments),
         Some(name) => match Load::named(name) {
             Some(load) => run_load(load, arguments),
@@ -69,7 +73,7 @@ fn overview() -> String {
     let mut text = String::from(
         "holdfast-bench: a load generator for any etcd endpoint.\n\n\
          Usage: holdfast-bench LOAD [flags]\n       \
-         holdfast-bench noop-server | make-certs DIR | compare | secured | cluster | failover | catchup | tenants fleet [flags]\n       \
+         holdfast-bench noop-server | make-certs DIR | compare | secured | cluster | failover | catchup | hostile | tenants fleet [flags]\n       \
          (each has its own --help)\n\n\
          Loads (a closed loop of --in-flight requests, or an open loop with --rate):\n",
     );
@@ -85,6 +89,7 @@ fn overview() -> String {
          cluster            three members of each server: throughput, latency, CPU and memory, with ratios\n  \
          failover           time without acknowledged writes after the leader is killed or stopped\n  \
          catchup            cost of a member that returns after a million writes\n  \
+         hostile            what one user or tenant notices of the attacks of another\n  \
          tenants fleet      ten tenants of one Holdfast and ten etcds under a Kubernetes-like load: CPU and memory\n",
     );
     text.push_str(&help(flag_tables::LOAD));

@@ -559,3 +559,75 @@ pub(crate) const FLEET: &[Group] = &[
         flags: &[OUT, HELP],
     },
 ];
+
+/// Flags of `hostile`.
+pub(crate) const HOSTILE: &[Group] = &[
+    Group {
+        title: "Server",
+        flags: &[
+            Flag {
+                help: "Holdfast binary, with holdfastctl beside it (default: beside this program)",
+                ..HOLDFAST
+            },
+            Flag {
+                name: "server-flags",
+                placeholder: "FLAGS",
+                default: "",
+                help: "further flags of every member, separated by spaces",
+            },
+            Flag {
+                name: "members",
+                placeholder: "N",
+                default: "1",
+                help: "members of the cluster: 1 or 3",
+            },
+            DIR,
+        ],
+    },
+    Group {
+        title: "Load",
+        flags: &[
+            Flag {
+                name: "mode",
+                placeholder: "MODE",
+                default: "both",
+                help: "what A and B are: users (of one tenant), tenants, or both in turn",
+            },
+            Flag {
+                default: "5",
+                help: "length of each attack at its full size, in seconds",
+                ..SECONDS
+            },
+            Flag {
+                name: "scale",
+                placeholder: "FACTOR",
+                default: "1",
+                help: "factor for the numbers of keys, watches, leases, connections and requests",
+            },
+            Flag {
+                name: "in-flight",
+                placeholder: "N",
+                default: "1024",
+                help: "for weights: puts in flight of each user or tenant",
+            },
+        ],
+    },
+    Group {
+        title: "Output",
+        flags: &[
+            Flag {
+                name: "ignore-latency",
+                placeholder: "",
+                default: "",
+                help: "judge no durations except timeouts, for machines with other load",
+            },
+            Flag {
+                name: "list",
+                placeholder: "",
+                default: "",
+                help: "list the attacks",
+            },
+            HELP,
+        ],
+    },
+];

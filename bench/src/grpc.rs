@@ -15,7 +15,7 @@ use prost::Message;
 /// Flow-control windows, large enough that a 500-key response (about 150 KB) on each stream never
 /// waits for a window update.
 const STREAM_WINDOW: u32 = 4 << 20;
-const CONNECTION_WINDOW: u32 = 64 << 20;
+pub(crate) const CONNECTION_WINDOW: u32 = 64 << 20;
 
 /// Length of the gRPC message prefix: a compression flag (1 byte) and the message length (4 bytes).
 const PREFIX: usize = 5;
@@ -58,9 +58,14 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects, and spawns the connection's task on the current runtime.
     pub(crate) async fn open(dialer: &Dialer) -> Result<Self, CallError> {
+        Self::open_with_window(dialer, CONNECTION_WINDOW).await
+    }
+
+    /// Like [`Self::open`], but the server can send only `window` bytes that have not been read.
+    pub(crate) async fn open_with_window(dialer: &Dialer, window: u32) -> Result<Self, CallError> {
         let (sender, connection) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
+            .initial_connection_window_size(window)
             .enable_push(false)
             .handshake(dialer.dial().await?)
             .await?;
@@ -103,6 +108,39 @@ impl Connection {
         Ok(answer)
     }
 
+    /// Sends a unary request, and decodes the whole response.
+    pub(crate) async fn unary<T: Message + Default>(
+        &mut self,
+        path: &str,
+        message: &impl Message,
+    ) -> Result<T, CallError> {
+        self.call(&self.rpc(path)?, message, decode).await
+    }
+
+    /// Opens a stream, and sends bytes from [`frame`]. With `end`, they are the whole request.
+    pub(crate) async fn start(
+        &mut self,
+        path: &str,
+        bytes: Bytes,
+        end: bool,
+    ) -> Result<Stream, CallError> {
+        let mut stream = self.open_stream(&self.rpc(path)?).await?;
+        stream.send.send_data(bytes, end)?;
+        Ok(stream)
+    }
+
+    /// Sends a request from [`frame`], and checks only the status of the response.
+    pub(crate) async fn execute(&mut self, path: &str, request: Bytes) -> Result<(), CallError> {
+        self.start(path, request, true).await?.finish().await
+    }
+
+    /// Whether further streams can be opened.
+    pub(crate) async fn is_open(&mut self) -> bool {
+        poll_fn(|context| self.sender.poll_ready(context))
+            .await
+            .is_ok()
+    }
+
     /// Opens a bidirectional stream.
     pub(crate) async fn open_stream(&mut self, rpc: &Rpc) -> Result<Stream, CallError> {
         poll_fn(|context| self.sender.poll_ready(context)).await?;
@@ -133,6 +171,11 @@ impl Stream {
         Ok((Outbound(self.send), inbound))
     }
 
+    /// Discards the response as it arrives, and checks its status.
+    pub(crate) async fn finish(self) -> Result<(), CallError> {
+        self.inbound().await?.finish().await
+    }
+
     async fn inbound(self) -> Result<Inbound, CallError> {
         receive(self.response).await
     }
@@ -143,7 +186,12 @@ pub(crate) struct Outbound(SendStream<Bytes>);
 
 impl Outbound {
     pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
-        Ok(self.0.send_data(frame(message), false)?)
+        self.send_framed(frame(message))
+    }
+
+    /// Sends any number of messages from [`frame`].
+    pub(crate) fn send_framed(&mut self, messages: Bytes) -> Result<(), CallError> {
+        Ok(self.0.send_data(messages, false)?)
     }
 }
 
@@ -174,6 +222,11 @@ impl Inbound {
         Ok(Some(read(&mut message)?))
     }
 
+    /// Decodes the next message. The end of the stream is an error.
+    pub(crate) async fn message<T: Message + Default>(&mut self) -> Result<T, CallError> {
+        self.next(decode).await?.ok_or(CallError::Closed)
+    }
+
     /// Waits until `count` bytes are buffered. Returns false if the stream ended before that.
     async fn fill(&mut self, count: usize) -> Result<bool, CallError> {
         while self.pieces.remaining() < count {
@@ -188,7 +241,7 @@ impl Inbound {
     }
 
     /// Reads the trailers and checks the gRPC status.
-    async fn finish(&mut self) -> Result<(), CallError> {
+    pub(crate) async fn finish(&mut self) -> Result<(), CallError> {
         while let Some(piece) = self.body.data().await {
             self.body.flow_control().release_capacity(piece?.len())?;
         }
@@ -228,7 +281,12 @@ fn status(headers: &HeaderMap) -> Result<(), CallError> {
     }
 }
 
-fn frame(message: &impl Message) -> Bytes {
+fn decode<T: Message + Default>(message: &mut Pieces) -> Result<T, Malformed> {
+    Ok(T::decode(message)?)
+}
+
+/// Encodes a message with its gRPC prefix.
+pub(crate) fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX + length);
     frame.put_u8(0);

@@ -15,6 +15,7 @@ mod compare;
 mod flag_tables;
 mod flags;
 mod grpc;
+mod hostile;
 mod load;
 mod noop;
 mod process;

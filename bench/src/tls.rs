@@ -2,10 +2,10 @@
 
 use holdfast_certs::{ClientTls, ClientTlsSettings, TlsError};
 use holdfast_transport::Coalesce;
-use std::{io, path::PathBuf, time::Duration};
+use std::{io, net::Ipv4Addr, path::PathBuf, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
 };
 
 /// Timeout for connecting, including the TLS handshake.
@@ -46,6 +46,7 @@ pub(crate) struct TlsFiles {
 pub(crate) struct Dialer {
     authority: String,
     tls: Option<ClientTls>,
+    source: Option<Ipv4Addr>,
 }
 
 impl Dialer {
@@ -76,7 +77,16 @@ impl Dialer {
         Ok(Self {
             authority: authority.to_owned(),
             tls,
+            source: None,
         })
+    }
+
+    /// A dialer whose connections come from `source`. The endpoint must be an IPv4 address.
+    pub(crate) fn with_source(&self, source: Ipv4Addr) -> Self {
+        Self {
+            source: Some(source),
+            ..self.clone()
+        }
     }
 
     pub(crate) fn is_tls(&self) -> bool {
@@ -95,13 +105,32 @@ impl Dialer {
             .map_err(|_| ConnectError::Deadline(self.authority.clone()))?
     }
 
-    async fn connect(&self) -> Result<Box<dyn Transport>, ConnectError> {
+    /// Connects without a TLS handshake.
+    pub(crate) async fn dial_tcp(&self) -> Result<TcpStream, ConnectError> {
         let failed = |source| ConnectError::Tcp {
             address: self.authority.clone(),
             source,
         };
-        let stream = TcpStream::connect(&self.authority).await.map_err(failed)?;
+        let stream = match self.source {
+            Some(source) => self.connect_from(source).await,
+            None => TcpStream::connect(&self.authority).await,
+        };
+        let stream = stream.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
+        Ok(stream)
+    }
+
+    async fn connect_from(&self, source: Ipv4Addr) -> io::Result<TcpStream> {
+        let server = self.authority.parse().map_err(io::Error::other)?;
+        let socket = TcpSocket::new_v4()?;
+        // Bound ports in the state TIME_WAIT would be unavailable to all other clients.
+        socket.set_zero_linger()?;
+        socket.bind((source, 0).into())?;
+        socket.connect(server).await
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Transport>, ConnectError> {
+        let stream = self.dial_tcp().await?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(Coalesce::new(stream)));
         };

@@ -44,7 +44,7 @@ pub(crate) struct Plan {
     /// Number of members, at most [`MEMBERS`].
     pub(crate) members: usize,
     /// Additional flags of every member.
-    pub(crate) flags: &'static [&'static str],
+    pub(crate) flags: Vec<String>,
     /// Parent of the data directories and logs.
     pub(crate) directory: PathBuf,
     /// Enables mutual TLS for clients and peers, if set.
@@ -280,7 +280,7 @@ impl Cluster {
             .arg("--listen-metrics-urls")
             .arg(format!("http://127.0.0.1:{}", own.ports.metrics))
             .args(["--quota-backend-bytes", QUOTA_BYTES])
-            .args(self.plan.flags);
+            .args(&self.plan.flags);
         if let Some(certificates) = &self.plan.certificates {
             certificates.add_to(&mut command, member);
         }

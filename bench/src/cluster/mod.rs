@@ -137,7 +137,7 @@ fn plan(scratch: &Scratch, mode: Mode, kind: Kind, binary: PathBuf) -> Plan {
         kind,
         binary,
         members: MEMBERS,
-        flags: &[],
+        flags: Vec::new(),
         directory: directory.join(format!("{}-{}", kind.name(), mode.name())),
         certificates: (mode == Mode::Mtls).then(|| scratch.certificates.clone()),
     }

@@ -282,7 +282,7 @@ async fn run_load(
 }
 
 /// Each tenant has about 60 connections, and many systems allow only 1,024 open files at first.
-fn raise_file_limit() {
+pub(crate) fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let limit = Rlimit {
         current: maximum,

@@ -18,6 +18,8 @@ use crate::{
     server_process::Kind,
 };
 use fleet::Fleet;
+pub(crate) use fleet::raise_file_limit;
+pub(crate) use servers::await_service;
 use std::{
     env,
     path::{Path, PathBuf},
@@ -74,7 +76,7 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     })
 }
 
-fn invalid(name: &'static str, value: &str, expected: &'static str) -> FlagError {
+pub(crate) fn invalid(name: &'static str, value: &str, expected: &'static str) -> FlagError {
     FlagError::Invalid {
         name,
         value: value.to_owned(),
@@ -94,21 +96,26 @@ fn servers(flags: &Flags) -> Result<Vec<(Kind, PathBuf)>, FlagError> {
             )
         })
     };
-    let holdfast = || {
-        let given = flags.optional("holdfast").map(PathBuf::from);
-        given.or_else(own_holdfast).ok_or_else(|| {
-            invalid(
-                "holdfast",
-                "",
-                "the path of the binary, and there is none beside this program",
-            )
-        })
-    };
     Ok(match flags.text("only") {
-        "" => vec![(Kind::Etcd, etcd()?), (Kind::Holdfast, holdfast()?)],
+        "" => vec![
+            (Kind::Etcd, etcd()?),
+            (Kind::Holdfast, holdfast_binary(flags)?),
+        ],
         "etcd" => vec![(Kind::Etcd, etcd()?)],
-        "holdfast" => vec![(Kind::Holdfast, holdfast()?)],
+        "holdfast" => vec![(Kind::Holdfast, holdfast_binary(flags)?)],
         other => return Err(invalid("only", other, "etcd or holdfast")),
+    })
+}
+
+/// The binary that `--holdfast` names, or the one beside this program.
+pub(crate) fn holdfast_binary(flags: &Flags) -> Result<PathBuf, FlagError> {
+    let given = flags.optional("holdfast").map(PathBuf::from);
+    given.or_else(own_holdfast).ok_or_else(|| {
+        invalid(
+            "holdfast",
+            "",
+            "the path of the binary, and there is none beside this program",
+        )
     })
 }
 

@@ -58,7 +58,7 @@ impl Servers {
             kind,
             binary: binary.to_owned(),
             members,
-            flags: SERVER_FLAGS,
+            flags: SERVER_FLAGS.iter().map(ToString::to_string).collect(),
             directory: scratch.directory.path().join(name),
             certificates: Some(scratch.certificates.clone()),
         };
@@ -162,7 +162,7 @@ fn create_tenant(
 }
 
 /// Waits until a member serves the client.
-async fn await_service(dialer: &Dialer) -> Result<(), CallError> {
+pub(crate) async fn await_service(dialer: &Dialer) -> Result<(), CallError> {
     let begin = Instant::now();
     loop {
         let status = async {

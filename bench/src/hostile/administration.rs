@@ -1,0 +1,117 @@
+//! What root does during an attack.
+
+use super::{
+    REQUEST_TIMEOUT, Result,
+    deployment::{Deployment, Identity, PASSWORD},
+    requests::*,
+    with_timeout,
+};
+use crate::grpc::frame;
+use holdfast_proto::etcdserverpb as pb;
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Number of roles that root adds during a flood of the audit log.
+pub(super) const ROLE_CHANGES: usize = 60;
+
+const ROLE_PREFIX: &str = "audited-";
+
+const AUDIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A timed step of the administration.
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    pub(super) duration: Duration,
+    pub(super) result: Result,
+}
+
+/// Gives the platform's root a password. It logs in once, so that the server knows its address.
+pub(super) fn prepare(deployment: &Deployment, root: &Identity) -> Result {
+    let request = pb::AuthUserChangePasswordRequest {
+        name: "root".into(),
+        password: PASSWORD.into(),
+        ..Default::default()
+    };
+    deployment.send(root, 1, [(CHANGE_PASSWORD, frame(&request))])?;
+    log_in(deployment)
+}
+
+fn log_in(deployment: &Deployment) -> Result {
+    let request = frame(&login("root", PASSWORD));
+    deployment.send(&deployment.nobody()?, 1, [(AUTHENTICATE, request)])
+}
+
+/// The platform's root logs in and looks at the usage. Then root of alice's tenant removes her.
+pub(super) fn intervene(
+    deployment: &Deployment,
+    platform_root: &Identity,
+    tenant_root: &Identity,
+) -> Vec<Step> {
+    let top = ["top", "--once", "-w", "json"];
+    let limit = ["user", "limit", "alice", "units-per-second=1000"];
+    let delete = ["user", "delete", "alice"];
+    vec![
+        timed("login", || log_in(deployment)),
+        timed("top", || deployment.ctl(platform_root, &top)),
+        timed("limit", || deployment.ctl(tenant_root, &limit)),
+        timed("delete", || deployment.ctl(tenant_root, &delete)),
+    ]
+}
+
+fn timed(name: &'static str, step: impl FnOnce() -> Result) -> Step {
+    let begin = Instant::now();
+    let result = step();
+    Step {
+        name,
+        duration: begin.elapsed(),
+        result,
+    }
+}
+
+/// Adds [`ROLE_CHANGES`] roles, spread over `duration`.
+pub(super) async fn change_roles(root: &Identity, duration: Duration) -> Result {
+    let mut connection = root.connect().await?;
+    let mut ticks = tokio::time::interval(duration / ROLE_CHANGES as u32);
+    for number in 0..ROLE_CHANGES {
+        ticks.tick().await;
+        let name = numbered(ROLE_PREFIX, number);
+        with_timeout(connection.execute(ROLE_ADD, frame(&pb::AuthRoleAddRequest { name }))).await?;
+    }
+    Ok(())
+}
+
+/// The number of role changes in the audit files. Waits for records that are not written yet.
+pub(super) fn audited_role_changes(directory: &Path) -> usize {
+    let begin = Instant::now();
+    loop {
+        let mut found = BTreeSet::new();
+        find_role_changes(directory, &mut found);
+        if found.len() == ROLE_CHANGES || begin.elapsed() > REQUEST_TIMEOUT / 2 {
+            return found.len();
+        }
+        thread::sleep(AUDIT_POLL_INTERVAL);
+    }
+}
+
+/// Skips unreadable files, because they may have been rotated just now.
+fn find_role_changes(directory: &Path, found: &mut BTreeSet<usize>) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            find_role_changes(&entry.path(), found);
+            continue;
+        }
+        let bytes = fs::read(entry.path()).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        for line in text.lines() {
+            if line.contains(ROLE_PREFIX) && line.contains(r#""outcome":"OK""#) {
+                let is_named = |number: &usize| line.contains(&numbered(ROLE_PREFIX, *number));
+                found.extend((0..ROLE_CHANGES).find(is_named));
+            }
+        }
+    }
+}

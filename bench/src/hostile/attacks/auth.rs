@@ -1,0 +1,24 @@
+//! Attacks with logins and roles.
+
+use crate::{
+    grpc::frame,
+    hostile::{attacker::Attacker, deployment::PASSWORD, requests::*},
+};
+use holdfast_proto::etcdserverpb as pb;
+
+/// Right passwords cause no delay of further logins, and new names avoid the delay by user.
+pub(super) fn logins(attacker: &Attacker) {
+    attacker.flood(16, 300, AUTHENTICATE, &login("alice", PASSWORD));
+    attacker.flood(8, 100, AUTHENTICATE, &login("root", "a wrong password"));
+    attacker.flood_with(8, 100, AUTHENTICATE, |number| {
+        frame(&login(&numbered("user-", number), "a wrong password"))
+    });
+}
+
+/// The names differ, so that no two audit records are equal.
+pub(super) fn add_roles(attacker: &Attacker) {
+    attacker.flood_with(16, 1_000, ROLE_ADD, |number| {
+        let name = format!("{number:x<200}");
+        frame(&pb::AuthRoleAddRequest { name })
+    });
+}

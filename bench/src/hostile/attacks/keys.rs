@@ -1,0 +1,99 @@
+//! Attacks with reads, writes and transactions.
+
+use super::{HOT_KEY, LONG_TTL_SECONDS, STORED, WRITTEN, big_values_prefix};
+use crate::{
+    grpc::frame,
+    hostile::{attacker::Attacker, requests::*},
+};
+use holdfast_proto::etcdserverpb::{
+    self as pb,
+    range_request::{SortOrder, SortTarget},
+    request_op::Request,
+};
+
+pub(super) fn puts(attacker: &Attacker, connections: usize, in_flight: usize, value_bytes: usize) {
+    attacker.flood(
+        connections,
+        in_flight,
+        PUT,
+        &put(HOT_KEY, &random_value(value_bytes)),
+    );
+}
+
+pub(super) fn fill_quota(attacker: &Attacker) {
+    attacker.build_up(2_200);
+    let value = random_value(100_000);
+    attacker.flood_with(4, 64, PUT, move |number| {
+        frame(&put(&numbered(WRITTEN, number), &value))
+    });
+}
+
+/// The mean size of all values says nothing about the size of these responses.
+pub(super) fn huge_reads(attacker: &Attacker) {
+    attacker.flood(4, 4, RANGE, &list(&big_values_prefix(attacker.scale)));
+}
+
+pub(super) fn sorted_reads(attacker: &Attacker) {
+    let request = pb::RangeRequest {
+        limit: 1,
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Value.into(),
+        ..list(STORED)
+    };
+    attacker.flood(8, 200, RANGE, &request);
+}
+
+/// Both kinds are executed at apply, and stay just below the limits for one command.
+pub(super) fn huge_txns(attacker: &Attacker) {
+    let value = random_value(100);
+    // A nested list can have as many operations as its parent leaves of `--max-txn-ops`.
+    let width = MAX_TXN_OPERATIONS / 2 - 1;
+    let nested = (0..attacker.scale.of(width).min(width)).map(|number| {
+        let first = number * width;
+        Request::RequestTxn(put_all(WRITTEN, first..first + width, &value, 0))
+    });
+    attacker.flood(4, 32, TXN, &txn(nested));
+    let read = pb::RangeRequest {
+        range_end: numbered(STORED, 19_000).into(),
+        ..get(STORED)
+    };
+    let both = [
+        Request::RequestPut(put(HOT_KEY, &value)),
+        Request::RequestRange(read),
+    ];
+    attacker.flood(4, 32, TXN, &txn(both));
+}
+
+/// Stays just below the default of `--max-deleted-keys`.
+pub(super) fn mass_deletes(attacker: &Attacker) {
+    let value = random_value(8);
+    attacker.repeat(4, 4, async move |attacker, connection| {
+        let round = attacker.next_number();
+        let prefix = numbered(WRITTEN, round);
+        let pb::LeaseGrantResponse { id, .. } =
+            connection.unary(GRANT, &grant(LONG_TTL_SECONDS)).await?;
+        let mut writes = Vec::new();
+        for first in (0..attacker.scale.of(24_000)).step_by(MAX_TXN_OPERATIONS) {
+            let request = put_all(&prefix, first..first + MAX_TXN_OPERATIONS, &value, id);
+            writes.push(connection.start(TXN, frame(&request), true).await?);
+        }
+        for write in writes {
+            // A refused write only makes the deletion smaller.
+            if let Err(error) = write.finish().await {
+                attacker.count_refusal(&error);
+            }
+        }
+        if round.is_multiple_of(2) {
+            let pb::RangeRequest { key, range_end, .. } = list(&prefix);
+            let request = pb::DeleteRangeRequest {
+                key,
+                range_end,
+                prev_kv: false,
+            };
+            connection.execute(DELETE, frame(&request)).await?;
+        }
+        Ok(connection
+            .execute(REVOKE, frame(&pb::LeaseRevokeRequest { id }))
+            .await?)
+    });
+}

@@ -1,0 +1,62 @@
+//! Attacks with leases.
+
+use super::LONG_TTL_SECONDS;
+use crate::{
+    grpc::{CallError, frame},
+    hostile::{attacker::Attacker, requests::*},
+};
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb as pb;
+use std::{future::pending, time::Duration};
+use tokio::time::{Instant, sleep, sleep_until};
+
+const RENEWALS_IN_FLIGHT: usize = 500;
+
+pub(super) fn hoard(attacker: &Attacker) {
+    attacker.build_up(578_000);
+    attacker.flood(4, 2_000, GRANT, &grant(LONG_TTL_SECONDS));
+    attacker.repeat(4, 32, async |attacker, connection| {
+        // Earlier calls would slow down the grants.
+        while attacker.is_building_up() {
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok(connection
+            .execute(LEASES, frame(&pb::LeaseLeasesRequest {}))
+            .await?)
+    });
+}
+
+/// TTLs are whole seconds, so the leases end within one second.
+pub(super) fn expire_together(attacker: &Attacker) {
+    let end = Instant::now() + attacker.duration;
+    attacker.set_building_up(true);
+    attacker.repeat(4, 2_000, async move |attacker, connection| {
+        let left = end.saturating_duration_since(Instant::now());
+        if left.is_zero() || attacker.next_number() >= attacker.scale.of(100_000) {
+            sleep_until(end).await;
+            attacker.set_building_up(false);
+            return pending().await;
+        }
+        Ok(connection
+            .execute(GRANT, frame(&grant(left.as_secs() as i64 + 1)))
+            .await?)
+    });
+}
+
+pub(super) fn keep_alives(attacker: &Attacker) {
+    attacker.repeat(8, 200, async |attacker, connection| {
+        let pb::LeaseGrantResponse { id, .. } =
+            connection.unary(GRANT, &grant(LONG_TTL_SECONDS)).await?;
+        let renewal = frame(&pb::LeaseKeepAliveRequest { id });
+        let batch = Bytes::from(renewal.repeat(RENEWALS_IN_FLIGHT));
+        let stream = connection.start(KEEP_ALIVE, batch.clone(), false).await?;
+        let (mut outbound, mut inbound) = stream.begin().await?;
+        loop {
+            for _ in 0..RENEWALS_IN_FLIGHT {
+                inbound.next(|_| Ok(())).await?.ok_or(CallError::Closed)?;
+                attacker.count_ok();
+            }
+            outbound.send_framed(batch.clone())?;
+        }
+    });
+}

@@ -1,0 +1,224 @@
+//! `holdfast-bench hostile`: what a well-behaved client B notices while A attacks the server.
+
+mod administration;
+mod attacker;
+mod attacks;
+mod client_thread;
+mod deployment;
+mod report;
+mod requests;
+mod trial;
+mod victim;
+mod weights;
+
+use crate::{
+    cluster::{ClusterError, Scratch},
+    commands::CommandError,
+    flag_tables,
+    flags::{FlagError, Flags, help},
+    grpc::CallError,
+    server_process::{Kind, ServerError},
+    tenants::{holdfast_binary, invalid, raise_file_limit},
+    tls::ConnectError,
+};
+use holdfast_certs::IssueError;
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
+
+const ABOUT: &str = "\
+Starts a server for each attack. A attacks it, while B sends 200 requests a second, holds locks and
+watches a prefix. Then root throttles and deletes A. Prints what B and root noticed. Without names,
+runs everything in --list.";
+
+/// The name that selects the measurement of weights.
+const WEIGHTS: &str = "weights";
+
+/// Time after which a request of B or root counts as failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The server's default of `--memory-budget-bytes`.
+const DEFAULT_MEMORY_BUDGET_BYTES: u64 = 1 << 30;
+
+/// The reason why a measurement or one of its steps failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HostileError {
+    #[error("unknown attack `{0}`; see --list")]
+    UnknownAttack(String),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Server(#[from] ServerError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("cannot make certificates: {0}")]
+    Certificates(#[from] IssueError),
+    #[error("holdfastctl {command}: {message}")]
+    Ctl { command: String, message: String },
+    #[error("the watch was canceled: {0}")]
+    Canceled(String),
+    #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("a client thread panicked")]
+    Panicked,
+}
+
+type Result<T = (), E = HostileError> = std::result::Result<T, E>;
+
+/// What competes for the server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Users of the tenant `default`.
+    Users,
+    Tenants,
+}
+
+/// A factor for the sizes of attacks.
+#[derive(Clone, Copy)]
+struct Scale(f64);
+
+impl Scale {
+    /// The scaled count. It is 0 only if `count` is.
+    fn of(self, count: usize) -> usize {
+        (count as f64 * self.0).ceil() as usize
+    }
+}
+
+struct Settings {
+    binary: PathBuf,
+    server_flags: Vec<String>,
+    memory_budget_bytes: u64,
+    members: usize,
+    /// Length of an attack at its full size.
+    duration: Duration,
+    scale: Scale,
+    in_flight: usize,
+    judges_latency: bool,
+}
+
+impl Settings {
+    fn read(flags: &Flags) -> Result<Self, FlagError> {
+        let server_flags = flags.text("server-flags");
+        let seconds: f64 = flags.number("seconds", 2.0, "at least 2 seconds")?;
+        let scale: f64 = flags.number("scale", 0.001, "a factor of at least 0.001")?;
+        Ok(Self {
+            binary: holdfast_binary(flags)?,
+            server_flags: server_flags.split_whitespace().map(str::to_owned).collect(),
+            memory_budget_bytes: memory_budget_bytes(server_flags)?,
+            members: match flags.text("members") {
+                "1" => 1,
+                "3" => 3,
+                other => return Err(invalid("members", other, "1 or 3")),
+            },
+            duration: Duration::from_secs_f64(seconds.min(3_600.0)),
+            scale: Scale(scale.min(10.0)),
+            in_flight: flags.number("in-flight", 1, "a number of at least 1")?,
+            judges_latency: !flags.switch("ignore-latency"),
+        })
+    }
+
+    /// Length of the measurement without an attack, and of the warm-up for weights.
+    fn calm_duration(&self) -> Duration {
+        self.duration * 2 / 5
+    }
+}
+
+fn memory_budget_bytes(server_flags: &str) -> Result<u64, FlagError> {
+    let Some((_, rest)) = server_flags.rsplit_once("-memory-budget-bytes") else {
+        return Ok(DEFAULT_MEMORY_BUDGET_BYTES);
+    };
+    let mut words = rest.trim_start_matches('=').split_whitespace();
+    let value = words.next().unwrap_or_default();
+    value
+        .parse()
+        .map_err(|_| invalid("server-flags", value, "a memory budget in bytes"))
+}
+
+/// `holdfast-bench hostile`.
+pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
+    let flags = Flags::parse(arguments, flag_tables::HOSTILE, usize::MAX)?;
+    if flags.switch("help") {
+        print!(
+            "Usage: holdfast-bench hostile [NAME]... [flags]\n\n{ABOUT}\n{}\n\
+             Exit status: 0 success, 1 a measurement failed, 2 any other error.\n",
+            help(flag_tables::HOSTILE)
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
+    if flags.switch("list") {
+        for attack in attacks::ALL {
+            println!("{:<20} {}", attack.name, attack.about);
+        }
+        println!("{WEIGHTS:<20} no attack: shares of ten users or tenants with different weights");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let names = &flags.positional;
+    let exists = |name: &str| name == WEIGHTS || attacks::ALL.iter().any(|a| a.name == name);
+    if let Some(name) = names.iter().find(|name| !exists(name)) {
+        return Err(HostileError::UnknownAttack(name.clone()).into());
+    }
+    let modes: &[Mode] = match flags.text("mode") {
+        "users" => &[Mode::Users],
+        "tenants" => &[Mode::Tenants],
+        "both" => &[Mode::Users, Mode::Tenants],
+        other => return Err(invalid("mode", other, "users, tenants or both").into()),
+    };
+    let settings = Settings::read(&flags)?;
+    raise_file_limit();
+    let servers = [(Kind::Holdfast, settings.binary.clone())];
+    let scratch = Scratch::open(Path::new(flags.text("dir")), &servers)?;
+    let verdicts: Vec<_> = modes
+        .iter()
+        .flat_map(|mode| run_mode(&settings, &scratch, *mode, names))
+        .collect();
+    let passed = verdicts.iter().filter(|passed| **passed).count();
+    println!("\n{passed} of {} passed", verdicts.len());
+    Ok(ExitCode::from(u8::from(passed < verdicts.len())))
+}
+
+/// Prints the tables of one mode, and returns whether each measurement passed.
+fn run_mode(settings: &Settings, scratch: &Scratch, mode: Mode, names: &[String]) -> Vec<bool> {
+    let is_selected = |name: &str| names.is_empty() || names.iter().any(|given| given == name);
+    let verdict = |name: &str, result: Result<bool>| {
+        result.unwrap_or_else(|error| {
+            println!("{name:<20} FAIL, not measured: {error}");
+            false
+        })
+    };
+    let mut verdicts = Vec::new();
+    for attack in attacks::ALL
+        .iter()
+        .filter(|attack| is_selected(attack.name))
+    {
+        if verdicts.is_empty() {
+            report::print_heading(settings, mode);
+        }
+        let row = trial::run(settings, scratch, mode, attack);
+        verdicts.push(verdict(
+            attack.name,
+            row.map(|row| row.print(attack.name, settings)),
+        ));
+    }
+    if is_selected(WEIGHTS) {
+        verdicts.push(verdict(WEIGHTS, weights::run(settings, scratch, mode)));
+    }
+    verdicts
+}
+
+/// Limits a request to [`REQUEST_TIMEOUT`].
+fn with_timeout<T, E: Into<HostileError>>(
+    request: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T>> {
+    // Futures with a TLS handshake are large.
+    let request = Box::pin(request);
+    async {
+        match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+            Ok(result) => result.map_err(Into::into),
+            Err(_) => Err(HostileError::Timeout),
+        }
+    }
+}

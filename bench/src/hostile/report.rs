@@ -1,0 +1,250 @@
+//! Judges an attack, and prints its row.
+
+use super::{
+    HostileError, Mode, Settings,
+    administration::{ROLE_CHANGES, Step},
+    victim::{Observations, Samples},
+};
+use crate::load::to_float;
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+/// A p99 up to this passes, whatever it was in the calm period.
+const LATENCY_FLOOR: Duration = Duration::from_millis(5);
+
+/// How far the end of a lock may be from its time.
+pub(super) const LOCK_TOLERANCE: Duration = Duration::from_secs(1);
+
+const MAX_STEP_DURATION: Duration = Duration::from_secs(2);
+
+/// Memory that a member may use beyond `--memory-budget-bytes`.
+const MEMORY_MARGIN_BYTES: u64 = 256 << 20;
+
+/// The columns between the name and the verdict: two lines of the heading, and the width.
+const COLUMNS: [(&str, &str, usize); 10] = [
+    ("A", "ok/s", 7),
+    ("A", "refused/s", 9),
+    ("B", "errors", 6),
+    ("requests", "calm", 10),
+    ("requests", "attacked", 11),
+    ("events", "calm", 10),
+    ("events", "attacked", 11),
+    ("lock", "late", 6),
+    ("RSS", "MiB", 5),
+    ("slowest", "of root", 12),
+];
+
+/// The result of one attack.
+pub(super) struct Row {
+    pub(super) calm: Range<Instant>,
+    pub(super) attacked: Range<Instant>,
+    pub(super) has_begun: bool,
+    pub(super) reached_full_size: bool,
+    pub(super) ok: u64,
+    pub(super) refused: u64,
+    pub(super) first_refusal: Option<String>,
+    pub(super) observations: Observations,
+    /// The highest of all members; `None` if one has exited.
+    pub(super) peak_memory_bytes: Option<u64>,
+    pub(super) steps: Vec<Step>,
+    /// Failures of root's requests other than the steps.
+    pub(super) root_errors: Vec<HostileError>,
+    pub(super) audited_role_changes: Option<usize>,
+}
+
+pub(super) fn print_heading(settings: &Settings, mode: Mode) {
+    let parties = match mode {
+        Mode::Users => "two users of one tenant",
+        Mode::Tenants => "two tenants",
+    };
+    println!(
+        "\nA and B are {parties}. Members: {}, seconds: {}, scale: {}, RSS limit: {} MiB.",
+        settings.members,
+        settings.duration.as_secs_f64(),
+        settings.scale.0,
+        memory_limit_bytes(settings) >> 20,
+    );
+    let remark = if settings.judges_latency {
+        "PASS*: events took more than twice as long, but at most 5 ms."
+    } else {
+        "They are not judged."
+    };
+    println!("Times are in ms, pairs are p50/p99. {remark}\n");
+    print_line("", COLUMNS.map(|(upper, ..)| upper.to_owned()), "");
+    print_line(
+        "attack",
+        COLUMNS.map(|(_, lower, _)| lower.to_owned()),
+        "verdict",
+    );
+}
+
+fn print_line(name: &str, cells: [String; COLUMNS.len()], verdict: &str) {
+    print!("{name:<18}");
+    for (cell, (.., width)) in cells.iter().zip(COLUMNS) {
+        print!(" {cell:>width$}");
+    }
+    println!("  {verdict}");
+}
+
+fn memory_limit_bytes(settings: &Settings) -> u64 {
+    settings
+        .memory_budget_bytes
+        .saturating_add(MEMORY_MARGIN_BYTES)
+}
+
+impl Row {
+    /// Prints the row with its notes, and returns whether it passed.
+    pub(super) fn print(&self, name: &str, settings: &Settings) -> bool {
+        let Observations {
+            requests,
+            events,
+            errors,
+            ..
+        } = &self.observations;
+        let failures = self.failures(settings);
+        let verdict = if !failures.is_empty() {
+            format!("FAIL: {}", failures.join(", "))
+        } else if settings.judges_latency && !self.keeps_latency(events, Duration::ZERO) {
+            "PASS*".to_owned()
+        } else {
+            "PASS".to_owned()
+        };
+        let seconds = (self.attacked.end - self.attacked.start).as_secs_f64();
+        let slowest = self.steps.iter().max_by_key(|step| step.duration);
+        let cells = [
+            figure(to_float(self.ok) / seconds),
+            figure(to_float(self.refused) / seconds),
+            errors.to_string(),
+            pair(requests, &self.calm),
+            pair(requests, &self.attacked),
+            pair(events, &self.calm),
+            pair(events, &self.attacked),
+            milliseconds(self.lock_lateness()),
+            self.peak_memory_bytes
+                .map_or("-".to_owned(), |bytes| (bytes >> 20).to_string()),
+            slowest.map_or("-".to_owned(), |step| {
+                format!("{} {}", step.name, step.duration.as_millis())
+            }),
+        ];
+        print_line(name, cells, &verdict);
+        self.print_notes();
+        failures.is_empty()
+    }
+
+    fn print_notes(&self) {
+        if !self.reached_full_size {
+            println!(
+                "    A: below its full size after the build-up; {} ok in all",
+                self.ok
+            );
+        }
+        if let Some(refusal) = &self.first_refusal {
+            println!("    A: {}", readable(refusal));
+        }
+        if let Some(error) = &self.observations.first_error {
+            println!("    B: {}", readable(error));
+        }
+        let lists = &self.observations.long_lists;
+        if lists.percentile(&self.calm, 50).is_some() {
+            let (calm, attacked) = (pair(lists, &self.calm), pair(lists, &self.attacked));
+            println!("    B: long list {calm} calm, {attacked} attacked");
+        }
+        for step in &self.steps {
+            if let Err(error) = &step.result {
+                println!("    root, {}: {}", step.name, readable(error));
+            }
+        }
+        for error in &self.root_errors {
+            println!("    root: {}", readable(error));
+        }
+        if let Some(found) = self.audited_role_changes {
+            println!("    audit log: {found} of {ROLE_CHANGES} role changes");
+        }
+    }
+
+    /// The names of the criteria that do not hold.
+    fn failures(&self, settings: &Settings) -> Vec<&'static str> {
+        let Observations {
+            requests,
+            events,
+            errors,
+            ..
+        } = &self.observations;
+        let steps_succeeded = self.steps.iter().all(|step| step.result.is_ok());
+        let mut criteria = vec![
+            ("no attack", self.has_begun),
+            ("errors", *errors == 0),
+            ("a member exited", self.peak_memory_bytes.is_some()),
+            (
+                "memory",
+                self.peak_memory_bytes.unwrap_or(0) <= memory_limit_bytes(settings),
+            ),
+            ("root", steps_succeeded && self.root_errors.is_empty()),
+            (
+                "audit",
+                self.audited_role_changes
+                    .is_none_or(|found| found == ROLE_CHANGES),
+            ),
+        ];
+        if settings.judges_latency {
+            criteria.extend([
+                ("p99", self.keeps_latency(requests, LATENCY_FLOOR)),
+                ("events", self.keeps_latency(events, LATENCY_FLOOR)),
+                (
+                    "lock",
+                    self.lock_lateness()
+                        .is_some_and(|late| late <= LOCK_TOLERANCE),
+                ),
+                (
+                    "root slow",
+                    self.steps
+                        .iter()
+                        .all(|step| step.duration < MAX_STEP_DURATION),
+                ),
+            ]);
+        }
+        criteria
+            .into_iter()
+            .filter(|(_, holds)| !holds)
+            .map(|(name, _)| name)
+            .collect()
+    }
+
+    /// Whether the attack at most doubled the p99, or left it within `floor`.
+    fn keeps_latency(&self, samples: &Samples, floor: Duration) -> bool {
+        let calm = samples.percentile(&self.calm, 99);
+        let attacked = samples.percentile(&self.attacked, 99);
+        calm.zip(attacked)
+            .is_some_and(|(calm, attacked)| attacked <= floor.max(2 * calm))
+    }
+
+    fn lock_lateness(&self) -> Option<Duration> {
+        self.observations
+            .lock_lateness
+            .percentile(&self.attacked, 100)
+    }
+}
+
+fn pair(samples: &Samples, period: &Range<Instant>) -> String {
+    [50, 99]
+        .map(|percent| milliseconds(samples.percentile(period, percent)))
+        .join("/")
+}
+
+fn milliseconds(duration: Option<Duration>) -> String {
+    duration.map_or("-".to_owned(), |duration| {
+        figure(duration.as_secs_f64() * 1e3)
+    })
+}
+
+fn figure(value: f64) -> String {
+    let decimals = usize::from(value > 0.0 && value < 100.0);
+    format!("{value:.decimals$}")
+}
+
+/// Servers percent-encode the spaces in gRPC's status messages.
+pub(super) fn readable(error: &impl ToString) -> String {
+    error.to_string().replace("%20", " ")
+}

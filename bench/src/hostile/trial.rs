@@ -1,0 +1,185 @@
+//! One attack on a fresh cluster: setup, calm period, attack, administration.
+
+use super::{
+    Mode, REQUEST_TIMEOUT, Result, Settings, administration,
+    attacker::{Attacker, Tally},
+    attacks::{Attack, Data, Privilege, Target},
+    client_thread::ClientThread,
+    deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity, PASSWORD},
+    report::Row,
+    victim::{self, LOCK_TTL},
+};
+use crate::{cluster::Scratch, server_process::failed};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// A stands for another machine, so it gets only the CPU time that the server and B leave.
+const ATTACKER_NICENESS: i32 = 19;
+
+/// The longest build-up, as a multiple of `--seconds`.
+const MAX_BUILD_UP_FACTOR: u32 = 3;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The quota that A fills. Its minimum leaves room for B at small scales.
+const SMALL_QUOTA_BYTES: usize = 200_000_000;
+const MIN_QUOTA_BYTES: usize = 8_000_000;
+
+/// With these files, a flood of seconds replaces the whole audit log.
+const SMALL_AUDIT_FILES: &[&str] = &["--audit-file-max-bytes=1048576", "--audit-file-max-count=2"];
+
+const LONG_LIST_KEYS: usize = 5_000;
+
+/// The clients of a trial.
+struct Clients {
+    attacker: Identity,
+    victim: Identity,
+    platform_root: Identity,
+    /// Root of the attacker's tenant.
+    tenant_root: Identity,
+}
+
+pub(super) fn run(
+    settings: &Settings,
+    scratch: &Scratch,
+    mode: Mode,
+    attack: &'static Attack,
+) -> Result<Row> {
+    let (quota_bytes, flags): (_, &[_]) = match attack.target {
+        Target::Service => (AMPLE_QUOTA_BYTES, &[]),
+        Target::Quota => (
+            settings.scale.of(SMALL_QUOTA_BYTES).max(MIN_QUOTA_BYTES),
+            &[],
+        ),
+        Target::AuditLog => (AMPLE_QUOTA_BYTES, SMALL_AUDIT_FILES),
+    };
+    let deployment = Deployment::start(settings, scratch, quota_bytes, flags)?;
+    let clients = create_clients(&deployment, settings, mode, attack)?;
+    let mut limited = Ok(());
+    if attack.target == Target::Quota && mode == Mode::Users {
+        let limit = format!("user-quota-bytes={}", quota_bytes / 2);
+        let command = ["tenant", "update", "default", "--limit", &limit];
+        limited = deployment.ctl(&clients.platform_root, &command);
+    }
+    let mut row = measure(&deployment, settings, attack, clients)?;
+    row.root_errors.extend(limited.err());
+    Ok(row)
+}
+
+fn create_clients(
+    deployment: &Deployment,
+    settings: &Settings,
+    mode: Mode,
+    attack: &Attack,
+) -> Result<Clients> {
+    let platform = deployment.default_tenant()?;
+    let (a, b) = match mode {
+        Mode::Users => (&platform, &platform),
+        Mode::Tenants => (
+            &deployment.create_tenant(&platform, "a")?,
+            &deployment.create_tenant(&platform, "b")?,
+        ),
+    };
+    let alice = deployment.add_user(a, "alice", Some(PASSWORD))?;
+    attack.data.store(deployment, &alice, settings.scale)?;
+    let attacker = match (attack.privilege, mode) {
+        (Privilege::Nobody, Mode::Users) => deployment.nobody()?,
+        (Privilege::Nobody, Mode::Tenants) => deployment.certificate(a, "nobody")?,
+        (Privilege::User, _) => alice,
+        (Privilege::Root, _) => {
+            deployment.ctl(&a.root, &["user", "grant-role", "alice", "root"])?;
+            alice
+        }
+    };
+    administration::prepare(deployment, &platform.root)?;
+    Ok(Clients {
+        attacker,
+        victim: deployment.add_user(b, "bob", None)?,
+        platform_root: platform.root.clone(),
+        tenant_root: a.root.clone(),
+    })
+}
+
+fn measure(
+    deployment: &Deployment,
+    settings: &Settings,
+    attack: &'static Attack,
+    clients: Clients,
+) -> Result<Row> {
+    // Some locks must end during the attack, however short it is.
+    let lock_ttl = LOCK_TTL.min(Duration::from_secs(settings.duration.as_secs()));
+    let long_list_keys = match attack.data {
+        Data::None => 0,
+        _ => settings.scale.of(LONG_LIST_KEYS),
+    };
+    let victim = victim::start(deployment, clients.victim, lock_ttl, long_list_keys)?;
+    let calm_begin = Instant::now();
+    thread::sleep(settings.calm_duration());
+    let attack_begin = Instant::now();
+    let tally = Arc::new(Tally::default());
+    let attacker = start_attacker(settings, attack, clients.attacker, tally.clone())?;
+    wait_until(3 * REQUEST_TIMEOUT, || tally.has_begun.load(Relaxed));
+    wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
+        !tally.is_building_up.load(Relaxed)
+    });
+    let reached_full_size = !tally.is_building_up.swap(false, Relaxed);
+    let end = Instant::now() + settings.duration;
+    let floods_audit_log = attack.target == Target::AuditLog;
+    let mut root_errors = Vec::new();
+    if floods_audit_log {
+        let changes = administration::change_roles(&clients.platform_root, settings.duration);
+        root_errors.extend(deployment.runtime.block_on(changes).err());
+    }
+    thread::sleep(end.saturating_duration_since(Instant::now()));
+    let attacked = attack_begin..Instant::now();
+    let (ok, refused) = (tally.ok.load(Relaxed), tally.refused.load(Relaxed));
+    let first_refusal = tally.first_refusal.get().cloned();
+    let steps = administration::intervene(deployment, &clients.platform_root, &clients.tenant_root);
+    let observations = victim.stop()?;
+    attacker.stop()?;
+    let peak_memory_bytes = (0..settings.members).try_fold(0, |peak: u64, member| {
+        Some(peak.max(deployment.cluster.memory(member).ok()?.peak))
+    });
+    Ok(Row {
+        calm: calm_begin..attack_begin,
+        attacked,
+        has_begun: tally.has_begun.load(Relaxed),
+        reached_full_size,
+        ok,
+        refused,
+        first_refusal,
+        observations,
+        peak_memory_bytes,
+        steps,
+        root_errors,
+        audited_role_changes: floods_audit_log
+            .then(|| administration::audited_role_changes(&deployment.audit_directory())),
+    })
+}
+
+fn start_attacker(
+    settings: &Settings,
+    attack: &'static Attack,
+    identity: Identity,
+    tally: Arc<Tally>,
+) -> Result<ClientThread<()>> {
+    let (scale, duration) = (settings.scale, settings.duration);
+    ClientThread::spawn("attacker", async move |stop| {
+        // On Linux, the niceness applies to a single thread.
+        rustix::process::setpriority_process(None, ATTACKER_NICENESS)
+            .map_err(|error| failed("lower the attacker's priority")(error.into()))?;
+        (attack.start)(&Attacker::new(&identity, scale, duration, tally));
+        let _ = stop.await;
+        Ok(())
+    })
+}
+
+fn wait_until(timeout: Duration, holds: impl Fn() -> bool) {
+    let begin = Instant::now();
+    while !holds() && begin.elapsed() < timeout {
+        thread::sleep(POLL_INTERVAL);
+    }
+}

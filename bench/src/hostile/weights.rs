@@ -1,0 +1,155 @@
+//! The shares of throughput that ten users or tenants with different weights get under overload.
+
+use super::{
+    Mode, Result, Scale, Settings,
+    attacker::{Attacker, Tally},
+    client_thread::ClientThread,
+    deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity},
+    report::readable,
+    requests::{PUT, put, random_value},
+};
+use crate::{cluster::Scratch, load::to_float};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// The weight of each party, and its number of users if it is a tenant. The two are unrelated.
+const PARTIES: [(u32, usize); 10] = [
+    (100, 7),
+    (200, 3),
+    (300, 10),
+    (400, 1),
+    (500, 5),
+    (600, 9),
+    (700, 4),
+    (800, 8),
+    (900, 2),
+    (1_000, 6),
+];
+
+/// In a cluster, this is one for each member.
+const CONNECTIONS_PER_USER: usize = 3;
+
+/// The permitted deviation, relative to the expected share.
+const TOLERANCE: f64 = 0.15;
+
+/// A user or tenant with a weight.
+#[derive(Clone)]
+struct Party {
+    name: String,
+    weight: u32,
+    users: Vec<(String, Identity)>,
+    tally: Arc<Tally>,
+}
+
+/// Prints the table, and returns whether all shares are within the tolerance.
+pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<bool> {
+    let (in_flight, duration) = (settings.in_flight, settings.duration);
+    println!(
+        "\nWeights, with {in_flight} puts in flight for each. Members: {}.\n",
+        settings.members
+    );
+    let deployment = Deployment::start(settings, scratch, AMPLE_QUOTA_BYTES, &[])?;
+    let (parties, weighted) = create_parties(&deployment, mode)?;
+    let writers = parties.clone();
+    // At a low priority, the backlog would be in this client instead of the server.
+    let load = ClientThread::spawn("writers", async move |stop| {
+        let value = random_value(256);
+        for party in &writers {
+            let in_flight = in_flight.div_ceil(party.users.len());
+            for (name, identity) in &party.users {
+                let writer = Attacker::new(identity, Scale(1.0), duration, party.tally.clone());
+                let request = put(&format!("/{name}/key"), &value);
+                writer.flood(CONNECTIONS_PER_USER, in_flight, PUT, &request);
+            }
+        }
+        let _ = stop.await;
+        Ok(())
+    })?;
+    thread::sleep(settings.calm_duration());
+    let take_counts = || -> Vec<_> {
+        let take = |tally: &Tally| (tally.ok.swap(0, Relaxed), tally.refused.swap(0, Relaxed));
+        parties.iter().map(|party| take(&party.tally)).collect()
+    };
+    take_counts();
+    let begin = Instant::now();
+    thread::sleep(duration);
+    let passed = print_table(&parties, &take_counts(), begin.elapsed());
+    load.stop()?;
+    if let Err(error) = &weighted {
+        println!("    root: {error}");
+    }
+    Ok(passed && weighted.is_ok())
+}
+
+/// Also returns whether the weights could be set. A server without weights is still measured.
+fn create_parties(deployment: &Deployment, mode: Mode) -> Result<(Vec<Party>, Result)> {
+    let platform = deployment.default_tenant()?;
+    let mut parties = Vec::new();
+    let mut weighted = Ok(());
+    for (number, (weight, user_count)) in PARTIES.into_iter().enumerate() {
+        let limit = format!("weight={weight}");
+        let name;
+        let mut users = Vec::new();
+        let command = match mode {
+            Mode::Users => {
+                name = format!("user-{number}");
+                users.push((name.clone(), deployment.add_user(&platform, &name, None)?));
+                vec!["user", "limit", &name, &limit]
+            }
+            Mode::Tenants => {
+                name = format!("tenant-{number}");
+                let tenant = deployment.create_tenant(&platform, &name)?;
+                for user in (0..user_count).map(|number| format!("user-{number}")) {
+                    users.push((user.clone(), deployment.add_user(&tenant, &user, None)?));
+                }
+                vec!["tenant", "update", &name, "--limit", &limit]
+            }
+        };
+        weighted = weighted.and_then(|()| deployment.ctl(&platform.root, &command));
+        parties.push(Party {
+            name,
+            weight,
+            users,
+            tally: Arc::default(),
+        });
+    }
+    Ok((parties, weighted))
+}
+
+/// `counts` has the successful and the refused puts of each party.
+fn print_table(parties: &[Party], counts: &[(u64, u64)], duration: Duration) -> bool {
+    let all_weights: u32 = parties.iter().map(|party| party.weight).sum();
+    let all_puts: u64 = counts.iter().map(|(ok, _)| ok).sum();
+    let rate = |count| to_float(count) / duration.as_secs_f64();
+    println!("name       users weight   puts/s refused/s expected achieved deviation  verdict");
+    let mut passed = true;
+    for (party, (ok, refused)) in parties.iter().zip(counts) {
+        let expected = f64::from(party.weight) / f64::from(all_weights);
+        let achieved = to_float(*ok) / to_float(all_puts.max(1));
+        let deviation = achieved / expected - 1.0;
+        let holds = deviation.abs() <= TOLERANCE;
+        passed &= holds;
+        println!(
+            "{:<10} {:>5} {:>6} {:>8.0} {:>9.0} {:>6.2} % {:>6.2} % {:>+7.1} %  {}",
+            party.name,
+            party.users.len(),
+            party.weight,
+            rate(*ok),
+            rate(*refused),
+            expected * 100.0,
+            achieved * 100.0,
+            deviation * 100.0,
+            if holds { "PASS" } else { "FAIL" },
+        );
+    }
+    if let Some(refusal) = parties
+        .iter()
+        .find_map(|party| party.tally.first_refusal.get())
+    {
+        println!("    refused: {}", readable(refusal));
+    }
+    passed
+}
