@@ -1,27 +1,36 @@
 //! `holdfast-bench tenants fleet` checks every response and event of its load. Here it runs for a
-//! few seconds, with Holdfast and with a real etcd.
+//! few seconds, with Holdfast and with a real etcd. `holdfast-bench hostile` runs a few small
+//! attacks, and with `HOLDFAST_FULL=1` all of them.
 
 #![expect(
     clippy::unwrap_used,
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{holdfast_only, reference_etcd, server_binary, skip_without};
+use holdfast_tests::{full_size, holdfast_only, reference_etcd, server_binary, skip_without};
 use std::{path::Path, process::Command};
 
 /// Runs the load of two tenants. Compactions begin after five seconds.
 #[track_caller]
 fn run(server: &str, binary: &Path, members: &str) {
+    check(
+        bench()
+            .args(["tenants", "fleet", "--tenants", "2", "--members", members])
+            .args(["--warmup", "0", "--seconds", "7", "--only", server])
+            .arg(format!("--{server}"))
+            .arg(binary),
+    );
+}
+
+fn bench() -> Command {
+    Command::new(server_binary().with_file_name("holdfast-bench"))
+}
+
+/// The benchmark must succeed and leave no files behind.
+#[track_caller]
+fn check(bench: &mut Command) {
     let folder = tempfile::tempdir().unwrap();
-    let output = Command::new(server_binary().with_file_name("holdfast-bench"))
-        .args(["tenants", "fleet", "--tenants", "2", "--members", members])
-        .args(["--warmup", "0", "--seconds", "7", "--only", server])
-        .arg(format!("--{server}"))
-        .arg(binary)
-        .arg("--dir")
-        .arg(folder.path())
-        .output()
-        .unwrap();
+    let output = bench.arg("--dir").arg(folder.path()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{printed}\n{errors}");
@@ -42,4 +51,35 @@ fn one_etcd_for_each_tenant() {
         Some(etcd) => run("etcd", &etcd, "1"),
         None => skip_without("etcd to compare with (ETCD_BIN, or `etcd` on PATH)"),
     }
+}
+
+/// Runs `few` attacks, or all of them. Durations and the shares by weight are not judged, because
+/// other tests use the same CPUs.
+#[track_caller]
+fn attack(mode: &str, few: &[&str]) {
+    let mut command = bench();
+    command.args(["hostile", "--mode", mode, "--seconds=2", "--ignore-latency"]);
+    if full_size() {
+        let list = bench().args(["hostile", "--list"]).output().unwrap();
+        let list = String::from_utf8(list.stdout).unwrap();
+        let names = list.lines().filter_map(|line| line.split(' ').next());
+        command
+            .arg("--scale=0.03")
+            .args(names.filter(|name| *name != "weights"));
+    } else {
+        command.arg("--scale=0.01").args(few);
+    }
+    check(command.arg("--holdfast").arg(server_binary()));
+}
+
+#[test]
+fn a_hostile_user_causes_no_errors_for_others_and_can_be_removed() {
+    holdfast_only!();
+    attack("users", &["fill-quota", "audit-flood"]);
+}
+
+#[test]
+fn a_hostile_tenant_causes_no_errors_for_others() {
+    holdfast_only!();
+    attack("tenants", &["watches", "long-reads"]);
 }
