@@ -20,11 +20,14 @@ pub(super) fn puts(attacker: &Attacker, connections: usize, in_flight: usize, va
     );
 }
 
+/// The build-up lasts until the first refusal.
 pub(super) fn fill_quota(attacker: &Attacker) {
-    attacker.build_up(2_200);
+    attacker.set_building_up(true);
     let value = random_value(100_000);
-    attacker.flood_with(4, 64, PUT, move |number| {
-        frame(&put(&numbered(WRITTEN, number), &value))
+    attacker.repeat(4, 64, async move |attacker, connection| {
+        let request = put(&numbered(WRITTEN, attacker.next_number()), &value);
+        let result = connection.execute(PUT, frame(&request)).await;
+        Ok(result.inspect_err(|_| attacker.set_building_up(false))?)
     });
 }
 
