@@ -1,6 +1,7 @@
 //! The caller of a request.
 
 use crate::UserId;
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -38,6 +39,21 @@ pub struct TokenEpochs {
 }
 
 impl Caller {
+    /// The number by which stored rows name this caller as their writer; 0 for the server and for
+    /// anonymous callers. For an external caller it is a hash of the subject with the highest bit
+    /// set, which no user's ID has.
+    pub fn writer(&self) -> u64 {
+        match self {
+            Caller::Server | Caller::Anonymous => 0,
+            Caller::User { id, .. } => id.0,
+            Caller::External { subject, .. } => {
+                let hash = digest::digest(&digest::SHA256, subject.as_bytes());
+                let first = hash.as_ref().first_chunk().copied().unwrap_or_default();
+                u64::from_be_bytes(first) | (1 << 63)
+            }
+        }
+    }
+
     /// An identifier for the owner of what this caller creates. It is the same for all of the
     /// caller's tokens and certificates. `None` for the server and for anonymous callers.
     pub fn owner(&self) -> Option<Bytes> {

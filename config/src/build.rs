@@ -76,6 +76,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
             0 => Some(DEFAULT_QUOTA_BYTES),
             bytes => u64::try_from(bytes).ok(),
         },
+        user_quota_bytes: Some(settings.number(Key::UserQuotaBytes)?).filter(|bytes| *bytes > 0),
         max_txn_ops: settings.number(Key::MaxTxnOps)?,
         max_request_bytes: settings.number(Key::MaxRequestBytes)?,
         max_concurrent_streams: settings.number(Key::MaxConcurrentStreams)?,

@@ -77,6 +77,8 @@ pub struct Config {
     pub advertise_client_urls: Vec<ListenUrl>,
     /// Storage quota of a tenant in bytes, which triggers the NOSPACE alarm; absent for no quota.
     pub quota_backend_bytes: Option<u64>,
+    /// Default storage quota in bytes of a user without the role `root`; absent for no quota.
+    pub user_quota_bytes: Option<u64>,
     /// Maximum operations in a transaction.
     pub max_txn_ops: usize,
     /// Maximum size of a client request in bytes.

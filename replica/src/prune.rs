@@ -3,7 +3,7 @@
 use holdfast_storage::Revision;
 use holdfast_storage::backend::ReadError;
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{ROW_OVERHEAD_BYTES, Tenant, Tenants};
+use holdfast_tenant::{RowBytes, Tenant, Tenants};
 
 /// Result of one batch.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub fn prune(
     tenants: &Tenants,
     tenant: &Tenant,
     max: usize,
-    drop_rows: impl FnOnce(Vec<Revision>, u64),
+    drop_rows: impl FnOnce(Vec<Revision>, RowBytes),
 ) -> Pruned {
     let (dropped, is_done) = tenant.prune(max);
     let count = dropped.len();
@@ -32,13 +32,10 @@ pub fn prune(
     if count > 0 {
         let mut rows = Vec::new();
         let read = tenants.store().get_many(tenant.id, &dropped, &mut rows);
-        let found = rows.iter().flatten();
-        let bytes = found
-            .map(|row| ROW_OVERHEAD_BYTES + (row.key.len() + row.value.len()) as u64)
-            .sum();
+        let bytes = rows.iter().flatten().collect();
         unsized_rows = read.map(|()| rows.iter().filter(|row| row.is_none()).count());
         if !is_planted(Defect::PrunedRowsKept) {
-            drop_rows(dropped, if unsized_rows.is_ok() { bytes } else { 0 });
+            drop_rows(dropped, bytes);
         }
     }
     Pruned {

@@ -38,7 +38,7 @@ impl Revision {
 }
 
 /// One change of one key, as stored: the row `(tenant, revision)`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct Row {
     /// When it was written (the row's key in the store).
     pub revision: Revision,
@@ -54,6 +54,31 @@ pub struct Row {
     pub lease: i64,
     /// Whether the change deleted the key.
     pub tombstone: bool,
+    /// Whose quota the row counts for; 0 for nobody's. The state machine chooses the numbers.
+    pub writer: u64,
+}
+
+/// Compares what clients see. The writer is left out: rows that are built from the index lack it.
+impl PartialEq for Row {
+    fn eq(&self, other: &Row) -> bool {
+        let Row {
+            revision,
+            key,
+            value,
+            create_revision,
+            version,
+            lease,
+            tombstone,
+            writer: _,
+        } = other;
+        self.revision == *revision
+            && self.key == *key
+            && self.value == *value
+            && self.create_revision == *create_revision
+            && self.version == *version
+            && self.lease == *lease
+            && self.tombstone == *tombstone
+    }
 }
 
 /// A position in the raft log.

@@ -16,6 +16,7 @@ mod read;
 mod registry;
 pub mod request;
 mod request_limits;
+mod space;
 mod state;
 mod tenants;
 mod token_key;
@@ -47,6 +48,7 @@ pub use registry::{
     TENANTS_MAX, TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord,
 };
 pub use request_limits::KeyReservation;
+pub use space::{RowBytes, SpaceRefusal, SpaceReservation};
 pub use state::{DEFAULT_TENANT, LEASE_COST_BYTES, ROW_OVERHEAD_BYTES, Tenant, put_cost, txn_cost};
 pub use tenants::Tenants;
 pub use token_key::{KID_BYTES_MAX, TokenKeyRecord};

@@ -292,6 +292,7 @@ fn bare(key: &[u8], version: &Version) -> Row {
         version: version.version,
         lease: 0,
         tombstone: false,
+        writer: 0,
     }
 }
 

@@ -7,6 +7,7 @@ use crate::machine::MachineOptions;
 use crate::read;
 use crate::registry::{LimitsInUse, TenantLimit, TenantLimits, TenantMode, TenantRecord};
 use crate::request::{Op, Put, Txn};
+use crate::space::{RowBytes, Space};
 use bytes::Bytes;
 use holdfast_auth::{AuthState, KeyRange};
 use holdfast_storage::lease::{LeaseTable, Millis, NotPrimary};
@@ -47,6 +48,7 @@ pub struct Tenant {
     pub(crate) published: AtomicI64,
     /// The logical size of the rows not yet pruned.
     pub(crate) bytes: AtomicU64,
+    pub(crate) space: Space,
     pub(crate) alarms: RwLock<BTreeSet<Alarm>>,
     /// One bit per raised kind, for fast checks.
     pub(crate) alarm_bits: AtomicU8,
@@ -72,7 +74,7 @@ pub(crate) struct TenantState {
     pub(crate) auth: Arc<AuthState>,
     pub(crate) alarms: BTreeSet<Alarm>,
     /// See [`Tenant::bytes`].
-    pub(crate) bytes: u64,
+    pub(crate) bytes: RowBytes,
     /// Whether [`Command::EnableLeaseOwnership`] was applied.
     pub(crate) owned_leases: bool,
 }
@@ -85,7 +87,7 @@ impl TenantState {
             leases: LeaseTable::new(lease_checkpoint_interval),
             auth: Arc::new(AuthState::new()),
             alarms: BTreeSet::new(),
-            bytes: 0,
+            bytes: RowBytes::default(),
             owned_leases: false,
         }
     }
@@ -138,7 +140,8 @@ impl Tenant {
             reserved: Mutex::default(),
             pruning: Mutex::new(()),
             watch_streams: AtomicUsize::new(0),
-            bytes: AtomicU64::new(state.bytes),
+            bytes: AtomicU64::new(state.bytes.total),
+            space: Space::new(state.bytes),
             alarm_bits: AtomicU8::new(alarm_bits(&state.alarms)),
             alarms: RwLock::new(state.alarms),
             auth: RwLock::new(auth_of(id, state.auth)),
@@ -192,7 +195,8 @@ impl Tenant {
         std::mem::swap(&mut *mvcc, &mut state.mvcc);
         std::mem::swap(&mut *leases, &mut state.leases);
         std::mem::swap(&mut *alarms, &mut state.alarms);
-        state.bytes = self.bytes.swap(state.bytes, Ordering::Relaxed);
+        state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
+        self.space.swap(&mut state.bytes);
         self.alarm_bits
             .store(alarm_bits(&alarms), Ordering::Release);
         // This setting is never undone.

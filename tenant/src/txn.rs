@@ -329,6 +329,8 @@ pub(crate) struct Execution<'a, 'l> {
     pub(crate) is_answer_cut: bool,
     /// Bytes of the values that puts have kept.
     pub(crate) kept_bytes: u64,
+    /// The writer of the puts.
+    pub(crate) writer: u64,
 }
 
 impl Execution<'_, '_> {
@@ -425,6 +427,7 @@ impl Execution<'_, '_> {
                 version: done.version,
                 lease,
                 tombstone: false,
+                writer: self.writer,
             },
             done.previous.map(|version| version.modified),
         );
@@ -457,6 +460,8 @@ impl Execution<'_, '_> {
                     version: 0,
                     lease: 0,
                     tombstone: true,
+                    // Otherwise a user could fill the quota of whoever deletes its keys.
+                    writer: 0,
                 },
                 Some(item.previous.modified),
             );

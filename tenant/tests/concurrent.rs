@@ -172,7 +172,7 @@ fn write(machine: &mut Machine, tenant: &Tenant, round: i64) {
         .unwrap();
     assert!(outcomes.iter().all(Result::is_ok));
     let (dropped, _) = tenant.prune(usize::MAX);
-    machine.drop_rows(tenant, dropped, 0);
+    machine.drop_rows(tenant, dropped, holdfast_tenant::RowBytes::default());
     if round % 50 == 0 {
         machine.tenants().store().persist().unwrap();
     }

@@ -78,7 +78,11 @@ fn a_revision_has_one_hash_on_all_members_while_they_go_on() {
                 assert!(outcome.is_ok());
                 if n % 50 == 0 {
                     let (dropped, _) = tenant.prune(8);
-                    follower.machine().drop_rows(&tenant, dropped, 0);
+                    follower.machine().drop_rows(
+                        &tenant,
+                        dropped,
+                        holdfast_tenant::RowBytes::default(),
+                    );
                     tenants.store().persist().unwrap();
                 }
             }

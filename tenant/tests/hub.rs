@@ -457,6 +457,7 @@ fn the_inbox_is_bounded_in_bytes() {
         version: 1,
         lease: 0,
         tombstone: false,
+        writer: 0,
     };
     for main in 2..300 {
         let events = vec![Event {

@@ -48,6 +48,7 @@ impl History for Puts {
                 version: main,
                 lease: 0,
                 tombstone: false,
+                writer: 0,
             };
             if !visit(row) {
                 break;

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_storage::backend::{MemoryStore, Store};
 use holdfast_storage::lease::{Millis, NotPrimary};
-use holdfast_storage::{LogPosition, Row, TenantId};
+use holdfast_storage::{LogPosition, TenantId};
 use holdfast_tenant::request::{DeleteRange, Order, Put, Range, RevisionFilter};
 use holdfast_tenant::{
-    Alarm, AlarmKind, Command, InstallFault, Machine, MachineOptions, Member, Outcome,
-    ROW_OVERHEAD_BYTES, Refusal, Tenant,
+    Alarm, AlarmKind, Command, InstallFault, Machine, MachineOptions, Member, Outcome, Refusal,
+    Tenant,
 };
 use replica::{received, replica, store_options};
 use std::sync::Arc;
@@ -111,8 +111,7 @@ fn prune(machine: &mut Machine) {
     let mut rows = Vec::new();
     let store = machine.tenants().store().clone();
     store.get_many(T, &dropped, &mut rows).unwrap();
-    let size = |row: &Row| ROW_OVERHEAD_BYTES + (row.key.len() + row.value.len()) as u64;
-    let bytes = rows.iter().flatten().map(size).sum();
+    let bytes = rows.iter().flatten().collect();
     machine.drop_rows(&tenant, dropped, bytes);
 }
 
@@ -262,12 +261,12 @@ fn what_was_removed_from_the_state_before_is_not_removed_from_the_one_received()
 
     let (dropped, _) = tenant.prune(1);
     assert_eq!(dropped.len(), 1);
-    machine.drop_rows(&tenant, dropped, 0);
+    machine.drop_rows(&tenant, dropped, holdfast_tenant::RowBytes::default());
     let (dropped, done) = tenant.prune(1);
     assert!(done && dropped.len() == 1);
     let incoming = received(machine.tenants().store(), ahead.tenants().store());
     machine.install(incoming, Millis(0)).unwrap();
-    machine.drop_rows(&tenant, dropped, 0);
+    machine.drop_rows(&tenant, dropped, holdfast_tenant::RowBytes::default());
     machine.tenants().store().persist().unwrap();
     drop((machine, tenant));
 

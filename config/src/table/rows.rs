@@ -82,6 +82,9 @@ rows! {
         "Maximum watches on one watch stream.");
     MaxLeases = Row::new(Holdfast, "max-leases", Int(1, 1_000_000_000), "1000000",
         "Maximum leases per tenant.");
+    UserQuotaBytes = Row::new(Holdfast, "user-quota-bytes", Int(0, MAX), "0",
+        "Storage quota of each user without the role root, unless the user, its roles or its tenant set another. \
+         Exceeding it raises no alarm. 0 means no quota.").unit("bytes");
     MaxDeletedKeys = Row::new(Holdfast, "max-deleted-keys", Int(0, MAX), "0",
         "Maximum keys that one request may delete, and that one lease may have, since other writes wait for the \
          deletion. A key counts as 6 if its previous value is requested. 0 means no limit.").strict("25000");

@@ -14,7 +14,7 @@ use holdfast_metrics::Rpc;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tenant::request::{Order, Range, Txn};
 use holdfast_tenant::{
-    ANSWER_BYTES_MAX, Answer, Command, KeyReservation, LeaseReservation, Refusal,
+    ANSWER_BYTES_MAX, Answer, Command, KeyReservation, LeaseReservation, Refusal, SpaceReservation,
     check_key_lengths, put_cost, txn_cost, validate_put, validate_txn,
 };
 use std::sync::Arc;
@@ -82,13 +82,9 @@ impl Connection {
             // Authorize first: an unauthorized client must not learn about the quota or raise its
             // alarm.
             let command = call.authorize(Command::Put(put)).await?;
-            let kept = self
-                .node()
-                .tenants
-                .kept_bytes(&self.tenant, command.request());
-            self.admit(cost + kept).await?;
+            let space = self.reserve_space(&call, &command, cost).await?;
             valid.map_err(refuse)?;
-            let reserved = self.check_limits(command.request())?;
+            let reserved = self.check_limits(command.request(), Some(space))?;
             let committed = self.commit_rows(&call, command, reserved).await?;
             let (Answer::Put(answer), share) = committed else {
                 return Err(unexpected());
@@ -110,7 +106,7 @@ impl Connection {
         call.run(async {
             let delete = from_wire::delete(wire).map_err(refuse)?;
             let command = call.authorize(Command::DeleteRange(delete)).await?;
-            let reserved = self.check_limits(command.request())?;
+            let reserved = self.check_limits(command.request(), None)?;
             let committed = self.commit_rows(&call, command, reserved).await?;
             let (Answer::Delete(answer), share) = committed else {
                 return Err(unexpected());
@@ -147,7 +143,7 @@ impl Connection {
                     // As in etcd, the quota error takes precedence. Skip this with authentication
                     // enabled, because the client may be unauthorized.
                     if needs_space && !self.tenant.auth().is_enabled() {
-                        self.admit(0).await?;
+                        self.check_growth()?;
                     }
                     return Err(refuse(refusal));
                 }
@@ -167,17 +163,17 @@ impl Connection {
             }
             let cost = txn_cost(&txn);
             let command = call.authorize(Command::Txn(txn)).await?;
-            if needs_space {
-                let kept = self.node().tenants.kept_bytes(&self.tenant, command.request());
-                self.admit(cost.saturating_add(kept)).await?;
-            }
+            let space = match needs_space {
+                true => Some(self.reserve_space(&call, &command, cost).await?),
+                false => None,
+            };
             valid.map_err(refuse)?;
             if let Command::Txn(txn) = command.request() {
                 let tenants = &self.node().tenants;
                 let checked = tenants.check_admitted_reads(&self.tenant, txn);
                 checked.map_err(refuse)?;
             }
-            let reserved = self.check_limits(command.request())?;
+            let reserved = self.check_limits(command.request(), space)?;
             let committed = self.commit_rows(&call, command, reserved).await?;
             let (Answer::Txn(answer), share) = committed else {
                 return Err(unexpected());
@@ -274,8 +270,12 @@ impl From<Status> for Unread {
     }
 }
 
-/// What a command may add to the tenant's keys and leases.
-type Reserved = (Option<KeyReservation>, Option<LeaseReservation>);
+/// What a command may add to the tenant's keys, leases and size.
+type Reserved = (
+    Option<KeyReservation>,
+    Option<LeaseReservation>,
+    Option<SpaceReservation>,
+);
 
 /// The memory reserved for the rows that a command returns.
 enum RowsShare {
@@ -300,18 +300,22 @@ const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
 impl Connection {
     /// Rejects requests that would block other writes for too long, now or when the keys are
     /// deleted. Returns what the command reserves until it is applied.
-    fn check_limits(&self, command: &Command) -> Result<Reserved, Status> {
+    fn check_limits(
+        &self,
+        command: &Command,
+        space: Option<SpaceReservation>,
+    ) -> Result<Reserved, Status> {
         let keys = self.tenant.check_request_limits(command).map_err(refuse)?;
         let settings = self.node().settings();
         if let Some(limit) = settings.max_key_bytes {
             check_key_lengths(command, limit.get()).map_err(refuse)?;
         }
         let Some(limit) = settings.max_deleted_keys else {
-            return Ok((keys, None));
+            return Ok((keys, None, space));
         };
         let tenants = &self.node().tenants;
         let checked = tenants.check_deletes(&self.tenant, command, limit.get());
-        Ok((keys, checked.map_err(refuse)?))
+        Ok((keys, checked.map_err(refuse)?, space))
     }
 
     /// The size up to which a response is built on the runtime, without reserving memory.
@@ -511,7 +515,7 @@ impl Connection {
     ) -> Result<(Answer, Option<RowsShare>), Status> {
         if !returns_rows(command.request()) {
             let answer = match reserved {
-                (None, None) => self.commit(call, command).await?,
+                (None, None, None) => self.commit(call, command).await?,
                 reserved => self.commit_reserved(call, command, reserved).await?,
             };
             return Ok((answer, None));

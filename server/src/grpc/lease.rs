@@ -56,7 +56,9 @@ impl Connection {
                 ttl: wire.ttl.max(self.minimum_ttl_secs()),
             };
             let command = call.authorize(command).await?;
-            self.admit(LEASE_COST_BYTES).await?;
+            // A lease needs free space, as in etcd, but does not add to the size.
+            self.reserve_space(&call, &command, LEASE_COST_BYTES)
+                .await?;
             if wire.ttl > MAX_TTL_SECS {
                 return Err(refuse(Refusal::LeaseTtlTooLarge));
             }

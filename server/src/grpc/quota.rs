@@ -2,37 +2,102 @@
 //! so this runs after authorization.
 
 use super::Connection;
+use super::call::Call;
 use holdfast_api::status;
+use holdfast_auth::Authorized;
 use holdfast_node::errors;
-use holdfast_tenant::{Alarm, AlarmKind, Command, Refusal};
+use holdfast_tenant::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation};
+use std::time::Duration;
 use tonic::Status;
 
+/// The header that says whose quota is used up. Clients compare the message with etcd's.
+const LIMIT_HEADER: &str = "holdfast-limit";
+
+/// The first delay of a command that depends on commands in flight. It doubles with each attempt.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
+/// The longest delay, so that thousands of waiting commands take little CPU time.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(128);
+/// After these attempts, about five seconds, the command is refused.
+const ATTEMPTS_MAX: usize = 45;
+
 impl Connection {
-    /// Rejects a request that needs more than the tenant's remaining quota.
-    pub(super) async fn admit(&self, cost: u64) -> Result<(), Status> {
+    /// Reserves `cost` bytes in the quotas of the caller and of the tenant, and the values that the
+    /// command keeps. Commands in flight may store nothing, so near a quota this waits for them.
+    pub(super) async fn reserve_space(
+        &self,
+        call: &Call<'_>,
+        command: &Authorized<Command>,
+        cost: u64,
+    ) -> Result<SpaceReservation, Status> {
+        let (node, tenant) = (self.node(), &self.tenant);
+        let (caller, command) = (command.caller(), command.request());
+        let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
+        let reserve = |cost| {
+            node.tenants
+                .reserve_space(tenant, caller, command, cost, quota)
+        };
+        let mut delay = RETRY_DELAY_MIN;
+        for _ in 0..ATTEMPTS_MAX {
+            self.check_growth()?;
+            // Kept values are read only when the command need not wait: they may change until then.
+            let reserved =
+                reserve(cost).and_then(|reserved| match node.tenants.kept_bytes(tenant, command) {
+                    0 => Ok(reserved),
+                    kept => {
+                        drop(reserved);
+                        reserve(cost + kept)
+                    }
+                });
+            // The rare futures are boxed, so that they do not enlarge that of each put.
+            match reserved {
+                Ok(reserved) => return Ok(reserved),
+                Err(SpaceRefusal::User { stored, quota }) => {
+                    let name = call.who()?.name.as_deref().unwrap_or_default();
+                    return Err(user_quota_exceeded(name, stored, quota));
+                }
+                Err(SpaceRefusal::Tenant) => return Err(Box::pin(self.raise_no_space()).await),
+                Err(SpaceRefusal::InFlight) => Box::pin(tokio::time::sleep(delay)).await,
+            }
+            delay = RETRY_DELAY_MAX.min(delay * 2);
+        }
+        Err(status::refused(&Refusal::TooManyRequests))
+    }
+
+    /// Rejects a request that adds data while a disk is nearly full or NOSPACE is raised.
+    pub(super) fn check_growth(&self) -> Result<(), Status> {
         if self.node().takes_no_growth() {
             return Err(errors::disk_low(self.node()));
         }
-        let alarmed = self.tenant.is_alarmed(AlarmKind::NoSpace);
-        if !alarmed && self.tenant.has_space(cost) {
-            return Ok(());
+        if self.tenant.is_alarmed(AlarmKind::NoSpace) {
+            return Err(status::refused(&Refusal::NoSpace));
         }
-        if !alarmed {
-            let alarm = Alarm {
-                member: self.node().identity.member,
-                kind: AlarmKind::NoSpace,
-            };
-            tracing::warn!(
-                tenant = &*self.tenant.name(),
-                size = self.tenant.size_bytes(),
-                quota = self.tenant.quota_bytes(),
-                "quota exceeded, raising the NOSPACE alarm"
-            );
-            self.worker
-                .propose_internal(&self.tenant, &Command::RaiseAlarm(alarm))
-                .await
-                .map_err(|error| self.unanswered(error))?;
-        }
-        Err(status::refused(&Refusal::NoSpace))
+        Ok(())
     }
+
+    /// Raises NOSPACE, and returns the error for the request that did not fit.
+    async fn raise_no_space(&self) -> Status {
+        tracing::warn!(
+            tenant = &*self.tenant.name(),
+            size = self.tenant.size_bytes(),
+            quota = self.tenant.quota_bytes(),
+            "quota exceeded, raising the NOSPACE alarm"
+        );
+        let raise = Command::RaiseAlarm(Alarm {
+            member: self.node().identity.member,
+            kind: AlarmKind::NoSpace,
+        });
+        match self.worker.propose_internal(&self.tenant, &raise).await {
+            Ok(_) => status::refused(&Refusal::NoSpace),
+            Err(error) => self.unanswered(error),
+        }
+    }
+}
+
+fn user_quota_exceeded(name: &str, stored: u64, quota: u64) -> Status {
+    let mut status = status::refused(&Refusal::NoSpace);
+    let name = name.as_bytes().escape_ascii();
+    if let Ok(text) = format!("user {name} holds {stored} of {quota} bytes").parse() {
+        status.metadata_mut().insert(LIMIT_HEADER, text);
+    }
+    status
 }

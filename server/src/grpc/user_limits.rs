@@ -3,7 +3,9 @@
 use super::Connection;
 use super::auth::Look;
 use super::kv::refuse;
-use holdfast_auth::{AuthChange, AuthError, LimitChanges, RequiredRole, UserLimit, UserLimits};
+use holdfast_auth::{
+    AuthChange, AuthError, Caller, LimitChanges, RequiredRole, UserLimit, UserLimits,
+};
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
@@ -81,7 +83,19 @@ impl Connection {
     fn user_limits(&self, name: &str) -> Result<pb::LimitsResponse, Status> {
         let user = self.tenant.auth().user(name).cloned();
         let user = user.ok_or_else(|| refuse(Refusal::Auth(AuthError::UserNotFound)))?;
-        Ok(response(user.limits, user.effective_limits, None))
+        let caller = Caller::User {
+            id: user.id,
+            token: None,
+        };
+        let quota_bytes = self
+            .tenant
+            .quota_bytes_of(&caller, self.node().config.user_quota_bytes);
+        let effective = UserLimits {
+            quota_bytes,
+            ..self.tenant.auth().limits_of(&caller)
+        };
+        let used_bytes = self.tenant.stored_bytes_of(&caller);
+        Ok(response(user.limits, effective, Some(used_bytes)))
     }
 
     fn role_limits(&self, name: &str) -> Result<pb::LimitsResponse, Status> {

@@ -356,6 +356,7 @@ impl Model {
             version,
             lease,
             tombstone,
+            writer: 0,
         });
     }
 

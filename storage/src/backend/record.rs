@@ -1,5 +1,5 @@
 //! The stored form of a row: `version u8 | flags u8 | create varint | version varint | lease zigzag
-//! | key len varint | value len varint | key | value`.
+//! | key len varint | value len varint | [writer varint] | key | value`.
 //!
 //! The header comes first, so that an index rebuild never reads values. Blocks and journal batches
 //! have their own checksums. The checks here find records that are intact, but were not written by
@@ -10,6 +10,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 const RECORD_VERSION: u8 = 1;
 const FLAG_TOMBSTONE: u8 = 1;
+/// The record has a writer, which is not 0.
+const FLAG_WRITER: u8 = 2;
 
 /// Records of at least this size keep the buffer that they were read in. Smaller ones are copied,
 /// because a slice would keep a whole fjall block in memory while the row is cached or queued.
@@ -30,6 +32,8 @@ pub struct RowHeader {
     pub lease: i64,
     /// Whether the change deleted the key.
     pub tombstone: bool,
+    /// See [`Row::writer`].
+    pub writer: u64,
     /// Length of the value.
     pub value_bytes: u64,
 }
@@ -44,6 +48,7 @@ impl RowHeader {
             version: row.version,
             lease: row.lease,
             tombstone: row.tombstone,
+            writer: row.writer,
             value_bytes: row.value.len() as u64,
         }
     }
@@ -56,14 +61,19 @@ pub(crate) fn encode(row: &Row) -> Bytes {
         ((row.lease << 1) ^ (row.lease >> 63)) as u64,
         row.key.len() as u64,
         row.value.len() as u64,
+        row.writer,
     ];
+    let (numbers, flags) = match row.writer {
+        0 => (&numbers[..numbers.len() - 1], 0),
+        _ => (&numbers[..], FLAG_WRITER),
+    };
     // The exact size, because the engine's buffer and the cache keep this allocation.
     let head = 2 + numbers.iter().map(|n| varint_len(*n)).sum::<usize>();
     let mut out = BytesMut::with_capacity(head + row.key.len() + row.value.len());
     out.put_u8(RECORD_VERSION);
-    out.put_u8(if row.tombstone { FLAG_TOMBSTONE } else { 0 });
+    out.put_u8(flags | if row.tombstone { FLAG_TOMBSTONE } else { 0 });
     for number in numbers {
-        put_varint(&mut out, number);
+        put_varint(&mut out, *number);
     }
     out.extend_from_slice(&row.key);
     out.extend_from_slice(&row.value);
@@ -88,6 +98,7 @@ pub(super) fn decode_sharing(revision: Revision, record: &Bytes) -> Result<Row, 
         version: head.version,
         lease: head.lease,
         tombstone: head.tombstone,
+        writer: head.writer,
     })
 }
 
@@ -101,6 +112,7 @@ pub(super) fn decode_header(revision: Revision, record: &[u8]) -> Result<RowHead
         version: head.version,
         lease: head.lease,
         tombstone: head.tombstone,
+        writer: head.writer,
         value_bytes: (record.len() - head.key_start - head.key_len) as u64,
     })
 }
@@ -119,6 +131,7 @@ struct Head {
     version: i64,
     lease: i64,
     tombstone: bool,
+    writer: u64,
     key_start: usize,
     key_len: usize,
 }
@@ -132,7 +145,7 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
     if version != RECORD_VERSION {
         return Err("unknown record version");
     }
-    if flags & !FLAG_TOMBSTONE != 0 {
+    if flags & !(FLAG_TOMBSTONE | FLAG_WRITER) != 0 {
         return Err("unknown record flags");
     }
     let mut rest = rest;
@@ -141,6 +154,13 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
     let lease = take_varint(&mut rest)?;
     let key_len = take_varint(&mut rest)?;
     let value_len = take_varint(&mut rest)?;
+    let writer = match flags & FLAG_WRITER {
+        0 => 0,
+        _ => match take_varint(&mut rest)? {
+            0 => return Err("record has writer 0"),
+            writer => writer,
+        },
+    };
     if key_len.checked_add(value_len) != Some(rest.len() as u64) {
         return Err("record length does not match its key and value");
     }
@@ -149,6 +169,7 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
         version,
         lease: ((lease >> 1) as i64) ^ -((lease & 1) as i64),
         tombstone: flags & FLAG_TOMBSTONE != 0,
+        writer,
         key_start: record.len() - rest.len(),
         key_len: usize::try_from(key_len).map_err(|_| "key length out of range")?,
     })
@@ -199,6 +220,7 @@ mod tests {
             version: 2,
             lease: i64::MIN,
             tombstone: false,
+            writer: 0,
         }
     }
 
@@ -215,10 +237,12 @@ mod tests {
         let big = Row {
             value: Bytes::from(vec![1; COPY_BELOW_BYTES * 2]),
             lease: -1,
+            writer: u64::MAX,
             ..row()
         };
         for row in [row(), tombstone, big] {
             let record = encode(&row);
+            assert_eq!(decode(row.revision, &record).unwrap().writer, row.writer);
             assert_eq!(decode(row.revision, &record).unwrap(), row);
             assert_eq!(decode_sharing(row.revision, &record).unwrap(), row);
             assert_eq!(

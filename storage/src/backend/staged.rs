@@ -22,7 +22,7 @@ use std::{
 };
 
 /// The memory cost of a staged row besides its key and value.
-const ROW_OVERHEAD_BYTES: usize = 144;
+const ROW_OVERHEAD_BYTES: usize = 152;
 const DROP_OVERHEAD_BYTES: usize = 48;
 /// The maximum number of changes staged under the lock. More of them are collected before it is
 /// taken.

@@ -26,6 +26,7 @@ fn row(main: i64, value_len: usize) -> Row {
         version: 1,
         lease: 0,
         tombstone: false,
+        writer: 0,
     }
 }
 

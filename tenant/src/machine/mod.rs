@@ -29,6 +29,7 @@ use crate::membership::Member;
 use crate::read::AnswerLimit;
 use crate::registry::TenantError;
 use crate::request::{DeleteRange, Put, Txn};
+use crate::space::RowBytes;
 use crate::state::{ROW_OVERHEAD_BYTES, Tenant};
 use crate::tenants::Tenants;
 use crate::txn::{self, Execution, Leases, PendingRows};
@@ -54,7 +55,7 @@ pub const ANSWER_BYTES_MAX: u64 = 64 << 20;
 const VALUES_BYTES_MAX: u64 = 16 << 20;
 /// Maximum bytes of values that a transaction may keep: they are written again, as if the request
 /// had them.
-const KEPT_BYTES_MAX: u64 = 2 << 20;
+pub(crate) const KEPT_BYTES_MAX: u64 = 2 << 20;
 /// Maximum bytes of the values that the commands of an entry keep, except for the last one. A put
 /// that keeps a value writes it again, so that an entry of some kilobytes could write gigabytes.
 /// Members distribute such puts to several entries.
@@ -211,7 +212,7 @@ impl Machine {
 
     /// Tells the store to drop rows that [`Tenant::prune`] removed from the index. `bytes` is their
     /// logical size.
-    pub fn drop_rows(&mut self, tenant: &Tenant, dropped: Vec<Revision>, bytes: u64) {
+    pub fn drop_rows(&mut self, tenant: &Tenant, dropped: Vec<Revision>, bytes: RowBytes) {
         if !tenant.is_what_was_pruned() {
             // The store was replaced since, and may have older rows again that were dropped
             // already. If a tombstone were dropped before its put, a restart would restore the key.
@@ -223,10 +224,11 @@ impl Machine {
             .map(|revision| Change::DropRow(tenant.id, revision))
             .collect();
         self.tenants.store.stage(self.position, changes);
+        tenant.space.remove(&bytes);
         let _ = tenant
             .bytes
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |size| {
-                Some(size.saturating_sub(bytes))
+                Some(size.saturating_sub(bytes.total))
             });
     }
 
@@ -245,6 +247,7 @@ impl Machine {
             }
             let bytes: u64 = rows.iter().map(row_bytes).sum();
             tenant.bytes.fetch_add(bytes, Ordering::Relaxed);
+            tenant.space.add(rows);
             changes.extend(rows.drain(..).map(|row| Change::PutRow(tenant.id, row)));
         }
         changes
@@ -294,9 +297,9 @@ impl Machine {
             return Err(Refusal::EntryKeepsTooMuch);
         }
         match command {
-            Command::Put(put) => self.put(tenant, put),
+            Command::Put(put) => self.put(tenant, self.writer(caller), put),
             Command::DeleteRange(delete) => self.delete(tenant, delete),
-            Command::Txn(txn) => self.txn(tenant, txn),
+            Command::Txn(txn) => self.txn(tenant, self.writer(caller), txn),
             Command::Compact { revision } => self.compact(tenant, *revision),
             Command::LeaseGrant { id, ttl } => self.grant(tenant, caller, *id, *ttl, now),
             Command::LeaseRevoke { id } => self.revoke(tenant, *id),
@@ -320,8 +323,17 @@ impl Machine {
         }
     }
 
-    fn put(&mut self, tenant: &Tenant, put: &Put) -> Outcome {
+    /// The writer of a caller's rows. Older members could not read a snapshot of rows that have one.
+    fn writer(&self, caller: &Caller) -> u64 {
+        match caller.writer() {
+            writer if writer != 0 && self.tenants.members.read().know_user_limits() => writer,
+            _ => 0,
+        }
+    }
+
+    fn put(&mut self, tenant: &Tenant, writer: u64, put: &Put) -> Outcome {
         self.write(tenant, |execution| {
+            execution.writer = writer;
             let leases = &*execution.leases;
             txn::check_put(execution.txn.view(), put, &|id| leases.contains(id))?;
             execution.put(put).map(Answer::Put)
@@ -334,7 +346,7 @@ impl Machine {
         })
     }
 
-    fn txn(&mut self, tenant: &Tenant, txn: &Txn) -> Outcome {
+    fn txn(&mut self, tenant: &Tenant, writer: u64, txn: &Txn) -> Outcome {
         // The result must be the same on all members, even on those that do not know the limit.
         let (is_bounded, has_byte_bound, keeps_little) = {
             let members = self.tenants.members.read();
@@ -345,6 +357,7 @@ impl Machine {
             )
         };
         self.write(tenant, |execution| {
+            execution.writer = writer;
             let values = AnswerLimit::new(VALUES_BYTES_MAX);
             let pending = PendingRows {
                 store: execution.store,
@@ -404,6 +417,7 @@ impl Machine {
             limit: AnswerLimit::new(ANSWER_BYTES_MAX),
             is_answer_cut: !self.keeps_answers,
             kept_bytes: 0,
+            writer: 0,
         };
         let mut outcome = run(&mut execution);
         if execution.is_answer_cut && self.keeps_answers && outcome.is_ok() {

@@ -10,6 +10,7 @@ use super::{Machine, MachineOptions};
 use crate::answer::{Alarm, AlarmKind};
 use crate::membership::{Membership, MembershipFault};
 use crate::registry::{FORMER_NAME, LAST_TENANT, LIMITS, Registry, TENANT};
+use crate::space::RowBytes;
 use crate::state::{ROW_OVERHEAD_BYTES, Tenant, TenantState, alarm_bit};
 use crate::tenants::Tenants;
 use crate::token_key::TokenKeyRecord;
@@ -242,10 +243,11 @@ fn restore_tenant(
         .max(compacted)
         .max(1);
     let mut restore = Mvcc::restore(revision, compacted);
-    let mut bytes = 0;
+    let mut bytes = RowBytes::default();
     for header in store.row_headers(id) {
         let header = header?;
-        bytes += ROW_OVERHEAD_BYTES + header.key.len() as u64 + header.value_bytes;
+        let size = ROW_OVERHEAD_BYTES + header.key.len() as u64 + header.value_bytes;
+        bytes.add(header.writer, size);
         restore
             .row(RowHeader {
                 revision: header.revision,

@@ -27,7 +27,7 @@ pub const LATER_VOTES_LEVEL: u32 = 5;
 /// From this level on members know other tenants than `default`.
 pub const TENANTS_LEVEL: u32 = 7;
 /// From this level on members know the limits of users and roles, and the tenant limits `weight`,
-/// `units-per-second` and `user-quota-bytes`.
+/// `units-per-second` and `user-quota-bytes`. Rows name their writers.
 pub const USER_LIMITS_LEVEL: u32 = 8;
 
 /// From this level on each member has its own limit of token keys.
@@ -209,6 +209,13 @@ impl Membership {
     pub fn know_tenants(&self) -> bool {
         let version = self.version();
         version.is_some_and(|version| version.level >= TENANTS_LEVEL)
+    }
+
+    /// Whether every member that has published its attributes has [`USER_LIMITS_LEVEL`].
+    pub fn know_user_limits(&self) -> bool {
+        // Without `version`, which compares texts: this is called for each put.
+        let published = self.iter().filter(|member| member.has_published());
+        published.map(|member| member.version.level).min() >= Some(USER_LIMITS_LEVEL)
     }
 
     /// Whether a new voter starts as a learner. Beside a single voter, a new one would prevent a

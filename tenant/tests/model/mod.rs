@@ -478,6 +478,7 @@ impl Writer<'_> {
                 _ => put.lease,
             },
             tombstone: false,
+            writer: 0,
         };
         self.push(row);
         PutAnswer {
@@ -502,6 +503,7 @@ impl Writer<'_> {
                 version: 0,
                 lease: 0,
                 tombstone: true,
+                writer: 0,
             });
         }
         DeleteAnswer {

@@ -141,7 +141,7 @@ impl Node {
                 rows.iter().all(Option::is_some),
                 "a pruned row was not there"
             );
-            let bytes = rows.iter().flatten().map(row_bytes).sum();
+            let bytes = rows.iter().flatten().collect();
             self.machine().drop_rows(&tenant, dropped, bytes);
         }
         done

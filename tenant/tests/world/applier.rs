@@ -127,7 +127,7 @@ impl Applier {
         let theirs = ahead.tenants().get(TenantId::DEFAULT).unwrap();
         if prune {
             let (dropped, _) = theirs.prune(usize::MAX);
-            ahead.drop_rows(&theirs, dropped, 0);
+            ahead.drop_rows(&theirs, dropped, holdfast_tenant::RowBytes::default());
         }
         let incoming = received(self.tenants.store(), ahead.tenants().store());
         machine.install(incoming, Millis(0)).unwrap();

@@ -16,7 +16,7 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, Row, TenantId};
 use holdfast_tenant::request::{DeleteRange, Put};
 use holdfast_tenant::watch::{Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest};
-use holdfast_tenant::{Command, Machine, MachineOptions, ROW_OVERHEAD_BYTES, Tenant};
+use holdfast_tenant::{Command, Machine, MachineOptions, Tenant};
 use parking_lot::{Mutex, MutexGuard};
 use sink::{Sink, SinkState};
 use std::collections::{HashMap, VecDeque};
@@ -277,8 +277,7 @@ impl World {
             store
                 .get_many(TenantId::DEFAULT, &dropped, &mut rows)
                 .unwrap();
-            let size = |row: &Row| ROW_OVERHEAD_BYTES + (row.key.len() + row.value.len()) as u64;
-            let bytes = rows.iter().flatten().map(size).sum();
+            let bytes = rows.iter().flatten().collect();
             let tenant = self.tenant.clone();
             self.machine().drop_rows(&tenant, dropped, bytes);
             if done {

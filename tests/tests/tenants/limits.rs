@@ -10,7 +10,11 @@ use holdfast_tests::{
 };
 use tonic::{Code, Status};
 
-async fn limit(admin: &Raw, name: &str, limits: &[(&str, i64)]) -> Result<pb::Tenant, Status> {
+pub(super) async fn limit(
+    admin: &Raw,
+    name: &str,
+    limits: &[(&str, i64)],
+) -> Result<pb::Tenant, Status> {
     let limits = limits.iter();
     let request = pb::TenantUpdateRequest {
         name: name.to_owned(),
@@ -23,7 +27,7 @@ async fn limit(admin: &Raw, name: &str, limits: &[(&str, i64)]) -> Result<pb::Te
     Ok(answer.into_inner().tenant.unwrap())
 }
 
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TOO_LARGE: &str = "etcdserver: request is too large";
 const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";

@@ -13,6 +13,7 @@ mod life_cycle;
 mod limits;
 mod metrics;
 mod scale;
+mod user_limits;
 
 use holdfast_certs::Issued;
 use holdfast_certs::testing::{TestCa, TestLeaf};

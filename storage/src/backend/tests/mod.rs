@@ -77,6 +77,7 @@ pub(super) fn row(main: i64) -> Row {
         version: 2,
         lease: main % 7,
         tombstone: false,
+        writer: 0,
     }
 }
 

@@ -1,0 +1,206 @@
+//! The limits of users and roles, and what happens when the space is used up.
+
+use super::limits::{NO_SPACE, limit};
+use futures::future::join_all;
+use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
+use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest};
+use holdfast_tests::{
+    Guarded, Kind, PATIENCE, Permission, ROOT_PASSWORD, Raw, ServerOptions,
+    cluster::{Cluster, ClusterOptions},
+    denied, eventually, refused,
+    wire::{IntoOp, always, del, exists, get, put, txn},
+};
+use tonic::{Code, Status};
+
+const KEYS: &[Permission<'_>] = &[(Kind::Readwrite, "a", "z")];
+
+fn setting(name: &str, limit: &str, value: i64) -> pb::SetLimitsRequest {
+    pb::SetLimitsRequest {
+        name: name.to_owned(),
+        limits: [(limit.to_owned(), value)].into(),
+        reset_limits: Vec::new(),
+    }
+}
+
+async fn set(raw: &Raw, user: &str, limit: &str, value: i64) -> Result<(), Status> {
+    let mut admin = AdminClient::new(raw.carrier.clone());
+    admin
+        .set_user_limits(setting(user, limit, value))
+        .await
+        .map(drop)
+}
+
+async fn shown(raw: &Raw, user: &str, limit: &str) -> pb::Limit {
+    let request = pb::GetLimitsRequest {
+        name: user.to_owned(),
+    };
+    let mut admin = AdminClient::new(raw.carrier.clone());
+    let all = admin.get_user_limits(request).await.unwrap().into_inner();
+    all.limits.into_iter().find(|it| it.name == limit).unwrap()
+}
+
+async fn used(raw: &Raw, user: &str) -> i64 {
+    shown(raw, user, "quota-bytes").await.used.unwrap()
+}
+
+/// A put that stores 10,065 bytes, so that nine fit into 100,000.
+fn large(key: &str) -> PutRequest {
+    put(key, &"x".repeat(10_000))
+}
+
+/// Sends 40 large puts at once. Returns how many were accepted.
+async fn flood(raw: &Raw, key: &str) -> usize {
+    let results = join_all((0..40).map(|_| raw.put(large(key)))).await;
+    let (accepted, others): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+    for result in others {
+        refused(result, Code::ResourceExhausted, NO_SPACE);
+    }
+    accepted.len()
+}
+
+async fn compact(root: &Raw) {
+    let request = CompactionRequest {
+        revision: root.revision().await,
+        physical: true,
+    };
+    root.compaction(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
+    let mut guarded = Guarded::start().await;
+    let root = guarded.root.clone();
+    let mut admin = AdminClient::new(root.carrier.clone());
+    guarded.add_user("alice", KEYS).await;
+    for role in ["high", "low"] {
+        root.role_add(role).await.unwrap();
+        root.user_grant_role("alice", role).await.unwrap();
+    }
+    let alice = guarded.login("alice").await;
+    let before = root.auth_revision().await;
+    for (role, weight) in [("high", 7), ("low", 3)] {
+        admin
+            .set_role_limits(setting(role, "weight", weight))
+            .await
+            .unwrap();
+    }
+    assert_eq!(shown(&alice, "alice", "weight").await.effective, Some(7));
+    set(&root, "alice", "weight", 2).await.unwrap();
+    assert_eq!(shown(&alice, "alice", "weight").await.effective, Some(2));
+    assert_eq!(root.auth_revision().await, before + 3);
+    let reset = pb::SetLimitsRequest {
+        reset_limits: vec!["weight".to_owned()],
+        ..setting("alice", "units-per-second", 900_000)
+    };
+    admin.set_user_limits(reset).await.unwrap();
+    root.role_set("low", KEYS).await;
+
+    denied(set(&alice, "alice", "weight", 9).await);
+    for (name, value) in [
+        ("weight", 0),
+        ("weight", 10_001),
+        ("units-per-second", 0),
+        ("quota-bytes", -1),
+        ("height", 1),
+    ] {
+        let of_user = set(&root, "alice", name, value).await.unwrap_err();
+        let of_tenant = limit(&root, "default", &[(name, value)]).await.unwrap_err();
+        assert_eq!(
+            [of_user.code(), of_tenant.code()],
+            [Code::InvalidArgument; 2]
+        );
+    }
+    let lockout = limit(&root, "default", &[("units-per-second", 1)]).await;
+    assert_eq!(lockout.unwrap_err().code(), Code::FailedPrecondition);
+
+    root.role_delete("high").await.unwrap();
+    guarded.server.terminate();
+    guarded.server.restart();
+    guarded.root = guarded.server.raw().await;
+    let alice = guarded.login("alice").await;
+    assert_eq!(shown(&alice, "alice", "weight").await.effective, Some(3));
+    assert_eq!(
+        shown(&alice, "alice", "units-per-second").await.own,
+        Some(900_000)
+    );
+}
+
+#[tokio::test]
+async fn a_quota_stops_only_the_user_who_fills_it() {
+    let mut guarded =
+        Guarded::start_with(ServerOptions::new().flag("--user-quota-bytes=100000")).await;
+    let alice = guarded.user("alice", KEYS).await;
+    let bob = guarded.user("bob", KEYS).await;
+    assert_eq!(flood(&alice, "k").await, 9);
+    let refusal = alice.txn(always(vec![large("k").op()])).await.unwrap_err();
+    assert_eq!(
+        refusal.metadata().get("holdfast-limit").unwrap(),
+        "user alice holds 90585 of 100000 bytes"
+    );
+    bob.put(large("b")).await.unwrap();
+    assert_eq!(flood(&guarded.root, "r").await, 40);
+
+    guarded.server.terminate();
+    guarded.server.restart();
+    guarded.root = guarded.server.raw().await;
+    let root = guarded.root.login("root", ROOT_PASSWORD).await.unwrap();
+    let alice = guarded.login("alice").await;
+    alice.delete(del("k")).await.unwrap();
+    assert_eq!(flood(&alice, "k").await, 0);
+    compact(&root).await;
+    assert_eq!(
+        [used(&root, "alice").await, used(&root, "bob").await],
+        [0, 10_065]
+    );
+    limit(&root, "default", &[("user-quota-bytes", 50_000)])
+        .await
+        .unwrap();
+    assert_eq!(flood(&alice, "k").await, 4);
+    set(&root, "alice", "quota-bytes", 70_000).await.unwrap();
+    assert_eq!(flood(&alice, "k").await, 2);
+}
+
+#[tokio::test]
+async fn commands_in_flight_count_for_quotas() {
+    let guarded = Guarded::start().await;
+    let (root, alice) = (&guarded.root, guarded.user("alice", KEYS).await);
+    set(root, "alice", "quota-bytes", 100_000).await.unwrap();
+    alice.put(put("k", "short")).await.unwrap();
+    let keep = PutRequest {
+        ignore_value: true,
+        ..put("k", "")
+    };
+    let puts = [large("k")].into_iter().chain(vec![keep; 30]);
+    join_all(puts.map(|request| alice.put(request))).await;
+    assert!(used(root, "alice").await <= 100_000);
+
+    let quota = root.status().await.unwrap().db_size_in_use + 100_000;
+    limit(root, "default", &[("bytes", quota)]).await.unwrap();
+    // Commands that store nothing are not refused because of each other.
+    let nothing = txn(vec![exists("none")], vec![large("r").op()], vec![]);
+    for result in join_all((0..20).map(|_| root.txn(nothing.clone()))).await {
+        result.unwrap();
+    }
+    assert_eq!(flood(root, "r").await, 9);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_holds_on_a_member_that_got_a_snapshot() {
+    let mut cluster = Cluster::start(1, ClusterOptions::new().tls());
+    cluster.enable_auth(&[("alice", "k")]).await;
+    let (root, old) = (cluster.raw(0), cluster.raw_as(0, "alice"));
+    set(&root, "alice", "quota-bytes", 50_000).await.unwrap();
+    assert_eq!(flood(&old, "k").await, 4);
+    // A member that joins begins with a snapshot.
+    let (index, _) = cluster.add(false).await;
+    let new = cluster.raw_as(index, "alice");
+    eventually(PATIENCE, "the member serves", async || {
+        new.range(get("k")).await.ok()
+    })
+    .await;
+    assert_eq!(flood(&new, "k").await, 0);
+    set(&root, "alice", "quota-bytes", 100_000).await.unwrap();
+    assert_eq!(used(&new, "alice").await, 4 * 10_065);
+    let (first, second) = tokio::join!(flood(&old, "k"), flood(&new, "k"));
+    assert!((5..=6).contains(&(first + second)), "{first} and {second}");
+}
