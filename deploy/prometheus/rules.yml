@@ -169,7 +169,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Alarm {{ $labels.alarm_type }} is raised on {{ $labels.instance }}"
-          description: "NOSPACE: puts are refused; free space, then run etcdctl alarm disarm. CORRUPT: all writes are refused; the data of the members differs, see docs/OPERATIONS.md, \"Damage in one member\"."
+          description: "NOSPACE: puts are refused; free a tenth of the quota, or run etcdctl alarm disarm if it was raised by hand. CORRUPT: all writes are refused; the data of the members differs, see docs/OPERATIONS.md, \"Damage in one member\"."
       - alert: HoldfastCertificateEnds
         expr: |
           (holdfast_certificate_not_after_seconds{job="holdfast"} > 0)

@@ -22,6 +22,7 @@ mod probe;
 mod process_limits;
 mod profile_upgrade;
 mod quickstart;
+mod quota_alarms;
 mod recover;
 mod root_socket;
 mod router;

@@ -5,16 +5,46 @@ use super::{Machine, Outcome};
 use crate::answer::{Alarm, AlarmKind, Refusal};
 use crate::command::Command;
 use crate::state::{Tenant, alarm_bit, alarm_bits};
+use crate::tenants::Tenants;
 use bytes::Bytes;
+use holdfast_auth::Caller;
 use holdfast_storage::Change;
+use holdfast_storage::backend::ReadError;
 use std::sync::atomic::Ordering;
 
 /// Maximum alarms of one tenant: two for each of many members. Clients choose the member id, so
 /// there is no other limit.
 const ALARMS_MAX: usize = 1_024;
 
+/// The record of a NOSPACE that a server raised. The records of other alarms are empty.
+const BY_QUOTA: &[u8] = &[1];
+
+impl Tenants {
+    /// The alarms of a tenant that servers raised because its quota was used up.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store cannot be read.
+    pub fn quota_alarms(&self, tenant: &Tenant) -> Result<Vec<Alarm>, ReadError> {
+        let mut found = Vec::new();
+        for member in self.members().iter() {
+            let alarm = Alarm {
+                member: member.id,
+                kind: AlarmKind::NoSpace,
+            };
+            if !tenant.alarms.read().contains(&alarm) {
+                continue;
+            }
+            let records = self.store.view().meta(&alarm_key(tenant.id, alarm))?;
+            if records.into_iter().any(|(_, value)| value == BY_QUOTA) {
+                found.push(alarm);
+            }
+        }
+        Ok(found)
+    }
+}
+
 impl Machine {
-    pub(super) fn raise(&mut self, tenant: &Tenant, alarm: Alarm) -> Outcome {
+    pub(super) fn raise(&mut self, tenant: &Tenant, caller: &Caller, alarm: Alarm) -> Outcome {
         self.refuse_removed(alarm.member)?;
         let mut alarms = tenant.alarms.write();
         if alarms.len() >= ALARMS_MAX && !alarms.contains(&alarm) {
@@ -22,9 +52,14 @@ impl Machine {
         }
         let raised = alarms.insert(alarm);
         drop(alarms);
-        if raised {
+        let is_by_quota = *caller == Caller::Server
+            && alarm.kind == AlarmKind::NoSpace
+            && self.tenants.members.read().know_user_limits();
+        // An alarm that is also raised by hand, earlier or later, must be cleared by hand.
+        if raised || !is_by_quota {
+            let record = Bytes::from_static(if is_by_quota { BY_QUOTA } else { &[] });
             self.changes
-                .push(Change::PutMeta(alarm_key(tenant.id, alarm), Bytes::new()));
+                .push(Change::PutMeta(alarm_key(tenant.id, alarm), record));
         }
         refresh_alarm_bits(tenant);
         Ok(self.done(tenant, vec![alarm]))

@@ -305,7 +305,7 @@ impl Machine {
             Command::LeaseRevoke { id } => self.revoke(tenant, *id),
             Command::LeaseCheckpoint(items) => self.checkpoint(tenant, items),
             Command::EnableLeaseOwnership => self.enable_lease_ownership(tenant),
-            Command::RaiseAlarm(alarm) => self.raise(tenant, *alarm),
+            Command::RaiseAlarm(alarm) => self.raise(tenant, caller, *alarm),
             Command::ClearAlarm(alarm) => self.clear(tenant, *alarm),
             Command::Auth(change) => self.change_auth(tenant, change),
             Command::PublishTokenKey {

@@ -1,13 +1,17 @@
 //! The limits of users and roles, and what happens when the space is used up.
 
+use super::create;
 use super::limits::{NO_SPACE, limit};
 use futures::future::join_all;
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
-use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest};
+use holdfast_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, PutRequest, alarm_request::AlarmAction,
+};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Permission, ROOT_PASSWORD, Raw, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     denied, eventually, refused,
+    security::Site,
     wire::{IntoOp, always, del, exists, get, put, txn},
 };
 use tonic::{Code, Status};
@@ -203,4 +207,62 @@ async fn a_quota_holds_on_a_member_that_got_a_snapshot() {
     assert_eq!(used(&new, "alice").await, 4 * 10_065);
     let (first, second) = tokio::join!(flood(&old, "k"), flood(&new, "k"));
     assert!((5..=6).contains(&(first + second)), "{first} and {second}");
+}
+
+#[tokio::test]
+async fn an_alarm_ends_by_itself_only_if_the_server_raised_it_and_there_is_space() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let mut roots = Vec::new();
+    for name in ["by-hand", "full", "freed"] {
+        let root = create(&admin, name).await.raw(&server, "root").await;
+        limit(&admin, name, &[("bytes", 100_000)]).await.unwrap();
+        assert_eq!(flood(&root, "k").await, 9);
+        roots.push(root);
+    }
+    let (by_hand, full, freed) = (&roots[0], &roots[1], &roots[2]);
+    let raise = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: admin.status().await.unwrap().header.unwrap().member_id,
+        alarm: AlarmType::Nospace.into(),
+    };
+    by_hand.alarm(raise).await.unwrap();
+    compact(by_hand).await;
+    // Deletes, compaction and administration need no space at all.
+    limit(&admin, "freed", &[("bytes", 1_000)]).await.unwrap();
+    freed.user_add_without_password("alice").await.unwrap();
+    set(freed, "alice", "quota-bytes", 1).await.unwrap();
+    freed.user_delete("alice").await.unwrap();
+    freed.delete(del("k")).await.unwrap();
+    compact(freed).await;
+    eventually(PATIENCE, "the alarm ends", async || {
+        freed.put(put("k", "")).await.ok()
+    })
+    .await;
+    for root in [by_hand, full] {
+        refused(
+            root.put(put("k", "")).await,
+            Code::ResourceExhausted,
+            NO_SPACE,
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_alarm_ends_after_a_restart_without_the_member_that_raised_it() {
+    let mut cluster = Cluster::start(
+        3,
+        ClusterOptions::new().flag("--quota-backend-bytes=100000"),
+    );
+    cluster.wait_healthy().await;
+    assert_eq!(flood(&cluster.raw(0), "k").await, 9);
+    compact(&cluster.raw(0)).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.restart_all(&[1, 2]);
+    let raw = cluster.raw(1);
+    eventually(PATIENCE, "the alarm ends", async || {
+        raw.put(large("k")).await.ok()
+    })
+    .await;
 }

@@ -1,0 +1,63 @@
+//! Clears the alarm NOSPACE of tenants that have space again.
+
+use holdfast_node::Node;
+use holdfast_storage::TenantId;
+use holdfast_tenant::{AlarmKind, Command, Tenant};
+use std::collections::HashMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often the tenants are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// One part in this many of the quota must be free, so that the next puts raise no alarm again.
+const FREE_PARTS: u64 = 10;
+/// How long that space must be free. One large request can raise the alarm although there is space,
+/// and other members may remove compacted rows later than the leader.
+const FREE_DURATION: Duration = Duration::from_secs(4);
+
+/// Clears alarms while this member is the leader. Runs as one task and never returns.
+pub(crate) async fn clear_when_free(node: Arc<Node>) {
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut free_since: HashMap<TenantId, Instant> = HashMap::new();
+    loop {
+        interval.tick().await;
+        let before = std::mem::take(&mut free_since);
+        let term = node.status.term();
+        if !node.status.leads() {
+            continue;
+        }
+        for tenant in node.tenants.all() {
+            if !tenant.is_alarmed(AlarmKind::NoSpace)
+                || !tenant.has_space(tenant.quota_bytes().unwrap_or(0) / FREE_PARTS)
+            {
+                continue;
+            }
+            let since = before.get(&tenant.id).copied().unwrap_or_else(Instant::now);
+            if since.elapsed() < FREE_DURATION {
+                free_since.insert(tenant.id, since);
+            } else if let Err(error) = clear(&node, term, &tenant).await {
+                tracing::warn!(tenant = &*tenant.name(), %error, "cannot clear the NOSPACE alarm");
+            }
+        }
+    }
+}
+
+async fn clear(
+    node: &Node,
+    term: u64,
+    tenant: &Tenant,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    for alarm in node.tenants.quota_alarms(tenant)? {
+        node.propose_in_term(term, tenant.id, &Command::ClearAlarm(alarm))
+            .await?;
+        tracing::info!(
+            tenant = &*tenant.name(),
+            size = tenant.size_bytes(),
+            quota = tenant.quota_bytes(),
+            "there is space again, cleared the NOSPACE alarm"
+        );
+    }
+    Ok(())
+}
