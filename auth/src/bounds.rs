@@ -14,3 +14,6 @@ pub const ROLES_PER_USER: usize = 1_000;
 pub const NAME_BYTES: usize = 256;
 /// The weight of a user, role or tenant.
 pub const WEIGHT: u64 = 10_000;
+/// [`AuthState::size_bytes`](crate::AuthState::size_bytes) from which nothing is added. The other
+/// limits multiply, so that they alone would permit many gigabytes.
+pub const STATE_BYTES: u64 = 32 << 20;

@@ -64,7 +64,7 @@ pub struct Role {
     /// Ordered by the pair, as in etcd.
     permissions: BTreeMap<(Bytes, Bytes), Permission>,
     /// Bytes of keys and range ends.
-    key_bytes: usize,
+    pub(crate) key_bytes: usize,
     limits: UserLimits,
     grants: OnceLock<Arc<Grants>>,
 }

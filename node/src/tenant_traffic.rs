@@ -1,6 +1,7 @@
 //! What the clients of each tenant do on this member: counters, and the limits that each member
 //! checks on its own.
 
+use holdfast_auth::AuthChange;
 use holdfast_connections::metered::ByteCounts;
 use holdfast_metrics::{CODES, TenantCounts};
 use holdfast_storage::TenantId;
@@ -10,10 +11,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Code;
 
 /// How long a tenant may use its full rate at once after a pause.
 const BURST: Duration = Duration::from_secs(1);
+
+/// The work of one tenant's changes of users and roles in flight, in bytes of the state that they
+/// visit: a few milliseconds at apply, where all tenants wait. A larger change runs alone.
+const AUTH_WORK_BYTES: u32 = 4 << 20;
+/// The least work of a change, for what the changes before it add to the state.
+const AUTH_WORK_BYTES_MIN: u32 = 64 << 10;
+/// A change that visits no other users copies at most the maps, one part in this many of the state.
+const AUTH_COPY_PARTS: u64 = 16;
 
 /// The traffic of all tenants that had a connection.
 #[derive(Default)]
@@ -56,6 +66,8 @@ pub struct TenantTraffic {
     pub bytes: Arc<ByteCounts>,
     /// See [`TenantTraffic::audit_reader`].
     audit_readers: AtomicU64,
+    /// See [`AUTH_WORK_BYTES`].
+    auth_work: Arc<Semaphore>,
     started: Instant,
     /// When the next request would be due at the permitted rate, in nanoseconds after `started`.
     next_request: AtomicU64,
@@ -69,6 +81,7 @@ impl Default for TenantTraffic {
             requests: std::array::from_fn(|_| AtomicU64::new(0)),
             bytes: Arc::default(),
             audit_readers: AtomicU64::new(0),
+            auth_work: Arc::new(Semaphore::new(AUTH_WORK_BYTES as usize)),
             started: Instant::now(),
             next_request: AtomicU64::new(0),
         }
@@ -83,6 +96,28 @@ impl TenantTraffic {
             received_bytes: self.bytes.received(),
             sent_bytes: self.bytes.sent(),
         }
+    }
+
+    /// Waits until a change of users or roles may enter the log. The permit must be kept until the
+    /// change is applied.
+    pub async fn admit_auth_change(
+        &self,
+        tenant: &Tenant,
+        change: &AuthChange,
+    ) -> Option<OwnedSemaphorePermit> {
+        let size = tenant.auth().size_bytes();
+        let work = match change {
+            AuthChange::RoleDelete { .. }
+            | AuthChange::RoleGrantPermission { .. }
+            | AuthChange::RoleRevokePermission { .. }
+            | AuthChange::RoleSetLimits { .. } => size,
+            _ => size / AUTH_COPY_PARTS,
+        };
+        let work = u32::try_from(work)
+            .unwrap_or(u32::MAX)
+            .clamp(AUTH_WORK_BYTES_MIN, AUTH_WORK_BYTES);
+        // The semaphore is never closed.
+        self.auth_work.clone().acquire_many_owned(work).await.ok()
     }
 
     /// Open connections.

@@ -2,7 +2,7 @@
 //! error leaves the state unchanged.
 
 use super::AuthState;
-use super::record;
+use super::{record, size};
 use crate::permission::Role;
 use crate::user::is_built_in;
 use crate::{
@@ -106,6 +106,7 @@ impl AuthState {
         }
         let user = self.users.remove(name).ok_or(AuthError::UserNotFound)?;
         self.by_id.remove(&user.id);
+        self.size_bytes -= size::of_user(&user);
         self.advance();
         let records = vec![record::drop_user(name)];
         Ok(self.applied(of_users(vec![(user.id, None)]), records))
@@ -171,6 +172,7 @@ impl AuthState {
         }
         let role = Arc::new(Role::default());
         let records = vec![record::put_role(name, &role)];
+        self.size_bytes += size::of_role(&role);
         self.roles.insert(Arc::from(name), role);
         self.advance();
         // The new role has no permissions yet. Only `root` can be held without a record.
@@ -181,11 +183,12 @@ impl AuthState {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        let (name, _) = self
+        let (name, role) = self
             .roles
             .remove_entry(name)
             .ok_or(AuthError::RoleNotFound)?;
         let revision = self.advance();
+        self.size_bytes -= size::of_role(&role);
         let mut records = vec![record::drop_role(&name)];
         let mut users = Vec::new();
         for holder in self.holders(&name) {
@@ -303,7 +306,9 @@ impl AuthState {
             Some((name, _)) => Arc::clone(name),
             None => Arc::from(name),
         };
-        self.roles.insert(Arc::clone(&name), Arc::new(role));
+        self.size_bytes += size::of_role(&role);
+        let before = self.roles.insert(Arc::clone(&name), Arc::new(role));
+        self.size_bytes -= before.map_or(0, |role| size::of_role(&role));
         if *name == *ROOT {
             // A user with this role may do everything anyway, and external callers cannot have it.
             return self.applied(Affected::Nobody, records);
@@ -351,7 +356,9 @@ impl AuthState {
     pub(super) fn put_user(&mut self, mut user: User) -> Arc<User> {
         user.effective_limits = user.limits.or_of_roles(user.held.iter().map(Arc::as_ref));
         let user = Arc::new(user);
-        self.by_id.insert(user.id, Arc::clone(&user));
+        self.size_bytes += size::of_user(&user);
+        let before = self.by_id.insert(user.id, Arc::clone(&user));
+        self.size_bytes -= before.map_or(0, |user| size::of_user(&user));
         self.users.insert(Arc::clone(&user.name), Arc::clone(&user));
         user
     }

@@ -2,6 +2,7 @@
 
 mod apply;
 mod record;
+mod size;
 
 pub use record::RecordError;
 
@@ -23,6 +24,7 @@ pub struct AuthState {
     /// The same users by ID. It is never iterated over, because its order is random.
     by_id: HashMap<UserId, Arc<User>>,
     roles: BTreeMap<Arc<str>, Arc<Role>>,
+    size_bytes: u64,
     /// See [`AuthState::of_platform`]. A property of the tenant, not part of the stored state.
     pub(crate) administers_platform: bool,
 }
@@ -43,6 +45,7 @@ impl AuthState {
             users: BTreeMap::new(),
             by_id: HashMap::new(),
             roles: BTreeMap::new(),
+            size_bytes: 0,
             administers_platform: false,
         }
     }

@@ -110,6 +110,7 @@ impl AuthState {
                 ROLE => {
                     let role = Arc::new(decode_role(&mut fields)?.with_limits(limits));
                     let name = decode_name(name)?;
+                    state.size_bytes += super::size::of_role(&role);
                     insert_once(&mut state.roles, name, role, bounds::ROLES, "roles")?;
                 }
                 _ => return Err(RecordError::Kind),

@@ -525,7 +525,11 @@ impl Connection {
         call.entry()
             .concerns(|| keys_of(&self.tenant.auth(), &change));
         let command = call.authorize(Command::Auth(change)).await?;
-        match self.commit(call, command).await? {
+        let Command::Auth(change) = command.request() else {
+            return Err(unexpected());
+        };
+        let permit = self.traffic.admit_auth_change(&self.tenant, change).await;
+        match self.commit_reserved(call, command, permit).await? {
             Answer::Done { revision, .. } => Ok(self.header_at(revision)),
             _ => Err(unexpected()),
         }

@@ -116,7 +116,12 @@ fn check_number(tenant: &Tenant, auth: &AuthState, change: &AuthChange) -> Resul
 
 impl Machine {
     pub(super) fn change_auth(&mut self, tenant: &Tenant, change: &AuthChange) -> Outcome {
+        // The result must be the same on all members, even on those that do not know the limit.
+        let is_bounded = self.tenants.members.read().know_user_limits();
         let mut auth = tenant.auth.write();
+        if is_bounded {
+            auth.check_size(change).map_err(Refusal::Auth)?;
+        }
         check_number(tenant, &auth, change)?;
         let applied = Arc::make_mut(&mut auth)
             .apply(change)

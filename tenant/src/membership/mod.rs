@@ -27,7 +27,8 @@ pub const LATER_VOTES_LEVEL: u32 = 5;
 /// From this level on members know other tenants than `default`.
 pub const TENANTS_LEVEL: u32 = 7;
 /// From this level on members know the limits of users and roles, and the tenant limits `weight`,
-/// `units-per-second` and `user-quota-bytes`. Rows name their writers.
+/// `units-per-second` and `user-quota-bytes`. Rows name their writers. The total size of a
+/// tenant's users and roles is limited.
 pub const USER_LIMITS_LEVEL: u32 = 8;
 
 /// From this level on each member has its own limit of token keys.

@@ -266,3 +266,24 @@ async fn an_alarm_ends_after_a_restart_without_the_member_that_raised_it() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn the_total_size_of_users_and_roles_is_limited() {
+    let guarded = Guarded::start().await;
+    let root = &guarded.root;
+    let key = "k".repeat(1 << 20);
+    for role in (0..16).map(|number| number.to_string()) {
+        root.role_add(&role).await.unwrap();
+        root.role_grant(&role, (Kind::Read, &key, ""))
+            .await
+            .unwrap();
+    }
+    let too_many = "etcdserver: too many bytes of users, roles and permissions";
+    refused(
+        root.role_add("more").await,
+        Code::ResourceExhausted,
+        too_many,
+    );
+    root.role_delete("0").await.unwrap();
+    root.role_add("more").await.unwrap();
+}
