@@ -37,6 +37,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::AnswerLeftOut { .. }
         | Refusal::TooManyRequests
         | Refusal::TooManyLeases
+        | Refusal::LeaseShareUsed { .. }
         | Refusal::TooManyLeaseKeys { .. }
         | Refusal::EntryKeepsTooMuch
         | Refusal::TooManyAlarms

@@ -38,6 +38,14 @@ pub struct TokenEpochs {
     pub credential: u64,
 }
 
+impl UserId {
+    /// The user whom a [`Caller::owner`] identifies; `None` for callers without a user record.
+    pub fn of_owner(owner: &[u8]) -> Option<UserId> {
+        let id = owner.strip_prefix(b"u")?.try_into().ok()?;
+        Some(UserId(u64::from_le_bytes(id)))
+    }
+}
+
 impl Caller {
     /// The number by which stored rows name this caller as their writer; 0 for the server and for
     /// anonymous callers. For an external caller it is a hash of the subject with the highest bit

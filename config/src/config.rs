@@ -42,7 +42,7 @@ pub struct Config {
     pub max_pending_handshakes: usize,
     /// Maximum watches per watch stream.
     pub max_watches_per_stream: usize,
-    /// Maximum leases per tenant.
+    /// Maximum leases of all tenants together.
     pub max_leases: usize,
     /// Maximum memory in bytes for all responses to large range requests.
     pub memory_budget_bytes: u64,

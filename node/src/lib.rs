@@ -246,6 +246,30 @@ impl Node {
         applied(expected.await)
     }
 
+    /// Like [`Node::propose_in_term`], for several commands in one entry. Returns their results.
+    pub async fn propose_all_in_term(
+        &self,
+        term: u64,
+        commands: &[(TenantId, Command)],
+    ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
+        let mut entry = Submission::default();
+        let mut pending = Vec::with_capacity(commands.len());
+        for (tenant, command) in commands {
+            let (submission, expected) = self.internal(*tenant, command)?;
+            entry.data.extend(submission.data);
+            entry.tickets.extend(submission.tickets);
+            pending.push(expected);
+        }
+        self.group
+            .submit_in_term(term, entry)
+            .map_err(ProposeError::Failure)?;
+        let mut results = Vec::with_capacity(pending.len());
+        for expected in pending {
+            results.push(applied(expected.await));
+        }
+        Ok(results)
+    }
+
     /// Counts a failed proposal.
     pub fn count_failed<T>(&self, result: &Result<T, ProposeError>) {
         if result.as_ref().is_err_and(ProposeError::is_failure) {

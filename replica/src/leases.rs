@@ -1,86 +1,102 @@
 //! The leader's work for leases: renewals, expiry, and checkpoints of their remaining time.
 
+use holdfast_accounts::FairQueue;
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Status;
-use holdfast_storage::lease::Millis;
+use holdfast_storage::TenantId;
+use holdfast_storage::lease::{Millis, OwnerId};
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{AlarmKind, Command, LeaseUse, Tenant};
+use holdfast_tenant::{AlarmKind, Command, LeaseUse, Tenant, Tenants};
 use std::collections::HashSet;
-use std::iter::Peekable;
 
-/// Maximum leases to revoke per round. With two rounds per second, this is etcd's limit of a
-/// thousand per second.
-const EXPIRIES_PER_LOOK: usize = 500;
-/// Number of keys after which no further lease is added to a batch of revocations.
-const KEYS_TOGETHER: usize = 5_000;
-/// Maximum lease checkpoints in one command.
-const CHECKPOINTS_PER_LOOK: usize = 1_000;
+/// The number of leases and of their keys after which an entry is full. Writes of clients wait
+/// while it is applied, for less than a millisecond. The keys of one lease cannot be split.
+const ENTRY_COST: usize = 256;
 
-/// Expired leases of a tenant, as determined by the leader of one term. They may be revoked only in
-/// that term, because each new leader extends all leases.
-#[derive(Debug)]
+/// The owners whose leases the leader of one term must revoke or checkpoint. It serves tenants in
+/// turn, and the owners in each.
+#[derive(Default)]
 pub struct Expiry {
     term: u64,
-    expired: Peekable<std::vec::IntoIter<i64>>,
+    queue: FairQueue<(TenantId, OwnerId)>,
+    /// The items of `queue`.
+    queued: HashSet<(TenantId, OwnerId)>,
 }
 
 impl Expiry {
-    /// Finds expired leases. Returns `None` if this member is not the leader.
-    pub fn look(status: &Status, tenant: &Tenant, now: Millis) -> Option<Expiry> {
+    /// Finds the owners of due leases. There are none if this member is not the leader.
+    pub fn look(&mut self, status: &Status, tenants: &Tenants, now: Millis) {
         // Read the term before the leases.
-        let term = status.term();
-        if !status.leads() {
-            return None;
+        let (term, leads) = (status.term(), status.leads());
+        if term != self.term || !leads {
+            *self = Expiry {
+                term,
+                ..Expiry::default()
+            };
         }
-        let now = if is_planted(Defect::LeaseEndsEarly) {
-            now.plus(Millis(1_000))
-        } else {
-            now
-        };
-        let expired = if tenant.is_alarmed(AlarmKind::Corrupt) {
-            // While data is known to be corrupt, revocations would be refused: it is unclear which
-            // member has the right data.
-            Vec::new()
-        } else {
-            tenant.expired_leases(now, EXPIRIES_PER_LOOK)
-        };
-        Some(Expiry {
-            term,
-            expired: expired.into_iter().peekable(),
-        })
+        if !leads {
+            return;
+        }
+        let mut found = Vec::new();
+        for tenant in tenants.all() {
+            for owner in tenant.due_lease_owners(expiry_time(now)) {
+                if self.queued.insert((tenant.id, owner)) {
+                    found.push((tenant.lease_flow(owner), (tenant.id, owner)));
+                }
+            }
+        }
+        // The simulator needs the same order in each run.
+        found.sort_by_key(|(flow, _)| flow.tenant);
+        for (flow, item) in found {
+            self.queue.push(flow, item);
+        }
     }
 
-    /// The only term in which the leases may be revoked.
+    /// The only term in which the commands may be proposed: each new leader extends all leases.
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Returns the next batch to revoke; `None` if none is left. Batches are small, so that writes
-    /// of clients can proceed in between.
-    pub fn next_together(&mut self, tenant: &Tenant, now: Millis) -> Option<Vec<i64>> {
-        self.expired.peek()?;
-        let mut keys = 0;
-        let together = std::iter::from_fn(|| {
-            let id = self.expired.next_if(|_| keys < KEYS_TOGETHER)?;
-            keys += tenant.lease_key_count(id);
-            Some(id)
-        });
-        // Check the expiry again: after the revocation, a client may have created a new lease with
-        // the same ID.
-        let is_over = |id: &i64| {
-            let life = tenant.lease_time_to_live(*id, false, now);
-            let is_early = is_planted(Defect::LeaseEndsEarly);
-            life.is_some_and(|(time, _)| time.remaining.0 == 0 || is_early)
-        };
-        Some(together.filter(is_over).collect())
+    /// Whether nothing is left to do until the next [`Expiry::look`].
+    pub fn is_done(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// The commands of the next entry. There are none if all examined leases were renewed.
+    pub fn next_entry(&mut self, tenants: &Tenants, now: Millis) -> Vec<(TenantId, Command)> {
+        let mut commands = Vec::new();
+        let mut cost_left = ENTRY_COST;
+        while cost_left > 0
+            && let Some((flow, (id, owner))) = self.queue.pop()
+        {
+            let tenant = tenants.get(id);
+            let due =
+                tenant.map(|tenant| tenant.take_due_leases(owner, expiry_time(now), cost_left));
+            let due = due.unwrap_or_default();
+            let cost = due.cost.max(1);
+            cost_left = cost_left.saturating_sub(cost);
+            if cost_left == 0 {
+                self.queue.push(flow, (id, owner));
+            } else {
+                self.queued.remove(&(id, owner));
+            }
+            self.queue.charge(flow, cost as u64);
+            let expired = due.expired.into_iter();
+            commands.extend(expired.map(|lease| (id, Command::LeaseRevoke { id: lease })));
+            if !due.checkpoints.is_empty() {
+                commands.push((id, Command::LeaseCheckpoint(due.checkpoints)));
+            }
+        }
+        commands
     }
 }
 
-/// A command with the remaining time of leases, if checkpoints are due. The next leader continues
-/// from it.
-pub fn lease_checkpoint(tenant: &Tenant, now: Millis) -> Option<Command> {
-    let due = tenant.due_lease_checkpoints(now, CHECKPOINTS_PER_LOOK);
-    (!due.is_empty()).then_some(Command::LeaseCheckpoint(due))
+fn expiry_time(now: Millis) -> Millis {
+    if is_planted(Defect::LeaseEndsEarly) {
+        now.plus(Millis(1_000))
+    } else {
+        now
+    }
 }
 
 /// Why leases were not renewed.

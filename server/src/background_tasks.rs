@@ -2,15 +2,14 @@
 //! deleted tenants.
 
 use crate::auto_compaction::AutoCompaction;
-use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_authn::unix_now;
 use holdfast_consensus::Failure;
 use holdfast_node::Node;
 use holdfast_node::propose::ProposeError;
 use holdfast_node::worker::Worker;
-use holdfast_replica::{Expiry, lease_checkpoint};
+use holdfast_replica::Expiry;
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Command, Refusal, Tenant, TenantChange};
+use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantChange};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,62 +17,78 @@ use std::time::{Duration, Instant};
 /// How long to collect expired leases into a batch when a request waits for their expiry.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// Revokes expired leases and checkpoints remaining TTLs. Runs as one task and never returns.
+/// The pause for each revoked lease: at most 25,000 expire in a second.
+const PAUSE_PER_REVOCATION: Duration = Duration::from_micros(40);
+/// The pause for each checkpoint: at most 5,000 are written in a second. They repeat for as long as
+/// a lease lives, and cost its owner no request.
+const PAUSE_PER_CHECKPOINT: Duration = Duration::from_micros(200);
+/// The shortest pause between two entries, in which this worker serves its connections.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The longest pause. A lease that has just expired may have to wait for it.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Revokes expired leases and checkpoints remaining TTLs, one small entry at a time. Runs as one
+/// task and never returns.
 pub(crate) async fn leases(worker: Arc<Worker>) {
+    let node = &worker.node;
     let mut interval = tokio::time::interval(holdfast_node::lease_expiry::LEASE_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut expiry = Expiry::default();
     loop {
-        let node = &worker.node;
-        tokio::select! {
-            _ = interval.tick() => {}
-            () = node.lease_expiry.wanted.notified() => tokio::time::sleep(GATHER).await,
+        let must_look = tokio::select! {
+            biased;
+            _ = interval.tick() => true,
+            () = std::future::ready(()), if !expiry.is_done() => false,
+            () = node.lease_expiry.wanted.notified() => {
+                tokio::time::sleep(GATHER).await;
+                true
+            }
+        };
+        if must_look {
+            expiry.look(&node.status, &node.tenants, node.clock.now());
         }
-        for tenant in node.tenants.all() {
-            let Some(expired) = Expiry::look(&node.status, &tenant, node.clock.now()) else {
-                break;
-            };
-            let term = expired.term();
-            revoke(node, &tenant, expired).await;
-            node.lease_expiry.made.notify_waiters();
-            if let Some(command) = lease_checkpoint(&tenant, node.clock.now())
-                && let Err(error) = node.propose_in_term(term, tenant.id, &command).await
-            {
-                tracing::warn!(%error, "cannot checkpoint the remaining time of leases");
+        let begun = Instant::now();
+        let commands = expiry.next_entry(&node.tenants, node.clock.now());
+        match propose_for_leases(node, expiry.term(), &commands).await {
+            Ok(()) => node.lease_expiry.made.notify_waiters(),
+            Err(error) => {
+                // After a leader change, the next leader does the work.
+                if !matches!(
+                    error,
+                    ProposeError::Failure(Failure::NotLeader | Failure::LeaderChanged)
+                ) {
+                    tracing::warn!(%error, "cannot revoke expired leases or checkpoint leases");
+                }
+                expiry = Expiry::default();
             }
         }
+        let pauses = commands.iter().map(|(_, command)| match command {
+            Command::LeaseCheckpoint(leases) => PAUSE_PER_CHECKPOINT * leases.len() as u32,
+            _ => PAUSE_PER_REVOCATION,
+        });
+        // Clients get the log for at least as long as this entry had it.
+        let pause = begun.elapsed().max(pauses.sum());
+        tokio::time::sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
 
-async fn revoke(node: &Node, tenant: &Tenant, mut expired: Expiry) {
-    let term = expired.term();
-    let mut failed: Option<(i64, ProposeError)> = None;
-    let mut failures = 0u32;
-    while let Some(together) = expired.next_together(tenant, node.clock.now()) {
-        let mut revocations: FuturesUnordered<_> = together
-            .into_iter()
-            .map(|id| async move {
-                let command = Command::LeaseRevoke { id };
-                (id, node.propose_in_term(term, tenant.id, &command).await)
-            })
-            .collect();
-        while let Some((id, result)) = revocations.next().await {
-            match result {
-                Ok(_) => node.metrics.lease_expired(),
-                // Revoked by a client in the meantime.
-                Err(ProposeError::Refused(Refusal::LeaseNotFound)) => {}
-                // The next leader revokes it.
-                Err(ProposeError::Failure(Failure::NotLeader | Failure::LeaderChanged)) => {}
-                Err(error) => {
-                    failures += 1;
-                    failed = Some((id, error));
-                }
-            }
+async fn propose_for_leases(
+    node: &Node,
+    term: u64,
+    commands: &[(TenantId, Command)],
+) -> Result<(), ProposeError> {
+    if commands.is_empty() {
+        return Ok(());
+    }
+    for result in node.propose_all_in_term(term, commands).await? {
+        match result {
+            Ok(Answer::LeaseRevoked { .. }) => node.metrics.lease_expired(),
+            // Meanwhile a client has revoked the lease, or its tenant was removed or got an alarm.
+            Ok(_) | Err(ProposeError::Refused(_)) => {}
+            Err(error) => return Err(error),
         }
     }
-    // Log one line for all failures, which probably share a cause.
-    if let Some((id, error)) = failed {
-        tracing::warn!(lease = id, failures, %error, "cannot revoke expired leases");
-    }
+    Ok(())
 }
 
 /// Compacts by age or number of revisions. Runs as one task; returns only if auto-compaction is

@@ -62,7 +62,7 @@ pub(crate) fn changes(node: &Node) -> Vec<String> {
     let mut changes = Vec::new();
     if leases > 0 && !node.default_tenant.has_owned_leases() {
         changes.push(format!(
-            "{leases} leases belong to the users who created them: other users need role root, or WRITE on all of their keys"
+            "{leases} leases belong to the users who created them: other users need role root, or WRITE on all of their keys; those of deleted users expire"
         ));
     }
     let texts = [

@@ -133,7 +133,15 @@ impl World {
         let ticket = process.ticket(Waiting::Internal);
         self.truth().counters.neighbour_commands += 1;
         let term = status.term();
-        self.give(place, Input::ProposeInTerm { term, data, ticket });
+        let tickets = vec![ticket];
+        self.give(
+            place,
+            Input::ProposeInTerm {
+                term,
+                data,
+                tickets,
+            },
+        );
     }
 
     fn some_tenant_change(&mut self, newest: TenantId) -> TenantChange {

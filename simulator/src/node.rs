@@ -190,11 +190,11 @@ pub(crate) enum Input {
         packet: Packet,
     },
     Tick,
-    /// A command that only the leader of this term may propose.
+    /// Commands that only the leader of this term may propose.
     ProposeInTerm {
         term: u64,
         data: Vec<u8>,
-        ticket: Ticket,
+        tickets: Vec<Ticket>,
     },
     Propose {
         data: Vec<u8>,
@@ -231,8 +231,8 @@ pub(crate) struct Process {
     pub(crate) hub_epoch: Instant,
     /// Lease renewals in progress on the leader.
     pub(crate) renewals: HashMap<u32, Renewing>,
-    /// Expired leases that must be revoked.
-    pub(crate) expiry: Option<Expiry>,
+    /// The owners of leases that must be revoked or checkpointed.
+    pub(crate) expiry: Expiry,
     /// An entry that is applied in the background, with the state machine.
     pub(crate) long: Option<Long>,
     applied: Arc<AtomicU64>,
@@ -502,7 +502,7 @@ impl Node {
             hub_scheduled: false,
             hub_epoch: epoch,
             renewals: HashMap::new(),
-            expiry: None,
+            expiry: Expiry::default(),
             long: None,
             applied,
             machine_options,

@@ -4,8 +4,9 @@
 use crate::node::{Disks, Input, Waiting};
 use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
-use holdfast_replica::{Expiry, Publication, Replica, Unpublished, lease_checkpoint};
-use holdfast_tenant::{Command, MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
+use holdfast_auth::Caller;
+use holdfast_replica::{Publication, Replica, Unpublished};
+use holdfast_tenant::{MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
 use std::sync::Arc;
 
 /// All tenants, in the same order in each run.
@@ -129,30 +130,27 @@ impl World {
         };
         let now = process.clock();
         // Search and revocation are separate rounds, to simulate the delay on a busy member.
-        let (term, commands) = if let Some(expiry) = &mut process.expiry {
-            let Some(over) = expiry.next_together(&process.tenant, now) else {
-                process.expiry = None;
-                return;
-            };
-            let revoke = |id| Command::LeaseRevoke { id };
-            (expiry.term(), over.into_iter().map(revoke).collect())
-        } else {
+        let tenants = &process.replica.tenants;
+        if process.expiry.is_done() {
             let status = process.replica.core.status();
-            let Some(expiry) = Expiry::look(status, &process.tenant, now) else {
-                return;
-            };
-            let checkpoint = lease_checkpoint(&process.tenant, now);
-            let commands = checkpoint.into_iter().collect::<Vec<_>>();
-            (process.expiry.insert(expiry).term(), commands)
-        };
-        for command in commands {
-            let Some(process) = &mut self.nodes[place].process else {
-                return;
-            };
-            let ticket = process.ticket(Waiting::Internal);
-            let data = server_command(&command);
+            return process.expiry.look(status, tenants, now);
+        }
+        let term = process.expiry.term();
+        let (mut data, mut tickets) = (Vec::new(), Vec::new());
+        for (tenant, command) in process.expiry.next_entry(tenants, now) {
+            command.encode(tenant, &Caller::Server, &mut data);
+            tickets.push(process.ticket(Waiting::Internal));
+        }
+        if !tickets.is_empty() {
             // Deliver it later, as if it waited in a queue.
-            self.tell(place, Input::ProposeInTerm { term, data, ticket });
+            self.tell(
+                place,
+                Input::ProposeInTerm {
+                    term,
+                    data,
+                    tickets,
+                },
+            );
         }
     }
 

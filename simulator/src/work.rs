@@ -189,9 +189,16 @@ impl World {
                 }
             }
             // The queue was lost with its process.
-            Input::ProposeInTerm { ticket, .. } if ticket.turn != process.incarnation as u32 => {}
-            Input::ProposeInTerm { term, data, ticket } => {
-                core.propose_in_term(term, data, vec![ticket], done);
+            Input::ProposeInTerm { tickets, .. }
+                if tickets
+                    .iter()
+                    .any(|ticket| ticket.turn != process.incarnation as u32) => {}
+            Input::ProposeInTerm {
+                term,
+                data,
+                tickets,
+            } => {
+                core.propose_in_term(term, data, tickets, done);
             }
             Input::Read(ticket) => core.read(vec![ticket]),
             Input::Change {

@@ -239,6 +239,16 @@ pub enum Refusal {
     /// The tenant has the maximum number of leases.
     #[error("etcdserver: too many requests")]
     TooManyLeases,
+    /// A user or a tenant holds its share of the cluster's leases.
+    #[error("etcdserver: too many requests: {holder} holds {held} of {limit} leases")]
+    LeaseShareUsed {
+        /// `user` or `tenant`, and the name.
+        holder: Box<str>,
+        /// Its leases, with the grants in flight.
+        held: u64,
+        /// Its current share.
+        limit: u64,
+    },
     /// The tenant has the maximum number of raised alarms.
     #[error("etcdserver: too many requests")]
     TooManyAlarms,

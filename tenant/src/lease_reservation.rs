@@ -1,9 +1,9 @@
-//! Reserves a part of the limits of leases for commands that are in the log and not applied yet.
+//! Reserves a part of the limit of a lease's keys for commands in the log that are not applied yet.
 //!
 //! The limits are checked before a command enters the log, because members may have different
 //! settings. Many commands that are sent at once would otherwise all see the same free part of a
 //! limit. Each member reserves for its own clients only. So with n members, a lease can get up to n
-//! times as many keys as the limit, and there can be n times as many leases.
+//! times as many keys as the limit.
 
 use crate::answer::Refusal;
 use crate::command::Command;
@@ -21,8 +21,6 @@ use std::sync::Arc;
 /// count.
 #[derive(Default)]
 pub(crate) struct Reserved {
-    /// New leases, each with the number of commands that create it.
-    leases: HashMap<i64, u32>,
     /// Keys to attach, by lease, each with the number of commands that attach it.
     keys: HashMap<i64, HashMap<Bytes, u32>>,
 }
@@ -31,7 +29,6 @@ pub(crate) struct Reserved {
 /// its result is unknown.
 pub struct LeaseReservation {
     tenant: Arc<Tenant>,
-    lease: Option<i64>,
     keys: NewKeys,
 }
 
@@ -39,31 +36,6 @@ pub struct LeaseReservation {
 type NewKeys = HashMap<i64, HashSet<Bytes>>;
 
 impl LeaseReservation {
-    /// Reserves the lease `id`.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyLeases`] if there may then be more than `limit`.
-    pub fn of_lease(
-        tenant: &Arc<Tenant>,
-        id: i64,
-        limit: usize,
-    ) -> Result<LeaseReservation, Refusal> {
-        let leases = tenant.leases.lock();
-        let mut reserved = tenant.reserved.lock();
-        let free = limit.saturating_sub(leases.len());
-        let is_new = |id: &&i64| !leases.contains(**id);
-        // Counted exactly only near the limit.
-        if reserved.leases.len() >= free && reserved.leases.keys().filter(is_new).count() >= free {
-            return Err(Refusal::TooManyLeases);
-        }
-        *reserved.leases.entry(id).or_default() += 1;
-        Ok(LeaseReservation {
-            tenant: tenant.clone(),
-            lease: Some(id),
-            keys: NewKeys::new(),
-        })
-    }
-
     /// Reserves the keys that a command adds to leases. Changes of keys that a lease already has do
     /// not count.
     ///
@@ -107,7 +79,6 @@ impl LeaseReservation {
         drop((reserved, leases));
         Ok(LeaseReservation {
             tenant: tenant.clone(),
-            lease: None,
             keys,
         })
     }
@@ -116,9 +87,6 @@ impl LeaseReservation {
 impl Drop for LeaseReservation {
     fn drop(&mut self) {
         let mut reserved = self.tenant.reserved.lock();
-        if let Some(id) = &self.lease {
-            release(&mut reserved.leases, id);
-        }
         for (id, attached) in &self.keys {
             if let Some(of_lease) = reserved.keys.get_mut(id) {
                 attached.iter().for_each(|key| release(of_lease, key));

@@ -139,38 +139,41 @@ impl Tenant {
         Ok(Some((time, found)))
     }
 
-    /// The leases that a caller may see, ordered by expiry. If leases have owners, these are its
-    /// own, and those with at least one key whose keys it may all read. Otherwise these are all
-    /// leases.
+    /// How many leases [`Tenant::visible_leases`] visits.
+    pub fn visible_lease_count(&self, access: &Access<'_>, caller: &Caller) -> usize {
+        match self.lists_own_leases(access) {
+            true => self.lease_count_of(caller),
+            false => self.lease_count(),
+        }
+    }
+
+    fn lists_own_leases(&self, access: &Access<'_>) -> bool {
+        self.has_owned_leases() && !access.is_admin()
+    }
+
+    /// The leases that a caller may see, ordered by expiry. If leases have owners, all callers but
+    /// root see only their own, so that the work does not depend on the leases of others.
     ///
     /// # Errors
     /// [`Denied::NotPermitted`] if leases have no owners and one of them has a key that the caller
     /// may not read, as in etcd.
     pub fn visible_leases(&self, access: &Access<'_>, caller: &Caller) -> Result<Vec<i64>, Denied> {
+        if self.lists_own_leases(access) {
+            let own = caller.owner().map(|owner| self.lease_ids_of(Some(&owner)));
+            return Ok(own.unwrap_or_default());
+        }
         let all = self.lease_ids();
-        let reads_all = !self.has_owned_leases() && access.allows(Verb::Read, &KeyRange::All);
-        if access.is_admin() || reads_all {
+        if access.is_admin() || access.allows(Verb::Read, &KeyRange::All) {
             return Ok(all);
         }
-        let owner = caller.owner();
-        let mut visible = Vec::new();
         for some in all.chunks(LEASES_AT_ONCE) {
             let leases = self.leases.lock();
-            for &id in some {
-                let readable = covers(access, Verb::Read, leases.keys(id));
-                if !self.has_owned_leases() {
-                    if !readable {
-                        return Err(Denied::NotPermitted);
-                    }
-                    visible.push(id);
-                } else if owns(&leases, owner.as_deref(), id)
-                    || readable && leases.keys(id).next().is_some()
-                {
-                    visible.push(id);
-                }
+            let is_readable = |id: &i64| covers(access, Verb::Read, leases.keys(*id));
+            if !some.iter().all(is_readable) {
+                return Err(Denied::NotPermitted);
             }
         }
-        Ok(visible)
+        Ok(all)
     }
 }
 

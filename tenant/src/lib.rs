@@ -8,8 +8,10 @@ mod answer;
 mod command;
 mod committed;
 mod hash;
+mod lease_expiry;
 mod lease_reservation;
 mod lease_rules;
+mod lease_shares;
 mod machine;
 mod membership;
 mod read;
@@ -33,6 +35,7 @@ pub use command::{
 pub use hash::KvHash;
 pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
+pub use lease_shares::GrantReservation;
 pub use machine::{
     ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions, Outcome,
     PurgedData, RestoreError, found_anew, recorded_revision, snapshot_of,

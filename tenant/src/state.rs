@@ -3,17 +3,19 @@
 use crate::answer::{Alarm, AlarmKind};
 use crate::lease_reservation::Reserved;
 use crate::lease_rules::LeaseLife;
+use crate::lease_shares::LeaseShare;
 use crate::machine::MachineOptions;
 use crate::read;
 use crate::registry::{LimitsInUse, TenantLimit, TenantLimits, TenantMode, TenantRecord};
 use crate::request::{Op, Put, Txn};
 use crate::space::{RowBytes, Space};
+use crate::tenants::Tenants;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, KeyRange};
 use holdfast_storage::lease::{LeaseTable, Millis, NotPrimary};
 use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::{Revision, TenantId, crc32c};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -24,8 +26,8 @@ pub const ROW_OVERHEAD_BYTES: u64 = 64;
 /// The name of the tenant that every cluster has.
 pub const DEFAULT_TENANT: &str = "default";
 
-/// Leases that are listed each time their lock is taken: some 50 µs.
-const LEASES_LISTED_AT_ONCE: usize = 4_096;
+/// Leases that are listed each time their lock is taken: some 50 µs for those of one owner.
+const LEASES_LISTED_AT_ONCE: usize = 512;
 
 /// One tenant: a separate virtual etcd.
 pub struct Tenant {
@@ -35,7 +37,8 @@ pub struct Tenant {
     access: AtomicU8,
     pub(crate) mvcc: RwLock<Mvcc>,
     pub(crate) leases: Mutex<LeaseTable>,
-    /// Locked before `leases`.
+    pub(crate) lease_share: Mutex<LeaseShare>,
+    /// Locked after `leases`.
     pub(crate) reserved: Mutex<Reserved>,
     /// Held while the index is changed outside the thread that applies ([`Tenant::prune`]), and
     /// while an entry is applied to a copy of it. Otherwise versions removed meanwhile would come
@@ -129,6 +132,7 @@ impl Tenant {
         limits: &TenantLimits,
         state: TenantState,
         options: &MachineOptions,
+        tenants: &Tenants,
     ) -> Tenant {
         Tenant {
             id,
@@ -136,6 +140,10 @@ impl Tenant {
             access: AtomicU8::new(served(record) as u8),
             published: AtomicI64::new(state.mvcc.revision()),
             mvcc: RwLock::new(state.mvcc),
+            lease_share: Mutex::new(LeaseShare::new(
+                tenants.lease_totals.clone(),
+                state.leases.len(),
+            )),
             leases: Mutex::new(state.leases),
             reserved: Mutex::default(),
             pruning: Mutex::new(()),
@@ -197,6 +205,7 @@ impl Tenant {
         std::mem::swap(&mut *alarms, &mut state.alarms);
         state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
         self.space.swap(&mut state.bytes);
+        self.lease_share.lock().set_leases(leases.len());
         self.alarm_bits
             .store(alarm_bits(&alarms), Ordering::Release);
         // This setting is never undone.
@@ -320,14 +329,24 @@ impl Tenant {
     /// All leases, ordered by expiry. The table is locked for a part of them at a time, so that
     /// listing them does not delay the application of entries.
     pub fn lease_ids(&self) -> Vec<i64> {
+        self.lease_ids_of(None)
+    }
+
+    /// Like [`Tenant::lease_ids`]; with an owner, only its leases.
+    pub(crate) fn lease_ids_of(&self, owner: Option<&[u8]>) -> Vec<i64> {
         let mut all: Vec<(Millis, i64)> = Vec::new();
         loop {
             let before = all.len();
             let last = all.last().map(|(_, id)| *id);
             all.reserve(LEASES_LISTED_AT_ONCE);
             let leases = self.leases.lock();
-            all.extend(leases.deadlines_after(last).take(LEASES_LISTED_AT_ONCE));
-            drop(leases);
+            match owner {
+                Some(owner) => {
+                    all.extend(leases.deadlines_of(owner, last).take(LEASES_LISTED_AT_ONCE))
+                }
+                None => all.extend(leases.deadlines_after(last).take(LEASES_LISTED_AT_ONCE)),
+            }
+            MutexGuard::unlock_fair(leases);
             if all.len() < before + LEASES_LISTED_AT_ONCE {
                 break;
             }
@@ -365,27 +384,9 @@ impl Tenant {
         self.leases.lock().is_primary()
     }
 
-    /// At most `max` expired leases, in the order of their expiry. Empty unless this member is the
-    /// leader, and while nobody can renew them, because the tenant is suspended.
-    pub fn expired_leases(&self, now: Millis, max: usize) -> Vec<i64> {
-        if self.is_frozen() {
-            return Vec::new();
-        }
-        self.leases.lock().expired(now, max)
-    }
-
     /// The number of keys of a lease, 0 if there is no such lease.
     pub fn lease_key_count(&self, id: i64) -> usize {
         self.leases.lock().key_count(id)
-    }
-
-    /// At most `max` leases that need a checkpoint, with their remaining time in seconds. Empty
-    /// unless this member is the leader, and while the tenant is suspended.
-    pub fn due_lease_checkpoints(&self, now: Millis, max: usize) -> Vec<(i64, i64)> {
-        if self.is_frozen() {
-            return Vec::new();
-        }
-        self.leases.lock().due_checkpoints(now, max)
     }
 
     /// Removes up to `max` versions from the index that are garbage at the compacted revision.

@@ -4,6 +4,7 @@ use crate::answer::{RangeAnswer, Refusal, TxnAnswer};
 use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::lease_reservation::LeaseReservation;
+use crate::lease_shares::LeaseTotals;
 use crate::machine::{ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads, check_deletes};
 use crate::membership::Membership;
 use crate::read::{self, AnswerLimit, Rows};
@@ -33,6 +34,7 @@ pub struct Tenants {
     pub(crate) by_id: RwLock<HashMap<TenantId, Arc<Tenant>>>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) purged: Mutex<PurgedTenants>,
+    pub(crate) lease_totals: Arc<Mutex<LeaseTotals>>,
     /// Ordered by key id.
     pub(crate) token_keys: RwLock<Arc<Vec<TokenKeyRecord>>>,
     pub(crate) members: RwLock<Arc<Membership>>,

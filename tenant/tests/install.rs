@@ -196,7 +196,7 @@ fn everything_is_as_on_the_member_that_sent_it() {
     assert!(tenant.is_alarmed(AlarmKind::NoSpace));
 
     // A member that receives a state is not the leader.
-    assert!(tenant.expired_leases(Millis(u64::MAX), 10).is_empty());
+    assert!(tenant.due_lease_owners(Millis(u64::MAX)).is_empty());
     assert_eq!(tenant.renew_lease(2, Millis(0)), Err(NotPrimary));
 
     let more = [

@@ -175,8 +175,9 @@ fn hostile_commands_leave_a_state_that_restores() {
     let before = node.tenant(TenantId::DEFAULT);
     let (revision, leases) = (before.revision(), before.lease_count());
     assert_eq!(leases, extremes.len() - 1);
-    let _ = before.expired_leases(Millis(u64::MAX), usize::MAX);
-    let _ = before.due_lease_checkpoints(Millis(u64::MAX), usize::MAX);
+    for owner in before.due_lease_owners(Millis(u64::MAX)) {
+        before.take_due_leases(owner, Millis(u64::MAX), usize::MAX);
+    }
     node.machine()
         .promote_leases(Millis(u64::MAX), Millis(u64::MAX));
     drop(before);

@@ -121,10 +121,12 @@ fn a_suspended_tenant_keeps_its_leases() {
     group.apply(&mode(TenantMode::ReadOnly)).unwrap();
     let refused = group.apply_by(a, &caller, &put("k", 5));
     assert_eq!(refused, Err(TenantError::Suspended.into()));
-    assert_eq!(tenant.expired_leases(Millis(11_000), 10), [5]);
+    let owner = tenant.due_lease_owners(Millis(11_000))[0];
+    let expired = |now| tenant.take_due_leases(owner, Millis(now), 10).expired;
+    assert_eq!(expired(11_000), [5]);
     group.apply(&mode(TenantMode::Frozen)).unwrap();
     assert!(tenant.is_frozen());
-    assert!(tenant.expired_leases(Millis(11_000), 10).is_empty());
+    assert!(expired(20_000).is_empty());
     group.apply(&mode(TenantMode::Active)).unwrap();
     assert!(group.apply_by(a, &caller, &put("k", 5)).is_ok());
 }

@@ -81,7 +81,7 @@ rows! {
     MaxWatchesPerStream = Row::new(Holdfast, "max-watches-per-stream", Int(1, 10_000_000), "100000",
         "Maximum watches on one watch stream.");
     MaxLeases = Row::new(Holdfast, "max-leases", Int(1, 1_000_000_000), "1000000",
-        "Maximum leases per tenant.");
+        "Maximum leases of all tenants together. No tenant or user gets all of them.");
     UserQuotaBytes = Row::new(Holdfast, "user-quota-bytes", Int(0, MAX), "0",
         "Storage quota of each user without the role root, unless the user, its roles or its tenant set another. \
          Exceeding it raises no alarm. 0 means no quota.").unit("bytes");

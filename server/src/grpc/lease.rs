@@ -14,10 +14,7 @@ use holdfast_node::Node;
 use holdfast_node::errors;
 use holdfast_peer::{CallError, LeaseTimes, TimeToLive};
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tenant::{
-    Answer, Command, LEASE_COST_BYTES, LeaseLife, LeaseReservation, Refusal, TenantLimit,
-    caller_bytes,
-};
+use holdfast_tenant::{Answer, Command, LEASE_COST_BYTES, LeaseLife, Refusal, caller_bytes};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status, Streaming};
@@ -62,11 +59,9 @@ impl Connection {
             if wire.ttl > MAX_TTL_SECS {
                 return Err(refuse(Refusal::LeaseTtlTooLarge));
             }
-            let own_limit = self.tenant.limit(TenantLimit::Leases);
-            let own_limit = own_limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
-            let max_leases = own_limit.unwrap_or(self.node().config.max_leases);
-            let reserved =
-                LeaseReservation::of_lease(&self.tenant, id, max_leases).map_err(refuse)?;
+            let max_leases = self.node().config.max_leases as u64;
+            let reserved = self.tenant.reserve_lease(command.caller(), id, max_leases);
+            let reserved = reserved.map_err(refuse)?;
             match self.commit_reserved(&call, command, reserved).await? {
                 Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
                     header: Some(self.header_at(revision)),
@@ -201,7 +196,9 @@ impl Connection {
         call.run(async {
             let authorized = call.authorize(LeaseOf).await?;
             let caller = authorized.caller().clone();
-            let leases = self.tenant.lease_count() as u64;
+            let leases = self.judged(&caller, |access| {
+                Ok(self.tenant.visible_lease_count(access, &caller) as u64)
+            })?;
             let work = Work {
                 keys: leases,
                 bytes: leases * LEASE_STATUS_BYTES,

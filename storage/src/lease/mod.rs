@@ -6,16 +6,19 @@
 //! is one.
 //!
 //! The caller provides the time, applies minimum and maximum TTL, and chooses ids. It also proposes
-//! what [`LeaseTable::expired`] and [`LeaseTable::due_checkpoints`] return.
+//! what [`LeaseTable::take_due`] returns.
 
 mod attached;
+mod owners;
+mod queue;
 mod record;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use owners::OwnerId;
 pub use record::{Owner, RecordError};
-pub use table::{AlreadyGranted, LeaseTable, NotPrimary, Renewal, TimeToLive};
+pub use table::{AlreadyGranted, DueLeases, LeaseTable, NotPrimary, Renewal, TimeToLive};
 
 /// A time on a monotonic clock of the caller's choice, or a duration, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

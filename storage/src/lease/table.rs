@@ -2,42 +2,31 @@
 
 use super::Millis;
 use super::attached::Attached;
+use super::owners::{OwnerId, Owners};
+use super::queue::{NEVER, Queue};
 use super::record::{Owner, Record, RecordError, TTL_MAX_SECS};
 use crate::planted::{Defect, is_planted};
 use bytes::Bytes;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// An expired lease that still exists after this time is returned again: its revocation was
 /// proposed and lost. etcd waits as long.
 const RETRY: Millis = Millis(3_000);
 
-/// The maximum number of queue entries that one call examines beyond those it returns, at about a
-/// microsecond each, while nothing can be applied. The limit matters when very many renewed leases
-/// come up at once; the next call continues.
-const EXAMINED_MAX: usize = 4_096;
-
-/// A queue may hold this many stale entries (of revoked leases) for each lease, and [`STALE_FLOOR`]
-/// more, before it is rebuilt. Otherwise a client that grants and revokes leases with a long TTL
-/// could fill the memory.
-const STALE_PER_LEASE: usize = 1;
-const STALE_FLOOR: usize = 1_024;
-
-/// The maximum number of leases that expire in one second after a leader change; the others are
-/// extended. Otherwise a million leases of the same TTL would expire at the same moment, and a
-/// client that renews slightly late would find its lease expired. The limit is below the thousand
-/// leases per second that a leader revokes, which leaves room for other leases.
+/// The maximum number of one owner's leases that expire in one second after a leader change; its
+/// others are extended. Otherwise a million leases of the same TTL would expire at the same moment,
+/// and a client that renews slightly late would find its lease expired. etcd has the same rate.
 const PROMOTED_PER_SEC: usize = 750;
-
-/// No checkpoint is planned.
-const NEVER: Millis = Millis(u64::MAX);
 
 /// All leases of one tenant. A new table is not primary: it knows the leases, but expires none.
 pub struct LeaseTable {
     /// A tree, not a hash table: it grows without long pauses, and needs less memory for a million
     /// leases.
     leases: BTreeMap<i64, Lease>,
+    owners: Owners,
+    /// Owners whose leases all count as expired. Empty unless this member is primary.
+    deleted_owners: BTreeSet<OwnerId>,
     expiry: Queue,
     checkpoints: Queue,
     checkpoint_every: Millis,
@@ -59,13 +48,19 @@ struct Lease {
     /// When the checkpoint queue returns it, or [`NEVER`].
     checkpoint_at: Millis,
     keys: Attached,
-    owner: Option<Owner>,
+    owner: OwnerId,
 }
 
-/// Times at which leases must be checked, earliest first. An entry is stale if its time differs
-/// from the one stored in the lease.
-#[derive(Default)]
-struct Queue(BinaryHeap<Reverse<(Millis, i64)>>);
+/// What the leader must propose for some leases of one owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DueLeases {
+    /// Leases to revoke, in the order of their expiry.
+    pub expired: Vec<i64>,
+    /// Leases with their remaining time in whole seconds (rounded up; 0 for the full TTL).
+    pub checkpoints: Vec<(i64, i64)>,
+    /// The number of leases that were examined, and of keys that will be deleted.
+    pub cost: usize,
+}
 
 /// The id is already in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -110,6 +105,8 @@ impl LeaseTable {
     pub fn new(checkpoint_every: Millis) -> LeaseTable {
         LeaseTable {
             leases: BTreeMap::new(),
+            owners: Owners::default(),
+            deleted_owners: BTreeSet::new(),
             expiry: Queue::default(),
             checkpoints: Queue::default(),
             checkpoint_every: checkpoint_every.max(Millis(1)),
@@ -155,12 +152,17 @@ impl LeaseTable {
             expiry_at: now,
             checkpoint_at: NEVER,
             keys: Attached::None,
-            owner: record.owner,
+            owner: self.owners.add(record.owner, id),
         };
         lease.count_from(now, Millis(0), self.checkpoint_every);
         if self.primary {
-            self.expiry.push(lease.expiry_at, id);
-            self.checkpoints.push(lease.checkpoint_at, id);
+            for (queue, at) in [
+                (&mut self.expiry, lease.expiry_at),
+                (&mut self.checkpoints, lease.checkpoint_at),
+            ] {
+                let mut unqueued = NEVER;
+                queue.reschedule(lease.owner, id, &mut unqueued, at);
+            }
         }
         vacant.insert(lease);
         Some(())
@@ -169,20 +171,17 @@ impl LeaseTable {
     /// Removes a lease and returns its keys in order, for the caller to delete; `None` if there is
     /// no such lease.
     pub fn revoke(&mut self, id: i64) -> Option<Vec<Bytes>> {
-        let lease = self.leases.remove(&id)?;
-        if self.expiry.crowded(self.leases.len()) {
-            self.expiry = self
-                .leases
-                .iter()
-                .map(|(id, lease)| (lease.expiry_at, *id))
-                .collect();
+        let mut lease = self.leases.remove(&id)?;
+        let owner = lease.owner;
+        if self.primary {
+            self.expiry
+                .reschedule(owner, id, &mut lease.expiry_at, NEVER);
+            self.checkpoints
+                .reschedule(owner, id, &mut lease.checkpoint_at, NEVER);
         }
-        if self.checkpoints.crowded(self.leases.len()) {
-            self.checkpoints = self
-                .leases
-                .iter()
-                .map(|(id, lease)| (lease.checkpoint_at, *id))
-                .collect();
+        self.owners.remove(owner, id);
+        if self.owners.lease_count(owner) == 0 {
+            self.deleted_owners.remove(&owner);
         }
         Some(lease.keys.into_sorted())
     }
@@ -212,7 +211,7 @@ impl LeaseTable {
         let lease = self
             .leases
             .get_mut(&id)
-            .filter(|lease| lease.deadline > now);
+            .filter(|lease| lease.deadline > now && !self.deleted_owners.contains(&lease.owner));
         let Some(lease) = lease else {
             return Ok(None);
         };
@@ -228,12 +227,12 @@ impl LeaseTable {
         if lease.deadline < lease.expiry_at {
             // Only after an extended promotion: the granted TTL is shorter than the time that was
             // left.
-            lease.expiry_at = lease.deadline;
-            self.expiry.push(lease.expiry_at, id);
+            self.expiry
+                .reschedule(lease.owner, id, &mut lease.expiry_at, lease.deadline);
         }
         if clear_checkpoint && lease.checkpoint_at > now {
-            lease.checkpoint_at = now;
-            self.checkpoints.push(now, id);
+            self.checkpoints
+                .reschedule(lease.owner, id, &mut lease.checkpoint_at, now);
         }
         Ok(Some(Renewal {
             ttl_secs: lease.ttl_secs,
@@ -247,7 +246,10 @@ impl LeaseTable {
         let lease = self.leases.get(&id)?;
         Some(TimeToLive {
             granted_secs: lease.ttl_secs,
-            remaining: lease.deadline.since(now),
+            remaining: match self.deleted_owners.contains(&lease.owner) {
+                true => Millis(0),
+                false => lease.deadline.since(now),
+            },
         })
     }
 
@@ -279,8 +281,49 @@ impl LeaseTable {
 
     /// The owner of a lease; `None` if there is no owner or no such lease.
     pub fn owner(&self, id: i64) -> Option<&[u8]> {
-        let owner = self.leases.get(&id)?.owner.as_ref();
-        owner.map(Owner::as_bytes)
+        self.owner_by_id(self.leases.get(&id)?.owner)
+    }
+
+    /// The owner with this id; `None` if it has no leases, and for leases without an owner.
+    pub fn owner_by_id(&self, id: OwnerId) -> Option<&[u8]> {
+        self.owners.get(id).map(Owner::as_bytes)
+    }
+
+    /// How many owners have leases.
+    pub fn owner_count(&self) -> usize {
+        self.owners.iter().len()
+    }
+
+    /// How many leases an owner has. The empty name counts those without an owner.
+    pub fn len_of(&self, owner: &[u8]) -> usize {
+        let owner = self.owners.find(owner);
+        owner.map_or(0, |owner| self.owners.lease_count(owner))
+    }
+
+    /// Like [`LeaseTable::deadlines_after`], for the leases of one owner.
+    pub fn deadlines_of(
+        &self,
+        owner: &[u8],
+        last: Option<i64>,
+    ) -> impl Iterator<Item = (Millis, i64)> {
+        let owner = self.owners.find(owner).into_iter();
+        let ids = owner.flat_map(move |owner| self.owners.leases_after(owner, last));
+        ids.filter_map(|id| Some((self.leases.get(&id)?.deadline, id)))
+    }
+
+    /// Treats all leases of a deleted owner as expired, for as long as this member is primary.
+    pub fn expire_owner(&mut self, owner: &[u8]) {
+        if self.primary {
+            self.deleted_owners.extend(self.owners.find(owner));
+        }
+    }
+
+    /// Like [`LeaseTable::expire_owner`], for all owners that are deleted.
+    pub fn expire_owners(&mut self, is_deleted: impl Fn(&[u8]) -> bool) {
+        if self.primary {
+            let deleted = self.owners.iter().filter(|(name, _)| is_deleted(name));
+            self.deleted_owners.extend(deleted.map(|(_, id)| id));
+        }
     }
 
     /// Whether there is such a lease, expired or not.
@@ -305,83 +348,96 @@ impl LeaseTable {
         self.leases.is_empty()
     }
 
-    /// Returns at most `max` expired leases in the order of their expiry, for the leader to propose
-    /// their revocation. A lease that is not revoked within a few seconds is returned again, behind
-    /// those that expired by then. Empty unless this member is primary.
-    pub fn expired(&mut self, now: Millis, max: usize) -> Vec<i64> {
-        let mut expired = Vec::new();
-        for _ in 0..max.saturating_add(EXAMINED_MAX) {
-            if expired.len() >= max {
-                break;
-            }
-            let Some((at, id)) = self.expiry.pop(now) else {
-                break;
-            };
-            let Some(lease) = self
-                .leases
-                .get_mut(&id)
-                .filter(|lease| lease.expiry_at == at)
-            else {
-                continue;
-            };
-            // A renewed lease is queued again by its new deadline.
-            lease.expiry_at = if lease.deadline <= at {
-                expired.push(id);
-                now.plus(RETRY)
-            } else {
-                lease.deadline
-            };
-            self.expiry.push(lease.expiry_at, id);
-        }
-        expired
+    /// The owners for which [`LeaseTable::take_due`] has work: at most `max` each for expiry, for
+    /// checkpoints and for their deletion. None unless this member is primary.
+    pub fn due_owners(&self, now: Millis, max: usize) -> impl Iterator<Item = OwnerId> {
+        (self.expiry.due_owners(now).take(max))
+            .chain(self.checkpoints.due_owners(now).take(max))
+            .chain(self.deleted_owners.iter().copied().take(max))
     }
 
-    /// Returns at most `max` leases that need a checkpoint, with their remaining time in whole
-    /// seconds (rounded up; 0 for the full TTL), for the leader to propose. Empty unless this
-    /// member is primary.
-    pub fn due_checkpoints(&mut self, now: Millis, max: usize) -> Vec<(i64, i64)> {
-        let mut due = Vec::new();
-        for _ in 0..max.saturating_add(EXAMINED_MAX) {
-            if due.len() >= max {
+    /// Examines an owner's due leases, until the cost reaches `cost_max` or none is left. Without
+    /// `may_revoke`, it only returns checkpoints. An expired lease that is not revoked is returned
+    /// again after a few seconds, or at once if its owner is deleted.
+    pub fn take_due(
+        &mut self,
+        owner: OwnerId,
+        now: Millis,
+        cost_max: usize,
+        may_revoke: bool,
+    ) -> DueLeases {
+        let mut due = DueLeases::default();
+        if may_revoke && self.deleted_owners.contains(&owner) {
+            let mut leases = self.owners.leases_after(owner, None);
+            while due.cost < cost_max
+                && let Some(id) = leases.next()
+            {
+                due.cost += 1 + self.key_count(id);
+                due.expired.push(id);
+            }
+            return due;
+        }
+        while due.cost < cost_max {
+            let before = due.cost;
+            if may_revoke {
+                self.examine_expiry(owner, now, &mut due);
+            }
+            self.examine_checkpoint(owner, now, &mut due);
+            if due.cost == before {
                 break;
             }
-            let Some((at, id)) = self.checkpoints.pop(now) else {
-                break;
-            };
-            let Some(lease) = self
-                .leases
-                .get_mut(&id)
-                .filter(|lease| lease.checkpoint_at == at)
-            else {
-                continue;
-            };
-            let remaining = lease.deadline.since(now);
-            let elapsed = Millis::from_secs(lease.ttl_secs).since(remaining);
-            if remaining == Millis(0) {
-                lease.checkpoint_at = NEVER;
-                continue;
-            }
-            let secs = i64::try_from(remaining.0.div_ceil(1000)).unwrap_or(i64::MAX);
-            if elapsed < self.checkpoint_every {
-                // Renewed since it was queued: the full TTL is accurate enough.
-                lease.checkpoint_at = now.plus(self.checkpoint_every.since(elapsed));
-                if lease.checkpoint_secs != 0 {
-                    due.push((id, 0));
-                    // The proposal may get lost, and the old checkpoint would shorten the lease.
-                    lease.checkpoint_at = lease.checkpoint_at.min(now.plus(RETRY));
-                }
-            } else {
-                due.push((id, secs));
-                lease.proposed_secs = secs;
-                lease.checkpoint_at = if remaining > self.checkpoint_every {
-                    now.plus(self.checkpoint_every)
-                } else {
-                    NEVER
-                };
-            }
-            self.checkpoints.push(lease.checkpoint_at, id);
         }
         due
+    }
+
+    /// Examines an owner's first lease in the expiry queue, if it is due.
+    fn examine_expiry(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
+        let first = self.expiry.first_due(owner, now);
+        let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
+            return;
+        };
+        due.cost += 1;
+        // A renewed lease is queued again by its new deadline.
+        let next = if lease.deadline <= lease.expiry_at {
+            due.cost += lease.keys.len();
+            due.expired.push(id);
+            now.plus(RETRY)
+        } else {
+            lease.deadline
+        };
+        self.expiry
+            .reschedule(owner, id, &mut lease.expiry_at, next);
+    }
+
+    /// Examines an owner's first lease in the checkpoint queue, if it is due.
+    fn examine_checkpoint(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
+        let first = self.checkpoints.first_due(owner, now);
+        let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
+            return;
+        };
+        due.cost += 1;
+        let remaining = lease.deadline.since(now);
+        let elapsed = Millis::from_secs(lease.ttl_secs).since(remaining);
+        let mut next = NEVER;
+        if remaining == Millis(0) {
+            // An expired lease needs no checkpoint.
+        } else if elapsed < self.checkpoint_every {
+            // Renewed since it was queued: the full TTL is accurate enough.
+            next = now.plus(self.checkpoint_every.since(elapsed));
+            if lease.checkpoint_secs != 0 {
+                due.checkpoints.push((id, 0));
+                // The proposal may get lost, and the old checkpoint would shorten the lease.
+                next = next.min(now.plus(RETRY));
+            }
+        } else {
+            lease.proposed_secs = i64::try_from(remaining.0.div_ceil(1000)).unwrap_or(i64::MAX);
+            due.checkpoints.push((id, lease.proposed_secs));
+            if remaining > self.checkpoint_every {
+                next = now.plus(self.checkpoint_every);
+            }
+        }
+        self.checkpoints
+            .reschedule(owner, id, &mut lease.checkpoint_at, next);
     }
 
     /// Applies a checkpoint from the log: from now on a new leader counts from `remaining_secs`, or
@@ -401,8 +457,8 @@ impl LeaseTable {
         if self.primary && is_outdated {
             // This checkpoint is from before a renewal, or from an earlier leader. The next leader
             // must not count from it.
-            lease.checkpoint_at = Millis(0);
-            self.checkpoints.push(lease.checkpoint_at, id);
+            self.checkpoints
+                .reschedule(lease.owner, id, &mut lease.checkpoint_at, Millis(0));
         }
         true
     }
@@ -411,40 +467,42 @@ impl LeaseTable {
     /// the last checkpoint or else the full TTL. `extend` is added to each, because clients could
     /// not renew without a leader. The previous leader may also have renewed leases until it
     /// noticed the new term, so `extend` must be at least the election timeout. If very many leases
-    /// would expire together, the later ones get more time; none gets less.
+    /// of one owner would expire together, the later ones get more time; none gets less.
     pub fn promote(&mut self, now: Millis, extend: Millis) {
         self.primary = true;
-        let mut all: Vec<(Millis, i64, &mut Lease)> = self
-            .leases
-            .iter_mut()
-            .map(|(id, lease)| {
-                if !is_planted(Defect::LeasesNotExtended) {
-                    lease.count_from(now, extend, self.checkpoint_every);
-                }
-                (lease.deadline, *id, lease)
-            })
-            .collect();
-        all.sort_unstable_by_key(|(end, id, _)| (*end, *id));
-        for at in PROMOTED_PER_SEC..all.len() {
-            let earliest = all[at - PROMOTED_PER_SEC].0.plus(Millis(1000));
-            let (end, _, lease) = &mut all[at];
-            if *end < earliest {
-                *end = earliest;
-                lease.deadline = earliest;
-                lease.expiry_at = earliest;
+        let mut by_owner: BTreeMap<OwnerId, Vec<(Millis, i64, &mut Lease)>> = BTreeMap::new();
+        for (id, lease) in &mut self.leases {
+            if !is_planted(Defect::LeasesNotExtended) {
+                lease.count_from(now, extend, self.checkpoint_every);
             }
+            lease.expiry_at = lease.deadline;
+            let of_owner = by_owner.entry(lease.owner).or_default();
+            of_owner.push((lease.deadline, *id, lease));
         }
-        self.checkpoints = all
-            .iter()
-            .map(|(_, id, lease)| (lease.checkpoint_at, *id))
-            .collect();
-        self.expiry = all.iter().map(|(end, id, _)| (*end, *id)).collect();
+        for (owner, mut all) in by_owner {
+            // These are in order already, because their times are equal.
+            let checkpoints = all.iter().map(|(_, id, lease)| (lease.checkpoint_at, *id));
+            self.checkpoints.fill(owner, checkpoints);
+            all.sort_by_key(|(end, ..)| *end);
+            for at in PROMOTED_PER_SEC..all.len() {
+                let earliest = all[at - PROMOTED_PER_SEC].0.plus(Millis(1000));
+                let (end, _, lease) = &mut all[at];
+                if *end < earliest {
+                    *end = earliest;
+                    lease.deadline = earliest;
+                    lease.expiry_at = earliest;
+                }
+            }
+            self.expiry
+                .fill(owner, all.iter().map(|(end, id, _)| (*end, *id)));
+        }
     }
 
     /// Must be called when this member is no longer the leader: it expires and checkpoints nothing
     /// until the next [`LeaseTable::promote`].
     pub fn demote(&mut self) {
         self.primary = false;
+        self.deleted_owners.clear();
         self.expiry = Queue::default();
         self.checkpoints = Queue::default();
     }
@@ -461,7 +519,7 @@ impl LeaseTable {
             Record {
                 ttl_secs: lease.ttl_secs,
                 checkpoint_secs: lease.checkpoint_secs,
-                owner: lease.owner.clone(),
+                owner: self.owners.get(lease.owner).cloned(),
             }
             .encode(),
         )
@@ -496,43 +554,34 @@ impl Lease {
     }
 }
 
-impl Queue {
-    fn push(&mut self, at: Millis, id: i64) {
-        if at != NEVER {
-            self.0.push(Reverse((at, id)));
-        }
-    }
-
-    /// Removes the earliest entry that is due.
-    fn pop(&mut self, now: Millis) -> Option<(Millis, i64)> {
-        let Reverse((at, _)) = self.0.peek()?;
-        if *at > now {
-            return None;
-        }
-        self.0.pop().map(|Reverse(entry)| entry)
-    }
-
-    fn crowded(&self, leases: usize) -> bool {
-        self.0.len() > leases * (1 + STALE_PER_LEASE) + STALE_FLOOR
-    }
-}
-
-impl FromIterator<(Millis, i64)> for Queue {
-    fn from_iter<I: IntoIterator<Item = (Millis, i64)>>(entries: I) -> Queue {
-        Queue(
-            entries
-                .into_iter()
-                .filter(|(at, _)| *at != NEVER)
-                .map(Reverse)
-                .collect(),
-        )
-    }
-}
-
 #[cfg(test)]
 impl LeaseTable {
-    /// Entries of both queues, stale ones included.
+    /// Entries of both queues.
     pub(super) fn queued(&self) -> usize {
-        self.expiry.0.len() + self.checkpoints.0.len()
+        self.expiry.len() + self.checkpoints.len()
+    }
+
+    /// At most `max` expired leases of all owners.
+    pub(super) fn expired(&mut self, now: Millis, max: usize) -> Vec<i64> {
+        let mut due = DueLeases::default();
+        while due.expired.len() < max {
+            let Some(owner) = self.expiry.due_owners(now).next() else {
+                break;
+            };
+            self.examine_expiry(owner, now, &mut due);
+        }
+        due.expired
+    }
+
+    /// At most `max` due checkpoints of all owners.
+    pub(super) fn due_checkpoints(&mut self, now: Millis, max: usize) -> Vec<(i64, i64)> {
+        let mut due = DueLeases::default();
+        while due.checkpoints.len() < max {
+            let Some(owner) = self.checkpoints.due_owners(now).next() else {
+                break;
+            };
+            self.examine_checkpoint(owner, now, &mut due);
+        }
+        due.checkpoints
     }
 }

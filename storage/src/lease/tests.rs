@@ -238,6 +238,14 @@ impl Run {
             assert_eq!(self.table.contains(id), lease.is_some());
             let owner = lease.and_then(|lease| lease.owner.as_deref());
             assert_eq!(self.table.owner(id), owner);
+            let same = self
+                .model
+                .iter()
+                .filter(|(_, other)| other.owner.as_deref() == owner);
+            let name = owner.unwrap_or_default();
+            assert_eq!(self.table.len_of(name), same.clone().count());
+            let listed = self.table.deadlines_of(name, None).map(|(_, id)| id);
+            assert!(listed.eq(same.map(|(id, _)| *id)));
             let life = lease.map(|lease| TimeToLive {
                 granted_secs: lease.ttl,
                 remaining: Millis(lease.deadline.saturating_sub(self.now)),
@@ -397,7 +405,7 @@ fn granting_and_revoking_for_ever_takes_no_memory() {
     for _ in 0..50_000 {
         table.grant(1, 9_000_000_000, None, Millis(0)).unwrap();
         table.revoke(1).unwrap();
-        assert!(table.queued() < 4_096);
+        assert_eq!((table.queued(), table.owner_count()), (0, 0));
     }
 }
 

@@ -173,8 +173,18 @@ impl Mvcc {
         self.key_bytes -= pass.key_bytes;
         Pruned {
             dropped: pass.dropped,
-            done: self.root.sum.due > self.compacted,
+            done: self.is_pruned(),
         }
+    }
+
+    /// Whether nothing is left to remove at the compaction mark.
+    pub fn is_pruned(&self) -> bool {
+        self.root.sum.due > self.compacted
+    }
+
+    /// The number of versions of all keys. Each has a row in the backend.
+    pub fn versions(&self) -> usize {
+        self.root.sum.keys + self.superseded
     }
 
     /// The number of keys that exist now.

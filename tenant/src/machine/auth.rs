@@ -123,6 +123,10 @@ impl Machine {
             auth.check_size(change).map_err(Refusal::Auth)?;
         }
         check_number(tenant, &auth, change)?;
+        let deleted_user = match change {
+            AuthChange::UserDelete { name } => auth.user(name).map(|user| user.id),
+            _ => None,
+        };
         let applied = Arc::make_mut(&mut auth)
             .apply(change)
             .map_err(Refusal::Auth)?;
@@ -130,6 +134,9 @@ impl Machine {
         let watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
         let state = auth.clone();
         drop(auth);
+        if let Some(user) = deleted_user {
+            tenant.expire_leases_of(user);
+        }
         self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
         self.changes
             .extend(applied.records.into_iter().map(|record| match record {

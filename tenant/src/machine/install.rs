@@ -157,7 +157,7 @@ impl Machine {
                     replaced.push((tenant, Some(before)));
                 }
                 None => {
-                    let tenant = Tenant::new(id, record, &limits, state, &self.options);
+                    let tenant = Tenant::new(id, record, &limits, state, &self.options, tenants);
                     let tenant = Arc::new(tenant);
                     tenants.by_id.write().insert(id, tenant.clone());
                     replaced.push((tenant, None));

@@ -24,11 +24,12 @@ impl Machine {
             // 0 means no lease everywhere else, and its record could not be read back.
             return Err(Refusal::Malformed("lease id 0"));
         }
-        let owner = caller.owner().and_then(|owner| Owner::new(&owner));
+        let owner = caller.owner().unwrap_or_default();
         let mut leases = tenant.leases.lock();
         leases
-            .grant(id, ttl, owner, now)
+            .grant(id, ttl, Owner::new(&owner), now)
             .map_err(|_| Refusal::LeaseExists)?;
+        tenant.lease_share.lock().granted(&owner, id, leases.len());
         let granted = leases.time_to_live(id, now);
         if let Some(record) = leases.encode(id) {
             self.changes
@@ -43,11 +44,10 @@ impl Machine {
     }
 
     pub(super) fn revoke(&mut self, tenant: &Tenant, id: i64) -> Outcome {
-        let keys = tenant
-            .leases
-            .lock()
-            .revoke(id)
-            .ok_or(Refusal::LeaseNotFound)?;
+        let mut leases = tenant.leases.lock();
+        let keys = leases.revoke(id).ok_or(Refusal::LeaseNotFound)?;
+        tenant.lease_share.lock().set_leases(leases.len());
+        drop(leases);
         self.changes
             .push(Change::DropMeta(lease_key(tenant.id, id)));
         self.write(tenant, |execution| {
@@ -68,6 +68,9 @@ impl Machine {
     pub(super) fn enable_lease_ownership(&mut self, tenant: &Tenant) -> Outcome {
         tenant.lease_ownership.store(true, Ordering::Release);
         self.tenants.share_lease_ownership();
+        for tenant in self.tenants.all() {
+            tenant.expire_leases_of_deleted_users();
+        }
         let key = record_key(OWNED_LEASES, tenant.id, &[]);
         self.changes.push(Change::PutMeta(key, Bytes::new()));
         Ok(self.done(tenant, Vec::new()))

@@ -135,6 +135,7 @@ impl Machine {
     pub fn promote_leases(&self, now: Millis, extend: Millis) {
         for tenant in self.tenants.all() {
             tenant.leases.lock().promote(now, extend);
+            tenant.expire_leases_of_deleted_users();
         }
     }
 

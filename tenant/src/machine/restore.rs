@@ -80,6 +80,7 @@ impl Machine {
             members: RwLock::new(Arc::new(members)),
             by_id: RwLock::default(),
             purged: Mutex::default(),
+            lease_totals: Arc::default(),
             registry: RwLock::default(),
             applying: RwLock::default(),
             auth_changes: AtomicU64::new(0),
@@ -88,7 +89,7 @@ impl Machine {
         for (id, record) in registry.iter() {
             let state = restore_tenant(&view, id, &options, now)?;
             let limits = registry.limits_of(id, record, options.quota_bytes);
-            let tenant = Tenant::new(id, record, &limits, state, &options);
+            let tenant = Tenant::new(id, record, &limits, state, &options, &tenants);
             tenants.by_id.write().insert(id, Arc::new(tenant));
         }
         tenants.share_lease_ownership();

@@ -59,7 +59,7 @@ impl Machine {
         }
         let counts_leases = self.counts_leases();
         let limits = self.limits_of(id, record);
-        let tenant = Tenant::new(id, record, &limits, state, &self.options);
+        let tenant = Tenant::new(id, record, &limits, state, &self.options, &self.tenants);
         if counts_leases {
             tenant.leases.lock().promote(now, Millis(0));
         }
@@ -100,6 +100,7 @@ impl Machine {
         let Some(tenant) = self.tenants.by_id.write().remove(&id) else {
             return;
         };
+        tenant.lease_share.lock().set_leases(0);
         // Its connections were closed when it was deleted, but the hub may still have watches.
         self.flush_transactions();
         self.messages.push(Message::Auth(AuthNotice {

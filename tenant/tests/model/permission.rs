@@ -103,7 +103,7 @@ impl Model {
             if !self.lease_ownership && !readable {
                 return Err(Denied::NotPermitted);
             }
-            if who.admin || !self.lease_ownership || owns || readable && !keys.is_empty() {
+            if who.admin || !self.lease_ownership || owns {
                 visible.push(*id);
             }
         }

@@ -273,7 +273,7 @@ async fn strict_a_lease_belongs_to_its_creator() {
     // With keys, everyone with write permission on all of them can use the lease.
     owner.put(put_leased("o1", "1", 10)).await.unwrap();
     assert_eq!(keep_alive(&other, 10).await.unwrap(), 600);
-    assert_eq!(other.leases().await.unwrap(), [10]);
+    assert!(other.leases().await.unwrap().is_empty());
     root.put(put_leased("z", "1", 10)).await.unwrap();
     denied(keep_alive(&other, 10).await);
     denied(other.revoke(10).await);
@@ -300,11 +300,12 @@ async fn strict_a_creator_of_the_same_name_is_another_user() {
         .await
         .unwrap();
     let user = guarded.login("u").await;
-    denied(user.revoke(10).await);
-    denied(keep_alive(&user, 10).await);
+    // The lease is refused to the new user until it has ended with the old one.
+    assert!(user.revoke(10).await.is_err());
+    assert!(!matches!(keep_alive(&user, 10).await, Ok(1..)));
     assert!(user.leases().await.unwrap().is_empty());
-    root.revoke(10).await.unwrap();
-    assert_eq!(root.leases().await.unwrap(), [11]);
+    let ended = async || (root.leases().await.unwrap() == [11]).then_some(());
+    eventually(PATIENCE, "the lease ends with its owner", ended).await;
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@
 mod administrators;
 mod hostnames;
 mod isolation;
+mod leases;
 mod life_cycle;
 mod limits;
 mod metrics;
