@@ -50,6 +50,7 @@ fn a_token_is_refused_by_another_tenant() {
     let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(10_000),
         lease_ownership: false,
         founding: vec![Member {

@@ -57,6 +57,12 @@ pub struct Gauges {
     pub defragmenting: bool,
     /// Bytes applied but not yet written to the store.
     pub staged_bytes: u64,
+    /// Estimated memory of all loaded indexes.
+    pub index_bytes: u64,
+    /// Tenants whose index is loaded.
+    pub loaded_tenants: u64,
+    /// How often an unloaded index was loaded.
+    pub index_loads: u64,
     /// Disk space used by the Raft log.
     pub log_bytes: u64,
     /// Whether puts and new leases are refused because a disk is nearly full.
@@ -104,6 +110,9 @@ pub(super) struct ScrapeGauges {
     alarms: IntGaugeVec,
     defragmenting: IntGauge,
     staged_bytes: IntGauge,
+    index_bytes: IntGauge,
+    loaded_tenants: IntGauge,
+    index_loads: IntCounter,
     log_bytes: IntGauge,
     disk_low: IntGauge,
     writes_slowed: IntCounter,
@@ -210,6 +219,18 @@ impl ScrapeGauges {
                 "holdfast_staged_bytes",
                 "Bytes applied and durable in the Raft log, but not yet written to the store.",
             ),
+            index_bytes: r.gauge(
+                "holdfast_index_bytes",
+                "Estimated memory of the loaded indexes of all tenants.",
+            ),
+            loaded_tenants: r.gauge(
+                "holdfast_index_loaded_tenants",
+                "Tenants whose index is in memory.",
+            ),
+            index_loads: r.counter(
+                "holdfast_index_loads_total",
+                "Indexes of idle tenants that were rebuilt from the store.",
+            ),
             log_bytes: r.gauge(
                 "holdfast_raft_log_bytes",
                 "Disk space used by the Raft log in bytes, without preallocated segments.",
@@ -294,6 +315,7 @@ impl ScrapeGauges {
             (&self.messages_refused, now.messages_refused),
             (&self.writes_slowed, now.writes_slowed),
             (&self.read_rounds, now.read_rounds),
+            (&self.index_loads, now.index_loads),
             (&self.snapshots_installed, now.snapshots_installed),
         ] {
             counter.inc_by(value.saturating_sub(counter.get()));
@@ -315,6 +337,8 @@ impl ScrapeGauges {
             (&self.pending_events, now.pending_events),
             (&self.defragmenting, u64::from(now.defragmenting)),
             (&self.staged_bytes, now.staged_bytes),
+            (&self.index_bytes, now.index_bytes),
+            (&self.loaded_tenants, now.loaded_tenants),
             (&self.log_bytes, now.log_bytes),
             (&self.disk_low, u64::from(now.disk_low)),
         ] {

@@ -64,6 +64,8 @@ pub struct TenantTraffic {
     requests: [AtomicU64; CODES.len()],
     /// Bytes from and to its clients, without TLS.
     pub bytes: Arc<ByteCounts>,
+    /// Held while a request loads the tenant's index, so that the others need no threads to wait.
+    pub index_load: Arc<tokio::sync::Mutex<()>>,
     /// See [`TenantTraffic::audit_reader`].
     audit_readers: AtomicU64,
     /// See [`AUTH_WORK_BYTES`].
@@ -80,6 +82,7 @@ impl Default for TenantTraffic {
             streams: AtomicU64::new(0),
             requests: std::array::from_fn(|_| AtomicU64::new(0)),
             bytes: Arc::default(),
+            index_load: Arc::default(),
             audit_readers: AtomicU64::new(0),
             auth_work: Arc::new(Semaphore::new(AUTH_WORK_BYTES as usize)),
             started: Instant::now(),

@@ -33,6 +33,7 @@ fn check(command: &Command, oldest: u32) -> Result<(), String> {
     };
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(1_000),
         lease_ownership: false,
         founding: vec![member(1, MEMBER_LEVEL), member(2, oldest)],

@@ -88,6 +88,7 @@ fn open(dir: &Path, member: u64) -> Replica<Quiet, RealDisk> {
     };
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(10_000),
         lease_ownership: false,
         founding: vec![founding],

@@ -130,6 +130,7 @@ fn restore(config: &Config, path: &Path) -> Result<String, BackupError> {
     // Load the state as a member does at startup, to detect an unusable backup now.
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: 0,
         lease_checkpoint_interval: LEASE_CHECKPOINT_INTERVAL,
         lease_ownership: config.profile == Profile::Strict,
         founding: founding.clone(),

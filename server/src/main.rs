@@ -14,6 +14,7 @@ mod clock_watch;
 mod compaction;
 mod grpc;
 mod http;
+mod idle_tenants;
 mod initial_setup;
 mod lifecycle;
 mod notify;

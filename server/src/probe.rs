@@ -53,6 +53,10 @@ impl NodeProbe {
 impl TenantProbe {
     /// Reads the key `health`, as etcd does.
     fn read(&self) -> Result<(), String> {
+        if !self.tenant.is_index_loaded() {
+            // A probe must not load the index of an idle tenant.
+            return Ok(());
+        }
         let range = Range {
             keys: KeyRange::Point("health".into()),
             limit: 0,
@@ -197,6 +201,9 @@ impl Probe for TenantProbe {
                 .collect(),
             defragmenting: false,
             staged_bytes: node.tenants.store().staged_bytes() as u64,
+            index_bytes: node.tenants.index_bytes(),
+            loaded_tenants: node.tenants.loaded_indexes(),
+            index_loads: node.tenants.index_loads(),
             log_bytes: node.status.log_bytes(),
             disk_low: node.disks.is_low(),
             writes_slowed: node.store_condition.writes_slowed.load(Ordering::Relaxed),

@@ -35,6 +35,8 @@ counters! {
     applied,
     /// Entries applied in the background.
     long_applies,
+    /// Indexes that were unloaded.
+    indexes_unloaded,
     /// Proposals on a follower.
     forwards,
     /// Requests with a response.

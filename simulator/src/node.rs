@@ -454,6 +454,7 @@ impl Node {
             .map_err(|error| format!("the store cannot be opened: {error}"))?;
         let options = MachineOptions {
             quota_bytes: None,
+            index_bytes_max: [0, u64::MAX][(seed % 2) as usize],
             lease_checkpoint_interval: Millis(1_500),
             lease_ownership: false,
             founding: self.founding.clone(),

@@ -6,6 +6,7 @@ use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_auth::Caller;
 use holdfast_replica::{Publication, Replica, Unpublished};
+use holdfast_storage::crc32c;
 use holdfast_tenant::{MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ impl World {
             return self.failed(place, &error);
         }
         self.prune(place);
+        self.unload_indexes(place);
         self.end_leases(place);
         self.publish(place);
     }
@@ -121,6 +123,23 @@ impl World {
             self.violated(|| format!("member {id}: rows are not there to be removed: {pruned:?}"));
         }
         is_done
+    }
+
+    /// Unloads indexes at random, whether or not their tenants are idle.
+    fn unload_indexes(&mut self, place: usize) {
+        let process = self.nodes[place].process.as_mut();
+        let Some(applier) = process.and_then(|process| process.replica.core.machine()) else {
+            return;
+        };
+        let machine = applier.machine();
+        let mut unloaded = 0;
+        for tenant in sorted(machine.tenants()) {
+            // Derived from the time, so that the other random choices of a seed stay the same.
+            if crc32c(tenant.id.0, &self.now.to_le_bytes()).is_multiple_of(3) {
+                unloaded += u64::from(machine.unload_index(&tenant).is_some());
+            }
+        }
+        self.truth().counters.indexes_unloaded += unloaded;
     }
 
     /// On the leader, revokes expired leases and records the remaining time of others.

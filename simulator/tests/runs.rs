@@ -22,6 +22,7 @@ fn no_seed_violates_anything() {
         total.member_changes,
         total.power_cuts,
         total.torn_tails,
+        total.indexes_unloaded,
         total.forwards,
         total.linearizable_reads,
         total.watch_events,

@@ -115,7 +115,7 @@ impl History for Tenants {
     fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Option<Row> {
         let state = self.get(tenant)?;
         let version = {
-            let mvcc = state.mvcc.read();
+            let mvcc = state.index().ok()?;
             if main <= mvcc.compacted() {
                 return None;
             }

@@ -34,7 +34,7 @@ impl Tenants {
     /// [`Refusal::Storage`] if rows cannot be read.
     pub fn hash_kv(&self, tenant: &Tenant, revision: i64) -> Result<KvHash, Refusal> {
         let (snapshot, until, rows) = loop {
-            let snapshot = self.snapshot(tenant);
+            let snapshot = tenant.snapshot_without_loading()?;
             let until = if revision == 0 {
                 snapshot.revision()
             } else {

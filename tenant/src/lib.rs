@@ -8,6 +8,7 @@ mod answer;
 mod command;
 mod committed;
 mod hash;
+mod index;
 mod lease_expiry;
 mod lease_reservation;
 mod lease_rules;
@@ -33,6 +34,7 @@ pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
 };
 pub use hash::KvHash;
+pub use index::IndexPin;
 pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;

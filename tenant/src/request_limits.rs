@@ -71,7 +71,7 @@ impl Tenant {
         };
         let mut written = HashSet::new();
         collect(&mut written);
-        let mvcc = self.mvcc.read();
+        let mvcc = self.index()?;
         let new = written.iter().filter(|key| mvcc.view().get(key).is_none());
         let new = new.count() as u64;
         let free = limit.saturating_sub(mvcc.keys() as u64);

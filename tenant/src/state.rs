@@ -1,6 +1,7 @@
 //! The state of the tenants, which readers and the watch hub share with the state machine.
 
 use crate::answer::{Alarm, AlarmKind};
+use crate::index::{Index, IndexUse, Indexes};
 use crate::lease_reservation::Reserved;
 use crate::lease_rules::LeaseLife;
 use crate::lease_shares::LeaseShare;
@@ -35,7 +36,10 @@ pub struct Tenant {
     pub id: TenantId,
     name: RwLock<Arc<str>>,
     access: AtomicU8,
-    pub(crate) mvcc: RwLock<Mvcc>,
+    /// Read through [`Tenant::index`].
+    pub(crate) mvcc: RwLock<Index>,
+    pub(crate) index_use: IndexUse,
+    pub(crate) indexes: Arc<Indexes>,
     pub(crate) leases: Mutex<LeaseTable>,
     pub(crate) lease_share: Mutex<LeaseShare>,
     /// Locked after `leases`.
@@ -72,7 +76,7 @@ pub struct Tenant {
 
 /// The replicated state of a tenant while it is not in use: just read from a store, or replaced.
 pub(crate) struct TenantState {
-    pub(crate) mvcc: Mvcc,
+    pub(crate) mvcc: Index,
     pub(crate) leases: LeaseTable,
     pub(crate) auth: Arc<AuthState>,
     pub(crate) alarms: BTreeSet<Alarm>,
@@ -86,7 +90,7 @@ impl TenantState {
     /// The state of a tenant without stored data.
     pub(crate) fn empty(lease_checkpoint_interval: Millis) -> TenantState {
         TenantState {
-            mvcc: Mvcc::new(),
+            mvcc: Index::Loaded(Mvcc::new()),
             leases: LeaseTable::new(lease_checkpoint_interval),
             auth: Arc::new(AuthState::new()),
             alarms: BTreeSet::new(),
@@ -140,6 +144,8 @@ impl Tenant {
             access: AtomicU8::new(served(record) as u8),
             published: AtomicI64::new(state.mvcc.revision()),
             mvcc: RwLock::new(state.mvcc),
+            index_use: IndexUse::default(),
+            indexes: tenants.indexes.clone(),
             lease_share: Mutex::new(LeaseShare::new(
                 tenants.lease_totals.clone(),
                 state.leases.len(),
@@ -211,6 +217,9 @@ impl Tenant {
         // This setting is never undone.
         self.lease_ownership
             .fetch_or(state.owned_leases, Ordering::Release);
+        self.index_use
+            .has_pruned_rows
+            .store(false, Ordering::Relaxed);
         self.replaced.fetch_add(1, Ordering::Relaxed);
         state
     }
@@ -234,7 +243,7 @@ impl Tenant {
 
     /// The compacted revision; -1 before the first compaction.
     pub fn compacted(&self) -> i64 {
-        self.mvcc.read().compacted()
+        self.mvcc.read().summary().compacted
     }
 
     /// The logical size of all rows not yet pruned, bytes.
@@ -244,13 +253,17 @@ impl Tenant {
 
     /// The number of keys that exist.
     pub fn keys(&self) -> usize {
-        self.mvcc.read().keys()
+        self.mvcc.read().summary().keys
     }
 
     /// The number of keys in a range that the index has, including deleted ones that are not pruned
-    /// yet. A read of an old revision may visit all of them.
+    /// yet. A read of an old revision may visit all of them. If the index is not loaded, this is an
+    /// upper bound.
     pub fn stored_keys(&self, keys: &KeyRange) -> u64 {
-        self.mvcc.read().view().stored_keys(read::span(keys))
+        match &*self.mvcc.read() {
+            Index::Loaded(mvcc) => mvcc.view().stored_keys(read::span(keys)),
+            Index::Unloaded(summary) => summary.versions as u64,
+        }
     }
 
     /// The quota in bytes; `None` means no limit.
@@ -394,11 +407,20 @@ impl Tenant {
     /// ([`crate::Machine::drop_rows`]) before the next call. Only one thread may do this.
     pub fn prune(&self, max: usize) -> (Vec<Revision>, bool) {
         let _alone = self.pruning.lock();
-        let mut mvcc = self.mvcc.write();
-        let pruned = mvcc.prune(max);
+        let mut index = self.mvcc.write();
         self.pruned_after
             .store(self.replaced.load(Ordering::Relaxed), Ordering::Relaxed);
-        drop(mvcc);
+        let Index::Loaded(mvcc) = &mut *index else {
+            // Only pruned indexes are unloaded.
+            return (Vec::new(), true);
+        };
+        let pruned = mvcc.prune(max);
+        if !pruned.dropped.is_empty() {
+            self.index_use
+                .has_pruned_rows
+                .store(true, Ordering::Relaxed);
+        }
+        drop(index);
         (pruned.dropped, pruned.done)
     }
 }

@@ -3,6 +3,7 @@
 use crate::answer::{RangeAnswer, Refusal, TxnAnswer};
 use crate::command::Command;
 use crate::committed::CommittedRows;
+use crate::index::Indexes;
 use crate::lease_reservation::LeaseReservation;
 use crate::lease_shares::LeaseTotals;
 use crate::machine::{ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads, check_deletes};
@@ -30,6 +31,7 @@ const COMPARED_BYTES_MAX: u64 = 64 << 20;
 /// All tenants of one raft group, with the store behind them.
 pub struct Tenants {
     pub(crate) store: Arc<Store>,
+    pub(crate) indexes: Arc<Indexes>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) by_id: RwLock<HashMap<TenantId, Arc<Tenant>>>,
     pub(crate) registry: RwLock<Registry>,
@@ -136,7 +138,7 @@ impl Tenants {
     ) -> Result<RangeAnswer, Refusal> {
         if read::needs_rows(range) || is_long(range) {
             return of_the_present(range.revision <= 0, || {
-                self.read_in(tenant.id, &self.snapshot(tenant), range, most)
+                self.read_in(tenant.id, &self.snapshot(tenant)?, range, most)
             });
         }
         // Short reads use no snapshot, which would make the next writes copy the nodes that they
@@ -144,7 +146,7 @@ impl Tenants {
         of_the_present(range.revision <= 0, || {
             let rows = self.committed_within(tenant.id, most);
             let selection = {
-                let mvcc = tenant.mvcc.read();
+                let mvcc = tenant.index()?;
                 let at = read::revision_to_read(range, mvcc.view())?;
                 read::select(mvcc.view(), &rows, range, at)?
             };
@@ -155,8 +157,11 @@ impl Tenants {
     }
 
     /// A snapshot of a tenant's current index, for reads in several steps.
-    pub fn snapshot(&self, tenant: &Tenant) -> Snapshot {
-        tenant.mvcc.read().snapshot()
+    ///
+    /// # Errors
+    /// [`Refusal::Storage`] if the index cannot be loaded.
+    pub fn snapshot(&self, tenant: &Tenant) -> Result<Snapshot, Refusal> {
+        Ok(tenant.index()?.snapshot())
     }
 
     /// Reads a range in a snapshot. Fails with [`Refusal::Compacted`] if rows that it needs were
@@ -213,7 +218,7 @@ impl Tenants {
         let compared = self.committed_within(tenant.id, COMPARED_BYTES_MAX);
         let oldest = txn.oldest_revision_read();
         of_the_present(oldest.is_none(), || {
-            let snapshot = self.snapshot(tenant);
+            let snapshot = self.snapshot(tenant)?;
             let rows = self.committed_within(tenant.id, most);
             let answer = txn::read_only(snapshot.view(), &compared, &rows, txn);
             self.explain(tenant.id, oldest.unwrap_or(snapshot.revision()), answer)
@@ -247,7 +252,7 @@ impl Tenants {
     /// # Errors
     /// [`Refusal::TooManyReads`]
     pub fn check_admitted_reads(&self, tenant: &Tenant, txn: &Txn) -> Result<(), Refusal> {
-        check_admitted_reads(tenant.mvcc.read().view(), txn)
+        check_admitted_reads(tenant.index()?.view(), txn)
     }
 
     /// The bytes of the values that a command writes again, because its puts keep them. They are
@@ -258,7 +263,9 @@ impl Tenants {
             return 0;
         }
         let revisions: Vec<Revision> = {
-            let mvcc = tenant.mvcc.read();
+            let Ok(mvcc) = tenant.index() else {
+                return ENTRY_KEPT_BYTES_MAX;
+            };
             let found = keys.iter().filter_map(|key| mvcc.view().get(key));
             found.map(|version| version.modified).collect()
         };

@@ -14,6 +14,7 @@ fn a_client_cannot_raise_alarms_without_end() {
     let (store, opened) = Store::open(dir.path(), StoreOptions::default()).unwrap();
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(10_000),
         lease_ownership: false,
         founding: Vec::new(),

@@ -41,6 +41,7 @@ fn a_read_of_the_present_never_fails_however_fast_the_past_goes_away() {
     let (store, opened) = Store::open(dir.path(), options).unwrap();
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(300_000),
         lease_ownership: false,
         founding: Vec::new(),

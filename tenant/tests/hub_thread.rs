@@ -193,6 +193,7 @@ fn nothing_is_lost_or_doubled_whatever_the_timing() {
     let (store, opened) = Store::open(dir.path(), options).unwrap();
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(300_000),
         lease_ownership: false,
         founding: Vec::new(),

@@ -32,6 +32,7 @@ fn member() -> Member {
 fn options(founding: Vec<Member>) -> MachineOptions {
     MachineOptions {
         quota_bytes: None,
+        index_bytes_max: u64::MAX,
         lease_checkpoint_interval: Millis(300_000),
         lease_ownership: false,
         founding,
@@ -359,7 +360,7 @@ fn read(kind: usize, tenants: &holdfast_tenant::Tenants, tenant: &Tenant) {
         1 => check_rows(tenants.range(tenant, &range(KeyRange::All, 0)).unwrap()),
         // Reads in several steps at one revision: complete, or compacted.
         2 => {
-            let snapshot = tenants.snapshot(tenant);
+            let snapshot = tenants.snapshot(tenant).unwrap();
             let mut found = Vec::new();
             for key in 0..KEYS {
                 let piece = range(point(&format!("k{key:02}")), snapshot.revision());

@@ -387,7 +387,7 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
             }
             Step::Hold(at) => {
                 let tenant = node.tenant(TENANTS[at]);
-                let snapshot = node.machine().tenants().snapshot(&tenant);
+                let snapshot = node.machine().tenants().snapshot(&tenant).unwrap();
                 held = Some((at, snapshot, models[at].clone()));
             }
         }

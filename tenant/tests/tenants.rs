@@ -6,8 +6,8 @@ mod group;
 use bytes::Bytes;
 use group::{Group, founder};
 use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
-use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;
+use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use holdfast_tenant::request::{Order, Put, Range, RevisionFilter};
 use holdfast_tenant::{
     Answer, Command, Refusal, TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode,
@@ -168,8 +168,8 @@ fn the_data_of_a_removed_tenant_vanishes() {
     let of = |group: &Group, id: TenantId| {
         let all = group.snapshot().into_iter();
         let found = all.filter(|change| match change {
-            holdfast_storage::Change::PutRow(tenant, _) => *tenant == id,
-            holdfast_storage::Change::PutMeta(key, _) => {
+            Change::PutRow(tenant, _) => *tenant == id,
+            Change::PutMeta(key, _) => {
                 b"rclauo".contains(&key[0]) && key[1..5] == id.0.to_be_bytes()
             }
             other => panic!("{other:?}"),
@@ -254,4 +254,56 @@ fn leases_of_all_tenants_get_owners_at_once() {
         }
         group.restart(&[]);
     }
+}
+
+#[test]
+fn an_index_is_loaded_only_for_commands_that_need_it() {
+    let mut group = Group::found(&[founder(1)]);
+    let a = made(&mut group, "a");
+    let apply = |group: &mut Group, command| group.apply_by(a, &Caller::Server, &command);
+    let tenant = group.machine().tenants().get(a).unwrap();
+    apply(&mut group, Command::LeaseGrant { id: 1, ttl: 9 }).unwrap();
+    for command in [put("k", 0), put("k", 0), put("leased", 1)] {
+        apply(&mut group, command).unwrap();
+    }
+    apply(&mut group, Command::Compact { revision: 4 }).unwrap();
+    assert!(group.machine().unload_index(&tenant).is_none());
+    let (dropped, _) = tenant.prune(10);
+    assert!(group.machine().unload_index(&tenant).is_none());
+    group.machine().drop_rows(&tenant, dropped, 0);
+    let pin = tenant.pin_index();
+    assert!(group.machine().unload_index(&tenant).is_none());
+    drop(pin);
+    assert!(group.machine().unload_index(&tenant).is_some());
+
+    apply(&mut group, Command::LeaseGrant { id: 2, ttl: 9 }).unwrap();
+    apply(&mut group, Command::LeaseCheckpoint(vec![(1, 5)])).unwrap();
+    apply(&mut group, Command::LeaseRevoke { id: 2 }).unwrap();
+    let repeated = apply(&mut group, Command::Compact { revision: 4 });
+    assert_eq!(repeated, Err(Refusal::Compacted));
+    assert_eq!((tenant.revision(), tenant.keys()), (4, 2));
+    assert!(!tenant.is_index_loaded());
+    apply(&mut group, Command::LeaseRevoke { id: 1 }).unwrap();
+    assert_eq!(keys(&mut group, a), ["k"]);
+}
+
+#[test]
+fn an_index_whose_rows_are_missing_is_an_error() {
+    let mut group = Group::found(&[founder(1)]);
+    let a = made(&mut group, "a");
+    group.apply_by(a, &Caller::Server, &put("k", 0)).unwrap();
+    let machine = group.machine();
+    let (tenant, position) = (machine.tenants().get(a).unwrap(), machine.position());
+    machine.unload_index(&tenant).unwrap();
+    let lost = vec![Change::DropRow(a, Revision::first(2))];
+    machine.tenants().store().stage(position, lost);
+    assert!(matches!(tenant.load_index(), Err(Refusal::Storage(_))));
+    let mut entry = Vec::new();
+    put("k", 0).encode(a, &Caller::Server, &mut entry);
+    let next = LogPosition {
+        index: position.index + 1,
+        ..position
+    };
+    let applied = machine.apply(next, entry.into(), Millis(0), &mut Vec::new());
+    assert!(applied.is_err());
 }

@@ -41,6 +41,7 @@ impl Directory {
         } = beginning;
         let options = MachineOptions {
             quota_bytes: config.quota_backend_bytes,
+            index_bytes_max: crate::idle_tenants::index_bytes_max(config),
             lease_checkpoint_interval: LEASE_CHECKPOINT_INTERVAL,
             lease_ownership: identity.profile == Profile::Strict,
             founding,

@@ -9,7 +9,7 @@ use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::audit::Entry;
-use holdfast_tenant::TenantError;
+use holdfast_tenant::{IndexPin, TenantError};
 use prost::Message;
 use std::future::Future;
 use std::sync::{Arc, LazyLock};
@@ -53,6 +53,7 @@ pub(super) struct Call<'a> {
     wants_leader: bool,
     /// Whether learners serve the call, too.
     for_learners: bool,
+    index_pin: Option<IndexPin<'a>>,
     entry: Entry,
 }
 
@@ -163,6 +164,7 @@ impl Connection {
                 .get("hasleader")
                 .is_some_and(|value| value == "true"),
             for_learners: matches!(rpc, Rpc::Status | Rpc::Snapshot),
+            index_pin: self.pin_index(rpc),
             entry,
         }
     }
@@ -248,6 +250,12 @@ impl Call<'_> {
         }
         if self.wants_leader && !node.has_leader_soon().await {
             return Err(status::failed(Failure::NoLeader));
+        }
+        if self.index_pin.is_some()
+            && !self.connection.tenant.is_index_loaded()
+            && self.counts_for_tenant()
+        {
+            super::boxed(self.connection.load_index()).await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ mod call;
 mod cluster;
 mod dispatch;
 mod health;
+mod index_load;
 mod keep_alive;
 mod kv;
 mod lease;

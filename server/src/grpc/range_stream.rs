@@ -85,7 +85,7 @@ impl Pages {
         is_short: bool,
     ) -> Result<Pages, Refusal> {
         let node = connection.node();
-        let snapshot = node.tenants.snapshot(&connection.tenant);
+        let snapshot = node.tenants.snapshot(&connection.tenant)?;
         let count = Range {
             count_only: true,
             ..range.clone()
@@ -187,7 +187,7 @@ impl Pages {
             .map_or(self.page_keys, |left| left.min(self.page_keys));
         // A newer snapshot also contains this revision; later changes do not affect the result.
         let kept = self.snapshot.lock().clone();
-        let snapshot = kept.unwrap_or_else(|| tenants.snapshot(&connection.tenant));
+        let snapshot = kept.map_or_else(|| tenants.snapshot(&connection.tenant), Ok)?;
         let target = connection.node().config.max_request_bytes;
         let answer = loop {
             // A single row is always allowed, regardless of its length.

@@ -1,15 +1,16 @@
 //! The essential threads of a node; if one fails, the process stops. Their names are `hf-raft`,
-//! `hf-apply`, `hf-spares`, `hf-compact`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
+//! `hf-apply`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
 
 use super::{AnyError, chain};
 use crate::compaction::remove_compacted;
+use crate::idle_tenants::unload_indexes;
 use crate::persister::Persister;
 use crate::spare_segments;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;
 use holdfast_tenant::watch::{Hub, Message};
 use holdfast_threads::{Priority, lower_thread_priority};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -25,6 +26,8 @@ pub(super) struct CoreThreads {
     threads: Vec<CoreThread>,
     persisting: CoreThread,
     persister: Arc<Persister>,
+    /// Dropped to stop `hf-unload`.
+    stop_unloading: mpsc::Sender<()>,
 }
 
 impl CoreThreads {
@@ -38,6 +41,7 @@ impl CoreThreads {
         let (raft, applying) = (node.group.clone(), node.group.clone());
         let (spares, compacting, persisting) = (node.clone(), node.clone(), node.clone());
         let slow_lane = hub.slow_lane();
+        let (unloading, (stop_unloading, stop)) = (node.clone(), mpsc::channel());
         let threads = vec![
             spawn("raft", failed, move || Ok(raft.run()?))?,
             spawn("apply", failed, move || {
@@ -49,6 +53,10 @@ impl CoreThreads {
             })?,
             spawn("compact", failed, move || {
                 remove_compacted(&compacting);
+                Ok(())
+            })?,
+            spawn("unload", failed, move || {
+                unload_indexes(&unloading, &stop);
                 Ok(())
             })?,
             spawn("watch", failed, move || {
@@ -70,12 +78,14 @@ impl CoreThreads {
             threads,
             persisting,
             persister,
+            stop_unloading,
         })
     }
 
     /// Stops the threads. Returns `outcome` if it is an error, otherwise the first error of a
     /// thread.
     pub(super) fn stop(self, node: &Node, outcome: Result<(), AnyError>) -> Result<(), AnyError> {
+        drop(self.stop_unloading);
         node.group.stop();
         node.compaction.stop();
         node.group.spares().end_waiting();

@@ -58,7 +58,7 @@ pub(crate) fn check_deletes(
     }
     let mut work = Deletes::default();
     {
-        let mvcc = tenant.mvcc.read();
+        let mvcc = tenant.index()?;
         match command {
             Command::Put(put) => work.put(put),
             Command::DeleteRange(delete) => work.delete(mvcc.view(), delete),
@@ -126,6 +126,10 @@ impl Machine {
     /// several times. Takes a few nanoseconds for a command with one key, and less than applying it
     /// for any other.
     pub fn cost(&self, entry: &Bytes) -> u64 {
+        if !self.indexes_to_load(entry).is_empty() {
+            // Loading waits for the disk, which the thread that drives raft must not.
+            return u64::MAX;
+        }
         let mut cost = 0_u64;
         let mut at = 0;
         while let Some(length) = entry.get(at..).and_then(Command::length_if_short) {
@@ -157,8 +161,10 @@ impl Tenant {
     /// The same as [`Machine::cost`], for one command.
     pub fn cost_of(&self, command: &Command) -> u64 {
         match command {
-            Command::DeleteRange(delete) => of_delete(self.mvcc.read().view(), delete),
-            Command::Txn(txn) => of_txn(self.mvcc.read().view(), txn),
+            Command::DeleteRange(delete) => self
+                .index()
+                .map_or(1, |mvcc| of_delete(mvcc.view(), delete)),
+            Command::Txn(txn) => self.index().map_or(1, |mvcc| of_txn(mvcc.view(), txn)),
             Command::LeaseRevoke { id } => 1 + self.leases.lock().key_count(*id) as u64,
             _ => 1,
         }

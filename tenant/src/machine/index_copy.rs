@@ -4,6 +4,7 @@
 
 use super::{ApplyError, Machine, Outcome};
 use crate::command::Command;
+use crate::index::Index;
 use crate::state::Tenant;
 use crate::watch::Message;
 use bytes::Bytes;
@@ -38,6 +39,7 @@ impl Machine {
         now: Millis,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), ApplyError> {
+        self.load_indexes(&entry)?;
         let tenants = self.tenants.clone();
         let all: Vec<Arc<Tenant>> = Command::tenants_of(&entry)
             .into_iter()
@@ -47,7 +49,7 @@ impl Machine {
             all.iter().map(|tenant| tenant.pruning.lock()).collect();
         self.copies = all
             .iter()
-            .map(|tenant| (tenant.id, index_copy(tenant)))
+            .filter_map(|tenant| Some((tenant.id, index_copy(tenant)?)))
             .collect();
         let touched = self.commands(position, entry, now, outcomes);
         let mut changed = std::mem::take(&mut self.copies);
@@ -69,9 +71,13 @@ impl Machine {
 
     /// Replaces a tenant's index, and leaves the old one in `copy`.
     fn replace_index(&mut self, tenant: &Tenant, copy: &mut IndexCopy) {
-        let mut mvcc = tenant.mvcc.write();
+        let mut index = tenant.mvcc.write();
+        // Indexes are unloaded only between entries.
+        let Index::Loaded(mvcc) = &mut *index else {
+            return;
+        };
         let has_changed = mvcc.revision() != copy.mvcc.revision();
-        std::mem::swap(&mut *mvcc, &mut copy.mvcc);
+        std::mem::swap(mvcc, &mut copy.mvcc);
         // Counted while the index is locked, as when a transaction is applied in place.
         let is_watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
         if has_changed && is_watched && !copy.is_watched {
@@ -85,12 +91,13 @@ impl Machine {
     }
 }
 
-fn index_copy(tenant: &Arc<Tenant>) -> IndexCopy {
-    let mvcc = tenant.mvcc.read();
-    IndexCopy {
-        mvcc: mvcc.fork(),
+/// `None` if the index is not loaded. The entry then does not need it.
+fn index_copy(tenant: &Arc<Tenant>) -> Option<IndexCopy> {
+    let index = tenant.mvcc.read();
+    Some(IndexCopy {
+        mvcc: index.loaded()?.fork(),
         is_watched: tenant.watch_streams.load(Ordering::SeqCst) > 0,
-    }
+    })
 }
 
 /// By tenant.

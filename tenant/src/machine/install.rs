@@ -112,9 +112,11 @@ impl Machine {
             return Err(InstallFault::NoMembers);
         }
         let applying = tenants.applying.write();
+        let installing = tenants.indexes.installing.write();
         tenants.store.install(store)?;
         // From here on nothing can fail.
         let replaced = self.replace(&tenants, state);
+        drop(installing);
         self.position = position;
         self.tenants.inbox.push_all(self.messages.drain(..));
         // Set after the inbox has the messages, as for applied entries.
@@ -144,6 +146,7 @@ impl Machine {
         let mut gone: Vec<TenantId> = tenants.by_id.read().keys().copied().collect();
         let mut replaced = Vec::new();
         for (id, state) in state.tenants {
+            self.has_unloaded |= state.mvcc.loaded().is_none();
             gone.retain(|other| *other != id);
             let Some(record) = registry.get(id) else {
                 continue;

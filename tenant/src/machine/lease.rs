@@ -50,6 +50,11 @@ impl Machine {
         drop(leases);
         self.changes
             .push(Change::DropMeta(lease_key(tenant.id, id)));
+        if keys.is_empty() {
+            // The index may not be loaded.
+            let revision = self.revision(tenant);
+            return Ok(Answer::LeaseRevoked { revision });
+        }
         self.write(tenant, |execution| {
             for key in keys {
                 execution.delete(&DeleteRange {

@@ -15,6 +15,7 @@ mod members;
 mod records;
 mod restore;
 mod tenants;
+mod unload;
 
 pub use install::{IncomingState, InstallFault};
 pub use members::found_anew;
@@ -81,6 +82,9 @@ pub enum ApplyError {
 pub struct MachineOptions {
     /// Maximum logical bytes of a tenant; `None` means no limit.
     pub quota_bytes: Option<u64>,
+    /// The memory for indexes. Of a state that is read from a store, those beyond it are unloaded
+    /// at once.
+    pub index_bytes_max: u64,
     /// How often the remaining time of long leases is checkpointed.
     pub lease_checkpoint_interval: Millis,
     /// Whether leases belong to their creators: others may not use one that has no keys. The
@@ -111,6 +115,8 @@ pub struct Machine {
     /// The indexes that the current entry changes, if it is applied to copies: see
     /// [`Machine::apply_to_copy`].
     copies: IndexCopies,
+    /// Whether any index was ever unloaded. Until then, entries are not checked for such indexes.
+    has_unloaded: bool,
     /// See [`Machine::keep_answers`].
     keeps_answers: bool,
     /// Bytes of the values that the current entry has kept so far: see [`ENTRY_KEPT_BYTES_MAX`].
@@ -165,6 +171,7 @@ impl Machine {
         now: Millis,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), ApplyError> {
+        self.load_indexes(&entry)?;
         let tenants = self.tenants.clone();
         let applying = tenants.applying.write();
         let touched = self.commands(position, entry, now, outcomes)?;
@@ -226,6 +233,10 @@ impl Machine {
             .collect();
         self.tenants.store.stage(self.position, changes);
         tenant.space.remove(&bytes);
+        tenant
+            .index_use
+            .has_pruned_rows
+            .store(false, Ordering::Relaxed);
         let _ = tenant
             .bytes
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |size| {
@@ -391,6 +402,7 @@ impl Machine {
         tenant: &Tenant,
         run: impl FnOnce(&mut Execution<'_, '_>) -> Outcome,
     ) -> Outcome {
+        tenant.index_use.note();
         let mut in_place;
         let (mvcc, mut leases, watched) = match self.copies.get_mut(&tenant.id) {
             Some(copy) => (
@@ -402,7 +414,7 @@ impl Machine {
                 in_place = tenant.mvcc.write();
                 let leases = Leases::Held(tenant.leases.lock());
                 let watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
-                (&mut *in_place, leases, watched)
+                (in_place.loaded_mut()?, leases, watched)
             }
         };
         let mut events: Vec<Event> = Vec::new();
@@ -440,9 +452,13 @@ impl Machine {
 
     fn compact(&mut self, tenant: &Tenant, revision: i64) -> Outcome {
         use holdfast_storage::mvcc::CompactError;
+        if revision <= tenant.compacted() {
+            // Auto-compaction repeats this for idle tenants, whose index may not be loaded.
+            return Err(Refusal::Compacted);
+        }
         let compacted = match self.copies.get_mut(&tenant.id) {
             Some(copy) => copy.mvcc.compact(revision),
-            None => tenant.mvcc.write().compact(revision),
+            None => tenant.mvcc.write().loaded_mut()?.compact(revision),
         };
         compacted.map_err(|error| match error {
             CompactError::Compacted => Refusal::Compacted,

@@ -8,10 +8,11 @@ use super::records::{
 };
 use super::{Machine, MachineOptions};
 use crate::answer::{Alarm, AlarmKind};
+use crate::index::{Index, Indexes, build_index};
 use crate::membership::{Membership, MembershipFault};
 use crate::registry::{FORMER_NAME, LAST_TENANT, LIMITS, Registry, TENANT};
-use crate::space::RowBytes;
-use crate::state::{ROW_OVERHEAD_BYTES, Tenant, TenantState, alarm_bit};
+
+use crate::state::{Tenant, TenantState, alarm_bit};
 use crate::tenants::Tenants;
 use crate::token_key::TokenKeyRecord;
 use crate::watch::Inbox;
@@ -19,7 +20,6 @@ use bytes::Bytes;
 use holdfast_auth::AuthState;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::{LeaseTable, Millis};
-use holdfast_storage::mvcc::{Mvcc, RowHeader};
 use holdfast_storage::{LogPosition, TenantId};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeSet, HashMap};
@@ -75,6 +75,7 @@ impl Machine {
         let (registry, purged) = restore_registry(&view)?;
         let tenants = Arc::new(Tenants {
             store: store.clone(),
+            indexes: Arc::new(Indexes::new(&store)),
             inbox: Arc::new(Inbox::default()),
             token_keys: RwLock::new(Arc::new(restore_token_keys(&view)?)),
             members: RwLock::new(Arc::new(members)),
@@ -86,8 +87,10 @@ impl Machine {
             auth_changes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),
         });
+        let (mut index_bytes, mut has_unloaded) = (0, false);
         for (id, record) in registry.iter() {
-            let state = restore_tenant(&view, id, &options, now)?;
+            let state = restore_tenant(&view, id, &options, now, &mut index_bytes)?;
+            has_unloaded |= state.mvcc.loaded().is_none();
             let limits = registry.limits_of(id, record, options.quota_bytes);
             let tenant = Tenant::new(id, record, &limits, state, &options, &tenants);
             tenants.by_id.write().insert(id, Arc::new(tenant));
@@ -113,6 +116,7 @@ impl Machine {
             transactions: Vec::new(),
             messages: Vec::new(),
             copies: IndexCopies::new(),
+            has_unloaded,
             keeps_answers: true,
             kept_bytes: 0,
         })
@@ -140,8 +144,12 @@ impl StoredState {
     ) -> Result<StoredState, RestoreError> {
         let (registry, purged) = restore_registry(view)?;
         let mut tenants = Vec::with_capacity(registry.iter().len());
+        let mut index_bytes = 0;
         for (id, _) in registry.iter() {
-            tenants.push((id, restore_tenant(view, id, options, now)?));
+            tenants.push((
+                id,
+                restore_tenant(view, id, options, now, &mut index_bytes)?,
+            ));
         }
         Ok(StoredState {
             members: stored_members(view)?,
@@ -231,36 +239,22 @@ fn restore_registry(store: &StoreView) -> Result<(Registry, Vec<TenantId>), Rest
     Ok((registry, with_data.into_iter().collect()))
 }
 
+/// `index_bytes` sums up the indexes that stay loaded. The others are built, too: that validates the
+/// rows, and finds the keys of the leases.
 fn restore_tenant(
     store: &StoreView,
     id: TenantId,
     options: &MachineOptions,
     now: Millis,
+    index_bytes: &mut u64,
 ) -> Result<TenantState, RestoreError> {
-    let rows_fault = |source| RestoreError::Rows { tenant: id, source };
     let compacted = stored_revision(store, COMPACTED, id)?.unwrap_or(-1);
     let revision = stored_revision(store, REVISION, id)?
         .unwrap_or(1)
         .max(compacted)
         .max(1);
-    let mut restore = Mvcc::restore(revision, compacted);
-    let mut bytes = RowBytes::default();
-    for header in store.row_headers(id) {
-        let header = header?;
-        let size = ROW_OVERHEAD_BYTES + header.key.len() as u64 + header.value_bytes;
-        bytes.add(header.writer, size);
-        restore
-            .row(RowHeader {
-                revision: header.revision,
-                key: &header.key,
-                create_revision: header.create_revision,
-                version: header.version,
-                lease: header.lease,
-                tombstone: header.tombstone,
-            })
-            .map_err(rows_fault)?;
-    }
-    let mvcc = restore.finish().map_err(rows_fault)?;
+
+    let (mvcc, bytes) = build_index(id, revision, compacted, store.row_headers(id))?;
     let mut leases = LeaseTable::new(options.lease_checkpoint_interval);
     for (key, value) in store.meta(&record_key(LEASE, id, &[]))? {
         let lease = key
@@ -280,6 +274,11 @@ fn restore_tenant(
             }
         }
     }
+    let mut mvcc = Index::Loaded(mvcc);
+    if id != TenantId::DEFAULT && *index_bytes + mvcc.memory_bytes() > options.index_bytes_max {
+        mvcc.unload(bytes.total);
+    }
+    *index_bytes += mvcc.memory_bytes();
     let auth = restore_auth(store, id)?;
     let mut alarms = BTreeSet::new();
     for (key, _) in store.meta(&record_key(ALARM, id, &[]))? {

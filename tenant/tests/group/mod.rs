@@ -30,6 +30,7 @@ pub(crate) fn open(dir: &Path, founding: &[Member]) -> Result<Machine, RestoreEr
     let (store, opened) = Store::open(dir, options).unwrap();
     let options = MachineOptions {
         quota_bytes: None,
+        index_bytes_max: 0,
         lease_checkpoint_interval: Millis(300_000),
         lease_ownership: false,
         founding: founding.to_vec(),

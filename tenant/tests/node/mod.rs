@@ -24,6 +24,7 @@ pub(crate) fn store_options() -> StoreOptions {
 pub(crate) fn machine_options(lease_ownership: bool) -> MachineOptions {
     MachineOptions {
         quota_bytes: None,
+        index_bytes_max: 0,
         lease_checkpoint_interval: Millis(300_000),
         lease_ownership,
         founding: Vec::new(),

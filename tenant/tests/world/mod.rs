@@ -119,6 +119,7 @@ impl World {
         let (store, opened) = Store::in_memory(&MemoryStore::default(), options).unwrap();
         let options = MachineOptions {
             quota_bytes: None,
+            index_bytes_max: u64::MAX,
             lease_checkpoint_interval: Millis(300_000),
             lease_ownership: false,
             founding: Vec::new(),

@@ -8,6 +8,7 @@
 
 mod administrators;
 mod hostnames;
+mod idle;
 mod isolation;
 mod leases;
 mod life_cycle;

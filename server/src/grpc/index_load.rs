@@ -1,0 +1,42 @@
+//! Loads the index of a tenant that was idle, off the connections' runtime.
+
+use super::{Connection, off_runtime};
+use holdfast_api::status;
+use holdfast_metrics::Rpc;
+use holdfast_storage::TenantId;
+use holdfast_tenant::IndexPin;
+use tonic::Status;
+
+impl Connection {
+    /// Keeps the index from being unloaded during a call. `None` if the RPC does not need the
+    /// index, and for `default`, which is always loaded.
+    pub(super) fn pin_index(&self, rpc: Rpc) -> Option<IndexPin<'_>> {
+        let needs_index = matches!(
+            rpc,
+            Rpc::Range
+                | Rpc::RangeStream
+                | Rpc::Put
+                | Rpc::DeleteRange
+                | Rpc::Txn
+                | Rpc::Compact
+                | Rpc::Watch
+                | Rpc::LeaseRevoke
+        );
+        (needs_index && self.tenant.id != TenantId::DEFAULT).then(|| self.tenant.pin_index())
+    }
+
+    /// Waits until the index is loaded.
+    pub(super) async fn load_index(&self) -> Result<(), Status> {
+        let loading = self.traffic.index_load.clone().lock_owned().await;
+        if self.tenant.is_index_loaded() {
+            return Ok(());
+        }
+        let tenant = self.tenant.clone();
+        let loaded = off_runtime(move || {
+            // Held to the end, even if the client cancels its call.
+            let _loading = loading;
+            tenant.load_index()
+        });
+        loaded.await?.map_err(|refusal| status::refused(&refusal))
+    }
+}
