@@ -11,6 +11,12 @@ use std::time::Duration;
 /// many. A limit falls when others arrive, and the user's requests must not fail for that.
 const RESOURCE_PARTS: u64 = 256;
 
+/// For the same reason, one user may hold more than its tenant's limit. The tenant's other users
+/// then still get one part in this many of the pool each.
+const SMALL_USER_PARTS: u64 = 128;
+/// That ends when only one part in this many is free: a tenant can create many users.
+const LAST_FREE_PARTS: u64 = 32;
+
 /// What an account holds, with all accounts below it. Changes only under the lock of the pool.
 #[derive(Default)]
 pub struct Holdings {
@@ -125,11 +131,13 @@ impl Account {
         let tenants = all.level(pool, capacity, of_tenant.in_pool(pool));
         let tenant = tenants.limit(self.tenant.weight());
         let users = of_tenant.level(pool, tenant, of_user.in_pool(pool));
-        let user = users.limit(self.node.weight());
+        let free = capacity.saturating_sub(all.in_pool(pool));
+        let spare = free.saturating_sub(capacity / LAST_FREE_PARTS);
+        let small = (capacity / SMALL_USER_PARTS).min(of_user.in_pool(pool) + spare / 2);
+        let user = users.limit(self.node.weight()).max(small);
         let own = of_user.of(resource) * resource.size();
         let mut most = user;
         if pool == Pool::Memory {
-            let free = capacity.saturating_sub(all.in_pool(pool));
             let least = (user / RESOURCE_PARTS).min(own + free / 2);
             let resources = of_user.level(pool, user, own);
             most = resources.limit(Weight::DEFAULT).max(least);

@@ -286,7 +286,7 @@ fn one_user_gets_most_and_many_greedy_ones_leave_room() {
     };
     let held: Vec<Charge> = (0..30).map(greedy).collect();
     assert!(held[0].amount() > CAPACITY * 3 / 4);
-    assert!(held[29].amount() > CAPACITY / 4_000);
+    assert!(held[29].amount() > CAPACITY / 8_000);
 }
 
 #[test]
@@ -345,4 +345,16 @@ fn units_beyond_the_limit_are_paid_for_by_waiting() {
     let modest = (0..100).map(|_| user_of(&tenant));
     let served = modest.filter(|user| user.check_rate().map(|()| user.spend(50)).is_ok());
     assert_eq!(served.count(), 3);
+}
+
+#[test]
+fn a_user_has_room_although_its_tenant_is_above_a_limit_that_has_fallen() {
+    let ledger = ledger();
+    let tenants = [(); 2].map(|()| TenantAccount::new(ledger.clone()));
+    let _held = tenants.each_ref().map(|tenant| {
+        let user = user_of(tenant);
+        user.try_take(Resource::Connections, user.limit(Resource::Connections))
+            .unwrap()
+    });
+    assert!(user_of(&tenants[0]).has_room(Resource::Connections, CAPACITY / 200));
 }
