@@ -266,7 +266,7 @@ impl Accounts {
             });
         }
         *self.reviewed.lock() = (sums, now);
-        let indexes = 0_u64.min(self.memory_bytes / 4);
+        let indexes = tenants.index_bytes().min(self.memory_bytes / 4);
         self.ledger
             .set_capacity(Pool::Memory, self.memory_bytes - indexes);
     }

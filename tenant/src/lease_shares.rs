@@ -5,7 +5,7 @@ use crate::registry::TenantLimit;
 use crate::state::Tenant;
 use bytes::Bytes;
 use holdfast_accounts::{Threshold, Weight};
-use holdfast_auth::Caller;
+use holdfast_auth::{Caller, UserId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,8 +102,10 @@ impl Drop for GrantReservation {
 impl Tenant {
     /// The weights of this tenant and of an owner ([`Caller::owner`], or empty), for the shares of
     /// leases and for their expiry. It is called without any lock of the tenant.
-    pub(crate) fn lease_weights(&self, _owner: &[u8]) -> (Weight, Weight) {
-        (Weight::DEFAULT, Weight::DEFAULT)
+    pub(crate) fn lease_weights(&self, owner: &[u8]) -> (Weight, Weight) {
+        let user = UserId::of_owner(owner).map(|id| Caller::User { id, token: None });
+        let own = user.and_then(|user| self.auth().limits_of(&user).weight);
+        (Weight::of(self.limit(TenantLimit::Weight)), Weight::of(own))
     }
 
     /// How many leases a caller has. Anonymous callers have those without an owner.

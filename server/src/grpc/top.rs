@@ -131,6 +131,6 @@ fn usage(entry: &Entry, tenant: Option<&Tenant>, tenant_name: &str) -> pb::Accou
         memory_bytes: held.in_pool(Pool::Memory),
         streams: held.of(Resource::Streams) + held.of(Resource::KeepAliveStreams),
         watches: held.of(Resource::Watches),
-        leases: of_owner.map_or(0, |tenant| tenant.lease_count()) as u64,
+        leases: of_owner.map_or(0, |tenant| tenant.lease_count_of(&entry.caller)) as u64,
     }
 }
