@@ -86,6 +86,9 @@ pub enum AuthChange {
         /// The new values.
         changes: LimitChanges,
     },
+    /// From now on the tenant's rows name their writers. Older builds cannot read such rows, so a
+    /// member proposes this only when a user with a quota writes. It cannot be undone.
+    RecordWriters,
     /// Replace a hash after a successful login, for example an imported bcrypt hash. Has no effect
     /// if the password changed since, and does not count as a change of the user.
     UpgradePassword {
@@ -119,6 +122,7 @@ impl RequiredAccess for AuthChange {
             | AuthChange::RoleRevokePermission { .. }
             | AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
+            | AuthChange::RecordWriters
             | AuthChange::UpgradePassword { .. } => RequiredRole::Admin,
         }
     }
@@ -163,7 +167,7 @@ pub enum Affected {
 }
 
 /// A write to the store. The first byte of the key is the type of the record: `s` settings, `u`
-/// user, `r` role.
+/// user, `r` role, `w` writers.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RecordChange {
     /// Write this key and value.

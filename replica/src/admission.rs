@@ -83,7 +83,8 @@ fn is_of_member(command: &Command, from: u64) -> bool {
         Command::MemberPublish { id, .. } | Command::MemberKey { id, .. } => *id == from,
         Command::PublishTokenKey { key, .. } => key.member == from,
         Command::RaiseAlarm(alarm) => alarm.member == from,
-        Command::Compact { .. } | Command::Auth(AuthChange::UpgradePassword { .. }) => true,
+        Command::Compact { .. }
+        | Command::Auth(AuthChange::UpgradePassword { .. } | AuthChange::RecordWriters) => true,
         _ => false,
     }
 }
@@ -122,6 +123,7 @@ pub fn security_change(command: &Command) -> Option<String> {
             }
             AuthChange::UserSetLimits { name, .. } => format!("change the limits of user {name:?}"),
             AuthChange::RoleSetLimits { name, .. } => format!("change the limits of role {name:?}"),
+            AuthChange::RecordWriters => return None,
             AuthChange::UpgradePassword { user, .. } => {
                 format!("replace the password hash of user {}", user.0)
             }

@@ -38,6 +38,11 @@ impl AuthState {
             AuthChange::RoleRevokePermission { role, keys } => self.role_revoke(role, keys),
             AuthChange::UserSetLimits { name, changes } => self.user_set_limits(name, changes),
             AuthChange::RoleSetLimits { name, changes } => self.role_set_limits(name, changes),
+            AuthChange::RecordWriters => {
+                self.records_writers = true;
+                let (key, value) = record::writers();
+                Ok(self.applied(Affected::Nobody, vec![RecordChange::Put(key, value)]))
+            }
             AuthChange::UpgradePassword {
                 user,
                 credential,

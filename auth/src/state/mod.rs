@@ -25,6 +25,7 @@ pub struct AuthState {
     by_id: HashMap<UserId, Arc<User>>,
     roles: BTreeMap<Arc<str>, Arc<Role>>,
     size_bytes: u64,
+    records_writers: bool,
     /// See [`AuthState::of_platform`]. A property of the tenant, not part of the stored state.
     pub(crate) administers_platform: bool,
 }
@@ -46,6 +47,7 @@ impl AuthState {
             by_id: HashMap::new(),
             roles: BTreeMap::new(),
             size_bytes: 0,
+            records_writers: false,
             administers_platform: false,
         }
     }
@@ -61,6 +63,11 @@ impl AuthState {
     /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
+    }
+
+    /// Whether [`AuthChange::RecordWriters`](crate::AuthChange::RecordWriters) was applied.
+    pub fn records_writers(&self) -> bool {
+        self.records_writers
     }
 
     /// The auth revision: 1 plus the number of changes, counted as in etcd.

@@ -9,6 +9,7 @@
 //!   roles (u16 count, then u16 length and name each, ascending).
 //! * role: permissions (u16 count, then each: kind (u8: 1 read, 2 write, 3 both), key and range end
 //!   (u32 length and bytes), ascending).
+//! * `w`, if rows name their writers: no fields.
 //!
 //! A user or role with limits has format 2. Its limits precede the other fields: u8 count, then
 //! number (u8) and value (u64) each, ascending.
@@ -30,6 +31,7 @@ const FORMAT_WITH_LIMITS: u8 = 2;
 const SETTINGS: u8 = b's';
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
+const WRITERS: u8 = b'w';
 
 /// The largest revision: the API sends revisions as signed numbers.
 const MAX_REVISION: u64 = i64::MAX as u64;
@@ -79,7 +81,10 @@ impl AuthState {
             .users
             .iter()
             .map(|(name, user)| (key(USER, name), encode_user(user)));
-        roles.chain([settings]).chain(users)
+        roles
+            .chain([settings])
+            .chain(users)
+            .chain(self.records_writers.then(writers))
     }
 
     /// Restores a state from its records, in any order. Without records, it returns a new state.
@@ -102,6 +107,7 @@ impl AuthState {
                         return Err(RecordError::Twice("record"));
                     }
                 }
+                WRITERS if name.is_empty() => state.records_writers = true,
                 USER => {
                     let name = decode_name(name)?;
                     let user = decode_user(Arc::clone(&name), limits, &mut fields)?;
@@ -168,6 +174,10 @@ pub(super) fn put_settings(state: &AuthState) -> RecordChange {
     RecordChange::Put(key(SETTINGS, ""), encode_settings(state))
 }
 
+pub(super) fn writers() -> (Bytes, Bytes) {
+    (key(WRITERS, ""), Bytes::from_static(&[FORMAT]))
+}
+
 pub(super) fn put_user(user: &User) -> RecordChange {
     RecordChange::Put(key(USER, &user.name), encode_user(user))
 }
@@ -231,7 +241,7 @@ fn encode_head(limits: UserLimits) -> Vec<u8> {
 fn decode_head(kind: u8, fields: &mut Fields<'_>) -> Result<UserLimits, RecordError> {
     match fields.number()? {
         [FORMAT] => return Ok(UserLimits::default()),
-        [FORMAT_WITH_LIMITS] if kind != SETTINGS => {}
+        [FORMAT_WITH_LIMITS] if matches!(kind, USER | ROLE) => {}
         [format] => return Err(RecordError::Format(format)),
     }
     let invalid = RecordError::Field("limit");

@@ -238,7 +238,9 @@ impl Model {
                 role.remove(&to_pair(keys))
                     .ok_or(AuthError::PermissionNotGranted)?;
             }
-            AuthChange::UserSetLimits { .. } | AuthChange::RoleSetLimits { .. } => {
+            AuthChange::UserSetLimits { .. }
+            | AuthChange::RoleSetLimits { .. }
+            | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no access")
             }
             AuthChange::UpgradePassword {

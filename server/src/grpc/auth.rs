@@ -419,9 +419,10 @@ fn object_of(change: &AuthChange) -> String {
         format!("[{}, {})", key.escape_ascii(), end.escape_ascii())
     };
     match change {
-        AuthChange::Enable | AuthChange::Disable | AuthChange::UpgradePassword { .. } => {
-            String::new()
-        }
+        AuthChange::Enable
+        | AuthChange::Disable
+        | AuthChange::RecordWriters
+        | AuthChange::UpgradePassword { .. } => String::new(),
         AuthChange::UserAdd { name, .. }
         | AuthChange::UserDelete { name }
         | AuthChange::UserChangePassword { name, .. }

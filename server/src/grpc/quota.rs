@@ -4,7 +4,7 @@
 use super::Connection;
 use super::call::Call;
 use holdfast_api::status;
-use holdfast_auth::Authorized;
+use holdfast_auth::{AuthChange, Authorized};
 use holdfast_node::errors;
 use holdfast_tenant::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation};
 use std::time::Duration;
@@ -32,6 +32,9 @@ impl Connection {
         let (node, tenant) = (self.node(), &self.tenant);
         let (caller, command) = (command.caller(), command.request());
         let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
+        if quota.is_some() && !tenant.auth().records_writers() {
+            Box::pin(self.record_writers()).await?;
+        }
         let reserve = |cost| {
             node.tenants
                 .reserve_space(tenant, caller, command, cost, quota)
@@ -70,6 +73,17 @@ impl Connection {
         }
         if self.tenant.is_alarmed(AlarmKind::NoSpace) {
             return Err(status::refused(&Refusal::NoSpace));
+        }
+        Ok(())
+    }
+
+    /// Begins to count the bytes of each user. `--user-quota-bytes` may be set during a rolling
+    /// upgrade, so older members only postpone this.
+    async fn record_writers(&self) -> Result<(), Status> {
+        if self.node().tenants.members().know_user_limits() {
+            let command = Command::Auth(AuthChange::RecordWriters);
+            let proposed = self.worker.propose_internal(&self.tenant, &command).await;
+            proposed.map_err(|error| self.unanswered(error))?;
         }
         Ok(())
     }

@@ -94,8 +94,9 @@ impl Connection {
             quota_bytes,
             ..self.tenant.auth().limits_of(&caller)
         };
-        let used_bytes = self.tenant.stored_bytes_of(&caller);
-        Ok(response(user.limits, effective, Some(used_bytes)))
+        let is_counted = self.tenant.auth().records_writers();
+        let used_bytes = is_counted.then(|| self.tenant.stored_bytes_of(&caller));
+        Ok(response(user.limits, effective, used_bytes))
     }
 
     fn role_limits(&self, name: &str) -> Result<pb::LimitsResponse, Status> {

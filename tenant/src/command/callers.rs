@@ -104,9 +104,10 @@ const ROLE_DELETE: u8 = 9;
 const ROLE_GRANT_PERMISSION: u8 = 10;
 const ROLE_REVOKE_PERMISSION: u8 = 11;
 const UPGRADE_PASSWORD: u8 = 12;
-/// Since [`crate::USER_LIMITS_LEVEL`], like the next one.
+/// Since [`crate::USER_LIMITS_LEVEL`], like the next two.
 const USER_SET_LIMITS: u8 = 13;
 const ROLE_SET_LIMITS: u8 = 14;
+const RECORD_WRITERS: u8 = 15;
 
 pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
     let mut named = |kind: u8, names: &[&str]| {
@@ -153,6 +154,7 @@ pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
             named(ROLE_SET_LIMITS, &[name]);
             encode_limits(changes, out);
         }
+        AuthChange::RecordWriters => named(RECORD_WRITERS, &[]),
         AuthChange::UpgradePassword {
             user,
             credential,
@@ -222,6 +224,7 @@ pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
             name: take_text(body)?,
             changes: decode_limits(body)?,
         },
+        RECORD_WRITERS => AuthChange::RecordWriters,
         UPGRADE_PASSWORD => AuthChange::UpgradePassword {
             password: take_password(body)?.ok_or(DecodeError::Unknown("password hash"))?,
             user: UserId(take_unsigned(body)?),

@@ -23,9 +23,11 @@ impl Command {
             } => LATER_VOTES_LEVEL,
             Command::EnableLeaseOwnership => LEASE_OWNERSHIP_LEVEL,
             Command::MemberKey { .. } => MEMBER_KEYS_LEVEL,
-            Command::Auth(AuthChange::UserSetLimits { .. } | AuthChange::RoleSetLimits { .. }) => {
-                USER_LIMITS_LEVEL
-            }
+            Command::Auth(
+                AuthChange::UserSetLimits { .. }
+                | AuthChange::RoleSetLimits { .. }
+                | AuthChange::RecordWriters,
+            ) => USER_LIMITS_LEVEL,
             Command::Tenant(TenantChange::Create { limits, .. }) => level_of(limits.keys()),
             Command::Tenant(TenantChange::Limit { set, reset, .. }) => {
                 level_of(set.keys().chain(reset))

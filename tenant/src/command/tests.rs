@@ -178,6 +178,7 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
         (text(), proptest::option::of(permission))
             .prop_map(|(role, permission)| AuthChange::RoleGrantPermission { role, permission }),
         (text(), keys()).prop_map(|(role, keys)| AuthChange::RoleRevokePermission { role, keys }),
+        Just(AuthChange::RecordWriters),
         (text(), limit_changes())
             .prop_map(|(name, changes)| AuthChange::UserSetLimits { name, changes }),
         (text(), limit_changes())

@@ -309,9 +309,9 @@ impl Machine {
             return Err(Refusal::EntryKeepsTooMuch);
         }
         match command {
-            Command::Put(put) => self.put(tenant, self.writer(caller), put),
+            Command::Put(put) => self.put(tenant, writer(tenant, caller), put),
             Command::DeleteRange(delete) => self.delete(tenant, delete),
-            Command::Txn(txn) => self.txn(tenant, self.writer(caller), txn),
+            Command::Txn(txn) => self.txn(tenant, writer(tenant, caller), txn),
             Command::Compact { revision } => self.compact(tenant, *revision),
             Command::LeaseGrant { id, ttl } => self.grant(tenant, caller, *id, *ttl, now),
             Command::LeaseRevoke { id } => self.revoke(tenant, *id),
@@ -332,14 +332,6 @@ impl Machine {
             | Command::MemberKey { .. } => self.change_members(command),
             Command::Tenant(change) => self.change_tenants(change, now),
             Command::SetClientCas(cas) => self.set_client_cas(tenant, cas),
-        }
-    }
-
-    /// The writer of a caller's rows. Older members could not read a snapshot of rows that have one.
-    fn writer(&self, caller: &Caller) -> u64 {
-        match caller.writer() {
-            writer if writer != 0 && self.tenants.members.read().know_user_limits() => writer,
-            _ => 0,
         }
     }
 
@@ -492,6 +484,14 @@ impl Machine {
     /// The options of this machine.
     pub fn options(&self) -> &MachineOptions {
         &self.options
+    }
+}
+
+/// The writer of a caller's rows.
+fn writer(tenant: &Tenant, caller: &Caller) -> u64 {
+    match tenant.auth().records_writers() {
+        true => caller.writer(),
+        false => 0,
     }
 }
 

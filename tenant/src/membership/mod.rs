@@ -27,7 +27,7 @@ pub const LATER_VOTES_LEVEL: u32 = 5;
 /// From this level on members know other tenants than `default`.
 pub const TENANTS_LEVEL: u32 = 7;
 /// From this level on members know the limits of users and roles, and the tenant limits `weight`,
-/// `units-per-second` and `user-quota-bytes`. Rows name their writers. The total size of a
+/// `units-per-second` and `user-quota-bytes`. Rows can name their writers. The total size of a
 /// tenant's users and roles is limited.
 pub const USER_LIMITS_LEVEL: u32 = 8;
 
@@ -214,9 +214,8 @@ impl Membership {
 
     /// Whether every member that has published its attributes has [`USER_LIMITS_LEVEL`].
     pub fn know_user_limits(&self) -> bool {
-        // Without `version`, which compares texts: this is called for each put.
-        let published = self.iter().filter(|member| member.has_published());
-        published.map(|member| member.version.level).min() >= Some(USER_LIMITS_LEVEL)
+        let version = self.version();
+        version.is_some_and(|version| version.level >= USER_LIMITS_LEVEL)
     }
 
     /// Whether a new voter starts as a learner. Beside a single voter, a new one would prevent a

@@ -236,7 +236,9 @@ impl AuthModel {
                     return Err(AuthError::PermissionNotGranted);
                 }
             }
-            AuthChange::UserSetLimits { .. } | AuthChange::RoleSetLimits { .. } => {
+            AuthChange::UserSetLimits { .. }
+            | AuthChange::RoleSetLimits { .. }
+            | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no command")
             }
             AuthChange::UpgradePassword { .. } => return Ok(()),
