@@ -1,24 +1,41 @@
-//! Watches that are far behind do not delay those that are almost up to date.
+//! Watches that are far behind do not delay those that are almost up to date, and one account
+//! does not delay another.
 
 use bytes::Bytes;
+use holdfast_accounts::{Account, Class, Ledger, Pool, TenantAccount};
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_storage::{Revision, Row, TenantId};
 use holdfast_tenant::watch::{
-    Delivery, DeliveryKind, History, Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest,
-    WatchSink,
+    Delivery, DeliveryKind, Event, History, Hub, HubLimits, Inbox, Message, StreamId, Transaction,
+    Wake, WatchRequest, WatchSink,
 };
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 const REVISIONS: i64 = 50_000;
 
 /// One put of the key `x` at every revision.
-struct Puts;
+struct Puts(AtomicI64);
+
+fn row(main: i64, key: &'static [u8]) -> Row {
+    Row {
+        revision: Revision::first(main),
+        key: Bytes::from_static(key),
+        value: Bytes::new(),
+        create_revision: 1,
+        version: main,
+        lease: 0,
+        writer: 0,
+        tombstone: false,
+    }
+}
 
 impl History for Puts {
     fn revision(&self, _: TenantId) -> i64 {
-        REVISIONS
+        self.0.load(Ordering::SeqCst)
     }
 
     fn compacted(&self, _: TenantId) -> i64 {
@@ -26,7 +43,7 @@ impl History for Puts {
     }
 
     fn published(&self, _: TenantId) -> i64 {
-        REVISIONS
+        self.0.load(Ordering::SeqCst)
     }
 
     fn scan(
@@ -37,17 +54,7 @@ impl History for Puts {
         visit: &mut dyn FnMut(Row) -> bool,
     ) -> Result<(), String> {
         for main in from..=through {
-            let row = Row {
-                revision: Revision::first(main),
-                key: Bytes::from_static(b"x"),
-                value: Bytes::new(),
-                create_revision: 1,
-                version: main,
-                lease: 0,
-                tombstone: false,
-                writer: 0,
-            };
-            if !visit(row) {
+            if !visit(row(main, b"x")) {
                 break;
             }
         }
@@ -67,14 +74,28 @@ impl History for Puts {
     }
 }
 
-#[derive(Default)]
-struct Sink(Mutex<usize>);
+/// Keeps the events of each watch.
+struct Sink(Mutex<BTreeMap<i64, Vec<Bytes>>>, Arc<Account>);
+
+impl Sink {
+    fn events(&self) -> usize {
+        self.0.lock().values().map(Vec::len).sum()
+    }
+}
 
 impl WatchSink for Sink {
     fn push(&self, delivery: Delivery) {
         if let DeliveryKind::Events { events, .. } = delivery.kind {
-            *self.0.lock() += events.len();
+            self.0
+                .lock()
+                .entry(delivery.watch_id)
+                .or_default()
+                .extend(events);
         }
+    }
+
+    fn account(&self) -> Option<&Arc<Account>> {
+        Some(&self.1)
     }
 
     fn has_room(&self) -> bool {
@@ -88,56 +109,175 @@ impl Wake for Nobody {
     fn wake(&self) {}
 }
 
-#[test]
-fn who_is_far_behind_does_not_hold_up_who_is_not() {
-    let inbox = Arc::new(Inbox::default());
-    let now = Instant::now();
-    let limits = HubLimits {
-        watches_per_stream: 10_000,
-        fragment_bytes: 1 << 20,
-        progress_interval: Duration::from_secs(600),
-    };
-    let encode = |row: &Row, _: Option<&Row>| row.key.clone();
-    let mut hub = Hub::new(
-        inbox.clone(),
-        Arc::new(Puts),
-        Arc::new(Nobody),
-        encode,
-        limits,
-        now,
-    );
-    let open = |stream: u64, watches: usize, key: &'static [u8], start: i64| {
-        let sink = Arc::new(Sink::default());
-        inbox.push(Message::Open {
-            stream: StreamId(stream),
+fn encode(row: &Row, _: Option<&Row>) -> Bytes {
+    format!("{}{}", row.key.escape_ascii(), row.revision.main).into()
+}
+
+fn key(key: &'static str) -> KeyRange {
+    KeyRange::Point(key.into())
+}
+
+struct World {
+    hub: Hub,
+    inbox: Arc<Inbox>,
+    history: Arc<Puts>,
+    alice: Arc<Account>,
+    bob: Arc<Account>,
+}
+
+impl World {
+    fn new(revision: i64) -> World {
+        let (inbox, history) = (Arc::new(Inbox::default()), Arc::new(Puts(revision.into())));
+        let limits = HubLimits {
+            watches_per_stream: 100_000,
+            fragment_bytes: 1 << 20,
+            progress_interval: Duration::from_secs(600),
+        };
+        let tenant = TenantAccount::new(Ledger::new(|_| 1 << 30, Duration::default));
+        World {
+            hub: Hub::new(
+                inbox.clone(),
+                history.clone(),
+                Arc::new(Nobody),
+                encode,
+                limits,
+                Instant::now(),
+            ),
+            inbox,
+            history,
+            alice: Account::new(tenant.clone(), Class::User, "alice".into()),
+            bob: Account::new(tenant, Class::User, "bob".into()),
+        }
+    }
+
+    fn open(
+        &self,
+        stream: u64,
+        account: &Arc<Account>,
+        watches: Vec<KeyRange>,
+        start: i64,
+    ) -> Arc<Sink> {
+        let (stream, sink) = (
+            StreamId(stream),
+            Arc::new(Sink(Mutex::default(), account.clone())),
+        );
+        self.inbox.push(Message::Open {
+            stream,
             tenant: TenantId::DEFAULT,
             sink: sink.clone(),
         });
-        for _ in 0..watches {
-            inbox.push(Message::Create {
-                stream: StreamId(stream),
-                request: WatchRequest {
-                    id: 0,
-                    keys: KeyRange::Point(Bytes::from_static(key)),
-                    start,
-                    progress: false,
-                    no_put: false,
-                    no_delete: false,
-                    previous: false,
-                    fragment: false,
-                },
+        for keys in watches {
+            let request = WatchRequest {
+                id: 0,
+                keys,
+                start,
+                progress: false,
+                no_put: false,
+                no_delete: false,
+                previous: false,
+                fragment: false,
+            };
+            self.inbox.push(Message::Create {
+                stream,
+                request,
                 caller: Caller::Anonymous,
             });
         }
         sink
-    };
+    }
+
+    fn write(&self, keys: &[&'static str]) {
+        let main = self.history.0.fetch_add(1, Ordering::SeqCst) + 1;
+        let event = |key: &&'static str| Event {
+            row: row(main, key.as_bytes()),
+            replaced: None,
+        };
+        let events = keys.iter().map(event).collect();
+        let tenant = TenantId::DEFAULT;
+        self.inbox.push(Message::Applied(vec![Transaction {
+            tenant,
+            main,
+            events,
+        }]));
+    }
+
+    fn step(&mut self) -> bool {
+        self.hub.step(Instant::now())
+    }
+}
+
+#[test]
+fn who_is_far_behind_does_not_hold_up_who_is_not() {
+    let mut world = World::new(REVISIONS);
     // Ten rounds of them for each of the fifty parts in which the history is read.
-    open(1, 5_120, b"nothing", 1);
-    let almost = open(2, 1, b"x", REVISIONS - 9);
+    world.open(1, &world.alice, vec![key("nothing"); 5_120], 1);
+    let almost = world.open(2, &world.alice, vec![key("x")], REVISIONS - 9);
     let mut rounds = 0;
-    while *almost.0.lock() < 10 {
+    while almost.events() < 10 {
         rounds += 1;
         assert!(rounds <= 60, "it still waits");
-        hub.step(now);
+        world.step();
     }
+}
+
+#[test]
+fn many_watches_delay_only_their_own_account_and_get_the_right_events() {
+    let mut world = World::new(1);
+    let span = KeyRange::Span {
+        start: "b".into(),
+        end: "x".into(),
+    };
+    let kinds = [key("x"), span, KeyRange::From("c".into()), key("y")];
+    let watches = kinds.into_iter().cycle().take(40_000).collect();
+    let many = world.open(1, &world.alice, watches, 0);
+    let one = world.open(2, &world.bob, vec![key("x")], 0);
+    while world.step() {}
+    world.write(&["x", "a", "c", "b"]);
+    world.write(&["x"]);
+    while one.events() < 2 {
+        world.step();
+        assert!(many.events() < 2_000, "bob has waited for alice");
+    }
+    while world.step() {}
+    let expected: [&[&str]; 3] = [&["x2", "x3"], &["c2", "b2"], &["x2", "c2", "x3"]];
+    assert_eq!(many.0.lock().len(), 30_000);
+    for (id, events) in many.0.lock().iter() {
+        assert_eq!(events, expected[*id as usize % 4]);
+    }
+    world.inbox.push(Message::Close {
+        stream: StreamId(1),
+    });
+    while world.step() {}
+    assert_eq!(world.alice.holdings().in_pool(Pool::Memory), 0);
+}
+
+#[test]
+fn an_account_whose_backlog_overflows_gets_each_event_once() {
+    let mut world = World::new(1);
+    let slow_lane = world.hub.slow_lane();
+    let sinks = [
+        world.open(1, &world.alice, vec![key("x"); 3], 0),
+        world.open(2, &world.bob, vec![key("x")], 0),
+    ];
+    let thread = std::thread::spawn(|| slow_lane.run());
+    while world.step() {}
+    for _ in 0..20 {
+        (0..2_000).for_each(|_| world.write(&["x"]));
+        world.step();
+    }
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while sinks[0].events() + sinks[1].events() < 4 * 40_000 {
+        assert!(Instant::now() < deadline, "events are missing");
+        world.step();
+    }
+    let all: Vec<_> = (2..40_002).map(|main| format!("x{main}")).collect();
+    for sink in sinks {
+        assert!(sink.0.lock().values().all(|events| *events == all));
+    }
+    assert!(
+        world.alice.usage().units > 0,
+        "nothing was read from the store"
+    );
+    drop(world);
+    thread.join().unwrap();
 }

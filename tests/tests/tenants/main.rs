@@ -7,6 +7,7 @@
 )]
 
 mod administrators;
+mod fair_shares;
 mod hostnames;
 mod idle;
 mod isolation;

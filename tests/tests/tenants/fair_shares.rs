@@ -1,0 +1,190 @@
+//! What one user takes of the server leaves room for the others, and administrators can see it.
+
+use super::{Owner, create, look, tenants};
+use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
+use holdfast_proto::authpb::permission::Type::Readwrite;
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest};
+use holdfast_tests::{
+    PATIENCE, Raw, RawWatch, eventually,
+    security::{Secured, Site},
+    watch_key, watch_prefix,
+    wire::{del, get, put},
+};
+use tonic::{Code, Status};
+
+const SMALL_BUDGET: &str = "--memory-budget-bytes=16777216";
+
+/// Adds a user who may use all keys from `k` on, and connects as that user.
+async fn user(server: &Secured<'_>, owner: &Owner, root: &Raw, name: &str) -> Raw {
+    root.user_add_without_password(name).await.unwrap();
+    root.role_set(name, &[(Readwrite, "k", "z")]).await;
+    root.user_grant_role(name, name).await.unwrap();
+    owner.raw(server, name).await
+}
+
+async fn top(raw: &Raw) -> Result<pb::TopResponse, Status> {
+    let request = pb::TopRequest {
+        order: pb::TopOrder::Watches.into(),
+        limit: 0,
+    };
+    let mut admin = AdminClient::new(raw.carrier.clone());
+    Ok(admin.top(request).await?.into_inner())
+}
+
+/// Creates watches until one is refused. Returns their number and the reason.
+async fn take_all_watches(stream: &mut RawWatch) -> (u64, String) {
+    let (mut count, mut reason) = (0, String::new());
+    while reason.is_empty() {
+        for _ in 0..16 {
+            stream.request(watch_key("many")).await;
+        }
+        for _ in 0..16 {
+            reason = stream.next().await.cancel_reason;
+            count += u64::from(reason.is_empty());
+        }
+        assert!(count < 32_768, "more watches than fit into the budget");
+    }
+    (count, reason)
+}
+
+#[tokio::test]
+async fn one_user_cannot_take_all_watches_and_top_shows_who_tried() {
+    let site = Site::new();
+    let server = site.strict(&[SMALL_BUDGET]);
+    let admin = server.root().await;
+    let (a, b) = (create(&admin, "a").await, create(&admin, "b").await);
+    let (root, other) = (a.raw(&server, "root").await, b.raw(&server, "root").await);
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    let mut many = RawWatch::open(&alice);
+    let (count, reason) = take_all_watches(&mut many).await;
+    let expected = format!("etcdserver: too many watches: user alice holds {count} of ");
+    assert!(count > 10_000 && reason.starts_with(&expected), "{reason}");
+    for raw in [&bob, &other] {
+        let (mut watch, _) = RawWatch::on(raw, watch_key("k")).await;
+        raw.put(put("k", "v")).await.unwrap();
+        watch.events(1).await;
+    }
+
+    for raw in [&admin, &root] {
+        let first = &top(raw).await.unwrap().accounts[0];
+        assert_eq!(
+            (&*first.tenant, &*first.name, first.watches),
+            ("a", "alice", count)
+        );
+    }
+    let own = top(&other).await.unwrap();
+    assert!(
+        own.accounts
+            .iter()
+            .chain(&own.tenants)
+            .all(|row| row.tenant == "b")
+    );
+    assert_eq!(top(&bob).await.unwrap_err().code(), Code::PermissionDenied);
+
+    drop((many, alice));
+    root.user_delete("alice").await.unwrap();
+    let is_free = || async {
+        let all = top(&admin).await.unwrap().accounts;
+        all.iter().all(|row| row.memory_bytes == 0).then_some(())
+    };
+    eventually(PATIENCE, "the release of all memory", is_free).await;
+}
+
+/// Writes until the limit of units refuses it.
+async fn exceed(raw: &Raw, whose: &str) {
+    let value = "v".repeat(500_000);
+    let write = || async { raw.put(put("k", &value)).await.err() };
+    let status = eventually(PATIENCE, "a refusal", write).await;
+    assert_eq!(status.code(), Code::ResourceExhausted);
+    assert_eq!(
+        status.message(),
+        format!(
+            "etcdserver: too many requests: {whose} exceeds its limit of 1000 request units per second"
+        )
+    );
+    let wait = status.metadata().get("retry-after-ms").unwrap();
+    assert!((1..=60_001).contains(&wait.to_str().unwrap().parse::<u32>().unwrap()));
+}
+
+#[tokio::test]
+async fn units_per_second_stop_only_whoever_uses_them_up() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let a = create(&admin, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    let limits = || [("units-per-second".to_owned(), 1_000)].into();
+    let mut client = AdminClient::new(root.carrier.clone());
+    let mut request = pb::SetLimitsRequest {
+        name: "alice".to_owned(),
+        limits: limits(),
+        reset_limits: Vec::new(),
+    };
+    client.set_user_limits(request.clone()).await.unwrap();
+    exceed(&alice, "user alice").await;
+    bob.put(put("k", &"v".repeat(500_000))).await.unwrap();
+    assert!(look(&admin, "a").await.unwrap().usage.unwrap().units > 5_000);
+
+    let update = pb::TenantUpdateRequest {
+        name: "a".to_owned(),
+        limits: limits(),
+        reset_limits: Vec::new(),
+    };
+    tenants(&admin).tenant_update(update).await.unwrap();
+    exceed(&root, "tenant a").await;
+    bob.range(get("little")).await.unwrap();
+    request.reset_limits = request.limits.drain().map(|(name, _)| name).collect();
+    client.set_user_limits(request).await.unwrap();
+    alice.range(get("little")).await.unwrap();
+}
+
+#[tokio::test]
+async fn one_user_cannot_take_all_connections_of_a_tenant() {
+    let site = Site::new();
+    let server = site.strict(&["--max-connections=40"]);
+    let admin = server.root().await;
+    let a = create(&admin, "a").await;
+    let root = a.raw(&server, "root").await;
+    let mut held = vec![user(&server, &a, &root, "alice").await];
+    let alice = a.client("alice");
+    while let Ok(raw) = server.try_raw(Some(&alice)).await
+        && raw.status().await.is_ok()
+    {
+        held.push(raw);
+    }
+    assert!(held.len() > 20, "{}", held.len());
+    let bob = user(&server, &a, &root, "bob").await;
+    bob.put(put("k", "v")).await.unwrap();
+}
+
+#[tokio::test]
+async fn events_of_one_revision_that_exceed_the_budget_end_the_watch() {
+    let site = Site::new();
+    let server = site.strict(&[SMALL_BUDGET]);
+    let root = server.root().await;
+    for n in 0..6 {
+        root.put(put(&format!("k{n}"), &"v".repeat(1_000_000)))
+            .await
+            .unwrap();
+    }
+    let from = |start_revision| WatchCreateRequest {
+        start_revision,
+        prev_kv: true,
+        ..watch_prefix("k")
+    };
+    let (current, _) = RawWatch::on(&root, from(0)).await;
+    let all = DeleteRangeRequest {
+        range_end: "l".into(),
+        ..del("k")
+    };
+    let revision = root.delete(all).await.unwrap().header.unwrap().revision;
+    let (behind, _) = RawWatch::on(&root, from(revision)).await;
+    for mut watch in [current, behind] {
+        let end = watch.next().await;
+        assert!(end.canceled && end.events.is_empty());
+        assert_eq!(end.compact_revision, revision + 1);
+    }
+}
