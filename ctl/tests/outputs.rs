@@ -15,7 +15,8 @@ use holdfast_ctl::output::{
 };
 use holdfast_proto::{
     admin::{
-        ListTokenKeysResponse, RotateTokenKeyResponse, Tenant, TenantMode, TenantUsage, TokenKey,
+        Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant, TenantMode, TenantUsage,
+        TokenKey,
     },
     authpb::Permission,
     etcdserverpb::*,
@@ -413,6 +414,23 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check("snapshot status", Answer::Backup(&backup));
     tenants(check);
+    limits(check);
+}
+
+/// The limits of a user.
+fn limits(check: &mut dyn FnMut(&str, Answer<'_>)) {
+    let limit = |name: &str, own, effective, used| Limit {
+        name: name.to_owned(),
+        own,
+        effective,
+        used,
+    };
+    let limits = [
+        limit("weight", Some(3), Some(3), None),
+        limit("units-per-second", None, None, None),
+        limit("quota-bytes", None, Some(1_000), Some(66)),
+    ];
+    check("user limit", Answer::Limits(&limits));
 }
 
 /// Responses about tenants, and a client certificate.

@@ -100,6 +100,8 @@ const CASES: &[&str] = &[
     "Tenants: the host name of another one",
     "Tenants: credentials that outlive theirs",
     "Tenants: limits that are used up",
+    "A user who fills the space",
+    "Tenants: users and roles that fill the memory",
     "Tenants: the metrics of others",
 ];
 

@@ -3,7 +3,9 @@
 //! This test covers every change of a format: of the log, the store, snapshots and peer messages.
 
 use super::{Kind, Plan, Work, number, snapshots};
-use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
+use holdfast_proto::admin::{
+    SetLimitsRequest, TenantCreateRequest, admin_client::AdminClient, tenants_client::TenantsClient,
+};
 use holdfast_tests::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
@@ -32,6 +34,17 @@ async fn create_tenant(cluster: &Cluster, index: usize) -> Result<(), Status> {
     };
     let mut tenants = TenantsClient::new(root.carrier.clone());
     tenants.tenant_create(request).await.map(drop)
+}
+
+/// Uses format level 8.
+async fn limit_user(cluster: &Cluster, index: usize) -> Result<(), Status> {
+    let request = SetLimitsRequest {
+        name: "root".to_owned(),
+        limits: [("weight".to_owned(), 2)].into(),
+        reset_limits: Vec::new(),
+    };
+    let mut admin = AdminClient::new(cluster.raw_as(index, "root").carrier);
+    admin.set_user_limits(request).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,6 +93,8 @@ async fn a_cluster_is_upgraded_member_by_member_and_goes_back() {
                 let refused = create_tenant(&cluster, index).await.unwrap_err();
                 assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
                 assert!(refused.message().contains("upgrade"), "{refused}");
+                let refused = limit_user(&cluster, index).await.unwrap_err();
+                assert!(refused.message().contains("upgrade"), "{refused}");
             }
         }
     }
@@ -88,5 +103,6 @@ async fn a_cluster_is_upgraded_member_by_member_and_goes_back() {
         create_tenant(&cluster, 0).await.ok()
     })
     .await;
+    limit_user(&cluster, 0).await.unwrap();
     work.stop_and_check(&cluster).await;
 }
