@@ -72,7 +72,8 @@ impl Machine {
     ) -> Result<Machine, RestoreError> {
         let view = store.view();
         let (members, founded) = stored_or_founding(&view, &options.founding)?;
-        let (registry, purged) = restore_registry(&view)?;
+        let records = view.meta(&[])?;
+        let (registry, purged) = restore_registry(&view, &records)?;
         let tenants = Arc::new(Tenants {
             store: store.clone(),
             indexes: Arc::new(Indexes::new(&store)),
@@ -89,7 +90,7 @@ impl Machine {
         });
         let (mut index_bytes, mut has_unloaded) = (0, false);
         for (id, record) in registry.iter() {
-            let state = restore_tenant(&view, id, &options, now, &mut index_bytes)?;
+            let state = restore_tenant(&view, &records, id, &options, now, &mut index_bytes)?;
             has_unloaded |= state.mvcc.loaded().is_none();
             let limits = registry.limits_of(id, record, options.quota_bytes);
             let tenant = Tenant::new(id, record, &limits, state, &options, &tenants);
@@ -142,13 +143,14 @@ impl StoredState {
         options: &MachineOptions,
         now: Millis,
     ) -> Result<StoredState, RestoreError> {
-        let (registry, purged) = restore_registry(view)?;
+        let records = view.meta(&[])?;
+        let (registry, purged) = restore_registry(view, &records)?;
         let mut tenants = Vec::with_capacity(registry.iter().len());
         let mut index_bytes = 0;
         for (id, _) in registry.iter() {
             tenants.push((
                 id,
-                restore_tenant(view, id, options, now, &mut index_bytes)?,
+                restore_tenant(view, &records, id, options, now, &mut index_bytes)?,
             ));
         }
         Ok(StoredState {
@@ -160,6 +162,14 @@ impl StoredState {
             purged,
         })
     }
+}
+
+/// All state records in key order. They are read only once, because a million may be leases.
+type Records = [(Bytes, Bytes)];
+
+fn with_prefix<'a>(records: &'a Records, prefix: &[u8]) -> &'a Records {
+    let rest = &records[records.partition_point(|(key, _)| **key < *prefix)..];
+    &rest[..rest.partition_point(|(key, _)| key.starts_with(prefix))]
 }
 
 pub(super) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
@@ -221,15 +231,18 @@ fn stored_revision(
 }
 
 /// The tenants, and the numbers of removed ones that still have data.
-fn restore_registry(store: &StoreView) -> Result<(Registry, Vec<TenantId>), RestoreError> {
+fn restore_registry(
+    store: &StoreView,
+    records: &Records,
+) -> Result<(Registry, Vec<TenantId>), RestoreError> {
     let mut registry = Registry::default();
     let mut with_data: BTreeSet<TenantId> = store.tenants()?.into_iter().collect();
-    for (key, value) in store.meta(&[])? {
+    for (key, value) in records {
         match key.first() {
             Some(&(TENANT | LAST_TENANT | FORMER_NAME | LIMITS)) => registry
-                .restore(&key, &value)
-                .map_err(|error| damaged(&key, error))?,
-            _ => with_data.extend(record_tenant(&key)?),
+                .restore(key, value)
+                .map_err(|error| damaged(key, error))?,
+            _ => with_data.extend(record_tenant(key)?),
         }
     }
     with_data.retain(|id| registry.get(*id).is_none());
@@ -243,6 +256,7 @@ fn restore_registry(store: &StoreView) -> Result<(Registry, Vec<TenantId>), Rest
 /// rows, and finds the keys of the leases.
 fn restore_tenant(
     store: &StoreView,
+    records: &Records,
     id: TenantId,
     options: &MachineOptions,
     now: Millis,
@@ -256,15 +270,15 @@ fn restore_tenant(
 
     let (mvcc, bytes) = build_index(id, revision, compacted, store.row_headers(id))?;
     let mut leases = LeaseTable::new(options.lease_checkpoint_interval);
-    for (key, value) in store.meta(&record_key(LEASE, id, &[]))? {
+    for (key, value) in with_prefix(records, &record_key(LEASE, id, &[])) {
         let lease = key
             .get(5..)
             .and_then(|rest| <[u8; 8]>::try_from(rest).ok())
             .map(i64::from_be_bytes)
-            .ok_or_else(|| damaged(&key, "no lease id"))?;
+            .ok_or_else(|| damaged(key, "no lease id"))?;
         leases
-            .decode(lease, &value, now)
-            .map_err(|error| damaged(&key, error))?;
+            .decode(lease, value, now)
+            .map_err(|error| damaged(key, error))?;
     }
     if !leases.is_empty() {
         let view = mvcc.view();

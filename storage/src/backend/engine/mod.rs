@@ -124,14 +124,15 @@ impl Snapshot {
     pub(super) fn meta(&self, prefix: &[u8]) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
         match self {
             Snapshot::Fjall(snapshot, engine) => {
-                let mut found = BTreeMap::new();
+                // They come in order, so the map is built at the end, without searches.
+                let mut found = Vec::new();
                 for item in snapshot.prefix(&engine.meta, meta_key(prefix)) {
                     let (key, value) = item.into_inner().map_err(ReadError::engine)?;
                     if let Some((&META_PREFIX, key)) = key.split_first() {
-                        found.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&value));
+                        found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(&value)));
                     }
                 }
-                Ok(found)
+                Ok(found.into_iter().collect())
             }
             Snapshot::Memory(contents) => Ok(contents.meta(prefix)),
             Snapshot::Closed => Err(closed()),
