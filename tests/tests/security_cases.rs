@@ -78,6 +78,7 @@ const CASES: &[&str] = &[
     "Certificates: revocation lists as a weapon",
     "Requests: small to send, large to answer",
     "Requests: one that keeps all others from writing",
+    "Leases: one user takes all, or lets very many end together",
     "Requests: many at once that are short alone",
     "Requests: short ones about long values",
     "Clocks: members that differ, and clocks that are set",
