@@ -73,6 +73,13 @@ async fn idle_tenants_are_unloaded_and_answer_as_before() {
     }
     assert_eq!(metric(&site, &server, "loads_total").await, 1.0);
 
+    let owner = &owners[owners.len() - 2];
+    let root = owner.raw(&server, "root").await;
+    root.user_add_without_password("alice").await.unwrap();
+    let alice = owner.raw(&server, "alice").await;
+    let grant = pb::LeaseGrantRequest { id: 2, ttl: 600 };
+    alice.grant(grant).await.unwrap();
+    root.put(put_leased("k", "alice's", 2)).await.unwrap();
     drop(watch);
     server.server.terminate();
     server.server.restart();
@@ -88,4 +95,12 @@ async fn idle_tenants_are_unloaded_and_answer_as_before() {
         .await;
     assert_eq!(values(&old.unwrap()), ["old"]);
     assert_eq!(metric(&site, &server, "loads_total").await, 1.0);
+
+    // As on a follower, an entry needs the index before any request does.
+    let root = owner.raw(&server, "root").await;
+    root.user_delete("alice").await.unwrap();
+    let ended = async || (root.leases().await.unwrap() == [1]).then_some(());
+    eventually(PATIENCE, "the lease ends", ended).await;
+    assert_eq!(metric(&site, &server, "loads_total").await, 2.0);
+    assert_eq!(root.range(get("k")).await.unwrap().count, 0);
 }
