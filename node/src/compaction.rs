@@ -4,7 +4,7 @@
 use holdfast_storage::TenantId;
 use holdfast_tenant::Tenant;
 use parking_lot::{Condvar, Mutex};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -18,14 +18,39 @@ pub struct Compaction {
 
 #[derive(Default)]
 struct Signal {
-    asked: bool,
+    requests: Option<Requests>,
     stopped: bool,
 }
 
+/// Where compacted rows may be.
+#[derive(Default)]
+pub struct Requests {
+    /// In any tenant.
+    pub is_for_all: bool,
+    /// In these tenants.
+    pub tenants: BTreeSet<TenantId>,
+}
+
 impl Compaction {
-    /// Requests a deletion, for example after a compaction was applied.
+    /// Requests a deletion in all tenants. This visits each, so clients must not be able to cause
+    /// it.
     pub fn requested(&self) {
-        self.signal.lock().asked = true;
+        self.signal
+            .lock()
+            .requests
+            .get_or_insert_default()
+            .is_for_all = true;
+        self.asked.notify_one();
+    }
+
+    /// Requests a deletion in these tenants. Every request also covers the data of removed tenants.
+    pub fn requested_for(&self, tenants: impl IntoIterator<Item = TenantId>) {
+        let mut signal = self.signal.lock();
+        signal
+            .requests
+            .get_or_insert_default()
+            .tenants
+            .extend(tenants);
         self.asked.notify_one();
     }
 
@@ -38,6 +63,7 @@ impl Compaction {
     /// Waits until all rows compacted at `revision` are deleted from the tenant.
     pub async fn wait_until_removed(&self, tenant: &Tenant, revision: i64) {
         let id = tenant.id;
+        self.requested_for([id]);
         let mut removed = self.removed.subscribe();
         // The sender is dropped only at shutdown, when waiting is pointless.
         let _ = removed
@@ -48,19 +74,23 @@ impl Compaction {
     /// Waits until a deletion is requested. Returns `false` at shutdown.
     pub fn next(&self) -> bool {
         let mut signal = self.signal.lock();
-        while !signal.asked && !signal.stopped {
+        while signal.requests.is_none() && !signal.stopped {
             self.asked.wait(&mut signal);
         }
-        signal.asked = false;
         !signal.stopped
+    }
+
+    /// The requests since the last call, if there are any.
+    pub fn take_requests(&self) -> Option<Requests> {
+        self.signal.lock().requests.take()
     }
 
     /// Waits between two batches. Returns `false` at shutdown.
     pub fn pause(&self, interval: Duration) -> bool {
         let mut signal = self.signal.lock();
-        if !signal.stopped {
-            self.asked.wait_for(&mut signal, interval);
-        }
+        // Requests do not end the pause: a loop of them would leave no time for writes.
+        self.asked
+            .wait_while_for(&mut signal, |signal| !signal.stopped, interval);
         !signal.stopped
     }
 

@@ -49,7 +49,7 @@ impl StateObserver {
             .send_if_modified(|known| std::mem::replace(known, tenant_changes) != tenant_changes);
         if have_tenants_changed {
             // One may have been removed, and its data with it.
-            self.compaction.requested();
+            self.compaction.requested_for([]);
         }
         let members = tenants.members();
         self.member_changes.send_if_modified(|known| {
@@ -59,7 +59,7 @@ impl StateObserver {
         });
         let compactions = tenants.compactions();
         if std::mem::replace(&mut self.compactions, compactions) != compactions {
-            self.compaction.requested();
+            self.compaction.requested_for(tenants.take_compacted());
         }
     }
 }

@@ -17,6 +17,6 @@ pub use applier::{Applier, Observer, of_raft};
 pub use checkpointer::{CheckpointError, CheckpointOptions, Checkpointer, DiskRoom, LogCut};
 pub use leases::{Expiry, Renewal, RenewalError};
 pub use member_changes::{ChangeValidator, member_change};
-pub use prune::{Pruned, prune};
+pub use prune::{PRUNE_BATCH_BYTES, Pruned, prune};
 pub use publication::{Publication, Unpublished};
 pub use replica::{Replica, ReplicaHooks, ReplicaOptions};

@@ -5,11 +5,18 @@ use holdfast_storage::backend::ReadError;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_tenant::{RowBytes, Tenant, Tenants};
 
+/// A batch ends when its rows have this size. They must be read, since the index has no sizes.
+pub const PRUNE_BATCH_BYTES: u64 = 8 << 20;
+/// Versions that leave the index at once. A batch exceeds its size by at most this many rows.
+const STEP_ROWS: usize = 8;
+
 /// Result of one batch.
 #[derive(Debug)]
 pub struct Pruned {
     /// Number of removed versions.
     pub rows: usize,
+    /// Their size.
+    pub bytes: u64,
     /// Whether nothing is left to remove.
     pub is_done: bool,
     /// Number of rows without a known size, because they were missing or could not be read. The
@@ -17,7 +24,9 @@ pub struct Pruned {
     pub unsized_rows: Result<usize, ReadError>,
 }
 
-/// Removes at most `max` compacted versions of a tenant. `drop_rows` passes them and their size to
+/// Removes at most `max` compacted versions of a tenant, fewer if they are large.
+///
+/// `drop_rows` passes them and their size to
 /// [`holdfast_tenant::Machine::drop_rows`], and may wait for the entry that is being applied.
 /// Meanwhile, nothing else of this tenant is pruned. Call this from one thread only.
 pub fn prune(
@@ -26,21 +35,37 @@ pub fn prune(
     max: usize,
     drop_rows: impl FnOnce(Vec<Revision>, RowBytes),
 ) -> Pruned {
-    let (dropped, is_done) = tenant.prune(max);
-    let count = dropped.len();
-    let mut unsized_rows = Ok(0);
-    if count > 0 {
-        let mut rows = Vec::new();
-        let read = tenants.store().get_many(tenant.id, &dropped, &mut rows);
-        let bytes = rows.iter().flatten().collect();
-        unsized_rows = read.map(|()| rows.iter().filter(|row| row.is_none()).count());
-        if !is_planted(Defect::PrunedRowsKept) {
-            drop_rows(dropped, bytes);
+    let mut bytes = RowBytes::default();
+    let mut pruned = Pruned {
+        rows: 0,
+        bytes: 0,
+        is_done: false,
+        unsized_rows: Ok(0),
+    };
+    let mut dropped = Vec::new();
+    let mut step = Some(tenant.prune(max.min(STEP_ROWS)));
+    while let Some((revisions, is_done)) = step {
+        for revision in &revisions {
+            match tenants.store().get(tenant.id, *revision) {
+                Ok(Some(row)) => {
+                    bytes.add_row(&row);
+                    pruned.bytes = bytes.total;
+                }
+                Ok(None) => pruned.unsized_rows = pruned.unsized_rows.map(|rows| rows + 1),
+                Err(error) => pruned.unsized_rows = Err(error),
+            }
         }
+        dropped.extend_from_slice(&revisions);
+        pruned.rows = dropped.len();
+        pruned.is_done = is_done;
+        let is_full = pruned.rows >= max || pruned.bytes >= PRUNE_BATCH_BYTES;
+        if is_done || is_full || revisions.is_empty() {
+            break;
+        }
+        step = tenant.prune_more(STEP_ROWS.min(max - pruned.rows));
     }
-    Pruned {
-        rows: count,
-        is_done,
-        unsized_rows,
+    if pruned.rows > 0 && !is_planted(Defect::PrunedRowsKept) {
+        drop_rows(dropped, bytes);
     }
+    pruned
 }

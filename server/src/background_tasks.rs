@@ -124,7 +124,6 @@ async fn compact(worker: &Worker, tenant: &Tenant, revision: i64) {
     match worker.propose_internal(tenant, &command).await {
         Ok(_) => {
             tracing::info!(tenant = %name, revision, "compacted automatically");
-            worker.node.compaction.requested();
         }
         Err(ProposeError::Refused(Refusal::Compacted)) => {}
         Err(error) => {

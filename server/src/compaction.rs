@@ -1,108 +1,195 @@
-//! Deletes compacted revisions in small batches between writes.
+//! Deletes compacted revisions in small batches between writes. Tenants take turns.
 
+use holdfast_accounts::{FairQueue, Flow};
 use holdfast_node::Node;
+use holdfast_replica::PRUNE_BATCH_BYTES;
+use holdfast_storage::TenantId;
 use holdfast_storage::backend::Reclaimed;
-use holdfast_tenant::Tenant;
-use std::sync::Arc;
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// The cost of a batch that is full, of rows or of bytes. A pause follows this much work.
+const BATCH_COST: u64 = 1_000_000;
+/// On a nearly full disk, space is reclaimed this often even if compactions never end.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What is to be deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Garbage {
+    /// The compacted revisions of a tenant.
+    Compacted(TenantId),
+    /// The data of all removed tenants.
+    Purged,
+}
+
+/// A deletion in progress.
+struct Job {
+    garbage: Garbage,
+    begun: Instant,
+    batches: usize,
+    rows: usize,
+}
+
+/// The result of one turn of a job.
+struct Batch {
+    cost: u64,
+    is_last: bool,
+}
+
+impl Batch {
+    const NOTHING: Batch = Batch {
+        cost: 0,
+        is_last: true,
+    };
+}
+
+/// At most one job for each tenant, however often it is requested.
+#[derive(Default)]
+struct Jobs {
+    queue: FairQueue<Job>,
+    queued: HashSet<Garbage>,
+}
+
+impl Jobs {
+    fn add(&mut self, garbage: Garbage) {
+        if !self.queued.insert(garbage) {
+            return;
+        }
+        let tenant = match garbage {
+            Garbage::Compacted(tenant) => u64::from(tenant.0),
+            Garbage::Purged => u64::MAX,
+        };
+        let job = Job {
+            garbage,
+            begun: Instant::now(),
+            batches: 0,
+            rows: 0,
+        };
+        self.queue.push(Flow::new(tenant, 0), job);
+    }
+
+    fn add_requested(&mut self, node: &Node) {
+        let Some(mut requests) = node.compaction.take_requests() else {
+            return;
+        };
+        if requests.is_for_all {
+            let all = node.tenants.all();
+            requests.tenants.extend(all.iter().map(|tenant| tenant.id));
+        }
+        for tenant in requests.tenants {
+            self.add(Garbage::Compacted(tenant));
+        }
+        self.add(Garbage::Purged);
+    }
+}
 
 /// Deletes compacted revisions until the node stops. Runs on a dedicated thread.
 pub(crate) fn remove_compacted(node: &Node) {
-    while node.compaction.next() {
-        for tenant in node.tenants.all() {
-            if !node.compaction.is_done(&tenant) && !remove(node, &tenant) {
-                return;
+    while node.compaction.next() && remove_requested(node) {}
+}
+
+/// Runs jobs until none is left. Returns `false` at shutdown.
+fn remove_requested(node: &Node) -> bool {
+    let mut jobs = Jobs::default();
+    let mut cost_since_pause = 0;
+    let mut reclaimed_at = Instant::now();
+    jobs.add_requested(node);
+    while let Some((flow, mut job)) = jobs.queue.pop() {
+        let batch = match job.garbage {
+            Garbage::Compacted(tenant) => remove_revisions(node, tenant, &mut job),
+            Garbage::Purged => remove_purged(node, &job),
+        };
+        job.batches += 1;
+        if batch.is_last {
+            jobs.queued.remove(&job.garbage);
+        } else {
+            jobs.queue.push(flow, job);
+        }
+        cost_since_pause += batch.cost;
+        if cost_since_pause >= BATCH_COST {
+            cost_since_pause = 0;
+            // Pause to let writes proceed, as long as etcd does.
+            if !node.compaction.pause(node.config.compaction_sleep_interval) {
+                return false;
             }
         }
-        if !remove_purged(node) {
-            return;
-        }
-        if node.disks.is_low() {
+        jobs.add_requested(node);
+        // An empty turn has a cost, too. Otherwise a loop of requests would always be first.
+        jobs.queue.charge(flow, batch.cost.max(BATCH_COST / 100));
+        let is_due = jobs.queue.is_empty() || reclaimed_at.elapsed() >= RECLAIM_INTERVAL;
+        if is_due && node.disks.is_low() {
             reclaim(node);
+            reclaimed_at = Instant::now();
         }
-    }
-}
-
-/// Deletes one tenant's compacted revisions. Returns `false` at shutdown.
-fn remove(node: &Node, tenant: &Arc<Tenant>) -> bool {
-    loop {
-        let generation = node.status.installed();
-        let mark = tenant.compacted();
-        if !remove_up_to(node, tenant, mark) {
-            return false;
-        }
-        // Waits for a snapshot installation in progress, since a snapshot may restore rows that
-        // this pass has deleted.
-        if node.group.with_machine(|_| node.status.installed()) == generation {
-            node.compaction.removed(tenant.id, mark);
-            return true;
-        }
-    }
-}
-
-fn remove_up_to(node: &Node, tenant: &Arc<Tenant>, mark: i64) -> bool {
-    let begun = Instant::now();
-    let mut removed = 0usize;
-    loop {
-        let most = node.config.compaction_batch_limit;
-        let pruned = holdfast_replica::prune(&node.tenants, tenant, most, |rows, bytes| {
-            node.group
-                .with_machine(|applier| applier.machine().drop_rows(tenant, rows, bytes));
-        });
-        removed += pruned.rows;
-        if let Err(error) = pruned.unsized_rows {
-            tracing::warn!(%error, "cannot read the size of compacted rows");
-        }
-        if pruned.is_done {
-            break;
-        }
-        // Pause to let writes proceed, as long as etcd does.
-        if !node.compaction.pause(node.config.compaction_sleep_interval) {
-            return false;
-        }
-    }
-    if removed > 0 {
-        tracing::info!(
-            tenant = &*tenant.name(),
-            compact_revision = mark,
-            rows = removed,
-            took_ms = begun.elapsed().as_millis() as u64,
-            "finished scheduled compaction"
-        );
     }
     true
 }
 
-/// Deletes the data of removed tenants. Returns `false` at shutdown.
-fn remove_purged(node: &Node) -> bool {
-    let mut begun = None;
+/// Deletes a batch of one tenant's compacted revisions.
+fn remove_revisions(node: &Node, id: TenantId, job: &mut Job) -> Batch {
+    let Some(tenant) = node.tenants.get(id) else {
+        // The tenant was removed. Its requests must not wait forever.
+        node.compaction.removed(id, i64::MAX);
+        return Batch::NOTHING;
+    };
+    if job.batches == 0 && node.compaction.is_done(&tenant) {
+        return Batch::NOTHING;
+    }
+    let generation = node.status.installed();
+    let mark = tenant.compacted();
+    let most = node.config.compaction_batch_limit.max(1);
+    let pruned = holdfast_replica::prune(&node.tenants, &tenant, most, |rows, bytes| {
+        node.group
+            .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
+    });
+    job.rows += pruned.rows;
+    if let Err(error) = pruned.unsized_rows {
+        tracing::warn!(%error, "cannot read the size of compacted rows");
+    }
+    // Waits for a snapshot installation in progress, since a snapshot may restore deleted rows.
+    let is_last =
+        pruned.is_done && node.group.with_machine(|_| node.status.installed()) == generation;
+    if is_last {
+        if job.rows > 0 {
+            tracing::info!(
+                tenant = &*tenant.name(),
+                compact_revision = mark,
+                rows = job.rows,
+                batches = job.batches + 1,
+                took_ms = job.begun.elapsed().as_millis() as u64,
+                "finished scheduled compaction"
+            );
+        }
+        node.compaction.removed(id, mark);
+    }
+    let by_rows = BATCH_COST * pruned.rows as u64 / most as u64;
+    let cost = by_rows.max(BATCH_COST * pruned.bytes / PRUNE_BATCH_BYTES);
+    Batch { cost, is_last }
+}
+
+/// Deletes a batch of the data of removed tenants.
+fn remove_purged(node: &Node, job: &Job) -> Batch {
     // Nobody waits for this, so the steps are smaller than those of a compaction.
     let most = (node.config.compaction_batch_limit / 4).max(1);
-    loop {
-        match node.tenants.find_purged(most) {
-            Ok(None) => {
-                if let Some(begun) = begun {
-                    let took_ms = Instant::elapsed(&begun).as_millis() as u64;
-                    tracing::info!(took_ms, "removed the data of deleted tenants");
-                }
-                return true;
-            }
-            Ok(Some(found)) => {
-                begun.get_or_insert_with(Instant::now);
-                node.group
-                    .with_machine(|applier| applier.machine().drop_purged(found));
-            }
-            Err(error) => {
-                // Tried again with the next compaction.
-                tracing::warn!(%error, "cannot read the data of a removed tenant");
-                return true;
-            }
+    match node.tenants.find_purged(most) {
+        Ok(Some(found)) => {
+            node.group
+                .with_machine(|applier| applier.machine().drop_purged(found));
+            return Batch {
+                cost: BATCH_COST,
+                is_last: false,
+            };
         }
-        if !node.compaction.pause(node.config.compaction_sleep_interval) {
-            return false;
+        Ok(None) if job.batches == 0 => {}
+        Ok(None) => {
+            let took_ms = job.begun.elapsed().as_millis() as u64;
+            tracing::info!(took_ms, "removed the data of deleted tenants");
         }
+        // Tried again with the next compaction.
+        Err(error) => tracing::warn!(%error, "cannot read the data of a removed tenant"),
     }
+    Batch::NOTHING
 }
 
 /// Makes the store return the disk space of deleted rows. The store does this itself when it

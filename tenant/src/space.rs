@@ -59,14 +59,17 @@ impl RowBytes {
             self.by_writer.add(writer, bytes);
         }
     }
+
+    /// Counts a row.
+    pub fn add_row(&mut self, row: &Row) {
+        self.add(row.writer, row_bytes(row));
+    }
 }
 
 impl<'a> FromIterator<&'a Row> for RowBytes {
     fn from_iter<I: IntoIterator<Item = &'a Row>>(rows: I) -> RowBytes {
         let mut bytes = RowBytes::default();
-        for row in rows {
-            bytes.add(row.writer, row_bytes(row));
-        }
+        rows.into_iter().for_each(|row| bytes.add_row(row));
         bytes
     }
 }

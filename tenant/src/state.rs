@@ -423,6 +423,18 @@ impl Tenant {
         drop(index);
         (pruned.dropped, pruned.done)
     }
+
+    /// Continues a call of [`Tenant::prune`] whose rows are not dropped yet. `None` if a snapshot
+    /// has replaced the index since: rows of two indexes must not be dropped together.
+    pub fn prune_more(&self, max: usize) -> Option<(Vec<Revision>, bool)> {
+        let _alone = self.pruning.lock();
+        let mut mvcc = self.mvcc.write();
+        if self.pruned_after.load(Ordering::Relaxed) != self.replaced.load(Ordering::Relaxed) {
+            return None;
+        }
+        let pruned = mvcc.loaded_mut().ok()?.prune(max);
+        Some((pruned.dropped, pruned.done))
+    }
 }
 
 /// The requests that a tenant is served.

@@ -20,7 +20,7 @@ use holdfast_storage::backend::Store;
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_storage::{Revision, TenantId};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -46,6 +46,7 @@ pub struct Tenants {
     pub(crate) applying: RwLock<()>,
     pub(crate) auth_changes: AtomicU64,
     pub(crate) compactions: AtomicU64,
+    pub(crate) newly_compacted: Mutex<BTreeSet<TenantId>>,
 }
 
 impl Tenants {
@@ -57,6 +58,11 @@ impl Tenants {
     /// How often any tenant was compacted.
     pub fn compactions(&self) -> u64 {
         self.compactions.load(Ordering::Relaxed)
+    }
+
+    /// The tenants that were compacted since the last call.
+    pub fn take_compacted(&self) -> BTreeSet<TenantId> {
+        std::mem::take(&mut self.newly_compacted.lock())
     }
 
     /// A tenant, if it exists.

@@ -270,7 +270,9 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
     assert!(group.machine().unload_index(&tenant).is_none());
     let (dropped, _) = tenant.prune(10);
     assert!(group.machine().unload_index(&tenant).is_none());
-    group.machine().drop_rows(&tenant, dropped, Default::default());
+    group
+        .machine()
+        .drop_rows(&tenant, dropped, Default::default());
     let pin = tenant.pin_index();
     assert!(group.machine().unload_index(&tenant).is_none());
     drop(pin);

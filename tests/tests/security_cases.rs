@@ -95,6 +95,7 @@ const CASES: &[&str] = &[
     "Peer: calls without bounds",
     "Peer: replayed and forged snapshots",
     "Tenants: equal names, keys, leases and revisions",
+    "Tenants: long compactions and deletions",
     "Tenants: root of one of them",
     "Tenants: the administrator of the platform as a user of one",
     "Tenants: credentials of another one",

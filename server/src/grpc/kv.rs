@@ -197,7 +197,6 @@ impl Connection {
             let Answer::Compacted { revision } = self.commit(&call, command).await? else {
                 return Err(unexpected());
             };
-            self.node().compaction.requested();
             if wire.physical {
                 self.node()
                     .compaction

@@ -173,7 +173,6 @@ impl Connection {
             let begun = Instant::now();
             // The store frees disk space by itself. This only deletes the rows that compaction has
             // marked.
-            self.node().compaction.requested();
             self.node()
                 .compaction
                 .wait_until_removed(&self.tenant, self.tenant.compacted())

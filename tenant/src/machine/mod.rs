@@ -456,6 +456,7 @@ impl Machine {
             CompactError::Compacted => Refusal::Compacted,
             CompactError::Future => Refusal::FutureRevision,
         })?;
+        self.tenants.newly_compacted.lock().insert(tenant.id);
         self.tenants.compactions.fetch_add(1, Ordering::Relaxed);
         self.changes.push(Change::PutMeta(
             record_key(COMPACTED, tenant.id, &[]),

@@ -87,6 +87,7 @@ impl Machine {
             applying: RwLock::default(),
             auth_changes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),
+            newly_compacted: Mutex::default(),
         });
         let (mut index_bytes, mut has_unloaded) = (0, false);
         for (id, record) in registry.iter() {

@@ -162,6 +162,9 @@ impl PurgedTenants {
     }
 }
 
+/// [`Tenants::find_purged`] stops when it has read this much, because compactions wait for it.
+const PURGE_BATCH_BYTES: usize = 4 << 20;
+
 /// Data in the store that belongs to no tenant any more.
 pub struct PurgedData {
     tenant: TenantId,
@@ -190,13 +193,19 @@ impl Tenants {
         let mut changes = Vec::new();
         // Continues behind what was removed before, which may still slow down a scan.
         let mut next = from;
+        let mut bytes = 0;
         for row in view.scan(tenant, from, i64::MAX).take(max) {
-            let revision = row?.revision;
+            let row = row?;
+            let revision = row.revision;
             changes.push(Change::DropRow(tenant, revision));
             next = Revision {
                 main: revision.main,
                 sub: revision.sub.saturating_add(1),
             };
+            bytes += row.key.len() + row.value.len();
+            if bytes >= PURGE_BATCH_BYTES {
+                break;
+            }
         }
         if changes.is_empty() {
             for kind in OF_TENANT {

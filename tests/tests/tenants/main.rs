@@ -7,6 +7,7 @@
 )]
 
 mod administrators;
+mod compaction;
 mod fair_shares;
 mod hostnames;
 mod idle;
