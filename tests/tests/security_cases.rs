@@ -72,6 +72,7 @@ const CASES: &[&str] = &[
     "Password: unknown user or wrong password",
     "Password: 1,000 guesses",
     "Password: an old one, again and again",
+    "Password: floods of a tenant",
     "Password: 10 MiB",
     "Certificates: an anchor that is no CA",
     "Certificates: the holder of an owned CA's key",

@@ -15,8 +15,8 @@
 //! a user logged in there.
 //!
 //! Each table is bounded. Only attempts that are hashed create entries, so filling a table costs as
-//! many hashes as it has entries. A full table evicts the entries that would expire first. Eviction
-//! therefore does not help an attacker:
+//! many hashes as it has entries. A full table evicts from the tenants that have the most, and
+//! there the entries that would expire first. Eviction therefore does not help an attacker:
 //!
 //! * A pair with one failure is kept for a minute, and a pair that must wait for at least five. To
 //!   evict the latter, an attacker needs hundreds of hashes per second, each from a source that is
@@ -26,7 +26,9 @@
 //!
 //! Each member counts separately, and a restart resets its counts.
 
+use holdfast_auth::ROOT;
 use holdfast_storage::TenantId;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
@@ -101,6 +103,7 @@ pub(super) enum Verdict {
 /// length, and attackers cannot construct collisions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
+    pub(super) tenant: TenantId,
     pub(super) pair: u64,
     pub(super) user: u64,
     pub(super) source: u64,
@@ -270,7 +273,7 @@ impl Entry for User {
 /// A table with a limited number of entries.
 #[derive(Debug)]
 struct Table<E> {
-    entries: HashMap<u64, E>,
+    entries: HashMap<u64, (TenantId, E)>,
     most: usize,
 }
 
@@ -283,30 +286,40 @@ impl<E: Entry> Table<E> {
     }
 
     fn get(&self, key: u64) -> Option<&E> {
-        self.entries.get(&key)
+        self.entries.get(&key).map(|(_, entry)| entry)
     }
 
-    fn entry(&mut self, key: u64, now: Instant) -> &mut E {
+    fn entry(&mut self, tenant: TenantId, key: u64, now: Instant) -> &mut E {
         if self.entries.len() >= self.most && !self.entries.contains_key(&key) {
             self.make_room(now);
         }
-        self.entries.entry(key).or_insert_with(|| E::new(now))
+        let entry = self.entries.entry(key);
+        &mut entry.or_insert_with(|| (tenant, E::new(now))).1
     }
 
-    /// Removes expired entries. If the table is still full, also evicts a sixteenth of them, those
-    /// that expire first. Each eviction scans all entries, so it removes many at once.
+    /// Removes expired entries, and evicts others until a sixteenth of the table is free. Each
+    /// eviction scans all entries, so it removes many at once.
     fn make_room(&mut self, now: Instant) {
         self.entries
-            .retain(|_, entry| *entry.pending() > 0 || entry.kept_until() > now);
-        let Some(excess) = (self.entries.len() + 1).checked_sub(self.most) else {
+            .retain(|_, (_, entry)| *entry.pending() > 0 || entry.kept_until() > now);
+        let wanted = self.entries.len() + self.most.div_ceil(16);
+        let Some(excess) = wanted.checked_sub(self.most) else {
             return;
         };
-        let mut order: Vec<(Instant, u64)> = self
-            .entries
-            .iter_mut()
-            .filter_map(|(key, entry)| (*entry.pending() == 0).then(|| (entry.kept_until(), *key)))
+        let mut idle = Vec::new();
+        for (key, (tenant, entry)) in &mut self.entries {
+            if *entry.pending() == 0 {
+                idle.push((*tenant, Reverse(entry.kept_until()), *key));
+            }
+        }
+        idle.sort_unstable();
+        // The more entries of its own tenant outlive an entry, the sooner it is evicted.
+        let mut order: Vec<(Reverse<usize>, u64)> = idle
+            .chunk_by(|one, next| one.0 == next.0)
+            .flat_map(|of_tenant| of_tenant.iter().enumerate())
+            .map(|(outlived_by, (_, _, key))| (Reverse(outlived_by), *key))
             .collect();
-        let dropped = excess.max(self.most / 16).min(order.len());
+        let dropped = excess.min(order.len());
         if dropped < order.len() {
             order.select_nth_unstable(dropped);
         }
@@ -339,10 +352,12 @@ impl Backoff {
     /// Describes an attempt to log in. Does not count it.
     pub(super) fn attempt(&self, tenant: TenantId, user: &str, source: Source) -> Attempt {
         Attempt {
+            tenant,
             pair: self.keys.hash_one((tenant, user, source)),
             user: self.keys.hash_one((tenant, user)),
-            // Otherwise one tenant could lock the others out of a shared address.
-            source: self.keys.hash_one((tenant, source)),
+            // Otherwise one tenant could lock the others out of a shared address, and guesses for
+            // other names could lock out root. The limits of pair and user still protect root.
+            source: self.keys.hash_one((tenant, source, user == ROOT)),
         }
     }
 
@@ -387,18 +402,31 @@ impl Backoff {
     pub(super) fn begin(&mut self, attempt: &Attempt, now: Instant) -> Verdict {
         let verdict = self.verdict(attempt, now);
         if verdict == Verdict::Go {
-            *self.pairs.entry(attempt.pair, now).pending() += 1;
-            *self.users.entry(attempt.user, now).pending() += 1;
-            *self.sources.entry(attempt.source, now).pending() += 1;
+            *self
+                .pairs
+                .entry(attempt.tenant, attempt.pair, now)
+                .pending() += 1;
+            *self
+                .users
+                .entry(attempt.tenant, attempt.user, now)
+                .pending() += 1;
+            *self
+                .sources
+                .entry(attempt.tenant, attempt.source, now)
+                .pending() += 1;
         }
         verdict
     }
 
     /// Ends an attempt: the password was wrong, or the user does not exist.
     pub(super) fn failed(&mut self, attempt: &Attempt, now: Instant) {
-        self.pairs.entry(attempt.pair, now).failed(now, PAIR);
-        self.sources.entry(attempt.source, now).failed(now, SOURCE);
-        let user = self.users.entry(attempt.user, now);
+        self.pairs
+            .entry(attempt.tenant, attempt.pair, now)
+            .failed(now, PAIR);
+        self.sources
+            .entry(attempt.tenant, attempt.source, now)
+            .failed(now, SOURCE);
+        let user = self.users.entry(attempt.tenant, attempt.user, now);
         user.pending = user.pending.saturating_sub(1);
         if !user.knows(attempt.source, now) {
             user.debt.add(now, BUDGET_BACK_IN, BUDGET);
@@ -408,9 +436,15 @@ impl Backoff {
     /// Ends an attempt with a wrong password that has already been counted.
     pub(super) fn repeated(&mut self, attempt: &Attempt, now: Instant) {
         for pending in [
-            self.pairs.entry(attempt.pair, now).pending(),
-            self.sources.entry(attempt.source, now).pending(),
-            self.users.entry(attempt.user, now).pending(),
+            self.pairs
+                .entry(attempt.tenant, attempt.pair, now)
+                .pending(),
+            self.sources
+                .entry(attempt.tenant, attempt.source, now)
+                .pending(),
+            self.users
+                .entry(attempt.tenant, attempt.user, now)
+                .pending(),
         ] {
             *pending = pending.saturating_sub(1);
         }
@@ -420,13 +454,13 @@ impl Backoff {
     /// Failures of the source remain: otherwise an attacker with one account could reset them to
     /// attack other users.
     pub(super) fn succeeded(&mut self, attempt: &Attempt, now: Instant) {
-        let pair = self.pairs.entry(attempt.pair, now);
+        let pair = self.pairs.entry(attempt.tenant, attempt.pair, now);
         pair.pending = pair.pending.saturating_sub(1);
         pair.debt.until = now;
         pair.blocked_until = now;
-        let source = self.sources.entry(attempt.source, now);
+        let source = self.sources.entry(attempt.tenant, attempt.source, now);
         source.pending = source.pending.saturating_sub(1);
-        let user = self.users.entry(attempt.user, now);
+        let user = self.users.entry(attempt.tenant, attempt.user, now);
         user.pending = user.pending.saturating_sub(1);
         user.learn(attempt.source, now);
     }

@@ -10,21 +10,23 @@
 mod backoff;
 mod pool;
 mod remembered;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use backoff::BlockedBy;
 
 use backoff::{Attempt, Backoff, Source, Verdict};
-use holdfast_auth::PasswordHash;
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
+use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
-use pool::{Begin, Pool, PoolLimits, Turn, Work};
+use pool::{Begin, Pool, PoolLimits, Work};
 use prometheus::Histogram;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use remembered::{Remembered, Was};
+use schedule::{Class, Turn};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,7 +38,7 @@ use zeroize::Zeroizing;
 /// Maximum length of a user name. No user has a longer one.
 const MOST_NAME_BYTES: usize = 256;
 
-/// Maximum queued passwords, for trusted clients and for others each.
+/// Maximum queued passwords of one [`Class`] of a tenant.
 const QUEUE: usize = 64;
 /// Maximum time in the queue. Clients time out soon after.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -45,12 +47,13 @@ const CORES_FOR_EACH_THREAD: usize = 4;
 
 /// Cost of hashing, and limits on its resources.
 pub struct LoginOptions {
-    /// Memory for hashing, which limits the number of threads. An imported hash that needs more is
-    /// verified while no other runs.
+    /// Memory for hashing, which limits the number of threads. One imported hash may be verified
+    /// in addition.
     pub memory_bytes: u64,
     /// Cores available to this process.
     pub cores: usize,
-    /// Long-term share of all cores that hashing may use, at most 1.
+    /// Long-term share of all cores that hashing may use, at most 1. Imported hashes get the part
+    /// of one thread in addition.
     pub share_of_cores: f64,
     /// Cost of new hashes, and of the check for unknown users.
     pub params: HashParams,
@@ -125,6 +128,9 @@ pub struct LoginStats {
 /// Checks and hashes passwords. There is one per process.
 pub struct Logins {
     pool: Pool,
+    /// Verifies imported hashes. One can take a second and cannot be interrupted, so other logins
+    /// must not wait for it or for the pause after it.
+    imported_pool: Pool,
     shared: Arc<Shared>,
 }
 
@@ -177,12 +183,17 @@ impl Logins {
         }
         let threads = (options.cores / CORES_FOR_EACH_THREAD).max(1);
         let threads = usize::try_from(at_once).map_or(threads, |at_once| threads.min(at_once));
-        let pool = Pool::start(PoolLimits {
+        let limits = PoolLimits {
             threads,
             share: (options.share_of_cores * options.cores as f64 / threads as f64).min(1.0),
             memory_bytes: options.memory_bytes,
             queue: QUEUE,
             patience,
+        };
+        let pool = Pool::start(limits)?;
+        let imported_pool = Pool::start(PoolLimits {
+            threads: 1,
+            ..limits
         })?;
         let shared = Arc::new(Shared {
             backoff: Mutex::new(Backoff::new(backoff::MOST_ENTRIES)),
@@ -194,7 +205,11 @@ impl Logins {
             hashing_seconds: options.hashing_seconds,
             waiting_seconds: options.waiting_seconds,
         });
-        Ok(Arc::new(Logins { pool, shared }))
+        Ok(Arc::new(Logins {
+            pool,
+            imported_pool,
+            shared,
+        }))
     }
 
     /// Compares a password with the user's hash. `stored` is `None` if the user does not exist or
@@ -217,7 +232,7 @@ impl Logins {
             return Err(self.shared.counted(LoginError::TooLong));
         }
         self.shared.check_length(&password)?;
-        let (attempt, trusted) = {
+        let (attempt, is_trusted) = {
             let backoff = self.shared.backoff.lock();
             let (attempt, now) = (backoff.attempt(tenant, user, source), Instant::now());
             // The back-off is checked again after the queue. A refusal now saves a place in it.
@@ -235,49 +250,70 @@ impl Logins {
             }
             Some(stored) => password::memory_bytes(stored),
         };
-        let turn = Turn { source, trusted };
+        let pool = match &stored {
+            Some(stored) if stored.scheme() != self.shared.decoy.scheme() => &self.imported_pool,
+            _ => &self.pool,
+        };
+        let is_root = user == ROOT;
+        let class = Class {
+            is_trusted,
+            is_root,
+        };
+        let turn = Turn::new(tenant, class, attempt.source, attempt.user);
         let task = |answer| Task::Check {
             attempt,
             stored,
             answer,
         };
-        let (checked, hold_back) = self.submit(turn, password, memory_bytes, task).await?;
+        let (checked, hold_back) = self
+            .submit(pool, turn, password, memory_bytes, task)
+            .await?;
         if !hold_back.is_zero() {
             tokio::time::sleep(hold_back).await;
         }
         Ok(checked)
     }
 
-    /// Hashes a new password for an authorized caller. `source` determines the caller's place in
-    /// the queue.
+    /// Hashes a new password for an authorized caller, to whose name the time is charged.
     ///
     /// # Errors
     /// The password was not hashed. Never [`LoginError::Blocked`].
     pub async fn hash(
         &self,
+        tenant: TenantId,
+        caller: &str,
         source: Option<SocketAddr>,
         password: Vec<u8>,
     ) -> Result<PasswordHash, LoginError> {
         let password = Zeroizing::new(password);
         self.shared.check_length(&password)?;
         let memory_bytes = self.shared.own_memory_bytes;
-        let turn = Turn {
-            source: Source::of(source),
-            trusted: true,
+        let keys = self
+            .shared
+            .backoff
+            .lock()
+            .attempt(tenant, caller, Source::of(source));
+        let class = Class {
+            is_trusted: true,
+            is_root: caller == ROOT,
         };
+        // The key differs from that of the caller's logins, so that they do not wait behind these.
+        let turn = Turn::new(tenant, class, keys.pair, keys.user);
         let task = |answer| Task::Hash { answer };
-        self.submit(turn, password, memory_bytes, task).await
+        self.submit(&self.pool, turn, password, memory_bytes, task)
+            .await
     }
 
     async fn submit<T>(
         &self,
+        pool: &Pool,
         turn: Turn,
         password: Zeroizing<Vec<u8>>,
         memory_bytes: u64,
         task: impl FnOnce(Answer<T>) -> Task,
     ) -> Result<T, LoginError> {
         let (answer, answered) = oneshot::channel();
-        self.pool.submit(Box::new(Job {
+        pool.submit(Box::new(Job {
             shared: self.shared.clone(),
             turn,
             password,
@@ -293,7 +329,7 @@ impl Logins {
     pub fn stats(&self) -> LoginStats {
         let counts = &self.shared.counts;
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let usage = self.pool.usage();
+        let (usage, imported) = (self.pool.usage(), self.imported_pool.usage());
         LoginStats {
             right: read(&counts.right),
             wrong: read(&counts.wrong),
@@ -303,9 +339,9 @@ impl Logins {
             too_long: read(&counts.too_long),
             stored: read(&counts.stored),
             hashing_nanos: read(&counts.hashing_nanos),
-            waiting: usage.waiting,
-            running: usage.running,
-            memory_bytes: usage.memory_bytes,
+            waiting: usage.waiting + imported.waiting,
+            running: usage.running + imported.running,
+            memory_bytes: usage.memory_bytes + imported.memory_bytes,
             remembered: self.shared.backoff.lock().entries(),
         }
     }
@@ -313,6 +349,7 @@ impl Logins {
     /// Refuses queued and new work. Each thread ends after its current job; does not wait for that.
     pub fn stop(&self) {
         self.pool.stop();
+        self.imported_pool.stop();
     }
 }
 

@@ -1,10 +1,9 @@
 //! A small pool of low-priority threads for hashing, with a memory budget and a short queue that is
-//! fair between sources.
+//! fair between tenants, sources and users.
 
 use super::LoginError;
-use super::backoff::Source;
+use super::schedule::{self, Schedule, Turn, WITHIN_CLASS};
 use parking_lot::{Condvar, Mutex};
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,10 +11,16 @@ use std::time::{Duration, Instant};
 /// Niceness of the threads. If requests use all cores, a hashing thread still gets about a tenth of
 /// a core (kernel weights 110 and 1,024). Logins continue, and requests are hardly affected.
 const NICENESS: i32 = 10;
+/// The queue holds as many jobs as this many full classes.
+const FULL_CLASSES_MAX: usize = 4;
+/// What a job is charged when it starts, so that other threads serve other accounts meanwhile.
+const START_COST: Duration = Duration::from_millis(1);
+/// How often jobs are examined that cannot begin. They may wait for a job of another pool.
+const BEGIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A job of the pool. It also reports its result.
 pub(super) trait Work: Send {
-    /// The source and class for scheduling.
+    /// The accounts for scheduling.
     fn turn(&self) -> Turn;
     /// Memory that the job needs while it runs.
     fn memory_bytes(&self) -> u64;
@@ -32,16 +37,6 @@ pub(super) trait Work: Send {
     fn refuse(self: Box<Self>, why: LoginError);
 }
 
-/// The place of a job in the fair queue.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Turn {
-    pub(super) source: Source,
-    /// The user logged in from this source before. Such jobs have a separate queue, which
-    /// alternates with the other one. A flood from many sources therefore delays only unknown
-    /// clients.
-    pub(super) trusted: bool,
-}
-
 /// Whether a job can start when it reaches the front of the queue.
 pub(super) enum Begin {
     Now,
@@ -56,7 +51,7 @@ pub(super) struct PoolLimits {
     pub(super) threads: usize,
     /// Total memory of all running jobs. A job that needs more runs alone.
     pub(super) memory_bytes: u64,
-    /// Maximum queued jobs, for trusted ones and others each.
+    /// Maximum queued jobs of one class of a tenant.
     pub(super) queue: usize,
     /// Maximum time in the queue.
     pub(super) patience: Duration,
@@ -129,27 +124,12 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Untrusted and trusted jobs.
-    classes: [Class; 2],
-    /// Index of the class to serve next.
-    class: usize,
+    /// The oldest first.
+    queue: Vec<Waiting>,
+    schedule: Schedule,
     running: usize,
     running_memory_bytes: u64,
     stopped: bool,
-}
-
-#[derive(Default)]
-struct Class {
-    /// Sources with queued jobs. The first one is served next.
-    lanes: VecDeque<Lane>,
-    /// Number of jobs in all lanes.
-    waiting: usize,
-}
-
-/// Queued jobs of one source, the oldest first. Never empty outside of a method.
-struct Lane {
-    source: Source,
-    work: VecDeque<Waiting>,
 }
 
 struct Waiting {
@@ -158,12 +138,6 @@ struct Waiting {
     /// A paused thread found that the job needs hashing. It keeps its place until a thread may hash
     /// again.
     is_begun: bool,
-}
-
-enum Next {
-    Piece(Waiting),
-    Nothing,
-    NoMemory,
 }
 
 /// Jobs to refuse after the lock is released.
@@ -191,8 +165,8 @@ impl Pool {
         Ok(pool)
     }
 
-    /// Queues a job, or refuses it at once. If the queue is full, a job of the source with the most
-    /// jobs makes room. A flooding source displaces only its own.
+    /// Queues a job, or refuses it at once. If the queue is full, another job may make room:
+    /// see [`schedule::displaced`].
     pub(super) fn submit(&self, work: Box<dyn Work>) {
         let mut refused = Refused::new();
         {
@@ -217,7 +191,7 @@ impl Pool {
     pub(super) fn usage(&self) -> PoolUse {
         let state = self.shared.state.lock();
         PoolUse {
-            waiting: state.classes.iter().map(|class| class.waiting).sum(),
+            waiting: state.queue.len(),
             running: state.running,
             memory_bytes: state.running_memory_bytes,
         }
@@ -229,11 +203,8 @@ impl Pool {
         {
             let mut state = self.shared.state.lock();
             state.stopped = true;
-            let classes = std::mem::take(&mut state.classes);
-            for lane in classes.into_iter().flat_map(|class| class.lanes) {
-                let all = lane.work.into_iter();
-                refused.extend(all.map(|waiting| (waiting.work, LoginError::Stopping)));
-            }
+            let all = state.queue.drain(..);
+            refused.extend(all.map(|waiting| (waiting.work, LoginError::Stopping)));
         }
         self.shared.changed.notify_all();
         answer(refused);
@@ -253,6 +224,27 @@ fn answer(refused: Refused) {
 }
 
 impl Shared {
+    /// Waits for a job to run or for jobs to refuse. Returns neither when the pool has stopped.
+    fn wait_for_job(&self, rest_until: Instant, refused: &mut Refused) -> Option<Waiting> {
+        let mut state = self.state.lock();
+        while !state.stopped {
+            let now = Instant::now();
+            let rests = now < rest_until;
+            let next = state.next(now, rests, &self.limits, refused);
+            if next.is_some() || !refused.is_empty() {
+                return next;
+            }
+            if rests {
+                self.changed.wait_until(&mut state, rest_until);
+            } else if state.queue.is_empty() {
+                self.changed.wait(&mut state);
+            } else {
+                self.changed.wait_for(&mut state, BEGIN_POLL_INTERVAL);
+            }
+        }
+        None
+    }
+
     /// Main loop of a thread.
     fn work(&self) {
         // On Linux, the niceness applies to a single thread.
@@ -263,25 +255,10 @@ impl Shared {
         let mut rest_until = Instant::now();
         loop {
             let mut refused = Refused::new();
-            let next = {
-                let mut state = self.state.lock();
-                loop {
-                    if state.stopped {
-                        return;
-                    }
-                    let now = Instant::now();
-                    let rests = now < rest_until;
-                    let next = state.next(now, rests, &self.limits, &mut refused);
-                    if next.is_some() || !refused.is_empty() {
-                        break next;
-                    }
-                    if rests {
-                        self.changed.wait_until(&mut state, rest_until);
-                    } else {
-                        self.changed.wait(&mut state);
-                    }
-                }
-            };
+            let next = self.wait_for_job(rest_until, &mut refused);
+            if next.is_none() && refused.is_empty() {
+                return;
+            }
             answer(refused);
             let Some(Waiting {
                 work,
@@ -291,7 +268,8 @@ impl Shared {
             else {
                 continue;
             };
-            let memory_bytes = work.memory_bytes();
+            let (turn, memory_bytes) = (work.turn(), work.memory_bytes());
+            let mut used = Duration::ZERO;
             let unknown = if is_begun {
                 Some(work)
             } else {
@@ -308,11 +286,12 @@ impl Shared {
                 } else {
                     let began = thread_time();
                     work.run(since.elapsed());
-                    let used = thread_time().saturating_sub(began);
+                    used = thread_time().saturating_sub(began);
                     rest_until = allowance.spend(used, Instant::now());
                 }
             }
             let mut state = self.state.lock();
+            state.schedule.charge(turn, used);
             state.running -= 1;
             state.running_memory_bytes -= memory_bytes;
             let refused = match left {
@@ -331,40 +310,55 @@ impl Shared {
 }
 
 impl State {
-    fn queue(&mut self, waiting: Waiting, limits: &PoolLimits, refused: &mut Refused) {
-        let now = waiting.since;
-        let class = &mut self.classes[usize::from(waiting.work.turn().trusted)];
-        if class.waiting >= limits.queue {
-            class.sweep(now, limits, refused);
+    fn turns(&self) -> impl Iterator<Item = Turn> {
+        self.queue.iter().map(|waiting| waiting.work.turn())
+    }
+
+    /// The level of accounts on which a new job lacks room, if it does.
+    fn full_level(&self, turn: Turn, limits: &PoolLimits) -> Option<usize> {
+        let class = self
+            .turns()
+            .filter(|other| other.is_beside(turn, WITHIN_CLASS));
+        if class.count() >= limits.queue {
+            return Some(WITHIN_CLASS);
         }
-        class.queue(waiting, limits, refused);
+        (self.queue.len() >= FULL_CLASSES_MAX * limits.queue).then_some(0)
+    }
+
+    fn queue(&mut self, waiting: Waiting, limits: &PoolLimits, refused: &mut Refused) {
+        let turn = waiting.work.turn();
+        self.sweep(waiting.since, limits, refused);
+        if let Some(level) = self.full_level(turn, limits) {
+            let turns: Vec<Turn> = self.turns().collect();
+            let Some(index) = schedule::displaced(&turns, turn, level) else {
+                refused.push((waiting.work, LoginError::Busy));
+                return;
+            };
+            refused.push((self.queue.remove(index).work, LoginError::Busy));
+        }
+        let others = self.queue.iter().map(|other| other.work.turn());
+        self.schedule.arrive(turn, others);
+        self.queue.push(waiting);
     }
 
     /// Returns a job to its former place in the queue.
     fn put_back(&mut self, waiting: Waiting) {
-        let Turn { source, trusted } = waiting.work.turn();
-        let class = &mut self.classes[usize::from(trusted)];
-        class.waiting += 1;
-        let lane = class.lanes.iter_mut().find(|lane| lane.source == source);
-        let Some(lane) = lane else {
-            let work = VecDeque::from([waiting]);
-            class.lanes.push_back(Lane { source, work });
-            return;
-        };
         let since = waiting.since;
-        let at = lane.work.partition_point(|other| other.since <= since);
-        lane.work.insert(at, waiting);
+        let at = self.queue.partition_point(|other| other.since <= since);
+        self.queue.insert(at, waiting);
     }
 
-    /// Counts a job as running.
-    fn runs(&mut self, waiting: &Waiting) {
-        self.running += 1;
-        self.running_memory_bytes += waiting.work.memory_bytes();
+    /// Removes jobs that are no longer wanted or have waited too long.
+    fn sweep(&mut self, now: Instant, limits: &PoolLimits, refused: &mut Refused) {
+        let over = self.queue.extract_if(.., |waiting| {
+            now.saturating_duration_since(waiting.since) >= limits.patience
+                || !waiting.work.is_wanted()
+        });
+        refused.extend(over.map(|waiting| (waiting.work, LoginError::Busy)));
     }
 
-    /// Takes the next job that may run, and counts it as running. Alternates between the classes,
-    /// and between the sources in each. A paused thread (`rests`) gets only jobs that no thread has
-    /// examined yet.
+    /// Takes the next job that may run, and counts it as running; or refuses a job. A paused thread
+    /// (`rests`) gets only jobs that no thread has examined yet, the oldest first.
     fn next(
         &mut self,
         now: Instant,
@@ -372,128 +366,40 @@ impl State {
         limits: &PoolLimits,
         refused: &mut Refused,
     ) -> Option<Waiting> {
-        for class in &mut self.classes {
-            class.sweep(now, limits, refused);
+        self.sweep(now, limits, refused);
+        let mut order: Vec<usize> = (0..self.queue.len()).collect();
+        if rests {
+            order.retain(|index| !self.queue[*index].is_begun);
+        } else {
+            order.sort_by_cached_key(|index| self.schedule.rank(self.queue[*index].work.turn()));
         }
-        let in_use = self.running_memory_bytes;
-        for class in [self.class, 1 - self.class] {
-            match self.classes[class].next(now, rests, in_use, limits, refused) {
-                Next::Piece(waiting) => {
-                    if !rests {
-                        self.class = 1 - class;
-                    }
-                    self.runs(&waiting);
-                    return Some(waiting);
-                }
-                Next::Nothing => {}
+        for index in order {
+            let waiting = &mut self.queue[index];
+            let in_use = self.running_memory_bytes;
+            let memory_bytes = in_use.saturating_add(waiting.work.memory_bytes());
+            if in_use > 0 && memory_bytes > limits.memory_bytes {
                 // Do not skip it: otherwise small jobs could delay a large one indefinitely.
-                Next::NoMemory => return None,
+                return None;
             }
+            let begin = match waiting.is_begun {
+                true => Begin::Now,
+                false => waiting.work.begin(now),
+            };
+            if matches!(begin, Begin::Later) {
+                continue;
+            }
+            let waiting = self.queue.remove(index);
+            if !rests {
+                self.schedule.charge(waiting.work.turn(), START_COST);
+            }
+            if let Begin::Refused(why) = begin {
+                refused.push((waiting.work, why));
+                return None;
+            }
+            self.running += 1;
+            self.running_memory_bytes = memory_bytes;
+            return Some(waiting);
         }
         None
-    }
-}
-
-impl Class {
-    fn queue(&mut self, waiting: Waiting, limits: &PoolLimits, refused: &mut Refused) {
-        let source = waiting.work.turn().source;
-        if self.waiting >= limits.queue && !self.push_out(source, refused) {
-            refused.push((waiting.work, LoginError::Busy));
-            return;
-        }
-        self.waiting += 1;
-        match self.lanes.iter_mut().find(|lane| lane.source == source) {
-            Some(lane) => lane.work.push_back(waiting),
-            None => self.lanes.push_back(Lane {
-                source,
-                work: VecDeque::from([waiting]),
-            }),
-        }
-    }
-
-    /// Refuses the newest job of the source with the most jobs, if `source` would still have fewer
-    /// with one more.
-    fn push_out(&mut self, source: Source, refused: &mut Refused) -> bool {
-        let own = self.lanes.iter().find(|lane| lane.source == source);
-        let own = own.map_or(0, |lane| lane.work.len());
-        let longest = self.lanes.iter_mut().max_by_key(|lane| lane.work.len());
-        let Some(longest) = longest.filter(|lane| lane.work.len() > own + 1) else {
-            return false;
-        };
-        if let Some(newest) = longest.work.pop_back() {
-            self.waiting -= 1;
-            refused.push((newest.work, LoginError::Busy));
-        }
-        true
-    }
-
-    /// Removes jobs that are no longer wanted or have waited too long.
-    fn sweep(&mut self, now: Instant, limits: &PoolLimits, refused: &mut Refused) {
-        for lane in &mut self.lanes {
-            let mut at = 0;
-            while let Some(waiting) = lane.work.get(at) {
-                let late = now.saturating_duration_since(waiting.since) >= limits.patience;
-                if !late && waiting.work.is_wanted() {
-                    at += 1;
-                } else if let Some(waiting) = lane.work.remove(at) {
-                    self.waiting -= 1;
-                    refused.push((waiting.work, LoginError::Busy));
-                }
-            }
-        }
-        self.lanes.retain(|lane| !lane.work.is_empty());
-    }
-
-    /// Takes the next job that fits into the memory budget, of which `in_use` bytes are used.
-    fn next(
-        &mut self,
-        now: Instant,
-        rests: bool,
-        in_use: u64,
-        limits: &PoolLimits,
-        refused: &mut Refused,
-    ) -> Next {
-        let mut next = Next::Nothing;
-        let mut served = None;
-        'lanes: for (place, lane) in self.lanes.iter_mut().enumerate() {
-            let mut at = 0;
-            while let Some(waiting) = lane.work.get_mut(at) {
-                if rests && waiting.is_begun {
-                    at += 1;
-                    continue;
-                }
-                let sum = in_use.saturating_add(waiting.work.memory_bytes());
-                if in_use > 0 && sum > limits.memory_bytes {
-                    next = Next::NoMemory;
-                    break 'lanes;
-                }
-                let begin = match waiting.is_begun {
-                    true => Begin::Now,
-                    false => waiting.work.begin(now),
-                };
-                if matches!(begin, Begin::Later) {
-                    at += 1;
-                    continue;
-                }
-                let Some(waiting) = lane.work.remove(at) else {
-                    break;
-                };
-                self.waiting -= 1;
-                if let Begin::Refused(why) = begin {
-                    refused.push((waiting.work, why));
-                } else {
-                    next = Next::Piece(waiting);
-                    served = Some(place);
-                    break 'lanes;
-                }
-            }
-        }
-        if let Some(place) = served.filter(|_| !rests) {
-            // Move the source to the end of the round.
-            let lane = self.lanes.remove(place);
-            self.lanes.extend(lane);
-        }
-        self.lanes.retain(|lane| !lane.work.is_empty());
-        next
     }
 }

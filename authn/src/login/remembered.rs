@@ -12,7 +12,9 @@
 
 use super::backoff::Attempt;
 use aws_lc_rs::hmac;
+use holdfast_accounts::{Threshold, Weight};
 use holdfast_auth::PasswordHash;
+use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -48,6 +50,15 @@ struct Codes {
     new: HashMap<Code, Was>,
     old: HashMap<Code, Was>,
     since: Instant,
+    /// Who holds the MACs in `new`, by tenant and by whether the passwords were right.
+    shares: HashMap<(TenantId, bool), Share>,
+}
+
+#[derive(Default)]
+struct Share {
+    codes: u64,
+    /// By user for right passwords, by source for wrong ones.
+    by_party: HashMap<u64, u64>,
 }
 
 impl Remembered {
@@ -62,6 +73,7 @@ impl Remembered {
                 new: HashMap::new(),
                 old: HashMap::new(),
                 since: now,
+                shares: HashMap::new(),
             }),
         })
     }
@@ -82,7 +94,7 @@ impl Remembered {
         codes.get(&right).or_else(|| codes.get(&wrong))
     }
 
-    /// Stores a result.
+    /// Stores a result, unless its tenant, user or source has used up its share of the table.
     pub(super) fn remember(
         &self,
         attempt: &Attempt,
@@ -91,14 +103,17 @@ impl Remembered {
         was: Was,
         now: Instant,
     ) {
-        let whose = match was {
-            Was::Right => attempt.user,
-            Was::Wrong { .. } => attempt.pair,
+        let (whose, party) = match was {
+            Was::Right => (attempt.user, attempt.user),
+            Was::Wrong { .. } => (attempt.pair, attempt.source),
         };
         let code = self.code(whose, stored, password);
         let mut codes = self.codes.lock();
         codes.age(now);
-        codes.new.insert(code, was);
+        if !codes.new.contains_key(&code) && codes.admit((attempt.tenant, was == Was::Right), party)
+        {
+            codes.new.insert(code, was);
+        }
     }
 
     /// Computes the MAC. `whose` has a fixed length, and the hash never contains the byte that
@@ -120,16 +135,45 @@ impl Codes {
         self.new.get(code).or_else(|| self.old.get(code)).copied()
     }
 
-    /// Starts a new generation if this one is full or too old.
+    /// Counts one more MAC, if there is room for it.
+    fn admit(&mut self, group: (TenantId, bool), party: u64) -> bool {
+        let limit = |capacity, total: u64, holders: usize, own: u64| {
+            let level = Threshold {
+                capacity,
+                held_by_others: total - own,
+                others: holders as u64 - u64::from(own > 0),
+            };
+            level.limit(Weight::DEFAULT)
+        };
+        let empty = Share::default();
+        let share = self.shares.get(&group).unwrap_or(&empty);
+        let room = limit(
+            MOST as u64,
+            self.new.len() as u64,
+            self.shares.len(),
+            share.codes,
+        );
+        let own = share.by_party.get(&party).copied().unwrap_or(0);
+        if own >= limit(room, share.codes, share.by_party.len(), own) {
+            return false;
+        }
+        let share = self.shares.entry(group).or_default();
+        share.codes += 1;
+        share.by_party.insert(party, own + 1);
+        true
+    }
+
+    /// Starts a new generation if this one is too old. A flood must not be able to cause that.
     fn age(&mut self, now: Instant) {
         let age = now.saturating_duration_since(self.since);
-        if self.new.len() < MOST && age < GENERATION {
+        if age < GENERATION {
             return;
         }
         self.old = std::mem::take(&mut self.new);
         if age >= 2 * GENERATION {
             self.old.clear();
         }
+        self.shares.clear();
         self.since = now;
     }
 }
@@ -142,6 +186,7 @@ mod tests {
 
     fn attempt(user: u64, source: u64) -> Attempt {
         Attempt {
+            tenant: TenantId::DEFAULT,
             pair: user << 32 | source,
             user,
             source,
@@ -183,8 +228,15 @@ mod tests {
             let codes = remembered.codes.lock();
             assert!(codes.new.len() + codes.old.len() <= 2 * MOST);
         }
-        let last = (3 * MOST - 1).to_le_bytes();
-        let recall = |at| remembered.recall(&attempt(1, 1), None, &last, at);
+        // The flood has left room for another user.
+        remembered.remember(&attempt(2, 1), None, b"good", Was::Right, now);
+        assert!(
+            remembered
+                .recall(&attempt(2, 1), None, b"good", now)
+                .is_some()
+        );
+        let first = 0_usize.to_le_bytes();
+        let recall = |at| remembered.recall(&attempt(1, 1), None, &first, at);
         assert_eq!(recall(now + GENERATION), Some(Was::Right));
         assert_eq!(recall(now + 2 * GENERATION), None);
     }

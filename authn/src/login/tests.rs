@@ -66,9 +66,15 @@ async fn passwords_are_right_or_wrong() {
     let stats = logins.stats();
     assert_eq!((stats.right, stats.wrong, stats.stored), (1, 3, 0));
     assert!(stats.hashing_nanos > 0);
-    let made = logins.hash(None, b"new".to_vec()).await.unwrap();
+    let made = logins
+        .hash(TenantId::DEFAULT, ROOT, None, b"new".to_vec())
+        .await
+        .unwrap();
     assert!(password::verify(b"new", &made));
-    let again = logins.hash(None, b"new".to_vec()).await.unwrap();
+    let again = logins
+        .hash(TenantId::DEFAULT, ROOT, None, b"new".to_vec())
+        .await
+        .unwrap();
     assert!(again != made, "salts differ");
 }
 
@@ -113,7 +119,14 @@ async fn long_passwords_and_names_are_no_work() {
         check(MOST_NAME_BYTES + 1, 1).await,
         Err(LoginError::TooLong)
     );
-    let hash = logins.hash(None, vec![b'x'; MAX_PASSWORD_BYTES + 1]).await;
+    let hash = logins
+        .hash(
+            TenantId::DEFAULT,
+            ROOT,
+            None,
+            vec![b'x'; MAX_PASSWORD_BYTES + 1],
+        )
+        .await;
     assert!(matches!(hash, Err(LoginError::TooLong)));
     let stats = logins.stats();
     assert_eq!(
@@ -201,7 +214,9 @@ async fn budgets_and_stopping() {
     );
     let logins = logins_with(own, 64).unwrap();
     logins.stop();
-    let hash = logins.hash(None, b"new".to_vec()).await;
+    let hash = logins
+        .hash(TenantId::DEFAULT, ROOT, None, b"new".to_vec())
+        .await;
     assert!(matches!(hash, Err(LoginError::Stopping)));
     let checked = offer(&logins, "ann", 1, "right", Some(stored())).await;
     assert_eq!(checked, Err(LoginError::Stopping));

@@ -163,7 +163,7 @@ impl Connection {
                 None
             } else {
                 Some(
-                    self.hash_password(wire.password, wire.hashed_password)
+                    self.hash_password(&call, wire.password, wire.hashed_password)
                         .await?,
                 )
             };
@@ -269,7 +269,7 @@ impl Connection {
                 // than the server's own.
                 call.authorize(Look(RequiredRole::Admin)).await?;
             }
-            let password = self.hash_password(wire.password, wire.hashed_password).await?;
+            let password = self.hash_password(&call, wire.password, wire.hashed_password).await?;
             let change = AuthChange::UserChangePassword {
                 name: wire.name,
                 password: Some(password),
@@ -539,6 +539,7 @@ impl Connection {
     /// Hashes a new password, or validates a hash from the request.
     async fn hash_password(
         &self,
+        call: &Call<'_>,
         password: String,
         hashed: String,
     ) -> Result<PasswordHash, Status> {
@@ -552,9 +553,15 @@ impl Connection {
                 "etcdserver: the password is shorter than {least} bytes"
             )));
         }
+        let caller = call.who()?.name.as_deref().unwrap_or_default();
         self.node()
             .logins
-            .hash(self.client_address, password.into_bytes())
+            .hash(
+                self.tenant.id,
+                caller,
+                self.client_address,
+                password.into_bytes(),
+            )
             .await
             .map_err(login_refused)
     }

@@ -15,6 +15,7 @@ mod isolation;
 mod leases;
 mod life_cycle;
 mod limits;
+mod login_floods;
 mod metrics;
 mod scale;
 mod user_limits;

@@ -279,3 +279,21 @@ fn wrong_passwords_of_one_tenant_block_no_other() {
     let other = world.backoff.attempt(TenantId(2), "u", source);
     assert_eq!(world.backoff.verdict(&other, world.now), Verdict::Go);
 }
+
+#[test]
+fn a_tenant_that_fills_the_tables_evicts_its_own_entries() {
+    let mut world = World::with_entries(64);
+    world.log_in("ann", 1);
+    for source in 0..BUDGET {
+        world.guess("bob", source);
+    }
+    world.now += SECOND;
+    for user in 0..1_000 {
+        let attempt = world
+            .backoff
+            .attempt(TenantId(2), &user.to_string(), Source::Local);
+        world.backoff.succeeded(&attempt, world.now);
+    }
+    assert!(world.backoff.is_known(&world.attempt("ann", 1), world.now));
+    assert_eq!(world.guess("bob", 500), Verdict::Blocked(BlockedBy::User));
+}

@@ -13,6 +13,7 @@ enum Seen {
 /// A job that runs until the test ends it.
 struct Piece {
     name: &'static str,
+    tenant: u32,
     source: u32,
     memory_bytes: u64,
     trusted: bool,
@@ -29,10 +30,11 @@ struct Piece {
 
 impl Work for Piece {
     fn turn(&self) -> Turn {
-        Turn {
-            source: Source::of(Some(address(self.source))),
-            trusted: self.trusted,
-        }
+        let class = Class {
+            is_trusted: self.trusted,
+            is_root: false,
+        };
+        Turn::new(TenantId(self.tenant), class, self.source.into(), 0)
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -101,6 +103,7 @@ impl Bench {
     fn piece(&self, name: &'static str, source: u32, memory_bytes: u64) -> Piece {
         Piece {
             name,
+            tenant: 1,
             source,
             memory_bytes,
             trusted: false,
@@ -387,4 +390,41 @@ fn a_thread_rests_in_proportion_to_its_work() {
     now += Duration::from_secs(3600);
     let rest_until = allowance.spend(Duration::from_secs(4), now);
     assert!(rest_until > now + Duration::from_secs(2));
+}
+
+#[test]
+fn tenants_share_the_time_whatever_their_sources_and_costs() {
+    let bench = Bench::new(1, 100, 64, LONG);
+    let hold = bench.hold("first", 9, 1);
+    assert_eq!(bench.ran(), "first");
+    for source in 0..3 {
+        let mut piece = bench.piece("costly", source, 1);
+        (piece.tenant, piece.uses) = (2, Duration::from_millis(50));
+        bench.pool.submit(Box::new(piece));
+        bench.submit("cheap", 1);
+    }
+    drop(hold);
+    let order: Vec<_> = (0..5).map(|_| bench.ran()).collect();
+    assert_eq!(order, ["costly", "cheap", "cheap", "cheap", "costly"]);
+}
+
+#[test]
+fn floods_of_many_tenants_displace_no_login_and_leave_room() {
+    let bench = Bench::new(1, 100, 4, LONG);
+    let _hold = bench.hold("first", 9, 1);
+    assert_eq!(bench.ran(), "first");
+    bench.submit("early", 1);
+    for source in 0..200 {
+        if source == 100 {
+            bench.submit("late", 2);
+        }
+        let mut piece = bench.piece("flood", source, 1);
+        piece.tenant = 2 + source % 5;
+        bench.pool.submit(Box::new(piece));
+    }
+    assert_eq!(bench.pool.usage().waiting, 16);
+    for seen in bench.seen.try_iter() {
+        assert_eq!(seen, Seen::Refused("flood", LoginError::Busy));
+    }
+    bench.pool.stop();
 }

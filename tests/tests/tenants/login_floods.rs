@@ -1,0 +1,61 @@
+//! Floods of logins and of new passwords do not keep others from logging in.
+
+use super::create;
+use holdfast_proto::etcdserverpb::AuthUserAddRequest;
+use holdfast_tests::{
+    PATIENCE, eventually,
+    security::{Site, sample},
+};
+use std::time::Instant;
+use tokio::task::JoinSet;
+
+const PASSWORD: &str = "a long password";
+/// The highest cost that can be imported: about a second for each attempt.
+const BCRYPT_14: &str = "$2a$14$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC";
+
+/// All clients have one address, as behind a load balancer.
+#[tokio::test]
+async fn root_and_other_tenants_log_in_ahead_of_floods() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let root = server.root().await;
+    let hostile = create(&root, "hostile").await.raw(&server, "root").await;
+    let calm = create(&root, "calm").await.raw(&server, "root").await;
+    calm.user_add("bob", PASSWORD).await.unwrap();
+    root.change_password("root", PASSWORD).await.unwrap();
+    let costly = AuthUserAddRequest {
+        name: "costly".to_owned(),
+        hashed_password: BCRYPT_14.to_owned(),
+        ..AuthUserAddRequest::default()
+    };
+    hostile.user_add_call(costly).await.unwrap();
+    let mut flood = JoinSet::new();
+    for number in 0..70 {
+        let (hostile, guesser) = (hostile.clone(), root.clone());
+        let name = format!("user-{number}");
+        flood.spawn(async move {
+            let _ = tokio::join!(
+                hostile.authenticate("costly", &name),
+                hostile.user_add(&name, PASSWORD),
+                guesser.authenticate(&name, PASSWORD),
+            );
+        });
+    }
+    let metric = async |name| sample(&server.metrics().await, name).unwrap();
+    let is_long = async || (metric("holdfast_passwords_waiting").await >= 90.0).then_some(());
+    eventually(PATIENCE, "a long queue", is_long).await;
+    // Hashes are counted, because times depend on the machine's load.
+    let hashed = async || metric("holdfast_password_hashing_seconds_count").await;
+    let (before, begun) = (hashed().await, Instant::now());
+    tokio::try_join!(
+        root.authenticate("root", PASSWORD),
+        calm.authenticate("bob", PASSWORD)
+    )
+    .unwrap();
+    let meanwhile = hashed().await - before;
+    eprintln!(
+        "logged in within {:?} and {meanwhile} hashes",
+        begun.elapsed()
+    );
+    assert!(meanwhile < 30.0, "{meanwhile}");
+}
