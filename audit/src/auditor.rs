@@ -20,7 +20,8 @@ use crate::{
     collect::Collected,
     line,
     sink::{
-        Disk, FileSink, FileSinkConfig, Handle, Notices, RealDisk, Sink, StreamSink, SyslogSink,
+        Disk, FileSink, FileSinkConfig, Handle, Notices, RealDisk, RetainingSink, Sink, StreamSink,
+        SyslogSink,
     },
     text,
 };
@@ -64,7 +65,11 @@ impl Auditor {
         config: AuditorConfig,
         disk: Arc<dyn Disk>,
     ) -> Result<(Self, Vec<Notice>), StartError> {
-        let collected = Arc::new(Collected::new(config.writer_limit_bytes, config.deadline));
+        let collected = Arc::new(Collected::new(
+            config.writer_limit_bytes,
+            config.deadline,
+            config.fold_interval,
+        ));
         let mut fixed = br#","node":"#.to_vec();
         text::name(&mut fixed, config.node.as_bytes());
         let inner = Inner {
@@ -211,7 +216,11 @@ impl Inner {
                     disk: Arc::clone(&self.disk),
                     notices: self.notices.clone(),
                 });
-                Box::new(sink.map_err(failed)?)
+                let sink = sink.map_err(failed)?;
+                match self.config.retention_period {
+                    Some(period) => Box::new(RetainingSink::open(sink, period).map_err(failed)?),
+                    None => Box::new(sink),
+                }
             }
             SinkConfig::Stdout => Box::new(StreamSink::stdout().map_err(failed)?),
             SinkConfig::Syslog(target) => {

@@ -11,8 +11,8 @@ use std::{
 };
 
 use crate::{
-    block::Block,
-    sink::{self, Handle},
+    block::{Block, NotTaken, Ticket},
+    sink::Handle,
     stats::Stats,
     wake_signal::WakeSignal,
     writer::Buffer,
@@ -39,10 +39,15 @@ pub(crate) struct Collected {
     records: AtomicU64,
     lost: AtomicU64,
     writer_limit_bytes: usize,
+    fold_interval: Option<Duration>,
 }
 
 impl Collected {
-    pub(crate) fn new(writer_limit_bytes: usize, deadline: Duration) -> Self {
+    pub(crate) fn new(
+        writer_limit_bytes: usize,
+        deadline: Duration,
+        fold_interval: Option<Duration>,
+    ) -> Self {
         let wake_signal = Arc::new(WakeSignal::default());
         let refused = Arc::new(AtomicU64::new(0));
         let own = Buffer::new(
@@ -61,6 +66,7 @@ impl Collected {
             records: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             writer_limit_bytes,
+            fold_interval,
         }
     }
 
@@ -71,6 +77,9 @@ impl Collected {
             Arc::clone(&self.refused),
             Arc::clone(&self.wake_signal),
         ));
+        if self.fold_interval.is_some() {
+            buffer.enable_folding();
+        }
         let mut buffers = self.buffers.lock();
         if self.is_stopped.load(Ordering::Acquire) {
             buffer.close();
@@ -108,26 +117,23 @@ impl Collected {
     }
 
     /// Drains all buffers. The start line comes first in the log, and the stop line last.
-    fn gather(&self, spares: &mut Vec<Vec<u8>>) -> Block {
+    fn gather(&self, spares: &mut Vec<Vec<u8>>, are_folds_due: bool) -> Block {
         let mut block = Block::default();
         let mut buffers = self.buffers.lock();
         let is_last = self.is_stopped.load(Ordering::Acquire);
         let first = (!is_last).then_some(&self.own);
         let last = is_last.then_some(&self.own);
         for buffer in first.into_iter().chain(buffers.iter()).chain(last) {
-            let mut taken = buffer.take(spares.pop().unwrap_or_default());
-            block.records += taken.records;
-            block.lost += taken.lost;
-            block.tickets.append(&mut taken.tickets);
-            block.lines.extend_from_slice(&taken.lines);
-            taken.lines.clear();
-            if taken.lines.capacity() <= SPARE_BYTES {
-                spares.push(taken.lines);
+            if are_folds_due || is_last {
+                buffer.release_folds();
+            }
+            let spare = block.append(buffer.take(spares.pop().unwrap_or_default()));
+            if spare.capacity() <= SPARE_BYTES {
+                spares.push(spare);
             }
         }
-        // Remove the buffers of dropped writers. They have just been drained and cannot be filled
-        // again.
-        buffers.retain(|buffer| Arc::strong_count(buffer) > 1);
+        // Remove the drained buffers of dropped writers. They cannot be filled again.
+        buffers.retain(|buffer| Arc::strong_count(buffer) > 1 || !buffer.is_empty());
         drop(buffers);
         self.records.fetch_add(block.records, Ordering::Relaxed);
         self.lost.fetch_add(block.lost, Ordering::Relaxed);
@@ -137,18 +143,28 @@ impl Collected {
     /// Runs until it is stopped and all lines are handed to the sinks.
     pub(crate) fn run(&self) {
         let mut spares = Vec::new();
-        let mut waiting: Vec<(Instant, Weak<Block>)> = Vec::new();
+        let mut waiting: Vec<(Instant, Weak<Ticket>)> = Vec::new();
+        let mut released_at = Instant::now();
         let mut wait = BUSY_WAIT;
         loop {
             let rung = self.wake_signal.wait(wait);
-            let mut block = self.gather(&mut spares);
+            let now = Instant::now();
+            let is_over = |interval| now.duration_since(released_at) >= interval;
+            let are_folds_due = !rung.flushes.is_empty() || self.fold_interval.is_some_and(is_over);
+            if are_folds_due {
+                released_at = now;
+            }
+            let mut block = self.gather(&mut spares, are_folds_due);
             block.flushed = rung.flushes;
             let is_busy = !block.is_empty();
             if is_busy {
                 let block = Arc::new(block);
-                if !block.tickets.is_empty() {
-                    waiting.push((Instant::now(), Arc::downgrade(&block)));
-                }
+                let since = Instant::now();
+                waiting.extend(
+                    block
+                        .tickets()
+                        .map(|ticket| (since, Arc::downgrade(ticket))),
+                );
                 for sink in self.sinks.lock().iter() {
                     sink.push(&block);
                 }
@@ -161,12 +177,12 @@ impl Collected {
             for sink in &sinks {
                 is_pending |= sink.expire(deadline);
             }
-            waiting.retain(|(since, block)| {
+            waiting.retain(|(since, ticket)| {
                 let is_over = since.elapsed() >= deadline;
-                if is_over && let Some(block) = block.upgrade() {
-                    sink::over(&block);
+                if is_over && let Some(ticket) = ticket.upgrade() {
+                    ticket.settle(Err(NotTaken::Deadline));
                 }
-                !is_over && block.strong_count() > 0
+                !is_over && ticket.strong_count() > 0
             });
             if rung.stop {
                 return;

@@ -29,6 +29,12 @@ pub struct AuditorConfig {
     pub writer_limit_bytes: usize,
     /// Maximum bytes queued for one sink.
     pub sink_limit_bytes: usize,
+    /// How long repetitions of a record are counted before one line is written for them. Without
+    /// it, each has its own line.
+    pub fold_interval: Option<Duration>,
+    /// Time in which a retained log grows by at most one file (`docs/audit.md`, "Floods"). Without
+    /// it, there are no retained logs.
+    pub retention_period: Option<Duration>,
     /// Interval between signed checkpoints while a file grows.
     pub checkpoint_every: Duration,
     /// Back-off of a sink after an error.
@@ -52,6 +58,8 @@ impl AuditorConfig {
             deadline: Duration::from_secs(2),
             writer_limit_bytes: 8 << 20,
             sink_limit_bytes: 16 << 20,
+            fold_interval: None,
+            retention_period: None,
             checkpoint_every: Duration::from_secs(10),
             retry_after: Duration::from_secs(1),
             has_room: |_, _| true,

@@ -22,6 +22,7 @@ mod chain;
 mod chain_verifier;
 mod collect;
 mod config;
+mod folds;
 mod hex;
 pub mod keys;
 mod line;
@@ -31,6 +32,7 @@ mod ranges;
 pub mod read;
 mod record;
 mod rules;
+mod shares;
 mod sink;
 #[cfg(test)]
 mod sink_failures;

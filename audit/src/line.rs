@@ -1,7 +1,7 @@
 //! Formats the lines for requests and for events of the log itself. `chain.rs` formats the lines of
 //! the chain.
 
-use std::time::SystemTime;
+use std::{ops::Range, time::SystemTime};
 
 use crate::{
     Level, Plan, hex,
@@ -16,7 +16,8 @@ const MAX_TEXT_BYTES: usize = 256;
 /// The start of every request line.
 pub(crate) const RPC: &[u8] = br#"{"type":"rpc","time":"#;
 
-/// Formats a begin record if `end` is none, otherwise an end record.
+/// Formats a begin record if `end` is none, otherwise an end record. Returns where in the line the
+/// fields between id and duration are.
 pub(crate) fn request(
     out: &mut Vec<u8>,
     timestamp_formatter: &mut TimestampFormatter,
@@ -24,12 +25,14 @@ pub(crate) fn request(
     level: Level,
     record: &Record<'_>,
     end: Option<&End<'_>>,
-) {
+) -> Range<usize> {
+    let start = out.len();
     out.extend_from_slice(RPC);
     timestamp_formatter.push(out, record.time);
     out.extend_from_slice(plan.fixed());
     out.extend_from_slice(br#","id":""#);
     hex::push(out, &record.id.to_be_bytes());
+    let after_id = out.len() - start;
     out.extend_from_slice(match end {
         None => br#"","stage":"begin","request_bytes":"#.as_slice(),
         Some(_) => br#"","stage":"end","request_bytes":"#,
@@ -47,7 +50,14 @@ pub(crate) fn request(
     if let Some(end) = end {
         push_end(out, end);
     }
+    let fields = after_id..out.len() - start;
+    if let Some(end) = end {
+        out.extend_from_slice(br#","duration_us":"#);
+        let micros = u64::try_from(end.duration.as_micros()).unwrap_or(u64::MAX);
+        text::number(out, micros);
+    }
     out.extend_from_slice(b"}\n");
+    fields
 }
 
 fn push_end(out: &mut Vec<u8>, end: &End<'_>) {
@@ -66,9 +76,6 @@ fn push_end(out: &mut Vec<u8>, end: &End<'_>) {
         out.extend_from_slice(br#","revision":"#);
         text::signed(out, revision);
     }
-    out.extend_from_slice(br#","duration_us":"#);
-    let micros = u64::try_from(end.duration.as_micros()).unwrap_or(u64::MAX);
-    text::number(out, micros);
 }
 
 /// A line about a start, a stop, or new rules. `fixed` are the fields that every line of this node
@@ -100,6 +107,31 @@ pub(crate) fn lost(count: u64) -> Vec<u8> {
     text::number(&mut out, count);
     out.extend_from_slice(b"}\n");
     out
+}
+
+/// The first line of each block in a retained log: where the originals of its records are.
+#[derive(serde::Deserialize)]
+pub(crate) struct Copied {
+    pub(crate) time: String,
+    /// The name of the retained log.
+    pub(crate) log: String,
+    /// The number of the block in the main log.
+    pub(crate) seq: u64,
+}
+
+impl Copied {
+    pub(crate) const START: &[u8] = br#"{"type":"copied","#;
+
+    pub(crate) fn line(log: &str, seq: u64) -> Vec<u8> {
+        let mut out = begin("copied");
+        out.extend_from_slice(format!(",\"log\":\"{log}\",\"seq\":{seq}}}\n").as_bytes());
+        out
+    }
+
+    pub(crate) fn parse(line: &[u8]) -> Option<Self> {
+        line.strip_prefix(Self::START)?;
+        serde_json::from_slice(line).ok()
+    }
 }
 
 /// Starts a line with its type and the current time: `{"type":"…","time":"…"`.

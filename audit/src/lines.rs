@@ -2,8 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
-/// The longest valid line has about 70 KiB: sixteen ranges of twice 1 KiB, each byte escaped, and
-/// the other fields.
+/// A record has at most 56 KiB. Earlier versions wrote up to 80 KiB.
 pub(crate) const MAX_LINE_BYTES: usize = 128 << 10;
 
 /// Bytes per read.

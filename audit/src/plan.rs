@@ -1,16 +1,21 @@
 //! Evaluates the audit rules once per caller and RPC.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, hash::BuildHasher, sync::Arc};
 
 use aws_lc_rs::hmac;
+use holdfast_accounts::Flow;
 
 use crate::{
     Delivery, KeySpan, Keys, Level,
     ranges::Wanted,
     record::{OutcomeClass, Subject},
     rules::Rules,
+    shares::{self, HASH_KEYS},
     text,
 };
+
+/// Maximum bytes of a principal in a record. Certificates and external tokens can have longer ones.
+const MAX_PRINCIPAL_BYTES: usize = 1_024;
 
 /// What to record of one caller's requests for one RPC. It can be cached while
 /// [`crate::Auditor::generation`] equals [`Plan::generation`].
@@ -24,6 +29,8 @@ pub struct Plan {
 struct Planned {
     /// Fields that are the same in all these records, already rendered.
     fixed: Box<[u8]>,
+    fixed_hash: u64,
+    account: Flow,
     candidates: Box<[Candidate]>,
     wanted: Wanted,
     hash_key: hmac::Key,
@@ -70,8 +77,11 @@ impl Plan {
         if candidates.is_empty() {
             return Self::silent(generation);
         }
+        let fixed = render(fixed, subject, rpc);
         let planned = Planned {
-            fixed: render(fixed, subject, rpc),
+            fixed_hash: HASH_KEYS.hash_one(&fixed),
+            fixed,
+            account: shares::account(subject),
             candidates: candidates.into(),
             wanted,
             hash_key: hash_key.clone(),
@@ -119,6 +129,18 @@ impl Plan {
         self.planned.as_ref().map_or(&[], |planned| &planned.fixed)
     }
 
+    pub(crate) fn fixed_hash(&self) -> u64 {
+        self.planned
+            .as_ref()
+            .map_or(0, |planned| planned.fixed_hash)
+    }
+
+    pub(crate) fn account(&self) -> Flow {
+        self.planned
+            .as_ref()
+            .map_or(Flow::new(0, 0), |planned| planned.account)
+    }
+
     /// Level of the begin record, if one is required. Skips rules with an outcome, since they
     /// cannot be strict.
     pub(crate) fn at_begin(&self, keys: &Keys) -> Option<Level> {
@@ -157,6 +179,10 @@ fn render(fixed: &[u8], subject: &Subject<'_>, rpc: &str) -> Box<[u8]> {
     }
     out.extend_from_slice(br#","principal":"#);
     match subject.principal {
+        Some(principal) if principal.len() > MAX_PRINCIPAL_BYTES => {
+            let kept = &principal[..principal.floor_char_boundary(MAX_PRINCIPAL_BYTES)];
+            text::name(&mut out, format!("{kept}…").as_bytes());
+        }
         Some(principal) => text::name(&mut out, principal.as_bytes()),
         None => out.extend_from_slice(b"null"),
     }

@@ -6,8 +6,9 @@ use crate::{hex, text};
 
 /// Maximum ranges in one record: the default limit of operations in a transaction.
 const MAX_RANGES: usize = 128;
-/// Maximum bytes of the key list. The last entry may exceed it; a line has room for twice as much.
-const MAX_LIST_BYTES: usize = 32 << 10;
+/// Maximum bytes of the key list. The last entry may exceed it. A record with two such lists must
+/// fit into a UDP datagram: otherwise one request could make a syslog sink fail.
+const MAX_LIST_BYTES: usize = 20 << 10;
 /// Maximum bytes of one key in a record.
 const MAX_KEY_BYTES: usize = 1024;
 /// Bytes of a hashed key: long enough to avoid collisions, short enough to read.

@@ -12,9 +12,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::{shares::Class, sink::names};
+
 pub use crate::chain::{Position, PositionError};
 pub use entry::{Entry, Kind, Text};
-pub use grep::{Filter, FilterError, Grep, NamePattern, OutcomeFilter, TimePrefix, grep};
+pub use grep::{
+    Filter, FilterError, Grep, NamePattern, OutcomeFilter, TimePrefix, grep, grep_with_retained,
+};
 pub use tail::{Tail, tail};
 pub use verify::{Problem, Report, VerifyOptions, verify};
 
@@ -26,7 +30,26 @@ pub use verify::{Problem, Report, VerifyOptions, verify};
 ///
 /// The directory cannot be read.
 pub fn files(current: &Path) -> io::Result<Vec<PathBuf>> {
-    crate::sink::names::all(current)
+    names::all(current)
+}
+
+/// Lists the retained logs of a log (`docs/audit.md`, "Floods"): the path of each, and its
+/// [`files`].
+///
+/// # Errors
+///
+/// Their directory exists and cannot be read.
+pub fn retained(current: &Path) -> Result<Vec<(PathBuf, Vec<PathBuf>)>, ReadError> {
+    let mut logs = Vec::new();
+    for path in Class::ALL.map(|class| names::retained(current, class)) {
+        let listed = files(&path).map_err(ReadError::at(&path));
+        match listed {
+            Ok(files) if !files.is_empty() => logs.push((path, files)),
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(logs)
 }
 
 /// A file cannot be read.

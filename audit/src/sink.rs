@@ -2,10 +2,11 @@
 //!
 //! The collector never waits for a sink. Blocks that a sink does not write within the deadline are
 //! dropped and counted. While a write hangs, no further blocks are queued. A sink that fails backs
-//! off and then retries.
+//! off and then retries. Protected records move to a reserve instead of being dropped for a delay.
 
 mod file;
 pub(crate) mod private_file;
+mod reserve;
 mod resume;
 mod stream;
 mod syslog;
@@ -19,15 +20,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use file::{Disk, FileSink, FileSinkConfig, RealDisk, names};
+pub(crate) use file::{Disk, FileSink, FileSinkConfig, RealDisk, RetainingSink, names};
+use reserve::Reserve;
 pub(crate) use stream::StreamSink;
 pub(crate) use syslog::SyslogSink;
 
 use crate::{
     SinkConfig, SinkStats,
-    block::{Block, NotTaken},
+    block::{Block, Protected},
     config::Notice,
 };
+
+/// Each class of protected records has a reserve of one part in this many of the queue's limit.
+const RESERVE_PARTS: usize = 4;
+/// Records that a request waits for overtake a queue of this size or age.
+const BACKLOG_BYTES: usize = 1 << 20;
+const BACKLOG_AGE: Duration = Duration::from_millis(100);
 
 /// Whether the error means a full disk or an exceeded quota.
 fn is_disk_full(error: &io::Error) -> bool {
@@ -110,6 +118,9 @@ impl Notices {
 struct Queue {
     blocks: VecDeque<(Instant, Arc<Block>)>,
     bytes: usize,
+    reserve: Reserve,
+    /// The reserve was written last.
+    was_reserve_last: bool,
     /// Start of the current operation, if the thread is busy.
     busy_since: Option<Instant>,
     is_hanging: bool,
@@ -127,6 +138,28 @@ struct Queue {
 }
 
 impl Queue {
+    fn has_backlog(&self) -> bool {
+        let oldest = self.blocks.front();
+        self.bytes >= BACKLOG_BYTES
+            || oldest.is_some_and(|(since, _)| since.elapsed() >= BACKLOG_AGE)
+    }
+
+    /// The next block to write. The reserve alternates with the queue, but it always precedes a
+    /// flush, and the last block, which may have the stop line.
+    fn next_block(&mut self) -> Option<Arc<Block>> {
+        let may_wait = self.was_reserve_last
+            && self.blocks.len() > 1
+            && self
+                .blocks
+                .iter()
+                .all(|(_, block)| block.flushed.is_empty());
+        self.was_reserve_last = !may_wait && !self.reserve.block.is_empty();
+        if self.was_reserve_last {
+            return Some(Arc::new(std::mem::take(&mut self.reserve).block));
+        }
+        self.pop().map(|(_, block)| block)
+    }
+
     fn drop_block(&mut self, block: &Block) {
         let count = block.records + block.lost;
         self.lost += count;
@@ -169,12 +202,36 @@ impl Handle {
         let mut queue = self.queue.lock();
         let bytes = block.lines.len();
         let is_full = !queue.blocks.is_empty() && queue.bytes + bytes > self.limit_bytes;
-        if queue.is_hanging || queue.is_closing || is_full {
+        if queue.is_closing {
             return queue.drop_block(block);
         }
-        queue.bytes += bytes;
-        queue.blocks.push_back((Instant::now(), Arc::clone(block)));
+        if queue.is_hanging {
+            return self.drop_late(&mut queue, block);
+        }
+        let mut rest = None;
+        if is_full || (block.is_awaited() && queue.has_backlog()) {
+            rest = queue
+                .reserve
+                .extract(block, self.limit_bytes / RESERVE_PARTS, |_| true);
+        }
+        let rest = rest.map_or_else(|| Arc::clone(block), Arc::new);
+        if is_full {
+            queue.drop_block(&rest);
+        } else {
+            queue.bytes += rest.lines.len();
+            queue.blocks.push_back((Instant::now(), rest));
+        }
         self.changed.notify_one();
+    }
+
+    /// Drops a block that cannot be written in time, except for its protected records. Requests
+    /// that wait for it are refused.
+    fn drop_late(&self, queue: &mut Queue, block: &Block) {
+        let is_ended = |record: &Protected| record.ticket.is_none();
+        let rest = queue
+            .reserve
+            .extract(block, self.limit_bytes / RESERVE_PARTS, is_ended);
+        queue.drop_block(rest.as_ref().unwrap_or(block));
     }
 
     /// Drops blocks that have waited longer than the deadline. Returns whether any work remains.
@@ -188,7 +245,7 @@ impl Handle {
                 break;
             }
             if let Some((_, block)) = queue.pop() {
-                queue.drop_block(&block);
+                self.drop_late(&mut queue, &block);
                 dropped.push(block);
             }
         }
@@ -224,7 +281,7 @@ impl Handle {
             written: queue.written,
             lost: queue.lost,
             errors: queue.errors,
-            queue_bytes: queue.bytes as u64,
+            queue_bytes: (queue.bytes + queue.reserve.block.lines.len()) as u64,
             hanging: queue.is_hanging,
         }
     }
@@ -241,7 +298,7 @@ impl Handle {
                 // On a nearly full disk, strict records may still have room when others have none:
                 // try them.
                 Work::Block { block, .. }
-                    if rest_until.is_some() && (!had_no_room || block.tickets.is_empty()) =>
+                    if rest_until.is_some() && (!had_no_room || !block.is_awaited()) =>
                 {
                     self.refuse(block, 0);
                     self.done();
@@ -298,7 +355,7 @@ impl Handle {
             } else if !is_resting && due.is_some_and(|due| due <= now) {
                 // Periodic work goes first: under load, there is always another block.
                 Work::Tick
-            } else if let Some((_, block)) = queue.pop() {
+            } else if let Some(block) = queue.next_block() {
                 Work::Block { block, unsaid }
             } else if !is_resting && unsaid > 0 {
                 // Write the number of lost records even if no request arrives. This also tests
@@ -368,9 +425,4 @@ enum Work {
     Tick,
     Configure(SinkConfig),
     Close,
-}
-
-/// Reports a timeout to the requests that wait for a block.
-pub(crate) fn over(block: &Block) {
-    block.settle(Err(NotTaken::Deadline));
 }

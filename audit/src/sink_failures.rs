@@ -403,7 +403,8 @@ fn a_pipe_that_nobody_reads_holds_up_nobody() {
     assert!(start.elapsed() < LONG);
     until("its backlog is dropped", || {
         let stats = auditor.stats();
-        stats.sinks[0].hanging && stats.sinks[0].lost >= ENDS + 2 && stats.queue_bytes == 0
+        // The caller's share of the reserve stays.
+        stats.sinks[0].hanging && stats.sinks[0].lost >= ENDS / 2 && stats.queue_bytes <= 1 << 20
     });
 
     // Read from the pipe again.
@@ -544,4 +545,77 @@ fn a_queue_is_bounded_and_what_waits_too_long_is_dropped() {
     until("it works again", || handle.stats().written == 2);
     let closed = handle.close();
     assert!(closed.recv_timeout(LONG).is_err());
+}
+
+/// Hands each block's text to the test, and blocks until the test takes it.
+struct Handover(mpsc::SyncSender<String>);
+
+impl Sink for Handover {
+    fn take(&mut self, block: &Block, _: u64) -> Result<(), Refused> {
+        let text = String::from_utf8_lossy(&block.lines).into_owned();
+        Ok(self.0.send(text).map_err(io::Error::other)?)
+    }
+}
+
+#[test]
+fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
+    const LIMIT: usize = 64 << 10;
+    let key = NodeKey::from_seed([7; 32]).unwrap();
+    let plan = |tenant_id, principal, rules| {
+        let subject = Subject {
+            tenant_id,
+            tenant: "t",
+            principal: Some(principal),
+            auth: AuthMethod::Token,
+            source: None,
+        };
+        Plan::new(
+            &Rules::parse(rules).unwrap(),
+            1,
+            b"",
+            key.hashing(),
+            &subject,
+            "A/B",
+        )
+    };
+    let buffer = Arc::new(Buffer::new(LIMIT, Arc::default(), Arc::default()));
+    let writer = Writer::new(Some(Arc::clone(&buffer)));
+    let one_of_each = |tenant, name, times| {
+        let (plain, strict) = (plan(tenant, name, BEST_EFFORT), plan(tenant, name, STRICT));
+        let ended = |outcome| End {
+            outcome,
+            revision: None,
+            duration: Duration::ZERO,
+        };
+        let denied = Outcome::Denied {
+            code: crate::Code::PermissionDenied,
+            reason: "no",
+        };
+        let keys = Keys::none();
+        for _ in 0..times {
+            end(&writer, &plain);
+            writer.end(&plain, &record(&keys), &ended(denied));
+            writer.end_administration(&plain, &record(&keys), &ended(Outcome::Ok));
+            writer.begin(&strict, &record(&keys), Box::new(|_| {}));
+        }
+    };
+    let (sender, written) = mpsc::sync_channel(0);
+    let sink = Box::new(Handover(sender));
+    let handle = Handle::start(SinkConfig::Stdout, sink, LIMIT, LONG, Notices::default()).unwrap();
+    for round in 0..5 {
+        one_of_each(None, "mallory", 500);
+        one_of_each(Some(2), "root", 500);
+        one_of_each(None, "bob", usize::from(round == 4));
+        handle.push(&Arc::new(buffer.take(Vec::new())));
+    }
+    // The reserve has no deadline.
+    handle.expire(Duration::ZERO);
+    assert!(handle.stats().queue_bytes < LIMIT as u64);
+    drop(handle.close());
+    let text: String = written.iter().collect();
+    assert_eq!(
+        text.matches("bob").count(),
+        3,
+        "all but the ordinary record"
+    );
 }

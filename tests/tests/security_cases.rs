@@ -97,6 +97,7 @@ const CASES: &[&str] = &[
     "Peer: replayed and forged snapshots",
     "Tenants: equal names, keys, leases and revisions",
     "Tenants: long compactions and deletions",
+    "Tenants: floods of the audit log",
     "Tenants: root of one of them",
     "Tenants: the administrator of the platform as a user of one",
     "Tenants: credentials of another one",

@@ -5,7 +5,7 @@ use std::{fmt, path::Path, sync::Arc};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, de::Error};
 
-use crate::{KeySpan, text};
+use crate::{KeySpan, line::Copied, text};
 
 /// A line about a request or about the log itself. Headers, seals and checkpoints are not entries.
 #[derive(Clone, Debug)]
@@ -112,6 +112,7 @@ impl Entry {
             br#"{"type":"seal","#.as_slice(),
             br#"{"type":"checkpoint","#,
             br#"{"type":"header","#,
+            Copied::START,
         ];
         if chain.iter().any(|begin| line.starts_with(begin)) {
             return None;

@@ -170,7 +170,10 @@ impl Verifier<'_> {
                 self.first_line(&line);
             } else {
                 match line.shape {
-                    Shape::Whole => self.line(line.bytes),
+                    Shape::Whole => {
+                        self.check_name(path, line.bytes);
+                        self.line(line.bytes);
+                    }
                     Shape::Part => {
                         if line.bytes.len() == MAX_LINE_BYTES {
                             self.wrong.push("the line is too long".to_owned());
@@ -196,6 +199,18 @@ impl Verifier<'_> {
         self.report.unsealed_lines = self.chain_verifier.open_lines() + u64::from(is_torn);
         self.tell(path, place);
         Ok(())
+    }
+
+    /// All logs of a node have the same key, so a retained one must not pass for another.
+    fn check_name(&mut self, path: &Path, line: &[u8]) {
+        let Some(line::Copied { log, .. }) = line::Copied::parse(line) else {
+            return;
+        };
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !name.starts_with(&format!("{log}.log")) {
+            self.wrong
+                .push(format!("the block belongs to the retained log {log}.log"));
+        }
     }
 
     /// Starts anew after the previous files were deleted. Keeps their problems in the report.

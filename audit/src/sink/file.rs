@@ -3,6 +3,9 @@
 
 pub(crate) mod names;
 mod place;
+mod retained;
+
+pub(crate) use retained::RetainingSink;
 
 use std::{
     fs::File,
@@ -51,6 +54,7 @@ impl Disk for RealDisk {
 }
 
 /// Configuration of a file sink.
+#[derive(Clone)]
 pub(crate) struct FileSinkConfig {
     pub(crate) file: FileConfig,
     pub(crate) identity: Identity,
@@ -122,7 +126,7 @@ impl FileSink {
             return Ok(());
         }
         let folder = private_file::folder(&self.config.file.path);
-        if !(self.config.has_room)(folder, !block.tickets.is_empty()) {
+        if !(self.config.has_room)(folder, block.is_awaited()) {
             let text = "the disk is nearly full, and the remaining space is reserved";
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }

@@ -199,3 +199,40 @@ fn without_a_matching_rule_or_a_sink_nothing_is_planned() {
     assert!(off.flush(LONG));
     off.stop(LONG);
 }
+
+#[test]
+fn no_request_makes_a_record_larger_than_56_kib() {
+    let log = Log::new();
+    let mut config = log.config();
+    config.rules = rules("rules: [{key_prefix: s, level: keys}]");
+    let (auditor, _) = Auditor::start(config).unwrap();
+    let (quotes, controls) = ("\"".repeat(100_000), "\0".repeat(100_000));
+    let subject = Subject {
+        principal: Some(&quotes),
+        ..alice()
+    };
+    let plan = auditor.plan(&subject, "KV/Txn");
+    let ends =
+        ["a", "b", "s", "t"].map(|first| format!("{first}{}", &quotes[..1_020]).into_bytes());
+    let spans = [
+        KeySpan::Span(&ends[0], &ends[1]),
+        KeySpan::Span(&ends[2], &ends[3]),
+    ];
+    let record = Record {
+        time: SystemTime::now(),
+        id: 1,
+        keys: &plan.keys(spans.repeat(500)),
+        object: Some(&controls),
+        request_bytes: u64::MAX,
+    };
+    let outcome = Outcome::Denied {
+        code: Code::PermissionDenied,
+        reason: &controls,
+    };
+    auditor
+        .writer()
+        .end(&plan, &record, &End { outcome, ..ok() });
+    auditor.stop(LONG);
+    let longest = log.text().lines().map(str::len).max().unwrap();
+    assert!((48 << 10..56 << 10).contains(&longest), "{longest}");
+}

@@ -41,12 +41,22 @@ pub(super) fn verify(line: &Read, style: Style) -> Result<(), Failure> {
         expect,
     };
     let mut verified = Vec::with_capacity(logs.len());
+    // The expected position is one of the named log.
+    let of_retained = VerifyOptions {
+        expect: None,
+        ..options.clone()
+    };
     for log in logs {
+        let retained = log.retained()?;
         let report = read::verify(&log.files, &options).map_err(unreadable)?;
         verified.push(Verified {
             log: log.path,
             report,
         });
+        for (log, files) in retained {
+            let report = read::verify(&files, &of_retained).map_err(unreadable)?;
+            verified.push(Verified { log, report });
+        }
     }
     output::show(style, Answer::Verified(&verified))?;
     if verified.iter().all(Verified::is_proven) {
@@ -84,7 +94,11 @@ pub(super) fn grep(line: &Read) -> Result<(), Failure> {
     let filter = filter(line)?;
     let mut found = false;
     for log in logs("audit grep", line.positional())? {
-        for entry in read::grep(&log.files, filter.clone()) {
+        let entries = match log.is_whole() {
+            true => read::grep_with_retained(&log.path, filter.clone()).map_err(unreadable)?,
+            false => read::grep(&log.files, filter.clone()),
+        };
+        for entry in entries {
             print(&entry.map_err(unreadable)?.line)?;
             found = true;
         }
@@ -157,6 +171,21 @@ struct Log {
     files: Vec<PathBuf>,
 }
 
+impl Log {
+    /// Whether the log itself was selected, and not only rotated files of it.
+    fn is_whole(&self) -> bool {
+        self.files.last() == Some(&self.path)
+    }
+
+    /// The retained logs that are read with it.
+    fn retained(&self) -> Result<Vec<(PathBuf, Vec<PathBuf>)>, Failure> {
+        match self.is_whole() {
+            true => read::retained(&self.path).map_err(unreadable),
+            false => Ok(Vec::new()),
+        }
+    }
+}
+
 /// Resolves files and directories to logs. Files of the same log, such as from the shell pattern
 /// `audit.log*`, are grouped.
 fn logs(command: &str, arguments: &[Vec<u8>]) -> Result<Vec<Log>, Failure> {
@@ -196,7 +225,14 @@ fn logs(command: &str, arguments: &[Vec<u8>]) -> Result<Vec<Log>, Failure> {
         files.dedup();
         Log { path, files }
     });
-    Ok(in_order.collect())
+    let mut logs: Vec<Log> = in_order.collect();
+    // The pattern `audit.log*` also matches the directory of the retained logs.
+    let mut included = Vec::new();
+    for log in &logs {
+        included.extend(log.retained()?.into_iter().map(|(path, _)| path));
+    }
+    logs.retain(|log| !included.contains(&log.path));
+    Ok(logs)
 }
 
 /// The current files of all logs in a directory, even if only rotated files exist.

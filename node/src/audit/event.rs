@@ -25,5 +25,6 @@ pub(super) fn record(
         revision: None,
         duration: Duration::ZERO,
     };
-    writer.end(&plan, &record, &end);
+    // Events are either denials or changes of members and users.
+    writer.end_administration(&plan, &record, &end);
 }

@@ -13,7 +13,7 @@ pub use settings::{config, short_name};
 use ids::next_id;
 
 use holdfast_audit::{KeySpan, Keys, Plan, Record};
-use holdfast_auth::{KeyRange, RequiredAccess};
+use holdfast_auth::{KeyRange, Policy, RequiredAccess};
 use holdfast_authn::Identified;
 use holdfast_metrics::Rpc;
 use parking_lot::Mutex;
@@ -34,6 +34,7 @@ pub struct Audited {
     pub facts: Mutex<Facts>,
     /// Whether a begin record was written.
     pub begun: AtomicBool,
+    is_administration: AtomicBool,
 }
 
 /// What a record says about its request.
@@ -68,6 +69,7 @@ impl Entry {
                 revision: None,
             }),
             begun: AtomicBool::new(false),
+            is_administration: AtomicBool::new(false),
         }))
     }
 
@@ -119,6 +121,28 @@ impl Entry {
         }
     }
 
+    /// Notes that the caller is permitted to make the request. Only then is a call recorded as
+    /// administration: anybody can make one fail before.
+    pub fn authorized(&self, rpc: Rpc, policy: Option<Policy>) {
+        let Some(audited) = &self.0 else { return };
+        let is_administration = match rpc {
+            Rpc::UserChangePassword | Rpc::UserGrantRole | Rpc::UserRevokeRole => true,
+            // A request for the list of alarms has no object.
+            Rpc::Alarm => audited.facts.lock().object.is_some(),
+            // Monitors poll these, which would use up their user's share.
+            Rpc::UserList
+            | Rpc::RoleList
+            | Rpc::TenantList
+            | Rpc::ListTokenKeys
+            | Rpc::Hash
+            | Rpc::HashKv => false,
+            _ => matches!(policy, Some(Policy::TenantAdmin | Policy::PlatformAdmin)),
+        };
+        audited
+            .is_administration
+            .store(is_administration, Ordering::Relaxed);
+    }
+
     /// Whether a record must be written before the request is executed.
     pub fn is_strict(&self) -> bool {
         self.0.as_ref().is_some_and(|audited| {
@@ -129,6 +153,11 @@ impl Entry {
 }
 
 impl Audited {
+    /// Whether the call is administration by a caller who is permitted to request it.
+    pub fn is_administration(&self) -> bool {
+        self.is_administration.load(Ordering::Relaxed)
+    }
+
     /// The record with these facts, for the audit log.
     pub fn record<'a>(&self, facts: &'a Facts) -> Record<'a> {
         Record {

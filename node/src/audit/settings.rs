@@ -8,6 +8,12 @@ use holdfast_audit::{
 use holdfast_config::{AuditSink, AuditSync, Config, Host, Profile};
 use holdfast_metrics::Rpc;
 use holdfast_storage::disk::{Purpose, space_at};
+use std::time::Duration;
+
+/// A crash loses the repetitions of records of this much time.
+const FOLD_INTERVAL: Duration = Duration::from_secs(1);
+/// With it, `--audit-file-max-count` is about the least number of days that a retained log covers.
+const RETENTION_PERIOD: Duration = Duration::from_secs(86_400);
 
 /// `KV/Put` for `/etcdserverpb.KV/Put`.
 pub fn short_name(rpc: Rpc) -> String {
@@ -30,6 +36,8 @@ pub fn config(
     let cluster = format!("{cluster:x}");
     let mut made = AuditorConfig::new(&config.name, &cluster, crate::version::HOLDFAST, key);
     made.deadline = audit.deadline;
+    made.fold_interval = Some(FOLD_INTERVAL);
+    made.retention_period = Some(RETENTION_PERIOD);
     made.has_room = |folder, is_awaited| {
         let purpose = match is_awaited {
             true => Purpose::Accepted,

@@ -77,9 +77,12 @@ impl Connection {
             revision: facts.revision,
             duration: took,
         };
-        self.worker
-            .audit
-            .end(&audited.plan, &audited.record(&facts), &end);
+        let (writer, record) = (&self.worker.audit, audited.record(&facts));
+        if audited.is_administration() {
+            writer.end_administration(&audited.plan, &record, &end);
+        } else {
+            writer.end(&audited.plan, &record, &end);
+        }
     }
 
     /// Records that a call is about to be executed, and waits until the audit log has accepted the

@@ -341,6 +341,7 @@ impl Call<'_> {
             self.connection.linearizable().await?;
         }
         let authorized = self.authorize_now(request)?;
+        self.entry.authorized(self.rpc, policy_of(self.rpc));
         self.check_audit().await?;
         Ok(authorized)
     }

@@ -108,9 +108,9 @@ impl Connection {
             _ => None,
         });
         let logs: Vec<Grep> = files
-            .map(|path| Ok(read::grep(&read::files(path)?, filter.clone())))
-            .collect::<std::io::Result<_>>()
-            .map_err(|error| unreadable(Path::new("audit log"), &error))?;
+            .map(|path| read::grep_with_retained(path, filter.clone()))
+            .collect::<Result<_, _>>()
+            .map_err(|error| unreadable(&error.path, &error.source))?;
         if logs.is_empty() {
             return Err(Status::failed_precondition(
                 "etcdserver: this member writes no audit files",

@@ -112,10 +112,13 @@ pub struct Verdict {
 impl Verdict {
     fn of(output: &Output) -> Self {
         let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        // The reports of the retained logs follow that of the main log.
+        let mut all = report.as_array().into_iter().flatten();
+        let are_proven = all.all(|log| log["proven"] == true);
         let report = report[0].clone();
         let is_proven = output.status.success();
         let text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(report["proven"], is_proven, "{report} {text}");
+        assert_eq!(are_proven, is_proven, "{report} {text}");
         Self { is_proven, report }
     }
 

@@ -183,7 +183,7 @@ async fn files_are_private_rotated_and_bounded() {
             .unwrap()
             .map(|entry| entry.unwrap().path());
         let ours = |path: &std::path::PathBuf| path.to_string_lossy().contains("audit.log");
-        entries.filter(ours).collect()
+        entries.filter(ours).filter(|path| !path.is_dir()).collect()
     };
     // Write until the oldest file is deleted, which takes about fifteen rounds.
     let oldest = audited.folder.path().join("audit.log.00000000000000000000");

@@ -7,6 +7,7 @@
 )]
 
 mod administrators;
+mod audit_floods;
 mod compaction;
 mod fair_shares;
 mod hostnames;

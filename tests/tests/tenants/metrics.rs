@@ -52,7 +52,7 @@ async fn a_tenant_sees_its_own_metrics_and_nobody_elses() {
     assert_eq!(sample(&server.metrics().await, keys), Some(3.0));
 }
 
-async fn records(raw: &Raw, request: TenantAuditRequest) -> Result<Vec<Value>, Status> {
+pub(super) async fn records(raw: &Raw, request: TenantAuditRequest) -> Result<Vec<Value>, Status> {
     let mut pages = tenants(raw).tenant_audit(request).await?.into_inner();
     let mut records = Vec::new();
     while let Some(page) = pages.message().await? {

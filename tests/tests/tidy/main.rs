@@ -33,7 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-tenant",
         ],
     ),
-    ("holdfast-audit", &[]),
+    ("holdfast-audit", &["holdfast-accounts"]),
     ("holdfast-auth", &[]),
     (
         "holdfast-authn",

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::sink::private_file::folder;
+use crate::{shares::Class, sink::private_file::folder};
 
 /// Digits of the largest `u64`.
 const DIGITS: usize = 20;
@@ -39,6 +39,13 @@ pub(crate) fn rotated(current: &Path, first_seq: u64) -> io::Result<PathBuf> {
 pub(crate) fn unfinished(current: &Path) -> PathBuf {
     let mut name = current.as_os_str().to_owned();
     name.push(".new");
+    PathBuf::from(name)
+}
+
+/// The current file of a log's retained log for a class: `audit.log.retained/denied.log`.
+pub(crate) fn retained(current: &Path, class: Class) -> PathBuf {
+    let mut name = current.as_os_str().to_owned();
+    name.push(format!(".retained/{}.log", class.name()));
     PathBuf::from(name)
 }
 

@@ -36,7 +36,8 @@ pub(super) const UNTIL: Flag = flag(
 pub(super) const AUDIT: Command = group(
     "audit",
     "Read audit log files, without a server (Holdfast only).\n\
-     A directory selects all audit logs in it. A log includes its rotated files.",
+     A directory selects all audit logs in it. A log includes its rotated files;\n\
+     grep and verify also read its retained logs.",
     &[
         leaf(
             "grep",

@@ -1,0 +1,122 @@
+//! Floods do not take the audit records that matter.
+
+use super::{create, metrics::records};
+use holdfast_proto::admin::TenantAuditRequest;
+use holdfast_tests::{
+    PATIENCE, denied, eventually,
+    security::{AuditFile, Site, holdfastctl},
+    wire::{IntoOp, always, get, put},
+};
+use std::{fs, process::Command};
+
+const RULES: &str = "rules: [{rpc: KV/Put, level: keys, delivery: strict}, {level: keys}]";
+
+/// The number of records that `holdfastctl audit grep` finds.
+fn found(file: &AuditFile, flags: &[&str]) -> usize {
+    let mut grep = Command::new(holdfastctl());
+    let output = grep
+        .args(["audit", "grep"])
+        .args(flags)
+        .arg(&file.0)
+        .output()
+        .unwrap();
+    String::from_utf8_lossy(&output.stdout).lines().count()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() {
+    const ROUNDS: usize = 12;
+    let site = Site::new();
+    let file = AuditFile(site.path("audit.log"));
+    fs::write(site.path("rules.yaml"), RULES).unwrap();
+    let mut server = site.strict(&[
+        &file.flag(),
+        &format!("--audit-rules-file={}", site.path("rules.yaml").display()),
+        "--audit-file-max-bytes=1048576",
+        "--audit-file-max-count=1",
+        "--unsafe-no-fsync",
+    ]);
+    let root = server.root().await;
+    let hostile = create(&root, "hostile").await.raw(&server, "root").await;
+    for name in ["bob", "mallory"] {
+        root.user_add_without_password(name).await.unwrap();
+    }
+    let bob = server.raw(&site.client("bob")).await;
+    let mallory = server.raw(&site.client("mallory")).await;
+    for round in 0..ROUNDS {
+        for step in 0..16 {
+            let key = format!("{round}-{step}{}", "\"".repeat(1_000));
+            denied(
+                mallory
+                    .txn(always(
+                        (0..10).map(|n| get(&format!("{n}{key}")).op()).collect(),
+                    ))
+                    .await,
+            );
+            denied(mallory.role_delete(&key).await);
+            hostile.put(put(&key, "v")).await.unwrap();
+            hostile
+                .role_revoke("none", &key, &format!("{key}z"))
+                .await
+                .unwrap_err();
+        }
+        root.role_add(&format!("role-{round}")).await.unwrap();
+        root.put(put("k", "v")).await.unwrap();
+        denied(bob.range(get(&format!("secret-{round}"))).await);
+    }
+    eventually(PATIENCE, "each role change, once", async || {
+        let rpc = Some("Auth/RoleAdd".to_owned());
+        let request = TenantAuditRequest {
+            rpc,
+            ..TenantAuditRequest::default()
+        };
+        (records(&root, request).await.unwrap().len() == ROUNDS).then_some(())
+    })
+    .await;
+    drop((root, hostile, bob, mallory));
+    tokio::task::block_in_place(|| server.server.terminate());
+
+    assert_eq!(found(&file, &["--rpc=Auth/RoleAdd"]), ROUNDS);
+    assert_eq!(found(&file, &["--principal=bob"]), ROUNDS);
+    assert_eq!(
+        found(&file, &["--rpc=KV/Put", "--tenant=default"]),
+        2 * ROUNDS
+    );
+    let verdict = file.verify(&["--closed"]);
+    assert!(verdict.is_proven, "{verdict:?}");
+    assert!(!verdict.report["first"].as_str().unwrap().starts_with("0:"));
+    let retained = |name| AuditFile(site.path(&format!("audit.log.retained/{name}.log")));
+    for name in ["administration", "denied", "strict"] {
+        let lines = retained(name).lines();
+        assert!(
+            lines.iter().any(|line| line["type"] == "lost"),
+            "no flood in {name}"
+        );
+    }
+    // The retained logs are verified with the main log, and none can replace another.
+    fs::copy(retained("denied").0, retained("administration").0).unwrap();
+    assert!(!file.verify(&["--closed"]).is_proven);
+}
+
+#[tokio::test]
+async fn equal_records_are_folded_and_counted() {
+    const CALLS: u64 = 200;
+    let site = Site::new();
+    let file = AuditFile(site.path("audit.log"));
+    let server = site.strict(&[&file.flag()]);
+    let nobody = server.raw(&site.nobody()).await;
+    let root = server.root().await;
+    for (raw, class) in [(nobody, "denied"), (root, "ok")] {
+        for _ in 0..CALLS {
+            assert_eq!(raw.range(get("k")).await.is_ok(), class == "ok");
+        }
+        let lines = eventually(PATIENCE, "all calls", async || {
+            let mut lines = file.records();
+            lines.retain(|line| line["rpc"] == "KV/Range" && line["class"] == class);
+            let counts = lines.iter().map(|line| line["count"].as_u64().unwrap_or(1));
+            (counts.sum::<u64>() == CALLS).then_some(lines.len())
+        })
+        .await;
+        assert!(lines < 50, "{lines} lines of class {class}");
+    }
+}
