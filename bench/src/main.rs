@@ -17,6 +17,7 @@ mod flags;
 mod grpc;
 mod hostile;
 mod load;
+mod low_priority;
 mod noop;
 mod process;
 mod progress;

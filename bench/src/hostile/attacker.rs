@@ -1,6 +1,7 @@
 //! The loops of which attacks consist. They go on after every refusal and disconnection.
 
 use super::{HostileError, Result, Scale, deployment::Identity};
+use crate::low_priority::{yield_if_due, yielding};
 use crate::{
     grpc::{CONNECTION_WINDOW, CallError, Connection, frame},
     tls::Dialer,
@@ -120,6 +121,7 @@ impl Attacker {
     }
 
     fn count(&self, counter: &AtomicU64) {
+        yield_if_due();
         counter.fetch_add(1, Relaxed);
         let left = self.build_up_left.get();
         self.build_up_left.set(left.saturating_sub(1));
@@ -140,14 +142,14 @@ impl Attacker {
             let host = 2 + (number % SOURCE_ADDRESSES) as u8;
             let dialer = dialer.with_source(Ipv4Addr::new(127, 0, 0, host));
             let (attacker, step) = (self.clone(), step.clone());
-            spawn_local(async move {
+            spawn_local(yielding(async move {
                 loop {
                     if let Err(error) = step(&attacker, &dialer).await {
                         attacker.count_refusal(&error);
                         sleep(RETRY_DELAY).await;
                     }
                 }
-            });
+            }));
         }
     }
 
@@ -169,11 +171,11 @@ impl Attacker {
             attacker.tally.has_begun.store(true, Relaxed);
             let mut loops = JoinSet::new();
             for _ in 0..loops_each {
-                loops.spawn_local(
+                loops.spawn_local(yielding(
                     attacker
                         .clone()
                         .repeat_until_closed(connection.clone(), step.clone()),
-                );
+                ));
             }
             loops.join_next().await;
             Ok(())

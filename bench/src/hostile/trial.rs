@@ -16,9 +16,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A stands for another machine, so it gets only the CPU time that the server and B leave.
-const ATTACKER_NICENESS: i32 = 19;
-
 /// The longest build-up, as a multiple of `--seconds`.
 const MAX_BUILD_UP_FACTOR: u32 = 3;
 
@@ -168,9 +165,7 @@ fn start_attacker(
 ) -> Result<ClientThread<()>> {
     let (scale, duration) = (settings.scale, settings.duration);
     ClientThread::spawn("attacker", async move |stop| {
-        // On Linux, the niceness applies to a single thread.
-        rustix::process::setpriority_process(None, ATTACKER_NICENESS)
-            .map_err(|error| failed("lower the attacker's priority")(error.into()))?;
+        crate::low_priority::enter().map_err(failed("lower the attacker's priority"))?;
         (attack.start)(&Attacker::new(&identity, scale, duration, tally));
         let _ = stop.await;
         Ok(())

@@ -1,0 +1,43 @@
+//! A thread that stands for another machine, and so gets only the CPU time that others leave.
+
+use std::{
+    cell::Cell,
+    future::poll_fn,
+    io,
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+const NICENESS: i32 = 19;
+/// The longest time between two yields. Niceness alone is not enough: a thread that has the CPU may
+/// keep it until the kernel's next tick, often 4 ms later.
+const SLICE: Duration = Duration::from_micros(100);
+
+thread_local! {
+    /// When this thread last yielded, if it has a low priority.
+    static YIELDED: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Lowers the priority of this thread. On Linux, the niceness applies to a single thread.
+pub(crate) fn enter() -> io::Result<()> {
+    YIELDED.set(Some(Instant::now()));
+    Ok(rustix::process::setpriority_process(None, NICENESS)?)
+}
+
+/// Yields the CPU if this thread has a low priority, and has run for long enough.
+pub(crate) fn yield_if_due() {
+    if YIELDED.get().is_some_and(|at| at.elapsed() > SLICE) {
+        std::thread::yield_now();
+        YIELDED.set(Some(Instant::now()));
+    }
+}
+
+/// Runs a task, and calls [`yield_if_due`] whenever it continues.
+pub(crate) async fn yielding<F: Future>(task: F) -> F::Output {
+    let mut task = pin!(task);
+    poll_fn(|context| {
+        yield_if_due();
+        task.as_mut().poll(context)
+    })
+    .await
+}
