@@ -3,8 +3,7 @@
 //!
 //! Clients that send nothing must use few resources and must not delay others (CVE-2026-73500). So
 //! handshakes have a deadline and a concurrency limit; at the limit, a new handshake cancels the
-//! oldest. A well-behaved client needs a few milliseconds. Its handshake is cancelled only if the
-//! limit's number of new connections arrives in that time.
+//! oldest one of the source address that has the most.
 
 use super::acceptor::Incoming;
 use super::permit::Permit;
@@ -12,8 +11,10 @@ use super::stream::{Socket, Stream};
 use super::throttle::Throttle;
 use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, accept};
 use holdfast_metrics::Metrics;
+use holdfast_transport::Source;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,8 +39,38 @@ struct Shared {
 #[derive(Default)]
 struct Pending {
     next: u64,
-    /// By age, the oldest first. The sender cancels the handshake.
-    by_age: BTreeMap<u64, oneshot::Sender<()>>,
+    count: usize,
+    /// Those of each source by age, the oldest first. The sender cancels the handshake.
+    by_source: HashMap<Option<Source>, BTreeMap<u64, oneshot::Sender<()>>>,
+    /// The sources by their number of handshakes, and then by the age of their oldest.
+    ranking: BTreeMap<(Reverse<usize>, u64), Option<Source>>,
+}
+
+impl Pending {
+    /// Adds a handshake, or removes and returns it if `cancel` is `None`.
+    fn set(
+        &mut self,
+        source: Option<Source>,
+        id: u64,
+        cancel: Option<oneshot::Sender<()>>,
+    ) -> Option<oneshot::Sender<()>> {
+        let rank = |own: &BTreeMap<u64, _>| Some((Reverse(own.len()), *own.keys().next()?));
+        let own = self.by_source.entry(source).or_default();
+        if let Some(before) = rank(own) {
+            self.ranking.remove(&before);
+        }
+        self.count -= own.len();
+        let removed = match cancel {
+            Some(cancel) => own.insert(id, cancel),
+            None => own.remove(&id),
+        };
+        self.count += own.len();
+        match rank(own) {
+            Some(after) => drop(self.ranking.insert(after, source)),
+            None => drop(self.by_source.remove(&source)),
+        }
+        removed
+    }
 }
 
 impl PendingHandshakes {
@@ -54,19 +85,24 @@ impl PendingHandshakes {
         }
     }
 
-    fn begin<'a>(&'a self, metrics: &'a Metrics) -> (Turn<'a>, oneshot::Receiver<()>) {
+    fn begin<'a>(
+        &'a self,
+        source: Option<Source>,
+        metrics: &'a Metrics,
+    ) -> (Turn<'a>, oneshot::Receiver<()>) {
         let (give_way, told) = oneshot::channel();
         let mut pending = self.shared.pending.lock();
         let id = pending.next;
         pending.next += 1;
-        let oldest = if pending.by_age.len() >= self.shared.most {
-            pending.by_age.pop_first()
-        } else {
-            None
+        let oldest = match pending.ranking.first_key_value() {
+            Some((&(_, oldest), &of)) if pending.count >= self.shared.most => {
+                pending.set(of, oldest, None)
+            }
+            _ => None,
         };
-        pending.by_age.insert(id, give_way);
+        pending.set(source, id, Some(give_way));
         drop(pending);
-        if let Some((_, oldest)) = oldest {
+        if let Some(oldest) = oldest {
             // The oldest handshake may have ended in the meantime.
             let _ = oldest.send(());
         }
@@ -75,6 +111,7 @@ impl PendingHandshakes {
             Turn {
                 shared: &self.shared,
                 metrics,
+                source,
                 id,
             },
             told,
@@ -86,12 +123,13 @@ impl PendingHandshakes {
 struct Turn<'a> {
     shared: &'a Shared,
     metrics: &'a Metrics,
+    source: Option<Source>,
     id: u64,
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.shared.pending.lock().by_age.remove(&self.id);
+        self.shared.pending.lock().set(self.source, self.id, None);
         self.metrics.handshake_ended();
     }
 }
@@ -155,7 +193,7 @@ pub async fn establish(
         permit,
         ..
     } = incoming;
-    let (_turn, told) = pending.begin(metrics);
+    let (_turn, told) = pending.begin(peer.map(|peer| Source::of(peer.ip())), metrics);
     let result = tokio::select! {
         // Boxed, because this future is part of each connection's task, which outlives the
         // handshake.
@@ -243,5 +281,25 @@ fn report(rejection: &Rejection, peer: Option<SocketAddr>, lines: &Throttle, met
             held_back,
             "rejected connection on client endpoint"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_handshakes_displaces_only_those_of_its_own_source() {
+        let (pending, metrics) = (PendingHandshakes::new(4), Metrics::new(false));
+        let begin = |host| pending.begin(Some(Source::V4([10, 0, 0, host])), &metrics);
+        let mut all: Vec<_> = [1, 2, 2, 2, 2, 2].map(begin).into();
+        let cancelled: Vec<_> = all
+            .iter_mut()
+            .map(|(_, told)| told.try_recv().is_ok())
+            .collect();
+        assert_eq!(cancelled, [false, true, true, false, false, false]);
+        drop(all);
+        let left = pending.shared.pending.lock();
+        assert!(left.count == 0 && left.by_source.is_empty() && left.ranking.is_empty());
     }
 }
