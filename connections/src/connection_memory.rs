@@ -33,6 +33,8 @@ const PERMITS: u32 = 128;
 /// The same limit for commands that may return more than a few rows: up to 64 MiB.
 const MANY_ROWS_PERMITS: u32 = 4;
 
+/// Pages of streamed ranges that are read for one connection at a time.
+const PAGE_PERMITS: usize = 4;
 /// Memory of a call besides its headers: its stream, its task and their table entries.
 const CALL_BYTES: usize = 4 << 10;
 /// Memory of a header besides its name and its value.
@@ -71,6 +73,7 @@ pub struct ConnectionMemory {
     /// Permits for commands that return few or many rows.
     few_rows_permits: Semaphore,
     many_rows_permits: Semaphore,
+    page_permits: Semaphore,
     /// Whether the connection must be closed.
     closing: watch::Sender<bool>,
 }
@@ -109,6 +112,7 @@ impl ConnectionMemory {
             waiting: Mutex::default(),
             few_rows_permits: Semaphore::new(PERMITS as usize),
             many_rows_permits: Semaphore::new(MANY_ROWS_PERMITS as usize),
+            page_permits: Semaphore::new(PAGE_PERMITS),
             closing: watch::Sender::new(false),
         })
     }
@@ -185,6 +189,11 @@ impl ConnectionMemory {
     /// this returns `Some`.
     pub async fn permit(&self, returns_many: bool) -> Option<SemaphorePermit<'_>> {
         self.permits(returns_many).acquire().await.ok()
+    }
+
+    /// The same for a page of a streamed range.
+    pub async fn page_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.page_permits.acquire().await.ok()
     }
 
     fn unsent_max(&self) -> usize {

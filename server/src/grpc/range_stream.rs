@@ -6,7 +6,7 @@ use holdfast_accounts::Resource;
 use holdfast_api::{status, to_wire};
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy};
 use holdfast_authn::Identified;
-use holdfast_connections::connection_memory::{Kind, PendingAnswer};
+use holdfast_connections::connection_memory::Kind;
 use holdfast_connections::long_answers::Share;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::mvcc::Snapshot;
@@ -127,19 +127,17 @@ impl Pages {
         if is_short || self.rest.is_none() {
             return Ok((self.read_next()?, self));
         }
-        // Count the page during the read, since many streams of one connection may read at once.
-        // Afterwards the response body counts it. Counting it here until the next page is requested
-        // would be a deadlock, because that request waits for free memory.
-        let memory = self.connection.memory.clone();
-        memory.room(Kind::Short).await;
+        // Few streams of one connection read at once, so that its limit of unsent bytes has an effect.
+        let _permit = connection.memory.page_permit().await;
+        connection.memory.room(Kind::Short).await;
         let page_bytes = 2 * self.connection.node().config.max_request_bytes;
-        let reading = PendingAnswer::new(memory, page_bytes);
+
         let share = connection
             .share_of(Resource::LongReads, page_bytes as u64)
             .await?;
         let read = move || {
             let page = self.read_next()?;
-            drop(reading);
+
             share.shrink(page.as_ref().map_or(0, Message::encoded_len) as u64);
             share.sent();
             self.share = Some(share);
