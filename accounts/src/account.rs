@@ -136,6 +136,8 @@ pub struct Account {
     class: Class,
     name: Arc<str>,
     counters: Counters,
+    /// When its CPU time so far is that of a modest account: see [`Account::worked`].
+    pub(crate) rested_at: AtomicU64,
 }
 
 /// An account has used more units than its limit, or that of its tenant, permits.
@@ -158,6 +160,7 @@ impl Account {
             class,
             name,
             counters: Counters::default(),
+            rested_at: AtomicU64::new(0),
         })
     }
 

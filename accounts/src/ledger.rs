@@ -1,5 +1,6 @@
 //! The root of the account tree: who holds what, and how much each may hold.
 
+use crate::precedence::Precedences;
 use crate::waiting::Waiting;
 use crate::{Account, Pool, Resource, Threshold, Weight};
 use parking_lot::Mutex;
@@ -61,6 +62,7 @@ pub struct Ledger {
     capacities: [AtomicU64; Pool::ALL.len()],
     holdings: Holdings,
     pub(crate) pools: [Mutex<Waiting>; Pool::ALL.len()],
+    pub(crate) precedences: Precedences,
     ids: AtomicU64,
     clock: Box<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -75,6 +77,7 @@ impl Ledger {
             capacities: Pool::ALL.map(|pool| AtomicU64::new(capacity(pool))),
             holdings: Holdings::default(),
             pools: Default::default(),
+            precedences: Precedences::default(),
             ids: AtomicU64::new(1),
             clock: Box::new(clock),
         })

@@ -209,7 +209,7 @@ impl Body for AnswerBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
-        if this.unyielded_bytes >= BATCH_BYTES {
+        if this.unyielded_bytes >= batch_bytes() {
             // Encoding and writing that much takes long, so yield to other responses.
             this.unyielded_bytes = 0;
             context.waker().wake_by_ref();
@@ -253,6 +253,16 @@ impl Body for AnswerBody {
 
 /// Messages that are ready are sent together, up to this size.
 const BATCH_BYTES: usize = 32 << 10;
+
+/// The same at this moment. Hundreds of small messages take too long while others wait.
+fn batch_bytes() -> usize {
+    let (_, is_shared) = crate::scheduler::current_poll();
+    if is_shared {
+        BATCH_BYTES / 4
+    } else {
+        BATCH_BYTES
+    }
+}
 
 /// Encodes a message after the current content of the buffer. Long fields need not be copied: the
 /// buffer's content moves to the parts first, then the field follows as a part.
@@ -315,7 +325,7 @@ where
         while this.end.is_none()
             && !is_waiting
             && this.parts.is_empty()
-            && this.buffer.len() < BATCH_BYTES
+            && this.buffer.len() < batch_bytes()
         {
             match Pin::new(&mut this.answers).poll_next(context) {
                 Poll::Ready(Some(Ok(answer))) => {

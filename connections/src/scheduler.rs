@@ -6,7 +6,7 @@
 //! for TLS, HTTP/2, decoding, short reads and encoding alike.
 
 use async_task::{Runnable, Task};
-use holdfast_accounts::{Account, FairQueue};
+use holdfast_accounts::{Account, FairQueue, Flow, Ledger, Pauses};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -20,6 +20,8 @@ const ROUND: Duration = Duration::from_micros(150);
 const LONE_ROUND: Duration = Duration::from_millis(1);
 /// How long a worker counts as shared after it has served two accounts.
 const SHARED_FOR: Duration = Duration::from_secs(1);
+/// Handshakes make an address busy this many times as fast: one client often has several.
+const HANDSHAKE_FACTOR: u32 = 8;
 
 thread_local! {
     static CURRENT_POLL: Cell<(u64, bool)> = const { Cell::new((0, false)) };
@@ -28,6 +30,12 @@ thread_local! {
 /// A number that changes whenever a task is polled, and whether several accounts use the worker.
 pub(crate) fn current_poll() -> (u64, bool) {
     CURRENT_POLL.get()
+}
+
+/// The CPU time of this thread.
+fn cpu_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap_or_default()
 }
 
 /// Runs the tasks of one worker's connections.
@@ -43,6 +51,14 @@ struct Ready {
     waker: Option<Waker>,
 }
 
+/// What a scheduler keeps from round to round.
+struct Rounds {
+    ledger: Arc<Ledger>,
+    last_account: u64,
+    shared_until: Instant,
+    pauses: Pauses,
+}
+
 /// The tasks of one connection.
 #[derive(Clone)]
 pub struct Tasks(Arc<Mutex<Queue>>);
@@ -50,6 +66,8 @@ pub struct Tasks(Arc<Mutex<Queue>>);
 struct Queue {
     scheduler: Arc<Scheduler>,
     account: Arc<Account>,
+    /// The first account, until the connection is established.
+    handshake: Option<Arc<Account>>,
     ready: VecDeque<Runnable>,
     /// Whether the connection waits for its turn, or has it.
     is_scheduled: bool,
@@ -60,6 +78,7 @@ impl Scheduler {
     pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> Tasks {
         Tasks(Arc::new(Mutex::new(Queue {
             scheduler: self.clone(),
+            handshake: Some(account.clone()),
             account,
             ready: VecDeque::new(),
             is_scheduled: false,
@@ -67,11 +86,16 @@ impl Scheduler {
     }
 
     /// Runs as one task of the worker's runtime, and never returns.
-    pub async fn run(self: Arc<Self>) {
-        let mut last = (0, Instant::now());
+    pub async fn run(self: Arc<Self>, ledger: Arc<Ledger>) {
+        let mut state = Rounds {
+            ledger,
+            last_account: 0,
+            shared_until: Instant::now(),
+            pauses: Pauses::default(),
+        };
         let rounds = async {
             loop {
-                std::future::poll_fn(|context| self.round(&mut last, context.waker())).await;
+                std::future::poll_fn(|context| self.round(&mut state, context.waker())).await;
                 tokio::task::yield_now().await;
             }
         };
@@ -79,9 +103,10 @@ impl Scheduler {
         tokio::task::coop::unconstrained(rounds).await
     }
 
-    /// Runs tasks until the round is over, or none is ready. `last` is the account that was served
-    /// last, and until when the worker is shared.
-    fn round(&self, last: &mut (u64, Instant), waker: &Waker) -> Poll<()> {
+    /// Runs tasks until the round is over, or none is ready.
+    fn round(&self, state: &mut Rounds, waker: &Waker) -> Poll<()> {
+        let is_contended = state.ledger.is_contended();
+        let cpu_begun = is_contended.then(cpu_time);
         let begun = Instant::now();
         let mut now = begun;
         loop {
@@ -91,12 +116,22 @@ impl Scheduler {
                 return Poll::Pending;
             };
             drop(ready);
-            if last.0 != flow.user {
-                *last = (flow.user, now + SHARED_FOR);
+            if std::mem::replace(&mut state.last_account, flow.user) != flow.user {
+                state.shared_until = now + SHARED_FOR;
             }
-            let is_shared = now < last.1;
+            let is_shared = is_contended || now < state.shared_until;
             let end = begun + if is_shared { ROUND } else { LONE_ROUND };
-            let turn = now;
+            if is_contended && state.pauses.is_due(&tasks.0.lock().account) {
+                // A pause counts as a turn, so that the modest accounts come next.
+                self.end_turn(&tasks, flow, ROUND);
+                // Other work of this round must be submitted first. Tokio's timers are too coarse
+                // for such a short sleep.
+                if now == begun {
+                    state.pauses.pause(&state.ledger, std::thread::sleep);
+                }
+                return Poll::Ready(());
+            }
+            let (turn, handshake) = (now, tasks.0.lock().handshake.clone());
             while now < end
                 && let Some(task) = tasks.next()
             {
@@ -104,18 +139,35 @@ impl Scheduler {
                 task.run();
                 now = Instant::now();
             }
-            let mut queue = tasks.0.lock();
-            let mut ready = self.ready.lock();
-            ready
-                .connections
-                .charge(flow, (now - turn).as_nanos() as u64);
-            queue.is_scheduled = !queue.ready.is_empty();
-            if queue.is_scheduled {
-                ready.connections.push(queue.account.flow(), tasks.clone());
+            let time = match cpu_begun {
+                // The kernel may have run other threads meanwhile, for which nobody is to blame.
+                Some(cpu_begun) if now - turn > 2 * ROUND => {
+                    (cpu_time() - cpu_begun).min(now - turn)
+                }
+                _ => now - turn,
+            };
+            match handshake {
+                Some(source) => source.worked(time * HANDSHAKE_FACTOR),
+                None => tasks.0.lock().account.worked(time),
             }
+            self.end_turn(&tasks, flow, time);
             if now >= end {
+                if is_contended && tasks.0.lock().account.is_busy() {
+                    std::thread::yield_now();
+                }
                 return Poll::Ready(());
             }
+        }
+    }
+
+    /// Charges `flow`, for which the connection got its turn. It may have another account by now.
+    fn end_turn(&self, tasks: &Tasks, flow: Flow, time: Duration) {
+        let mut queue = tasks.0.lock();
+        let mut ready = self.ready.lock();
+        ready.connections.charge(flow, time.as_nanos() as u64);
+        queue.is_scheduled = !queue.ready.is_empty();
+        if queue.is_scheduled {
+            ready.connections.push(queue.account.flow(), tasks.clone());
         }
     }
 
@@ -133,7 +185,8 @@ impl Scheduler {
 impl Tasks {
     /// Charges another account from the next turn on.
     pub fn move_to(&self, account: &Arc<Account>) {
-        self.0.lock().account = account.clone();
+        let mut queue = self.0.lock();
+        (queue.account, queue.handshake) = (account.clone(), None);
     }
 
     /// Starts a task, which is cancelled when the result is dropped.

@@ -42,7 +42,8 @@ pub fn blocking_threads(workers: usize) -> usize {
 
 /// All accounts.
 pub struct Accounts {
-    ledger: Arc<Ledger>,
+    /// The root of the tree.
+    pub ledger: Arc<Ledger>,
     memory_bytes: u64,
     /// `None` has the clients without a tenant, who together count as one.
     groups: Mutex<HashMap<Option<TenantId>, Arc<Mutex<Group>>>>,

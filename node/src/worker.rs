@@ -17,6 +17,8 @@ use tokio::sync::Notify;
 /// their streams at once do not wait, so only this limits their commands.
 const GATHERED_BYTES_MAX: usize = 64 << 20;
 
+/// Commands of more units take longer in the log than on their worker, which measures its time.
+const LONG_COMMAND_UNITS: u64 = 100;
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 
@@ -138,6 +140,9 @@ impl Worker {
                 place?
             }
         };
+        if cost > LONG_COMMAND_UNITS {
+            account.worked(Duration::from_micros(cost));
+        }
         let expected = self.submit(tenant, caller, command, kept, begun)?;
         let (completion, (held, place)) = expected.with((held, place)).await;
         let result = applied(completion);

@@ -108,7 +108,7 @@ async fn work(
     let worker = Arc::new(Worker::new(node.clone(), index));
     tokio::spawn(worker.mailbox.clone().serve(request_timeout(&node.config)));
     tokio::spawn(worker.clone().flush_commands());
-    tokio::spawn(scheduler.clone().run());
+    tokio::spawn(scheduler.clone().run(node.accounts.ledger.clone()));
     if index == 0 {
         tokio::spawn(background_tasks::leases(worker.clone()));
         tokio::spawn(background_tasks::auto_compaction(worker.clone()));

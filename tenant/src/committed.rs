@@ -12,7 +12,7 @@ use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::atomic::Ordering;
 
 /// Maximum rows that are read before they are counted.
-const ROWS_AT_ONCE: usize = 256;
+const ROWS_AT_ONCE: usize = 64;
 /// The same in bytes, without the last row.
 const BYTES_AT_ONCE: usize = 256 << 10;
 
@@ -31,6 +31,7 @@ impl Rows for CommittedRows<'_> {
             let mut found = self.read(&rest[..rest.len().min(ROWS_AT_ONCE)])?;
             self.limit.take(&found)?;
             rows.append(&mut found);
+            holdfast_threads::yield_point();
         }
         Ok(rows)
     }

@@ -7,6 +7,7 @@
 mod answer;
 mod command;
 mod committed;
+mod give_way;
 mod hash;
 mod index;
 mod lease_expiry;
@@ -33,6 +34,7 @@ pub use answer::{
 pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
 };
+pub use give_way::give_way;
 pub use hash::KvHash;
 pub use index::IndexPin;
 pub use lease_reservation::LeaseReservation;

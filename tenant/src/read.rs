@@ -11,6 +11,9 @@ use holdfast_storage::{Revision, Row};
 use std::cell::Cell;
 use std::cmp::Ordering;
 
+/// More than a read visits under the index's lock.
+const KEYS_BETWEEN_YIELDS: u64 = 2_048;
+
 /// The source of rows.
 pub(crate) trait Rows {
     /// The rows at these revisions, in this order. All of them exist.
@@ -213,7 +216,13 @@ fn select_page(
         Order::Natural | Order::SortedPrefix(_) if !range.filter.is_set() => limit,
         _ => usize::MAX,
     };
-    let scan = view.range_at(keys, at);
+    let mut visited = 0;
+    let scan = view.range_at(keys, at).inspect(|_| {
+        visited += 1;
+        if visited % KEYS_BETWEEN_YIELDS == 0 {
+            holdfast_threads::yield_point();
+        }
+    });
     let admitted = |(_, version): &(&[u8], Version)| {
         range
             .filter

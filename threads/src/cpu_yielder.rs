@@ -35,6 +35,7 @@ impl CpuYielder {
             return;
         }
         self.steps = 0;
+        crate::yield_point();
         self.turn(Instant::now(), || {
             std::thread::yield_now();
             Instant::now()

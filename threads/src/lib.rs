@@ -2,6 +2,8 @@
 
 mod cpu_yielder;
 mod priority;
+mod yield_points;
 
 pub use cpu_yielder::CpuYielder;
 pub use priority::{Priority, lower_thread_priority};
+pub use yield_points::{with_yield_points, yield_point};

@@ -5,6 +5,8 @@ use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::Caller;
 use holdfast_authn::{How, Identified};
 use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
+use holdfast_tenant::give_way;
+use holdfast_threads::with_yield_points;
 use std::sync::Arc;
 use tonic::Status;
 
@@ -100,10 +102,6 @@ impl Connection {
     ) -> Result<T, Status> {
         let thread = self.memory.account().take(threads, 1).await;
         // A cancelled call does not stop the work, so the work owns the charge.
-        off_runtime(move || {
-            let _thread = thread;
-            work()
-        })
-        .await
+        off_runtime(move || with_yield_points(give_way(thread.account().clone()), work)).await
     }
 }

@@ -411,6 +411,7 @@ impl Call<'_> {
         &self,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
+        let _precedence = self.account().precedence();
         let unfinished = Unfinished(Some(self));
         let result = match self.check().await {
             Ok(()) => work.await,

@@ -24,6 +24,9 @@ use tonic::{Code, Status, Streaming};
 /// of its size.
 const RENEWED_TOGETHER: usize = 1_000;
 
+/// Requests that are decoded before other tasks run.
+const DECODED_AT_ONCE: usize = 250;
+
 type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 
 /// One keep-alive stream.
@@ -104,6 +107,9 @@ impl KeepAlives {
         let mut ids = vec![first];
         let mut broken = None;
         while ids.len() < RENEWED_TOGETHER && broken.is_none() {
+            if ids.len() % DECODED_AT_ONCE == 0 {
+                tokio::task::yield_now().await;
+            }
             match self.requests.next().now_or_never() {
                 Some(Some(Ok(wire))) => ids.push(wire.id),
                 Some(Some(Err(status))) => broken = Some(status),

@@ -14,7 +14,8 @@ use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::disk::{Purpose, is_disk_full, space_at};
 use holdfast_storage::snapshot::SnapshotReader;
-use holdfast_tenant::snapshot_of;
+use holdfast_tenant::{give_way, snapshot_of};
+use holdfast_threads::with_yield_points;
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -120,7 +121,10 @@ async fn send(
         () = sender.closed() => return Err(Unsent::Gone),
     };
     let writer = connection.clone();
-    let mut body = off_runtime(move || Body::write(&writer)).await??;
+    let mut body = off_runtime(move || {
+        with_yield_points(give_way(writer.memory.account()), || Body::write(&writer))
+    })
+    .await??;
     let (index, length) = (body.index, body.remaining);
     loop {
         let (read, messages) =

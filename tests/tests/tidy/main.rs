@@ -190,7 +190,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("holdfast-telemetry", &["holdfast-config"]),
     (
         "holdfast-tenant",
-        &["holdfast-accounts", "holdfast-auth", "holdfast-storage"],
+        &[
+            "holdfast-accounts",
+            "holdfast-auth",
+            "holdfast-storage",
+            "holdfast-threads",
+        ],
     ),
     ("holdfast-tests", &["holdfast-certs", "holdfast-proto"]),
     ("holdfast-threads", &[]),

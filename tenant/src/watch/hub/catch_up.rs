@@ -18,6 +18,8 @@ const ROUND_BYTES: usize = 8 * CATCH_UP_BYTES;
 /// Maximum watches served by one catch-up round (etcd's limit).
 const CATCH_UP_WATCHES: usize = 512;
 
+const ROWS_BETWEEN_YIELDS: usize = 128;
+
 impl Shard {
     /// One round: serves the watch that has waited longest, and those that need the same part of
     /// the history.
@@ -55,6 +57,7 @@ impl Shard {
                 self.end(index, 0, compacted, String::new());
                 continue;
             }
+            holdfast_threads::yield_point();
             if !watch.sink.has_room() {
                 watch.state = State::Stalled;
                 continue;
@@ -210,6 +213,9 @@ fn read_history(
         }
         bytes += size_of::<Row>() + row.key.len() + row.value.len();
         rows.push(row);
+        if rows.len().is_multiple_of(ROWS_BETWEEN_YIELDS) {
+            holdfast_threads::yield_point();
+        }
         true
     })?;
     let through = match rows.last() {

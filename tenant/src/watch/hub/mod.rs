@@ -18,10 +18,12 @@ mod slab;
 
 use super::intervals::Intervals;
 use super::{EncodeEvent, History, Inbox, Message, StreamId, Wake};
+use crate::give_way;
 use backlog::{Backlog, Position};
 use holdfast_accounts::{Account, FairQueue, Flow};
 use holdfast_auth::KeyRange;
 use holdfast_storage::TenantId;
+use holdfast_threads::with_yield_points;
 use shard::Shard;
 use slab::Slab;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -96,7 +98,15 @@ impl SlowLane {
     /// Runs until the hub is dropped.
     pub fn run(self) {
         for (id, mut shard) in self.work {
-            shard.continue_job(LONE_TURN_NANOS);
+            let account = shard
+                .charges
+                .as_ref()
+                .map(|charges| charges.account().clone());
+            let mut work = || shard.continue_job(10 * TURN_NANOS);
+            match account {
+                Some(account) => with_yield_points(give_way(account), work),
+                None => work(),
+            }
             if self.done.send((id, shard)).is_err() {
                 return;
             }
@@ -187,6 +197,9 @@ impl Hub {
             let more = self.step(Instant::now());
             if !more && !self.stopped {
                 self.inbox.wait(self.next_tick);
+            } else if self.slots.len() > 1 {
+                // Otherwise the workers that were just woken may wait for this CPU.
+                std::thread::yield_now();
             }
         }
     }
@@ -268,11 +281,14 @@ impl Hub {
         let Some(slot) = self.slots.get_mut(id) else {
             return;
         };
-        self.ready
-            .charge(slot.flow(), std::mem::take(&mut shard.cost));
-        let rows = std::mem::take(&mut shard.rows_read);
-        if let Some(account) = slot.account.as_ref().filter(|_| rows > 0) {
+        let (cost, rows) = (
+            std::mem::take(&mut shard.cost),
+            std::mem::take(&mut shard.rows_read),
+        );
+        self.ready.charge(slot.flow(), cost);
+        if let Some(account) = &slot.account {
             account.spend(rows);
+            account.worked(Duration::from_nanos(cost));
         }
         let before = std::mem::replace(&mut slot.load, shard.load());
         self.load.0 = self.load.0 - before.0 + slot.load.0;

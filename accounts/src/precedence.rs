@@ -1,0 +1,134 @@
+//! Busy accounts pause while a modest one waits for a response.
+//!
+//! Fair queues alone are not enough when all CPUs are in use. A write passes several threads, and
+//! the kernel may let each of them wait for a whole tick.
+
+use crate::{Account, Ledger};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+const MILLI: u64 = 1_000_000;
+/// An account is busy if it uses more than one part in this many of a CPU.
+const BUSY_PARTS: u64 = 12;
+/// It may use so many nanoseconds at once without becoming busy.
+const BURST_NANOS: u64 = 20 * MILLI;
+/// The longest time for which it stays busy after its work.
+const BUSY_NANOS_MAX: u64 = 1_000 * MILLI;
+/// How long a request has precedence. If it takes longer, it waits for something else than a CPU.
+const PRECEDENCE_NANOS: u64 = 4 * MILLI;
+/// How long precedence lasts after the last request, while its response and events are sent.
+const AFTER_NANOS: u64 = MILLI / 4;
+/// A thread pauses for at most one part in this many of its time.
+const PAUSE_PARTS: u64 = 3;
+/// How long a thread sleeps before it looks again.
+const PAUSE_STEP: Duration = Duration::from_micros(50);
+
+/// The state of a [`Ledger`]. Times are nanoseconds of its clock.
+#[derive(Default)]
+pub(crate) struct Precedences {
+    /// Until when some account is busy.
+    busy_until: AtomicU64,
+    requests: AtomicU64,
+    until: AtomicU64,
+}
+
+/// A request for which busy accounts pause, until this is dropped.
+pub struct Precedence<'a>(&'a Ledger);
+
+impl Drop for Precedence<'_> {
+    fn drop(&mut self) {
+        let all = &self.0.precedences;
+        if all.requests.fetch_sub(1, Relaxed) == 1 {
+            all.until.store(self.0.nanos() + AFTER_NANOS, Relaxed);
+        }
+    }
+}
+
+impl Ledger {
+    fn nanos(&self) -> u64 {
+        self.now().as_nanos() as u64
+    }
+
+    /// Whether a request had precedence within the last second. Long work should then yield the CPU
+    /// often, so that the next one is noticed.
+    pub fn is_contended(&self) -> bool {
+        let until = self.precedences.until.load(Relaxed);
+        until > 0 && self.nanos() < until + BUSY_NANOS_MAX
+    }
+}
+
+impl Account {
+    /// The root of its tree.
+    pub fn ledger(&self) -> &Ledger {
+        &self.tenant.ledger
+    }
+
+    /// Counts CPU time.
+    pub fn worked(&self, time: Duration) {
+        let (now, burst) = (self.ledger().nanos(), BURST_NANOS * BUSY_PARTS);
+        let before = self.rested_at.load(Relaxed).max(now);
+        let rest = (time.as_nanos() as u64).saturating_mul(BUSY_PARTS);
+        let at = before
+            .saturating_add(rest)
+            .min(now + burst + BUSY_NANOS_MAX);
+        // Most calls of a busy account end here, without writing what all requests read.
+        if at < before + MILLI && at > now + burst + BUSY_NANOS_MAX / 2 {
+            return;
+        }
+        // Another thread's update may be lost, but then the account is busy anyway.
+        self.rested_at.store(at, Relaxed);
+        if at > now + burst {
+            self.ledger()
+                .precedences
+                .busy_until
+                .fetch_max(at - burst, Relaxed);
+        }
+    }
+
+    /// Whether it has used much CPU time of late.
+    pub fn is_busy(&self) -> bool {
+        self.is_busy_at(self.ledger().nanos())
+    }
+
+    fn is_busy_at(&self, now: u64) -> bool {
+        self.rested_at.load(Relaxed) > now + BURST_NANOS * BUSY_PARTS
+    }
+
+    /// Gives a request precedence, if this account is modest and another one is busy.
+    pub fn precedence(&self) -> Option<Precedence<'_>> {
+        let (ledger, now) = (self.ledger(), self.ledger().nanos());
+        let all = &ledger.precedences;
+        if now >= all.busy_until.load(Relaxed) || self.is_busy_at(now) {
+            return None;
+        }
+        all.requests.fetch_add(1, Relaxed);
+        all.until.store(now + PRECEDENCE_NANOS, Relaxed);
+        Some(Precedence(ledger))
+    }
+}
+
+/// Limits the pauses of one thread, so that modest accounts cannot stop busy ones.
+#[derive(Default)]
+pub struct Pauses {
+    /// When the thread has worked long enough for its pauses so far.
+    earned_at: u64,
+}
+
+impl Pauses {
+    /// Whether work for `account` should pause now.
+    pub fn is_due(&self, account: &Account) -> bool {
+        let until = account.ledger().precedences.until.load(Relaxed);
+        if until == 0 {
+            return false;
+        }
+        let now = account.ledger().nanos();
+        now < until && account.is_busy_at(now) && self.earned_at < now + BURST_NANOS * PAUSE_PARTS
+    }
+
+    /// Pauses for a moment, by calling `sleep`.
+    pub fn pause(&mut self, ledger: &Ledger, sleep: impl FnOnce(Duration)) {
+        let begun = ledger.nanos();
+        sleep(PAUSE_STEP);
+        self.earned_at = self.earned_at.max(begun) + (ledger.nanos() - begun) * PAUSE_PARTS;
+    }
+}

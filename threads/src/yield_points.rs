@@ -1,0 +1,20 @@
+//! Places in long work at which its thread may pause. Whoever starts the work decides whether it does.
+
+use std::cell::RefCell;
+
+thread_local! {
+    static HANDLER: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, and calls `handler` at each [`yield_point`] in it.
+pub fn with_yield_points<T>(handler: impl FnMut() + 'static, work: impl FnOnce() -> T) -> T {
+    let outer = HANDLER.replace(Some(Box::new(handler)));
+    let result = work();
+    HANDLER.set(outer);
+    result
+}
+
+/// Call this every few hundred microseconds, and not with a lock that requests need.
+pub fn yield_point() {
+    HANDLER.with_borrow_mut(|handler| handler.as_mut().map(|handler| handler()));
+}
