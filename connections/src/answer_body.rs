@@ -33,6 +33,13 @@ fn trailers(status: &Status) -> Frame<Bytes> {
     Frame::trailers(trailers)
 }
 
+/// The same for the status `OK`, with less work.
+fn ok_trailers() -> Frame<Bytes> {
+    let mut trailers = http::HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, http::HeaderValue::from_static("0"));
+    Frame::trailers(trailers)
+}
+
 /// The response to a unary call: an encoded `T`, with the memory that it reserves until the client
 /// has read it.
 pub struct Reply<T> {
@@ -177,7 +184,7 @@ impl AnswerBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let (frame, next) = match &mut self.content {
             Content::Message(message) => (Frame::data(std::mem::take(message)), Content::Status),
-            Content::Status => (trailers(&Status::ok("")), Content::Nothing),
+            Content::Status => (ok_trailers(), Content::Nothing),
             Content::Page(page) => (Frame::data(std::mem::take(page)), Content::Nothing),
             Content::Nothing => return Poll::Ready(None),
             Content::Stream(body) => {

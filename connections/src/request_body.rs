@@ -4,6 +4,7 @@ use crate::connection_memory::CountedRequest;
 use crate::framing::{Messages, Unfinished};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message;
 use std::error::Error;
@@ -61,6 +62,27 @@ pub fn read_stream<M: Message + Default + 'static>(
 /// # Errors
 /// There is no message, or it cannot be decoded.
 pub async fn read_one<M: Message + Default + 'static>(
+    mut request: http::Request<CountedBody>,
+    max_bytes: usize,
+) -> Result<Request<M>, Status> {
+    encoding(request.headers())?;
+    let body = request.body_mut();
+    body.peeked = body.frame().await.transpose()?;
+    // Most requests are one frame, and need no decoder with a buffer of 8 KiB.
+    if let Some(bytes) = body.peeked.as_ref().and_then(Frame::data_ref)
+        && let [0, a, b, c, d, message @ ..] = &bytes[..]
+        && u32::from_be_bytes([*a, *b, *c, *d]) as usize == message.len()
+        && body.body.is_end_stream()
+        // A copy, because a small request must not keep the connection's whole buffer.
+        && let Ok(message) = M::decode(Bytes::copy_from_slice(message))
+    {
+        let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
+        return Ok(Request::from_parts(metadata, Extensions::new(), message));
+    }
+    Box::pin(read_one_in_parts(request, max_bytes)).await
+}
+
+async fn read_one_in_parts<M: Message + Default + 'static>(
     request: http::Request<CountedBody>,
     max_bytes: usize,
 ) -> Result<Request<M>, Status> {
@@ -78,6 +100,8 @@ const COMPLETE_MAX: Duration = Duration::from_secs(60);
 /// A request's body.
 pub struct CountedBody<B = Incoming> {
     body: B,
+    /// A frame that was counted, and is returned again.
+    peeked: Option<Frame<Bytes>>,
     inbound: Arc<CountedRequest>,
     messages: Messages,
     /// Whether the request is a stream of messages, each complete before the next begins.
@@ -101,6 +125,7 @@ impl<B> CountedBody<B> {
     ) -> CountedBody<B> {
         CountedBody {
             body,
+            peeked: None,
             inbound,
             messages: Messages::new(max_bytes),
             streams,
@@ -157,6 +182,9 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
+        if let Some(frame) = this.peeked.take() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
         let frame = match Pin::new(&mut this.body).poll_frame(context) {
             Poll::Ready(Some(Ok(frame))) => frame,
             Poll::Ready(Some(Err(error))) => {
@@ -170,7 +198,7 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.peeked.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -183,7 +211,7 @@ mod tests {
     use super::*;
     use crate::connection_memory::{ConnectionMemory, lone_account};
     use futures::StreamExt;
-    use http_body_util::{BodyExt, StreamBody};
+    use http_body_util::StreamBody;
 
     const SHORT: Duration = Duration::from_millis(50);
 
