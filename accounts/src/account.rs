@@ -138,6 +138,8 @@ pub struct Account {
     counters: Counters,
     /// When its CPU time so far is that of a modest account: see [`Account::worked`].
     pub(crate) rested_at: AtomicU64,
+    /// The earliest time for [`Account::reserve_exclusive`].
+    pub(crate) exclusive_at: AtomicU64,
 }
 
 /// An account has used more units than its limit, or that of its tenant, permits.
@@ -161,6 +163,7 @@ impl Account {
             name,
             counters: Counters::default(),
             rested_at: AtomicU64::new(0),
+            exclusive_at: AtomicU64::new(0),
         })
     }
 

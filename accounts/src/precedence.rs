@@ -28,6 +28,8 @@ const PAUSE_STEP: Duration = Duration::from_micros(50);
 pub(crate) struct Precedences {
     /// Until when some account is busy.
     busy_until: AtomicU64,
+    /// The account that was last found busy. Its requests need not look at the clock.
+    last_busy: AtomicU64,
     requests: AtomicU64,
     until: AtomicU64,
 }
@@ -78,10 +80,9 @@ impl Account {
         // Another thread's update may be lost, but then the account is busy anyway.
         self.rested_at.store(at, Relaxed);
         if at > now + burst {
-            self.ledger()
-                .precedences
-                .busy_until
-                .fetch_max(at - burst, Relaxed);
+            let all = &self.ledger().precedences;
+            all.busy_until.fetch_max(at - burst, Relaxed);
+            all.last_busy.store(self.node.id, Relaxed);
         }
     }
 
@@ -94,10 +95,30 @@ impl Account {
         self.rested_at.load(Relaxed) > now + BURST_NANOS * BUSY_PARTS
     }
 
+    /// Reserves a time for work that stops everybody, and after which the account has to leave `gap`
+    /// to the others. Returns the wait until then.
+    ///
+    /// # Errors
+    /// The wait, if it is longer than `wait_max`. Nothing is reserved.
+    pub fn reserve_exclusive(
+        &self,
+        gap: Duration,
+        wait_max: Duration,
+    ) -> Result<Duration, Duration> {
+        let now = self.ledger().nanos();
+        let wait = |at: u64| Duration::from_nanos(at.saturating_sub(now));
+        let next = |at: u64| (wait(at) <= wait_max).then(|| at.max(now) + gap.as_nanos() as u64);
+        let reserved = self.exclusive_at.fetch_update(Relaxed, Relaxed, next);
+        reserved.map(wait).map_err(wait)
+    }
+
     /// Gives a request precedence, if this account is modest and another one is busy.
     pub fn precedence(&self) -> Option<Precedence<'_>> {
-        let (ledger, now) = (self.ledger(), self.ledger().nanos());
-        let all = &ledger.precedences;
+        let (ledger, all) = (self.ledger(), &self.ledger().precedences);
+        if [0, self.node.id].contains(&all.last_busy.load(Relaxed)) {
+            return None;
+        }
+        let now = ledger.nanos();
         if now >= all.busy_until.load(Relaxed) || self.is_busy_at(now) {
             return None;
         }

@@ -7,6 +7,7 @@
 
 use async_task::{Runnable, Task};
 use holdfast_accounts::{Account, FairQueue, Flow, Ledger, Pauses};
+use holdfast_threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -18,6 +19,8 @@ use std::time::{Duration, Instant};
 const ROUND: Duration = Duration::from_micros(150);
 /// The same while one account uses the worker: larger batches are cheaper.
 const LONE_ROUND: Duration = Duration::from_millis(1);
+/// Tasks that then run without a look at the clock, which would cost a percent.
+const LONE_POLLS_UNTIMED: u64 = 8;
 /// How long a worker counts as shared after it has served two accounts.
 const SHARED_FOR: Duration = Duration::from_secs(1);
 /// Handshakes make an address busy this many times as fast: one client often has several.
@@ -30,12 +33,6 @@ thread_local! {
 /// A number that changes whenever a task is polled, and whether several accounts use the worker.
 pub(crate) fn current_poll() -> (u64, bool) {
     CURRENT_POLL.get()
-}
-
-/// The CPU time of this thread.
-fn cpu_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::try_from(time).unwrap_or_default()
 }
 
 /// Runs the tasks of one worker's connections.
@@ -54,7 +51,7 @@ struct Ready {
 /// What a scheduler keeps from round to round.
 struct Rounds {
     ledger: Arc<Ledger>,
-    last_account: u64,
+    last_account: Option<u64>,
     shared_until: Instant,
     pauses: Pauses,
 }
@@ -89,7 +86,7 @@ impl Scheduler {
     pub async fn run(self: Arc<Self>, ledger: Arc<Ledger>) {
         let mut state = Rounds {
             ledger,
-            last_account: 0,
+            last_account: None,
             shared_until: Instant::now(),
             pauses: Pauses::default(),
         };
@@ -106,7 +103,7 @@ impl Scheduler {
     /// Runs tasks until the round is over, or none is ready.
     fn round(&self, state: &mut Rounds, waker: &Waker) -> Poll<()> {
         let is_contended = state.ledger.is_contended();
-        let cpu_begun = is_contended.then(cpu_time);
+        let cpu_begun = is_contended.then(thread_time);
         let begun = Instant::now();
         let mut now = begun;
         loop {
@@ -116,7 +113,13 @@ impl Scheduler {
                 return Poll::Pending;
             };
             drop(ready);
-            if std::mem::replace(&mut state.last_account, flow.user) != flow.user {
+            let handshake = tasks.0.lock().handshake.clone();
+            if handshake.is_none()
+                && state
+                    .last_account
+                    .replace(flow.user)
+                    .is_some_and(|last| last != flow.user)
+            {
                 state.shared_until = now + SHARED_FOR;
             }
             let is_shared = is_contended || now < state.shared_until;
@@ -131,18 +134,11 @@ impl Scheduler {
                 }
                 return Poll::Ready(());
             }
-            let (turn, handshake) = (now, tasks.0.lock().handshake.clone());
-            while now < end
-                && let Some(task) = tasks.next()
-            {
-                CURRENT_POLL.set((CURRENT_POLL.get().0 + 1, is_shared));
-                task.run();
-                now = Instant::now();
-            }
+            let turn = std::mem::replace(&mut now, tasks.run_until(end, is_shared));
             let time = match cpu_begun {
                 // The kernel may have run other threads meanwhile, for which nobody is to blame.
                 Some(cpu_begun) if now - turn > 2 * ROUND => {
-                    (cpu_time() - cpu_begun).min(now - turn)
+                    (thread_time() - cpu_begun).min(now - turn)
                 }
                 _ => now - turn,
             };
@@ -198,6 +194,19 @@ impl Tasks {
         let (runnable, task) = async_task::spawn(future, move |task| tasks.schedule(task));
         self.schedule(runnable);
         task
+    }
+
+    /// Runs at least one task, and returns the time after the last.
+    fn run_until(&self, end: Instant, is_shared: bool) -> Instant {
+        while let Some(task) = self.next() {
+            let poll = CURRENT_POLL.get().0 + 1;
+            CURRENT_POLL.set((poll, is_shared));
+            task.run();
+            if (is_shared || poll.is_multiple_of(LONE_POLLS_UNTIMED)) && Instant::now() >= end {
+                break;
+            }
+        }
+        Instant::now()
     }
 
     fn next(&self) -> Option<Runnable> {

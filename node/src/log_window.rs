@@ -91,6 +91,11 @@ impl LogWindow {
         })
     }
 
+    /// Whether several accounts have written within the last seconds.
+    pub fn is_shared(&self) -> bool {
+        Instant::now() < self.state.lock().shared_until
+    }
+
     fn place(self: &Arc<Self>, flow: Flow, units: u64, since: Instant) -> Place {
         Place {
             window: Some(self.clone()),

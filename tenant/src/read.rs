@@ -8,11 +8,9 @@ use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::{KeySpan, Version, View};
 use holdfast_storage::{Revision, Row};
+use holdfast_threads::rare_yield_point;
 use std::cell::Cell;
 use std::cmp::Ordering;
-
-/// More than a read visits under the index's lock.
-const KEYS_BETWEEN_YIELDS: u64 = 2_048;
 
 /// The source of rows.
 pub(crate) trait Rows {
@@ -216,13 +214,9 @@ fn select_page(
         Order::Natural | Order::SortedPrefix(_) if !range.filter.is_set() => limit,
         _ => usize::MAX,
     };
-    let mut visited = 0;
-    let scan = view.range_at(keys, at).inspect(|_| {
-        visited += 1;
-        if visited % KEYS_BETWEEN_YIELDS == 0 {
-            holdfast_threads::yield_point();
-        }
-    });
+    // A read under the index's lock visits too few keys to yield.
+    let mut step = rare_yield_point();
+    let scan = view.range_at(keys, at).inspect(|_| step());
     let admitted = |(_, version): &(&[u8], Version)| {
         range
             .filter
@@ -313,7 +307,11 @@ fn sort(
     target: SortTarget,
     descending: bool,
 ) -> Result<Option<Vec<Row>>, Refusal> {
-    let direct = |order: Ordering| if descending { order.reverse() } else { order };
+    let mut step = rare_yield_point();
+    let mut direct = |order: Ordering| {
+        step();
+        if descending { order.reverse() } else { order }
+    };
     let mut by = |number: fn(&Version) -> i64| {
         found.sort_by(|a, b| direct(number(&a.1).cmp(&number(&b.1))));
     };

@@ -6,10 +6,11 @@ thread_local! {
     static HANDLER: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, and calls `handler` at each [`yield_point`] in it.
+/// Runs `work`, and calls `handler` at each [`yield_point`] in it, and at its end.
 pub fn with_yield_points<T>(handler: impl FnMut() + 'static, work: impl FnOnce() -> T) -> T {
     let outer = HANDLER.replace(Some(Box::new(handler)));
     let result = work();
+    yield_point();
     HANDLER.set(outer);
     result
 }
@@ -17,4 +18,16 @@ pub fn with_yield_points<T>(handler: impl FnMut() + 'static, work: impl FnOnce()
 /// Call this every few hundred microseconds, and not with a lock that requests need.
 pub fn yield_point() {
     HANDLER.with_borrow_mut(|handler| handler.as_mut().map(|handler| handler()));
+}
+
+/// Returns a function that is a [`yield_point`] at every 2,048th call, for steps of some ten
+/// nanoseconds.
+pub fn rare_yield_point() -> impl FnMut() {
+    let mut calls = 0_u64;
+    move || {
+        calls += 1;
+        if calls.is_multiple_of(2_048) {
+            yield_point();
+        }
+    }
 }

@@ -3,6 +3,7 @@
 
 use super::LoginError;
 use super::schedule::{self, Schedule, Turn, WITHIN_CLASS};
+pub(super) use holdfast_threads::thread_time;
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
@@ -91,15 +92,6 @@ impl Allowance {
         let rest = (-self.left / self.share.max(0.01)).clamp(0.0, 60.0);
         now + Duration::from_secs_f64(rest)
     }
-}
-
-/// CPU time that this thread has used.
-pub(super) fn thread_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::new(
-        u64::try_from(time.tv_sec).unwrap_or(0),
-        u32::try_from(time.tv_nsec).unwrap_or(0),
-    )
 }
 
 /// Current usage of a pool.

@@ -1,14 +1,35 @@
 //! Which account is charged for a connection and its calls.
 
+use super::work::Work;
 use super::{Connection, off_runtime};
 use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::Caller;
 use holdfast_authn::{How, Identified};
 use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
-use holdfast_tenant::give_way;
+use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::Status;
+
+/// Commands that cost more keys take several milliseconds to apply.
+const UNPACED_KEYS_MAX: u64 = 2_000;
+/// A key takes about a microsecond, so an account's long commands get under 1 % of the time.
+const GAP_MICROS_PER_KEY: u64 = 250;
+/// Less than the 5 s for which etcdctl waits, so that one command after the other always works.
+const GAP_MAX: Duration = Duration::from_millis(4_500);
+/// A read of so many keys takes about one turn of a worker.
+const CONTENDED_RANGE_KEYS: u64 = 128;
+
+/// The error for a request that would be accepted after `wait`.
+fn retry_after(wait: Duration, reason: &str) -> Status {
+    let mut status = Status::resource_exhausted(format!("{TOO_MANY_REQUESTS}: {reason}"));
+    let millis = wait.as_millis() as u64 + 1;
+    status
+        .metadata_mut()
+        .insert("retry-after-ms", millis.into());
+    status
+}
 
 /// The account of a connection: that of the caller who was last authenticated on it.
 pub(crate) struct Payer {
@@ -84,14 +105,42 @@ impl Connection {
             true => format!("tenant {}", self.tenant_name),
             false => account.to_string(),
         };
-        let mut status = Status::resource_exhausted(format!(
-            "{TOO_MANY_REQUESTS}: {whose} exceeds its limit of {limit} request units per second"
-        ));
-        let millis = wait.as_millis() as u64 + 1;
-        status
-            .metadata_mut()
-            .insert("retry-after-ms", millis.into());
-        Err(status)
+        let reason = format!("{whose} exceeds its limit of {limit} request units per second");
+        Err(retry_after(wait, &reason))
+    }
+
+    /// Delays a command that is so long that all other writes notice it, if the account's previous
+    /// one was recent. This applies where the size of commands is limited for the same reason.
+    pub(super) async fn pace(&self, account: &Account, command: &Command) -> Result<(), Status> {
+        if self.node().settings().max_deleted_keys.is_none() {
+            return Ok(());
+        }
+        let keys = self.tenant.cost_of(command);
+        if keys <= UNPACED_KEYS_MAX || !self.node().log_window.is_shared() {
+            return Ok(());
+        }
+        let gap = Duration::from_micros(keys.saturating_mul(GAP_MICROS_PER_KEY)).min(GAP_MAX);
+        let reserved = account.reserve_exclusive(gap, GAP_MAX);
+        if reserved == Ok(Duration::ZERO) {
+            return Ok(());
+        }
+        account.count_throttled();
+        let wait = reserved.map_err(|wait| {
+            let reason = format!("{account} sends too many writes that each change or read thousands of keys: send smaller ones");
+            retry_after(wait, &reason)
+        })?;
+        Box::pin(tokio::time::sleep(wait)).await;
+        Ok(())
+    }
+
+    /// Whether a read must leave the runtime. Those of a busy account do so sooner if others wait.
+    pub(super) fn is_long(&self, work: Work) -> bool {
+        work.is_long() || work.keys > CONTENDED_RANGE_KEYS && self.delays_others()
+    }
+
+    /// Whether the connection's account is busy while modest ones send requests.
+    pub(super) fn delays_others(&self) -> bool {
+        self.node().accounts.ledger.is_contended() && self.memory.account().is_busy()
     }
 
     /// Runs long work on a blocking thread, once the account's share of `threads` permits it.

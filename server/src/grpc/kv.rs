@@ -17,6 +17,7 @@ use holdfast_tenant::{
     ANSWER_BYTES_MAX, Answer, Command, KeyReservation, LeaseReservation, Refusal, SpaceReservation,
     check_key_lengths, put_cost, txn_cost, validate_put, validate_txn,
 };
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
@@ -56,17 +57,17 @@ impl Connection {
         if serializable {
             call.reads_locally();
         }
-        call.run(async {
-            let range = call
-                .authorize(from_wire::range(wire).map_err(refuse)?)
-                .await?;
+        // Pinned here, so that `run` does not copy it.
+        call.run(pin!(async {
+            let range = from_wire::range(wire).map_err(refuse)?;
+            let range = call.authorize(range).await?;
             if !serializable {
                 self.linearizable().await?;
             }
             // Other responses may have used up the connection's limit during the wait.
             self.memory.room(connection_memory::Kind::Short).await;
             self.read(range).await
-        })
+        }))
         .await
     }
 
@@ -75,7 +76,7 @@ impl Connection {
         request: Request<pb::PutRequest>,
     ) -> Result<Reply<pb::PutResponse>, Status> {
         let (call, wire) = self.begin(Rpc::Put, request).await;
-        call.run(async {
+        call.run(pin!(async {
             let put = from_wire::put(wire);
             let cost = put_cost(&put);
             let valid = validate_put(&put);
@@ -94,7 +95,7 @@ impl Connection {
                 prev_kv: answer.previous.map(to_wire::key_value),
             };
             self.answer(answer, share).await
-        })
+        }))
         .await
     }
 
@@ -106,6 +107,7 @@ impl Connection {
         call.run(async {
             let delete = from_wire::delete(wire).map_err(refuse)?;
             let command = call.authorize(Command::DeleteRange(delete)).await?;
+            self.pace(call.account(), command.request()).await?;
             let reserved = self.check_limits(command.request(), None)?;
             let committed = self.commit_rows(&call, command, reserved).await?;
             let (Answer::Delete(answer), share) = committed else {
@@ -163,6 +165,7 @@ impl Connection {
             }
             let cost = txn_cost(&txn);
             let command = call.authorize(Command::Txn(txn)).await?;
+self.pace(call.account(), command.request()).await?;
             let space = match needs_space {
                 true => Some(self.reserve_space(&call, &command, cost).await?),
                 false => None,
@@ -321,6 +324,7 @@ impl Connection {
     fn short_read_bytes(&self) -> u64 {
         match self.memory.is_crowded() {
             true => connection_memory::INCLUDED_BYTES as u64,
+            false if self.delays_others() => LONG_RANGE_BYTES / 8,
             false => LONG_RANGE_BYTES,
         }
     }
@@ -331,7 +335,7 @@ impl Connection {
     ) -> Result<Reply<pb::RangeResponse>, Status> {
         let work = self.work(range.request());
         self.memory.spend(work.units());
-        if !work.is_long() {
+        if !self.is_long(work) {
             match self.read_now(&range, self.short_read_bytes()) {
                 Err(Unread::TooLong) => {}
                 Err(Unread::Failed(status)) => return Err(status),
@@ -344,7 +348,7 @@ impl Connection {
             let range = range.clone();
             move || connection.read_now(&range, most).map(Reply::new)
         };
-        let (reply, share) = self.read_long(work, read).await?;
+        let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
     }
 
@@ -355,14 +359,14 @@ impl Connection {
         read: impl Fn(&Connection) -> Result<M, Status> + Clone + Send + 'static,
     ) -> Result<Reply<M>, Status> {
         self.memory.spend(work.units());
-        if !work.is_long() {
+        if !self.is_long(work) {
             return Ok(self.reply(read(self)?));
         }
         let read = |connection: Arc<Self>, _| {
             let read = read.clone();
             move || Ok(Reply::new(read(&connection)?))
         };
-        let (reply, share) = self.read_long(work, read).await?;
+        let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
     }
 
@@ -419,7 +423,7 @@ impl Connection {
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let work = self.work_of_txn(txn.request());
         self.memory.spend(work.units());
-        if !work.is_long() {
+        if !self.is_long(work) {
             match self.read_txn_now(&txn, self.short_read_bytes()) {
                 Err(Unread::TooLong) => {}
                 Err(Unread::Failed(status)) => return Err(status),
@@ -431,7 +435,7 @@ impl Connection {
             let txn = txn.clone();
             move || connection.read_txn_now(&txn, most).map(Reply::new)
         };
-        let (reply, share) = self.read_long(work, read).await?;
+        let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
     }
 

@@ -45,6 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-peer",
             "holdfast-storage",
             "holdfast-tenant",
+            "holdfast-threads",
         ],
     ),
     (
@@ -69,6 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-certs",
             "holdfast-config",
             "holdfast-metrics",
+            "holdfast-threads",
             "holdfast-transport",
         ],
     ),
