@@ -37,7 +37,11 @@ impl SteppedCharge {
     ///
     /// # Errors
     /// The account's share does not permit it.
+    #[inline]
     pub fn resize(&mut self, bytes: u64) -> Result<(), OverShare> {
+        if bytes <= self.included && self.charge.amount == 0 {
+            return Ok(());
+        }
         self.charge.resize(self.amount_for(bytes))
     }
 
@@ -47,7 +51,11 @@ impl SteppedCharge {
     }
 
     /// Releases what `bytes` do not need, and never takes more.
+    #[inline]
     pub fn shrink(&mut self, bytes: u64) {
+        if self.charge.amount == 0 {
+            return;
+        }
         let amount = self.amount_for(bytes).min(self.charge.amount());
         self.charge.set(amount);
     }

@@ -3,6 +3,7 @@
 
 use super::watch_sink::Sink;
 use super::{AnswerStream, Connection, StreamEnd, StreamGuard};
+use futures::stream::FuturesUnordered;
 use holdfast_accounts::units;
 use holdfast_api::{from_wire, status};
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
@@ -50,7 +51,7 @@ impl Connection {
         }
         let who = call.who().cloned();
         let by_token = who.as_ref().ok().filter(|who| who.key.is_some());
-        let mut ends: Vec<StreamEnd> = Vec::new();
+        let ends = FuturesUnordered::<StreamEnd>::new();
         if let Some(who) = by_token.cloned() {
             ends.push(Box::pin(async move {
                 who.ended().await;
@@ -111,8 +112,8 @@ struct WatchStream {
     connection: Arc<Connection>,
     /// The caller that opened the stream.
     who: Result<Arc<Identified>, Status>,
-    /// Futures that resolve when the stream must end.
-    ends: Vec<StreamEnd>,
+    /// Futures that resolve when the stream must end. They are polled only when they are woken.
+    ends: FuturesUnordered<StreamEnd>,
     /// A watch that waits for its audit record, or for a grant that this member has not applied
     /// yet. Later requests wait for it.
     waiting: Option<Waiting>,
@@ -366,12 +367,7 @@ impl Stream for WatchStream {
         if this.failed {
             return Poll::Ready(None);
         }
-        let mut ends = this.ends.iter_mut();
-        let ended = ends.find_map(|end| match end.as_mut().poll(context) {
-            Poll::Ready(status) => Some(status),
-            Poll::Pending => None,
-        });
-        if let Some(status) = ended {
+        if let Poll::Ready(Some(status)) = Pin::new(&mut this.ends).poll_next(context) {
             return Poll::Ready(this.fail(status));
         }
         let checked = match &this.who {
