@@ -62,6 +62,13 @@ async fn many_tenants_cost_little() {
     }
     created.sort_unstable();
     let p99 = created[created.len() * 99 / 100];
+    // Above, a creation also waits for the test's own work on certificates, and for seven writers.
+    let mut single = Vec::new();
+    for n in 0..count / 20 {
+        single.push(fill(&server, &admin, &format!("single-{n}")).await.1);
+    }
+    single.sort_unstable();
+    let single = single[single.len() * 99 / 100];
     let among_many = connect(&server, &first).await;
     let before = rss_bytes(server.server.pid());
     server.server.terminate();
@@ -70,7 +77,7 @@ async fn many_tenants_cost_little() {
     let restarted = begun.elapsed();
     let rss = rss_bytes(server.server.pid());
     eprintln!(
-        "{count} tenants: created in {p99:?} (p99), ready after {restarted:?}, {} MB, {} MB after the restart, connected in {among_many:?}, with one tenant in {alone:?}",
+        "{count} tenants: created in {single:?} (p99; {p99:?} with {TOGETHER} at a time), ready after {restarted:?}, {} MB, {} MB after the restart, connected in {among_many:?}, with one tenant in {alone:?}",
         before >> 20,
         rss >> 20
     );
