@@ -2,7 +2,7 @@
 
 use crate::connection_memory::CountedRequest;
 use crate::framing::{Messages, Unfinished};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Sleep;
-use tonic::codec::{Codec, CompressionEncoding};
+use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -57,14 +57,36 @@ pub fn read_stream<M: Message + Default + 'static>(
     Ok(Request::from_parts(metadata, Extensions::new(), messages))
 }
 
-/// Decodes the request of a unary call.
+/// Decodes the result of [`read_one`].
 ///
 /// # Errors
-/// There is no message, or it cannot be decoded.
-pub async fn read_one<M: Message + Default + 'static>(
+/// The message is invalid.
+pub fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
+    let (metadata, extensions, bytes) = request.into_parts();
+    let message = M::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(Request::from_parts(metadata, extensions, message))
+}
+
+/// Returns the bytes of each message.
+struct Undecoded;
+
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}
+
+/// Receives the request of a unary call. Decoding it can take long, and multiplies its memory.
+///
+/// # Errors
+/// There is no complete message, or no memory for it.
+pub async fn read_one(
     mut request: http::Request<CountedBody>,
     max_bytes: usize,
-) -> Result<Request<M>, Status> {
+) -> Result<Request<Bytes>, Status> {
     encoding(request.headers())?;
     let body = request.body_mut();
     body.peeked = body.frame().await.transpose()?;
@@ -73,25 +95,32 @@ pub async fn read_one<M: Message + Default + 'static>(
         && let [0, a, b, c, d, message @ ..] = &bytes[..]
         && u32::from_be_bytes([*a, *b, *c, *d]) as usize == message.len()
         && body.body.is_end_stream()
-        // A copy, because a small request must not keep the connection's whole buffer.
-        && let Ok(message) = M::decode(Bytes::copy_from_slice(message))
     {
+        // A copy, because a small request must not keep the connection's whole buffer.
+        let message = Bytes::copy_from_slice(message);
         let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
         return Ok(Request::from_parts(metadata, Extensions::new(), message));
     }
     Box::pin(read_one_in_parts(request, max_bytes)).await
 }
 
-async fn read_one_in_parts<M: Message + Default + 'static>(
+async fn read_one_in_parts(
     request: http::Request<CountedBody>,
     max_bytes: usize,
-) -> Result<Request<M>, Status> {
-    let (metadata, extensions, mut messages) = read_stream::<M>(request, max_bytes)?.into_parts();
+) -> Result<Request<Bytes>, Status> {
+    let (parts, body) = request.into_parts();
+    let (encoding, inbound) = (encoding(&parts.headers)?, body.inbound.clone());
+    let mut messages = Streaming::new_request(Undecoded, body, encoding, Some(max_bytes));
     let message = messages.message().await?;
     let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
+    if encoding.is_some() {
+        // Only the compressed bytes were counted, which can be a thousandth.
+        inbound.add(message.len())?;
+    }
     // The request is complete when its body ends.
     messages.trailers().await?;
-    Ok(Request::from_parts(metadata, extensions, message))
+    let metadata = MetadataMap::from_headers(parts.headers);
+    Ok(Request::from_parts(metadata, Extensions::new(), message))
 }
 
 /// Time limit to complete a request, or a message of a stream, after it has begun.

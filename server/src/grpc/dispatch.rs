@@ -3,7 +3,7 @@
 use super::{Connection, MESSAGE_OVERHEAD_BYTES};
 use holdfast_connections::answer_body::{AnswerBody, message_stream, message_stream_in_parts};
 use holdfast_connections::connection_memory::{CountedRequest, Kind};
-use holdfast_connections::request_body::{CountedBody, read_one, read_stream};
+use holdfast_connections::request_body::{CountedBody, decode, read_one, read_stream};
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
 use hyper::body::Incoming;
@@ -51,7 +51,8 @@ impl Connection {
         macro_rules! unary {
             ($handler:ident) => {
                 Box::pin(async move {
-                    let answer = answer!(read_one(request, max_bytes).await, $handler);
+                    let request = read_one(request, max_bytes).await;
+                    let answer = answer!(request.and_then(decode), $handler);
                     AnswerBody::unary(memory, answer)
                 })
             };
@@ -59,7 +60,8 @@ impl Connection {
         macro_rules! server_stream {
             ($handler:ident) => {
                 Box::pin(async move {
-                    let answers = answer!(read_one(request, max_bytes).await, $handler);
+                    let request = read_one(request, max_bytes).await;
+                    let answers = answer!(request.and_then(decode), $handler);
                     AnswerBody::stream(memory, answers.map(message_stream))
                 })
             };
@@ -68,7 +70,11 @@ impl Connection {
             Rpc::Range => unary!(range),
             Rpc::Put => unary!(put),
             Rpc::DeleteRange => unary!(delete_range),
-            Rpc::Txn => unary!(txn),
+            Rpc::Txn => Box::pin(async move {
+                let request = read_one(request, max_bytes).await;
+                let answer = answer!(request, encoded_txn);
+                AnswerBody::unary(memory, answer)
+            }),
             Rpc::Compact => unary!(compact),
             Rpc::LeaseGrant => unary!(lease_grant),
             Rpc::LeaseRevoke => unary!(lease_revoke),

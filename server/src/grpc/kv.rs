@@ -1,6 +1,7 @@
 //! The KV service.
 
 use super::call::Call;
+use super::large_txn::charge_operations;
 use super::range_stream::Pages;
 use super::work::{LONG_RANGE_BYTES, Work, returns_rows};
 use super::{AnswerStream, Connection};
@@ -150,6 +151,7 @@ impl Connection {
                     return Err(refuse(refusal));
                 }
             };
+            let _operations = charge_operations(call.account(), &txn)?;
             let valid = validate_txn(&txn);
             if txn.is_read_only() {
                 let txn = call.authorize(txn).await?;
@@ -165,7 +167,7 @@ impl Connection {
             }
             let cost = txn_cost(&txn);
             let command = call.authorize(Command::Txn(txn)).await?;
-self.pace(call.account(), command.request()).await?;
+            self.pace(call.account(), command.request()).await?;
             let space = match needs_space {
                 true => Some(self.reserve_space(&call, &command, cost).await?),
                 false => None,

@@ -11,6 +11,7 @@ mod health;
 mod index_load;
 mod keep_alive;
 mod kv;
+mod large_txn;
 mod lease;
 mod maintenance;
 mod quota;
