@@ -10,7 +10,7 @@ thread_local! {
 }
 
 /// The handler for [`holdfast_threads::with_yield_points`] in work that begins now for `account`.
-/// Only for threads that serve nobody else meanwhile.
+/// It sleeps, so it is not for threads that serve requests.
 pub fn give_way(account: Arc<Account>) -> impl FnMut() {
     let mut since = Instant::now();
     move || {

@@ -123,6 +123,7 @@ struct World {
     history: Arc<Puts>,
     alice: Arc<Account>,
     bob: Arc<Account>,
+    tenant: Arc<TenantAccount>,
 }
 
 impl World {
@@ -146,7 +147,8 @@ impl World {
             inbox,
             history,
             alice: Account::new(tenant.clone(), Class::User, "alice".into()),
-            bob: Account::new(tenant, Class::User, "bob".into()),
+            bob: Account::new(tenant.clone(), Class::User, "bob".into()),
+            tenant,
         }
     }
 
@@ -255,10 +257,12 @@ fn many_watches_delay_only_their_own_account_and_get_the_right_events() {
 fn an_account_whose_backlog_overflows_gets_each_event_once() {
     let mut world = World::new(1);
     let slow_lane = world.hub.slow_lane();
-    let sinks = [
-        world.open(1, &world.alice, vec![key("x"); 3], 0),
-        world.open(2, &world.bob, vec![key("x")], 0),
-    ];
+    // So many that the tenant's backlog is used, too.
+    let users = [(); 5].map(|()| Account::new(world.tenant.clone(), Class::User, "carol".into()));
+    let users = (1..).zip(users.iter().chain([&world.alice]));
+    let sinks: Vec<_> = users
+        .map(|(stream, user)| world.open(stream, user, vec![key("x"); 2], 0))
+        .collect();
     let thread = std::thread::spawn(|| slow_lane.run());
     while world.step() {}
     for _ in 0..20 {
@@ -266,7 +270,7 @@ fn an_account_whose_backlog_overflows_gets_each_event_once() {
         world.step();
     }
     let deadline = Instant::now() + Duration::from_secs(30);
-    while sinks[0].events() + sinks[1].events() < 4 * 40_000 {
+    while sinks.iter().any(|sink| sink.events() < 2 * 40_000) {
         assert!(Instant::now() < deadline, "events are missing");
         world.step();
     }

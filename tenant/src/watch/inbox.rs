@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// A message to the hub.
+#[derive(Clone)]
 pub enum Message {
     /// Applied changes.
     Applied(Vec<Transaction>),

@@ -188,3 +188,20 @@ async fn events_of_one_revision_that_exceed_the_budget_end_the_watch() {
         assert_eq!(end.compact_revision, revision + 1);
     }
 }
+
+#[tokio::test]
+async fn revisions_that_only_together_exceed_the_budget_are_delivered() {
+    let site = Site::new();
+    let server = site.strict(&[SMALL_BUDGET]);
+    let root = server.root().await;
+    for bytes in [1_500_000, 500_000, 1_500_000, 1_500_000] {
+        let key = if bytes < 1_000_000 { "k1" } else { "k2" };
+        root.put(put(key, &"v".repeat(bytes))).await.unwrap();
+    }
+    let all = WatchCreateRequest {
+        start_revision: 1,
+        prev_kv: true,
+        ..watch_prefix("k")
+    };
+    RawWatch::on(&root, all).await.0.events(4).await;
+}

@@ -1,7 +1,7 @@
-//! What waits for one shard, in the order of the inbox.
+//! What waits for one tenant or shard, in the order of the inbox.
 
 use crate::watch::inbox::{BACKLOG_BYTES_MAX, BACKLOG_MAX, RIGHTS_MAX};
-use crate::watch::{AuthNotice, Message, Rights, Transaction};
+use crate::watch::{AuthNotice, Message, Rights, StreamId, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ pub(super) struct Position {
     pub(super) readable: i64,
 }
 
+#[derive(Clone)]
 pub(super) enum Work {
     /// A transaction, and its size in bytes.
     Applied(Arc<Transaction>, usize),
@@ -26,7 +27,7 @@ pub(super) enum Work {
     /// Only the store has the events up to this revision that were not fanned out yet.
     Gap(i64),
     /// A message about one stream.
-    OfStream(Box<Message>),
+    OfStream(StreamId, Box<Message>),
     /// One catch-up round, and answers to progress requests.
     Upkeep,
     /// The periodic progress notifications.
@@ -70,7 +71,7 @@ impl Backlog {
             Work::Upkeep => self.has_upkeep = true,
             Work::Tick if self.has_tick => return,
             Work::Tick => self.has_tick = true,
-            Work::Gap(_) | Work::OfStream(_) => {}
+            Work::Gap(_) | Work::OfStream(..) => {}
         }
         self.queue.push_back((position, work));
         if self.rights > RIGHTS_MAX {
@@ -88,7 +89,7 @@ impl Backlog {
             Work::Auth(notice) => self.rights -= notice.weight(),
             Work::Upkeep => self.has_upkeep = false,
             Work::Tick => self.has_tick = false,
-            Work::Gap(_) | Work::OfStream(_) => {}
+            Work::Gap(_) | Work::OfStream(..) => {}
         }
         Some((position, work))
     }

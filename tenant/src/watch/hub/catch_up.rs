@@ -15,6 +15,8 @@ const CATCH_UP_BYTES: usize = 2 << 20;
 /// Maximum bytes of events encoded in one catch-up round, for all its watches: with previous rows,
 /// events are longer than their own rows.
 const ROUND_BYTES: usize = 8 * CATCH_UP_BYTES;
+/// Maximum comparisons of a row with a watch in one round: some milliseconds.
+const ROUND_VISITS: u64 = 1 << 19;
 /// Maximum watches served by one catch-up round (etcd's limit).
 const CATCH_UP_WATCHES: usize = 512;
 
@@ -47,6 +49,7 @@ impl Shard {
             tenant,
             encoded: HashMap::new(),
             bytes: 0,
+            visits: 0,
             delivery_bytes_max: self.delivery_bytes_max(),
         };
         for index in chosen {
@@ -63,7 +66,7 @@ impl Shard {
                 continue;
             }
             let is_beyond = through < watch.next && watch.next <= fed_after;
-            if is_beyond || round.bytes >= ROUND_BYTES {
+            if is_beyond || round.bytes >= ROUND_BYTES || round.visits >= ROUND_VISITS {
                 // The rows that were read end before the watch's position, or other watches have
                 // used up the limit of this round. The watch keeps its turn.
                 self.behind.insert((watch.next, index));
@@ -99,6 +102,7 @@ impl Shard {
                 self.fall_behind(index, next);
             }
         }
+        self.cost += round.visits * VISIT_NANOS / 4;
     }
 
     /// Takes the watches for a round out of the queue. Also returns the first revision they need.
@@ -136,6 +140,7 @@ struct Round<'a> {
     /// By the row's position, and whether with the previous row.
     encoded: HashMap<(usize, bool), Bytes>,
     bytes: usize,
+    visits: u64,
     delivery_bytes_max: usize,
 }
 
@@ -154,12 +159,16 @@ impl Round<'_> {
             .rows
             .partition_point(|row| row.revision.main < watch.next);
         let mut events = Vec::new();
-        let (mut bytes, mut last) = (0, watch.next);
+        // `earlier` of the events are of revisions before `last`.
+        let (mut bytes, mut last, mut earlier) = (0, watch.next, 0);
         for (at, row) in self.rows.iter().enumerate().skip(first) {
-            if bytes > most || bytes >= CATCH_UP_BYTES && row.revision.main > last {
-                return (events, last);
+            self.visits += 1;
+            if row.revision.main > last {
+                if bytes >= CATCH_UP_BYTES {
+                    return (events, last);
+                }
+                (last, earlier) = (row.revision.main, events.len());
             }
-            last = row.revision.main;
             if !watch.request.keys.contains(&row.key) || !wants(&watch.request, row) {
                 continue;
             }
@@ -173,8 +182,14 @@ impl Round<'_> {
             });
             bytes += event.len();
             events.push(event.clone());
+            if bytes > most && earlier > 0 {
+                events.truncate(earlier);
+                return (events, last - 1);
+            } else if bytes > most {
+                return (events, last);
+            }
         }
-        (events, if bytes > most { last } else { through })
+        (events, through)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Distributes the messages of the inbox to the backlogs of the shards.
 
-use super::backlog::{Backlog, Work};
-use super::shard::Shard;
-use super::{Hub, Slot};
+use super::backlog::{Backlog, Position, Work};
+use super::shard::{CHANGE_NANOS, Shard};
+use super::{Hub, Slot, TenantShards, Turn};
 use crate::watch::intervals::hull;
 use crate::watch::{Message, SharedSink, StreamId, Transaction};
+use holdfast_accounts::{Flow, Weight};
 use holdfast_auth::KeyRange;
 use holdfast_storage::TenantId;
 use holdfast_storage::planted::{Defect, is_planted};
@@ -14,135 +15,181 @@ use std::sync::Arc;
 /// Transactions with more events go to all shards of their tenant, which is faster than a search.
 const SEARCHED_EVENTS_MAX: usize = 16;
 
+/// With so few shards, work is distributed at once, without a turn of the tenant.
+const FEW_SHARDS: usize = 4;
+
+impl TenantShards {
+    /// The shards that may have a watch for a transaction.
+    fn concerned(&self, transaction: &Transaction) -> Vec<u32> {
+        if self.shards.len() == 1 || transaction.events.len() > SEARCHED_EVENTS_MAX {
+            return self.shards.values().copied().collect();
+        }
+        let mut concerned = Vec::new();
+        for event in &transaction.events {
+            let _ = self.hulls.stab(&event.row.key, &mut |id| {
+                concerned.push(id);
+                ControlFlow::Continue(())
+            });
+        }
+        concerned.sort_unstable();
+        concerned.dedup();
+        concerned
+    }
+}
+
 impl Hub {
     pub(super) fn dispatch(&mut self, message: Message) {
-        let stream = match message {
+        match message {
             Message::Applied(transactions) => {
-                return transactions.into_iter().for_each(|one| self.applied(one));
-            }
-            Message::Auth(notice) => {
-                let notice = Arc::new(notice);
-                return self.queue_for_all(notice.tenant, || Work::Auth(notice.clone()));
-            }
-            Message::Installed { .. } if is_planted(Defect::InstallNotToldToHub) => return,
-            Message::Installed { tenant, revision } => {
-                return self.queue_for_all(tenant, || Work::Gap(revision));
-            }
-            Message::Continue => {
-                while let Some(Ok(lent)) = self.slow_lane.as_ref().map(|lane| lane.1.try_recv()) {
-                    self.end_turn(lent);
+                for transaction in transactions {
+                    let (tenant, bytes) = (transaction.tenant, transaction.bytes());
+                    self.queue(tenant, Work::Applied(Arc::new(transaction), bytes));
                 }
-                return;
             }
-            Message::Stop => {
-                self.stopped = true;
-                return;
-            }
+            Message::Auth(notice) => self.queue(notice.tenant, Work::Auth(Arc::new(notice))),
+            Message::Installed { .. } if is_planted(Defect::InstallNotToldToHub) => {}
+            Message::Installed { tenant, revision } => self.queue(tenant, Work::Gap(revision)),
+            Message::Continue => self.take_back(),
+            Message::Stop => self.stopped = true,
             Message::Open {
                 stream,
                 tenant,
                 ref sink,
             } => {
                 self.open(stream, tenant, sink);
-                stream
+                self.queue(tenant, Work::OfStream(stream, Box::new(message)));
             }
             Message::Create { stream, .. }
             | Message::Refuse { stream, .. }
             | Message::Cancel { stream, .. }
             | Message::Progress { stream }
             | Message::Room { stream }
-            | Message::Close { stream } => stream,
-        };
-        let Some(&id) = self.streams.get(&stream) else {
-            return;
-        };
-        match &message {
-            Message::Create { request, .. } => self.widen(id, &request.keys),
-            Message::Close { .. } => {
-                self.streams.remove(&stream);
-                if let Some(slot) = self.slots.get_mut(id) {
-                    slot.open_streams -= 1;
+            | Message::Close { stream } => {
+                if let Some(slot) = self.streams.get(&stream).and_then(|id| self.slots.get(*id)) {
+                    self.queue(slot.tenant, Work::OfStream(stream, Box::new(message)));
                 }
             }
-            _ => {}
-        }
-        self.unsettled.insert(id);
-        self.queue(id, Work::OfStream(Box::new(message)));
-    }
-
-    fn queue(&mut self, id: u32, work: Work) {
-        let Some(slot) = self.slots.get_mut(id) else {
-            return;
-        };
-        let Some(tenant) = self.tenants.get(&slot.tenant) else {
-            return;
-        };
-        self.backlog_bytes -= slot.backlog.bytes();
-        slot.backlog.push(tenant.position, work, self.backlog_bytes);
-        self.backlog_bytes += slot.backlog.bytes();
-        if slot.shard.is_some() && !std::mem::replace(&mut slot.is_ready, true) {
-            self.ready.push(slot.flow(), id);
-        }
-    }
-
-    fn queue_for_all(&mut self, tenant: TenantId, work: impl Fn() -> Work) {
-        let Some(shards) = self.tenants.get(&tenant) else {
-            return;
-        };
-        self.active.insert(tenant);
-        for id in shards.shards.values().copied().collect::<Vec<_>>() {
-            self.unsettled.insert(id);
-            self.queue(id, work());
         }
     }
 
     pub(super) fn queue_upkeep(&mut self, is_tick: bool) {
-        while let Some(id) = self.unsettled.pop_first() {
-            self.queue(id, Work::Upkeep);
+        while let Some(tenant) = self.unsettled.pop_first() {
+            self.queue(tenant, Work::Upkeep);
         }
         if is_tick {
-            (0..self.slots.end()).for_each(|id| self.queue(id, Work::Tick));
+            for tenant in self.tenant_ids() {
+                self.queue(tenant, Work::Tick);
+            }
         }
     }
 
     /// The inbox has dropped transactions: everything after the last one that was fanned out must
     /// be read from the store.
     pub(super) fn all_fall_behind(&mut self) {
-        let mut tenants: Vec<TenantId> = self.tenants.keys().copied().collect();
-        // The same messages must lead to the same deliveries in the same order.
-        tenants.sort_unstable();
-        for tenant in tenants {
-            let revision = self.history.revision(tenant);
-            self.queue_for_all(tenant, || Work::Gap(revision));
+        for tenant in self.tenant_ids() {
+            self.queue(tenant, Work::Gap(self.history.revision(tenant)));
         }
     }
 
-    fn applied(&mut self, transaction: Transaction) {
-        let (tenant, main) = (transaction.tenant, transaction.main);
-        let Some(shards) = self.tenants.get(&tenant) else {
+    /// Sorted, because the same messages must lead to the same deliveries in the same order.
+    fn tenant_ids(&self) -> Vec<TenantId> {
+        let mut tenants: Vec<TenantId> = self.tenants.keys().copied().collect();
+        tenants.sort_unstable();
+        tenants
+    }
+
+    fn queue(&mut self, tenant: TenantId, work: Work) {
+        let Some(shards) = self.tenants.get_mut(&tenant) else {
             return;
         };
-        self.active.insert(tenant);
-        let mut concerned = Vec::new();
-        if shards.shards.len() == 1 || transaction.events.len() > SEARCHED_EVENTS_MAX {
-            concerned.extend(shards.shards.values());
-        } else {
-            for event in &transaction.events {
-                let _ = shards.hulls.stab(&event.row.key, &mut |id| {
-                    concerned.push(id);
-                    ControlFlow::Continue(())
-                });
+        let position = shards.position;
+        if let Work::Applied(transaction, _) = &work {
+            shards.position.fanned_out = position.fanned_out.max(transaction.main);
+        }
+        if matches!(work, Work::Applied(..) | Work::Gap(_)) {
+            self.active.insert(tenant);
+        }
+        if shards.shards.len() <= FEW_SHARDS && shards.backlog.is_empty() {
+            self.distribute(tenant, position, work);
+            return;
+        }
+        self.backlog_bytes -= shards.backlog.bytes();
+        shards.backlog.push(position, work, self.backlog_bytes);
+        self.backlog_bytes += shards.backlog.bytes();
+        if !shards.is_ready
+            && let Some(slot) = shards.shards.values().find_map(|id| self.slots.get(*id))
+        {
+            shards.is_ready = true;
+            // Within the tenant, this work is for all users.
+            let flow = Flow {
+                user: u64::MAX,
+                user_weight: Weight::MAX,
+                ..slot.flow()
+            };
+            self.ready.push(flow, Turn::Tenant(tenant));
+        }
+    }
+
+    /// Distributes a tenant's backlog until the cost reaches `most`, and returns the cost.
+    pub(super) fn tenant_turn(&mut self, tenant: TenantId, flow: Flow, most: u64) -> u64 {
+        let mut cost = 0;
+        while let Some(shards) = self.tenants.get_mut(&tenant) {
+            if cost >= most {
+                self.ready.push(flow, Turn::Tenant(tenant));
+                break;
             }
-            concerned.sort_unstable();
-            concerned.dedup();
+            let before = shards.backlog.bytes();
+            let Some((position, work)) = shards.backlog.pop() else {
+                shards.is_ready = false;
+                break;
+            };
+            self.backlog_bytes -= before - shards.backlog.bytes();
+            cost += (1 + self.distribute(tenant, position, work)) as u64 * CHANGE_NANOS;
         }
-        let (bytes, transaction) = (transaction.bytes(), Arc::new(transaction));
-        for id in concerned {
-            self.queue(id, Work::Applied(transaction.clone(), bytes));
+        self.ready.charge(flow, cost);
+        cost
+    }
+
+    /// Passes work to the shards that it concerns, and returns their number.
+    fn distribute(&mut self, tenant: TenantId, position: Position, work: Work) -> usize {
+        let Some(shards) = self.tenants.get_mut(&tenant) else {
+            return 0;
+        };
+        let all = || shards.shards.values().copied().collect();
+        let ids: Vec<u32> = match &work {
+            Work::Applied(transaction, _) => shards.concerned(transaction),
+            Work::Auth(_) | Work::Gap(_) | Work::Tick => all(),
+            Work::Upkeep => std::mem::take(&mut shards.unsettled).into_iter().collect(),
+            Work::OfStream(stream, _) => self.streams.get(stream).copied().into_iter().collect(),
+        };
+        if matches!(work, Work::Gap(_) | Work::OfStream(..)) {
+            shards.unsettled.extend(&ids);
+            self.unsettled.insert(tenant);
         }
-        if let Some(shards) = self.tenants.get_mut(&tenant) {
-            shards.position.fanned_out = shards.position.fanned_out.max(main);
+        if let (Work::OfStream(stream, message), &[id]) = (&work, &ids[..]) {
+            match &**message {
+                Message::Create { request, .. } => self.widen(id, &request.keys),
+                Message::Close { .. } => {
+                    self.streams.remove(stream);
+                    if let Some(slot) = self.slots.get_mut(id) {
+                        slot.open_streams -= 1;
+                    }
+                }
+                _ => {}
+            }
         }
+        for (id, work) in ids.iter().zip(std::iter::repeat_n(work, ids.len())) {
+            let Some(slot) = self.slots.get_mut(*id) else {
+                continue;
+            };
+            self.backlog_bytes -= slot.backlog.bytes();
+            slot.backlog.push(position, work, self.backlog_bytes);
+            self.backlog_bytes += slot.backlog.bytes();
+            if slot.shard.is_some() && !std::mem::replace(&mut slot.is_ready, true) {
+                self.ready.push(slot.flow(), Turn::Shard(*id));
+            }
+        }
+        ids.len()
     }
 
     fn open(&mut self, stream: StreamId, tenant: TenantId, sink: &SharedSink) {
@@ -188,7 +235,6 @@ impl Hub {
     }
 
     pub(super) fn remove_slot(&mut self, id: u32) {
-        self.unsettled.remove(&id);
         let Some(slot) = self.slots.remove(id) else {
             return;
         };
@@ -199,7 +245,9 @@ impl Hub {
         if let Some(hull) = &slot.hull {
             shards.hulls.remove(hull, id);
         }
+        shards.unsettled.remove(&id);
         if shards.shards.is_empty() {
+            self.backlog_bytes -= shards.backlog.bytes();
             self.tenants.remove(&slot.tenant);
         }
     }

@@ -2,8 +2,8 @@
 //! store.
 //!
 //! The watches of each account are a shard, with a backlog of its own. The hub distributes the
-//! inbox to the backlogs, and lets the shards work in turn. So a user with many watches delays only
-//! its own events.
+//! inbox to the backlogs of tenants, and from there to those of their shards. All work in turn. So a
+//! user with many watches, or a tenant with many users, delays only its own events.
 
 mod backlog;
 mod catch_up;
@@ -54,8 +54,14 @@ struct TenantShards {
     shards: BTreeMap<u64, u32>,
     /// The [`Slot::hull`] of each, so that a change costs nothing for users with other keys.
     hulls: Intervals,
-    /// How far the inbox was distributed.
+    /// How far the inbox has come.
     position: Position,
+    /// What was not distributed to the shards yet.
+    backlog: Backlog,
+    /// Whether it is in [`Hub::ready`].
+    is_ready: bool,
+    /// The shards that need [`backlog::Work::Upkeep`].
+    unsettled: BTreeSet<u32>,
     watches: Arc<AtomicUsize>,
 }
 
@@ -63,7 +69,7 @@ struct TenantShards {
 struct Slot {
     tenant: TenantId,
     account: Option<Arc<Account>>,
-    /// `None` while the [`SlowLane`] has it.
+    /// `None` while it waits for the [`SlowLane`], or is there.
     shard: Option<Box<Shard>>,
     backlog: Backlog,
     /// A range with all keys that were ever watched in the shard.
@@ -82,6 +88,12 @@ impl Slot {
             None => Flow::new(self.tenant.0.into(), 0),
         }
     }
+}
+
+/// Who has work.
+enum Turn {
+    Tenant(TenantId),
+    Shard(u32),
 }
 
 /// A shard and its number, on the way between two threads.
@@ -131,15 +143,17 @@ pub struct Hub {
     /// Those whose published revision may have changed since it was read, or that have watches
     /// behind. There may be thousands of tenants, and most of them are idle.
     active: BTreeSet<TenantId>,
-    /// The slots that have work.
-    ready: FairQueue<u32>,
-    /// The slots that need [`backlog::Work::Upkeep`] in this round or the next.
-    unsettled: BTreeSet<u32>,
+    ready: FairQueue<Turn>,
+    /// The tenants that need [`backlog::Work::Upkeep`] in this round or the next.
+    unsettled: BTreeSet<TenantId>,
     /// Bytes of the transactions in all backlogs.
     backlog_bytes: usize,
     /// All watches, and those that are behind.
     load: (usize, usize),
     slow_lane: Option<(mpsc::Sender<Lent>, mpsc::Receiver<Lent>)>,
+    /// The shards that wait for the slow lane, and whether it has one.
+    slow: FairQueue<Lent>,
+    is_lane_busy: bool,
     next_tick: Instant,
     stopped: bool,
 }
@@ -178,12 +192,14 @@ impl Hub {
             backlog_bytes: 0,
             load: (0, 0),
             slow_lane: None,
+            slow: FairQueue::default(),
+            is_lane_busy: false,
             next_tick: now + limits.progress_interval,
             stopped: false,
         }
     }
 
-    /// Separates the slow work, for another thread. Otherwise the hub does it itself.
+    /// Separates the slow work, which another thread must then run. Otherwise the hub does it itself.
     pub fn slow_lane(&mut self) -> SlowLane {
         let ((lend, work), (done, returned)) = (mpsc::channel(), mpsc::channel());
         self.slow_lane = Some((lend, returned));
@@ -237,6 +253,7 @@ impl Hub {
         }
         self.queue_upkeep(is_tick);
         self.work();
+        self.lend();
         self.wake.wake();
         !self.ready.is_empty() || !self.unsettled.is_empty()
     }
@@ -249,8 +266,15 @@ impl Hub {
             TURN_NANOS
         };
         while left > 0
-            && let Some((_, id)) = self.ready.pop()
+            && let Some((flow, turn)) = self.ready.pop()
         {
+            let id = match turn {
+                Turn::Shard(id) => id,
+                Turn::Tenant(tenant) => {
+                    left = left.saturating_sub(self.tenant_turn(tenant, flow, left));
+                    continue;
+                }
+            };
             let Some(slot) = self.slots.get_mut(id) else {
                 continue;
             };
@@ -258,21 +282,39 @@ impl Hub {
             let Some(mut shard) = slot.shard.take() else {
                 continue;
             };
-            let slow_lane = self.slow_lane.as_ref().filter(|_| !is_alone);
+            let leaves_slow = self.slow_lane.is_some() && !is_alone;
             self.backlog_bytes -= slot.backlog.bytes();
-            let is_slow = shard.work(&mut slot.backlog, left, slow_lane.is_some());
+            let is_slow = shard.work(&mut slot.backlog, left, leaves_slow);
             self.backlog_bytes += slot.backlog.bytes();
             left = left.saturating_sub(shard.cost.max(1));
-            match slow_lane.filter(|_| is_slow) {
-                Some((lend, _)) => {
-                    if let Err(mpsc::SendError(lent)) = lend.send((id, shard)) {
-                        // Its thread was never started.
-                        self.slow_lane = None;
-                        self.end_turn(lent);
-                    }
-                }
-                None => self.end_turn((id, shard)),
+            match is_slow {
+                true => self.slow.push(flow, (id, shard)),
+                false => self.end_turn((id, shard)),
             }
+        }
+    }
+
+    /// Gives the slow lane its next shard.
+    fn lend(&mut self) {
+        if !self.is_lane_busy
+            && let Some((lend, _)) = &self.slow_lane
+            && let Some((_, lent)) = self.slow.pop()
+        {
+            // It ends only after the hub.
+            self.is_lane_busy = lend.send(lent).is_ok();
+        }
+    }
+
+    /// Takes back the shard that the slow lane had.
+    fn take_back(&mut self) {
+        if let Some((_, returned)) = &self.slow_lane
+            && let Ok((id, shard)) = returned.try_recv()
+        {
+            if let Some(slot) = self.slots.get(id) {
+                self.slow.charge(slot.flow(), shard.cost);
+            }
+            self.is_lane_busy = false;
+            self.end_turn((id, shard));
         }
     }
 
@@ -293,15 +335,18 @@ impl Hub {
         let before = std::mem::replace(&mut slot.load, shard.load());
         self.load.0 = self.load.0 - before.0 + slot.load.0;
         self.load.1 = self.load.1 - before.1 + slot.load.1;
-        if shard.needs_upkeep() {
-            self.unsettled.insert(id);
+        if shard.needs_upkeep()
+            && let Some(shards) = self.tenants.get_mut(&slot.tenant)
+        {
+            shards.unsettled.insert(id);
+            self.unsettled.insert(slot.tenant);
             self.active.insert(slot.tenant);
         }
         let has_work = !shard.jobs.is_empty() || !slot.backlog.is_empty();
         slot.shard = Some(shard);
         if has_work {
             slot.is_ready = true;
-            self.ready.push(slot.flow(), id);
+            self.ready.push(slot.flow(), Turn::Shard(id));
         } else if slot.open_streams == 0 {
             self.remove_slot(id);
         }

@@ -191,7 +191,7 @@ impl Shard {
                 self.unfed = self.unfed.max(revision);
                 self.jobs.push_back(Job::FallBehind(0));
             }
-            Work::OfStream(message) => self.handle(*message),
+            Work::OfStream(_, message) => self.handle(*message),
             Work::Upkeep => {
                 if !self.behind.is_empty() {
                     self.jobs.push_back(Job::CatchUp);
