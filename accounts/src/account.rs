@@ -40,6 +40,8 @@ impl Class {
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) holdings: Holdings,
+    /// The earliest time for [`Account::reserve_exclusive`].
+    pub(crate) exclusive_at: AtomicU64,
     weight: AtomicU64,
     rate: Rate,
     /// Of a tenant: what its modest users may use while others have used up `rate`. Of a user: the
@@ -52,6 +54,7 @@ impl Node {
         Node {
             id: ledger.next_id(),
             holdings: Holdings::default(),
+            exclusive_at: AtomicU64::new(0),
             weight: AtomicU64::new(Weight::DEFAULT.get()),
             rate: Rate::default(),
             reserve: Rate::default(),
@@ -138,8 +141,8 @@ pub struct Account {
     counters: Counters,
     /// When its CPU time so far is that of a modest account: see [`Account::worked`].
     pub(crate) rested_at: AtomicU64,
-    /// The earliest time for [`Account::reserve_exclusive`].
-    pub(crate) exclusive_at: AtomicU64,
+    /// What it alone uses of its tenant's rate.
+    of_tenant_rate: Rate,
 }
 
 /// An account has used more units than its limit, or that of its tenant, permits.
@@ -163,7 +166,7 @@ impl Account {
             name,
             counters: Counters::default(),
             rested_at: AtomicU64::new(0),
-            exclusive_at: AtomicU64::new(0),
+            of_tenant_rate: Rate::default(),
         })
     }
 
@@ -202,9 +205,9 @@ impl Account {
         &self.node.holdings
     }
 
-    /// The most that any user can hold of a resource.
+    /// The most that any user can hold of a resource. It never depends on what others do.
     pub fn ceiling(&self, resource: Resource) -> u64 {
-        resource.ceiling(self.capacity(resource.pool()))
+        resource.ceiling(self.ledger().nominal[resource.pool() as usize])
     }
 
     pub(crate) fn capacity(&self, pool: Pool) -> u64 {
@@ -230,18 +233,25 @@ impl Account {
         self.counters.throttled.fetch_add(1, Relaxed);
     }
 
-    /// Counts request units.
+    /// Counts request units. Some cannot be refused, such as those of keep-alives. So what an account
+    /// uses beyond its own limit, or alone beyond its tenant's, is only its own debt.
     pub fn spend(&self, units: u64) {
         self.counters.units.fetch_add(units, Relaxed);
         let now = || self.tenant.ledger.now();
-        self.node.rate.spend(units, now);
         let tenant = &self.tenant.node;
-        let Some(reserve) = tenant.reserve.limit() else {
-            return;
+        let Some(limit) = tenant.rate.limit() else {
+            return self.node.rate.spend(units, now);
         };
-        self.node.reserve.set_limit(Some(reserve / 2));
-        self.node.reserve.spend(units, now);
-        tenant.rate.spend(units, now);
+        self.of_tenant_rate.set_limit(Some(limit));
+        self.node.reserve.set_limit(Some(limit / RESERVE_PARTS / 2));
+        let debt = self.node.rate.wait(now).or(self.of_tenant_rate.wait(now));
+        for rate in [&self.node.rate, &self.of_tenant_rate, &self.node.reserve] {
+            rate.spend(units, now);
+        }
+        if debt.is_some() {
+            return;
+        }
+        tenant.rate.spend(units.min(limit.saturating_mul(2)), now);
         if self.node.reserve.wait(now).is_none() && tenant.rate.wait(now).is_some() {
             tenant.reserve.spend(units, now);
         }
@@ -255,10 +265,15 @@ impl Account {
         let now = || self.tenant.ledger.now();
         let (own, tenant) = (&self.node, &self.tenant.node);
         let has_reserve = || own.reserve.wait(now).or(tenant.reserve.wait(now)).is_none();
-        let (is_of_tenant, (limit, wait)) = match (own.rate.wait(now), tenant.rate.wait(now)) {
+        let alone = self
+            .of_tenant_rate
+            .wait(now)
+            .filter(|(limit, _)| Some(*limit) == tenant.rate.limit());
+        let together = tenant.rate.wait(now).filter(|_| !has_reserve());
+        let (is_of_tenant, (limit, wait)) = match (own.rate.wait(now), alone.max(together)) {
             (Some(over), _) => (false, over),
-            (None, Some(over)) if !has_reserve() => (true, over),
-            (None, _) => return Ok(()),
+            (None, Some(over)) => (true, over),
+            (None, None) => return Ok(()),
         };
         self.count_throttled();
         Err(OverRate {

@@ -13,7 +13,7 @@ use std::time::Duration;
 const RESOURCE_PARTS: u64 = 256;
 
 /// For the same reason, one user may hold more than its tenant's limit. The tenant's other users
-/// then still get one part in this many of the pool each.
+/// then still get up to one part in this many of the pool each.
 const SMALL_USER_PARTS: u64 = 128;
 /// That ends when only one part in this many is free: a tenant can create many users.
 const LAST_FREE_PARTS: u64 = 32;
@@ -38,14 +38,20 @@ impl Holdings {
         self.by_pool[pool as usize].load(Relaxed)
     }
 
-    /// The level below this account, as the one sees it who holds `own` there.
-    fn level(&self, pool: Pool, capacity: u64, own: u64) -> Threshold {
+    /// What its lasting resources take of the memory.
+    fn lasting(&self) -> u64 {
+        let lasting = Resource::ALL
+            .iter()
+            .filter(|resource| resource.is_lasting());
+        lasting
+            .map(|resource| self.of(*resource) * resource.size())
+            .sum()
+    }
+
+    /// The holders directly below it, without one that holds `own` of the pool.
+    fn others(&self, pool: Pool, own: u64) -> u64 {
         let holders = self.holders[pool as usize].load(Relaxed);
-        Threshold {
-            capacity,
-            held_by_others: self.in_pool(pool).saturating_sub(own),
-            others: holders.saturating_sub(u64::from(own > 0)),
-        }
+        holders.saturating_sub(u64::from(own > 0))
     }
 }
 
@@ -60,6 +66,8 @@ fn replace_part(sum: &AtomicU64, from: u64, to: u64) -> (u64, u64) {
 /// The pools of one server, and the account of the platform.
 pub struct Ledger {
     capacities: [AtomicU64; Pool::ALL.len()],
+    /// The capacities at the start.
+    pub(crate) nominal: [u64; Pool::ALL.len()],
     holdings: Holdings,
     pub(crate) pools: [Mutex<Waiting>; Pool::ALL.len()],
     pub(crate) precedences: Precedences,
@@ -75,6 +83,7 @@ impl Ledger {
     ) -> Arc<Ledger> {
         Arc::new(Ledger {
             capacities: Pool::ALL.map(|pool| AtomicU64::new(capacity(pool))),
+            nominal: Pool::ALL.map(capacity),
             holdings: Holdings::default(),
             pools: Default::default(),
             precedences: Precedences::default(),
@@ -97,6 +106,11 @@ impl Ledger {
     /// What all accounts hold.
     pub fn holdings(&self) -> &Holdings {
         &self.holdings
+    }
+
+    /// Whether an account waits for a pool of which it has nothing.
+    pub fn is_awaited(&self, pool: Pool) -> bool {
+        self.pools[pool as usize].lock().has_newcomer()
     }
 
     pub(crate) fn next_id(&self) -> u64 {
@@ -124,31 +138,66 @@ impl Account {
         self.limits(resource).resource
     }
 
-    /// The limit of each level is the capacity of the one below it. A user's resources are a level
-    /// too, so that its requests cannot take the memory that their own responses need.
+    /// Lasting resources are also limited to half of the memory, so that whoever waits for the rest
+    /// gets it.
     pub(crate) fn limits(&self, resource: Resource) -> Limits {
         let pool = resource.pool();
         let capacity = self.capacity(pool);
-        let all = self.tenant.ledger.holdings();
-        let (of_tenant, of_user) = (self.tenant.holdings(), self.holdings());
-        let tenants = all.level(pool, capacity, of_tenant.in_pool(pool));
+        let mut limits = self.limits_within(resource, capacity, |held| held.in_pool(pool));
+        limits.resource = limits.resource.min(self.ceiling(resource));
+        if resource.is_lasting() {
+            let lasting = self.limits_within(resource, capacity / 2, Holdings::lasting);
+            limits.resource = limits.resource.min(lasting.resource);
+        }
+        limits
+    }
+
+    /// The limit of each level is the capacity of the one below it. A user's resources are a level
+    /// too, so that its requests cannot take the memory that their own responses need.
+    fn limits_within(
+        &self,
+        resource: Resource,
+        capacity: u64,
+        held: impl Fn(&Holdings) -> u64,
+    ) -> Limits {
+        let pool = resource.pool();
+        let path = [
+            self.ledger().holdings(),
+            self.tenant.holdings(),
+            self.holdings(),
+        ];
+        let [of_all, of_tenant, of_user] = path.map(held);
+        let free = capacity.saturating_sub(of_all);
+        let tenants = Threshold {
+            capacity,
+            held_by_others: of_all.saturating_sub(of_tenant),
+            others: path[0].others(pool, path[1].in_pool(pool)),
+        };
         let tenant = tenants.limit(self.tenant.weight());
-        let users = of_tenant.level(pool, tenant, of_user.in_pool(pool));
-        let free = capacity.saturating_sub(all.in_pool(pool));
-        let spare = free.saturating_sub(capacity / LAST_FREE_PARTS);
-        let small = (capacity / SMALL_USER_PARTS).min(of_user.in_pool(pool) + spare / 2);
+        let users = Threshold {
+            capacity: tenant,
+            held_by_others: of_tenant.saturating_sub(of_user),
+            others: path[1].others(pool, path[2].in_pool(pool)),
+        };
+        // With this divisor, any number of users take at most half of what is spare.
+        let spare = (of_user + free).saturating_sub(capacity / LAST_FREE_PARTS);
+        let small = (capacity / SMALL_USER_PARTS).min(spare / (users.others + 2).pow(2));
         let user = users.limit(self.node.weight()).max(small);
-        let own = of_user.of(resource) * resource.size();
         let mut most = user;
         if pool == Pool::Memory {
+            let own = path[2].of(resource) * resource.size();
             let least = (user / RESOURCE_PARTS).min(own + free / 2);
-            let resources = of_user.level(pool, user, own);
+            let resources = Threshold {
+                capacity: user,
+                held_by_others: of_user.saturating_sub(own),
+                others: path[2].others(pool, own),
+            };
             most = resources.limit(Weight::DEFAULT).max(least);
         }
         Limits {
             tenant,
             user,
-            resource: (most / resource.size()).min(resource.ceiling(capacity)),
+            resource: most / resource.size(),
         }
     }
 

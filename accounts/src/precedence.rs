@@ -20,6 +20,8 @@ const PRECEDENCE_NANOS: u64 = 4 * MILLI;
 const AFTER_NANOS: u64 = MILLI / 4;
 /// A thread pauses for at most one part in this many of its time.
 const PAUSE_PARTS: u64 = 3;
+/// A tenant gets as much exclusive time as this many users.
+const EXCLUSIVE_USERS: u32 = 4;
 /// How long a thread sleeps before it looks again.
 const PAUSE_STEP: Duration = Duration::from_micros(50);
 
@@ -99,7 +101,7 @@ impl Account {
     /// to the others. Returns the wait until then.
     ///
     /// # Errors
-    /// The wait, if it is longer than `wait_max`. Nothing is reserved.
+    /// The wait, if it is longer than `wait_max`.
     pub fn reserve_exclusive(
         &self,
         gap: Duration,
@@ -107,9 +109,19 @@ impl Account {
     ) -> Result<Duration, Duration> {
         let now = self.ledger().nanos();
         let wait = |at: u64| Duration::from_nanos(at.saturating_sub(now));
-        let next = |at: u64| (wait(at) <= wait_max).then(|| at.max(now) + gap.as_nanos() as u64);
-        let reserved = self.exclusive_at.fetch_update(Relaxed, Relaxed, next);
-        reserved.map(wait).map_err(wait)
+        let reserve = |earliest: &AtomicU64, gap: Duration| {
+            let next =
+                |at: u64| (wait(at) <= wait_max).then(|| at.max(now) + gap.as_nanos() as u64);
+            earliest
+                .fetch_update(Relaxed, Relaxed, next)
+                .map(wait)
+                .map_err(wait)
+        };
+        let own = reserve(&self.node.exclusive_at, gap)?;
+        Ok(own.max(reserve(
+            &self.tenant.node.exclusive_at,
+            gap / EXCLUSIVE_USERS,
+        )?))
     }
 
     /// Gives a request precedence, if this account is modest and another one is busy.

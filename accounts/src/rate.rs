@@ -6,7 +6,7 @@ use std::time::Duration;
 const UNLIMITED: u64 = u64::MAX;
 /// How much of its rate an account may use at once after a pause.
 const BURST: Duration = Duration::from_secs(1);
-/// The longest wait that one account can cause for itself, or a user for its tenant.
+/// The longest wait that one account can cause for itself.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The generic cell rate algorithm. Times are relative to any fixed moment.

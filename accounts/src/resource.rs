@@ -58,13 +58,14 @@ macro_rules! resources {
 }
 
 // The last columns: what one of them takes of its pool, and how many eighths of the pool a user may
-// have in this way. What a client can keep for ever gets few, so that others can still read much.
+// have in this way.
 resources! {
     Requests "requests" "bytes of unfinished requests" Memory 1 2;
     Responses "responses" "bytes of unsent responses" Memory 1 2;
     LongReads "long_reads" "bytes for long reads" Memory 1 5;
     ManyRows "many_rows" "bytes for writes that return many keys" Memory 1 1;
     FewRows "few_rows" "bytes for writes that return few keys" Memory 1 3;
+    KeptValues "kept_values" "bytes of values that its puts write again" Memory 1 1;
     QueuedEvents "queued_events" "bytes of queued events" Memory 1 1;
     LongEvents "long_events" "bytes for events of large transactions" Memory 1 2;
     WatchKeys "watch_keys" "bytes of watched keys" Memory 1 1;
@@ -91,6 +92,16 @@ impl Resource {
     /// The pool that it uses.
     pub fn pool(self) -> Pool {
         ROWS[self as usize].pool
+    }
+
+    /// Whether a client can keep this memory for as long as it likes.
+    pub fn is_lasting(self) -> bool {
+        use Resource::{FewRows, KeptValues, LongEvents, LongReads, ManyRows};
+        self.pool() == Pool::Memory
+            && !matches!(
+                self,
+                LongReads | ManyRows | FewRows | KeptValues | LongEvents
+            )
     }
 
     /// What one of it takes of its pool.

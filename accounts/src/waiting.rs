@@ -47,6 +47,12 @@ impl Waiting {
         self.queues.contains_key(&(account.node.id, resource))
     }
 
+    /// Whether an account waits that has nothing of the pool.
+    pub(crate) fn has_newcomer(&self) -> bool {
+        let mut queues = self.queues.iter();
+        queues.any(|((_, resource), queue)| queue.account.holdings().in_pool(resource.pool()) == 0)
+    }
+
     /// Serves all requests that can be served, and releases the lock.
     pub(crate) fn serve(mut waiting: MutexGuard<'_, Waiting>) {
         let mut served = Vec::new();
@@ -88,10 +94,11 @@ impl Waiting {
                 fitting.push((tenant_rank, user_rank, queue.turn, *key));
                 continue;
             }
-            if tenant > limits.tenant {
+            // Each level can use about seven eighths of the limit above it.
+            if tenant > limits.tenant * 3 / 4 {
                 least_tenant = least_tenant.min(tenant_rank);
             }
-            if user > limits.user {
+            if user > limits.user * 7 / 8 {
                 let least = least_users.entry(flow.tenant).or_insert(user_rank);
                 *least = user_rank.min(*least);
             }

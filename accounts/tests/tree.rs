@@ -1,7 +1,7 @@
 //! Properties of the account tree and of the fair queue.
 
 use holdfast_accounts::{
-    Account, Charge, Class, FairQueue, Flow, Ledger, Pool, Resource, SteppedCharge, Take,
+    Account, Charge, Class, FairQueue, Flow, Ledger, Pauses, Pool, Resource, SteppedCharge, Take,
     TenantAccount, Weight,
 };
 use proptest::prelude::*;
@@ -111,14 +111,33 @@ impl World {
 
     /// The fair share as docs/accounts.md defines it, from the charges alone.
     fn fair_share(&self, user: &Account, resource: Resource) -> u64 {
+        let of_all = self.share_of(user, resource, CAPACITY, |_| true);
+        match resource.is_lasting() {
+            true => of_all.min(self.share_of(user, resource, CAPACITY / 2, Resource::is_lasting)),
+            false => of_all,
+        }
+    }
+
+    fn share_of(
+        &self,
+        user: &Account,
+        resource: Resource,
+        capacity: u64,
+        counts: fn(Resource) -> bool,
+    ) -> u64 {
         let pool = resource.pool();
         let own = [user.flow().tenant, user.flow().user, resource as u64];
         let levels = if pool == Pool::Memory { 3 } else { 2 };
-        let share = (0..levels).fold(CAPACITY, |capacity, level| {
+        let share = (0..levels).fold(capacity, |capacity, level| {
             let paths = self.held(pool).map(|(path, _)| path);
             let beside = paths.filter(|path| path[..level] == own[..level]);
             let sharers: BTreeSet<_> = beside.chain([own]).map(|path| path[level]).collect();
-            let of_others = self.sum(pool, &own[..level]) - self.sum(pool, &own[..=level]);
+            let others = self.held(pool).filter(|(path, _)| {
+                path[..level] == own[..level]
+                    && path[level] != own[level]
+                    && counts(Resource::ALL[path[2] as usize])
+            });
+            let of_others: u64 = others.map(|(_, size)| size).sum();
             capacity.saturating_sub(of_others) / (sharers.len() as u64 + 1)
         });
         share / resource.size()
@@ -257,7 +276,8 @@ proptest! {
             owed[index] -= cost as i64;
             served += cost;
         }
-        prop_assert!(owed.iter().all(|owed| owed.abs() < 100), "{owed:?}");
+        // A flow may be ahead by its own cost, and by another's times the ratio of their weights.
+        prop_assert!(owed.iter().all(|owed| owed.abs() < 220), "{owed:?}");
     }
 }
 
@@ -339,6 +359,10 @@ fn units_beyond_the_limit_are_paid_for_by_waiting() {
     bob.check_rate().unwrap();
     millis.store(2_001, Ordering::Relaxed);
     alice.check_rate().unwrap();
+    // What a throttled user spends nevertheless is not its tenant's debt.
+    (0..1_000).for_each(|_| alice.spend(100));
+    bob.spend(500);
+    bob.check_rate().unwrap();
     bob.spend(2_000);
     assert!(bob.check_rate().unwrap_err().is_of_tenant);
     // Modest users are still served, but many of them do not multiply the limit.
@@ -357,4 +381,61 @@ fn a_user_has_room_although_its_tenant_is_above_a_limit_that_has_fallen() {
             .unwrap()
     });
     assert!(user_of(&tenants[0]).has_room(Resource::Connections, CAPACITY / 200));
+}
+
+#[test]
+fn many_users_of_a_tenant_leave_memory_and_connections_for_others() {
+    let ledger = ledger();
+    let tenant = TenantAccount::new(ledger.clone());
+    let mut held = Vec::new();
+    for user in (0..200).map(|_| user_of(&tenant)) {
+        for resource in [Resource::Streams, Resource::Watches, Resource::Connections] {
+            held.push(user.try_take(resource, user.limit(resource)).unwrap());
+        }
+    }
+    let other = user_of(&TenantAccount::new(ledger));
+    assert!(other.has_room(Resource::LongReads, CAPACITY / 4));
+    assert!(other.has_room(Resource::Requests, CAPACITY / 100));
+    assert!(other.has_room(Resource::Connections, CAPACITY / 50));
+}
+
+#[test]
+fn only_busy_accounts_pause_for_modest_ones_and_only_for_a_third_of_the_time() {
+    let micros = Arc::new(AtomicU64::new(0));
+    let read = micros.clone();
+    let clock = move || Duration::from_micros(read.load(Ordering::Relaxed));
+    let pass = |time: Duration| {
+        micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
+    };
+    let tenant = TenantAccount::new(Ledger::new(|_| CAPACITY, clock));
+    let (alice, bob) = (user_of(&tenant), user_of(&tenant));
+    let (mut pauses, mut worked) = (Pauses::default(), Duration::ZERO);
+    assert!(bob.precedence().is_none());
+    alice.worked(Duration::from_millis(100));
+    assert!(alice.precedence().is_none() && !pauses.is_due(&alice));
+    while micros.load(Ordering::Relaxed) < 3_000_000 {
+        let _request = bob.precedence().unwrap();
+        assert!(!pauses.is_due(&bob));
+        if pauses.is_due(&alice) {
+            pauses.pause(alice.ledger(), pass);
+        } else {
+            let turn = Duration::from_micros(150);
+            pass(turn);
+            alice.worked(turn);
+            worked += turn;
+        }
+    }
+    assert!((1_950..2_050).contains(&worked.as_millis()), "{worked:?}");
+}
+
+#[test]
+fn exclusive_work_is_spaced_for_each_user_and_each_tenant() {
+    let tenant = TenantAccount::new(ledger());
+    let (alice, seconds) = (user_of(&tenant), Duration::from_secs);
+    let reserve = |user: &Account| user.reserve_exclusive(seconds(4), seconds(4));
+    assert_eq!(
+        [(); 3].map(|()| reserve(&alice)),
+        [Ok(seconds(0)), Ok(seconds(4)), Err(seconds(8))]
+    );
+    assert_eq!(reserve(&user_of(&tenant)), Ok(seconds(2)));
 }
