@@ -1,9 +1,12 @@
 //! Response bodies, counted in the memory accounting of their connection.
 
-use crate::connection_memory::{ConnectionMemory, CountedAnswer, Kind, PendingAnswer};
+use crate::connection_memory::{
+    COUNTED_MIN, ConnectionMemory, CountedAnswer, CountedRequest, Kind, PendingAnswer,
+};
 use crate::long_answers::Share;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::Stream;
+use futures::future::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
 use prost::Message;
 use std::collections::VecDeque;
@@ -110,6 +113,12 @@ pub struct AnswerBody {
     pending: Option<PendingAnswer>,
     /// Bytes that were sent since this body last let other tasks run.
     unyielded_bytes: usize,
+    /// A stream's wait until the connection has room.
+    room: Option<BoxFuture<'static, ()>>,
+    /// See [`AnswerBody::urgent`].
+    is_urgent: bool,
+    /// The length of the last frame.
+    last_bytes: usize,
 }
 
 impl AnswerBody {
@@ -124,12 +133,16 @@ impl AnswerBody {
             unsent: CountedAnswer::new(memory, share.map(Arc::new)),
             pending,
             unyielded_bytes: 0,
+            room: None,
+            is_urgent: false,
+            last_bytes: 0,
         }
     }
 
     /// The response to a unary call.
     pub fn unary<T>(
         memory: Arc<ConnectionMemory>,
+        request: Arc<CountedRequest>,
         answer: Result<Reply<T>, Status>,
     ) -> http::Response<AnswerBody> {
         match answer {
@@ -137,7 +150,10 @@ impl AnswerBody {
                 if let Some(share) = &reply.share {
                     share.sent();
                 }
-                let content = Content::Message(reply.message);
+                let content = Content::Message(match reply.message.len() < COUNTED_MIN {
+                    true => request.into_answer(reply.message),
+                    false => reply.message,
+                });
                 respond(AnswerBody::new(content, memory, reply.share, reply.pending))
             }
             Err(status) => AnswerBody::refusal(memory, status),
@@ -158,6 +174,14 @@ impl AnswerBody {
                 respond(AnswerBody::new(content, memory, None, None))
             }
             Err(status) => AnswerBody::refusal(memory, status),
+        }
+    }
+
+    /// Lets a stream send small frames even if the connection has no room: leases must stay alive.
+    pub fn urgent(self) -> AnswerBody {
+        AnswerBody {
+            is_urgent: true,
+            ..self
         }
     }
 
@@ -188,7 +212,16 @@ impl AnswerBody {
             Content::Page(page) => (Frame::data(std::mem::take(page)), Content::Nothing),
             Content::Nothing => return Poll::Ready(None),
             Content::Stream(body) => {
-                ready!(self.unsent.memory().poll_room(Kind::Short, context.waker()));
+                let memory = self.unsent.memory();
+                let is_exempt = self.is_urgent && self.last_bytes < COUNTED_MIN;
+                if !is_exempt && !memory.has_room(Kind::Short) {
+                    let memory = memory.clone();
+                    let room = self.room.get_or_insert_with(|| {
+                        Box::pin(async move { memory.room(Kind::Short).await })
+                    });
+                    ready!(room.as_mut().poll(context));
+                }
+                self.room = None;
                 return Pin::new(body).poll_frame(context);
             }
         };
@@ -231,6 +264,7 @@ impl Body for AnswerBody {
             frame.map(|frame| {
                 frame.map_data(|bytes| {
                     this.unyielded_bytes += bytes.len();
+                    this.last_bytes = bytes.len();
                     this.unsent.begin(bytes)
                 })
             })

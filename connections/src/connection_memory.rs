@@ -11,9 +11,8 @@ use holdfast_accounts::{Account, OverShare, Resource, SteppedCharge};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::{Poll, Waker};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tonic::Status;
 
 /// Bytes of unsent responses of one connection at which its next calls wait.
@@ -33,8 +32,8 @@ const PERMITS: u32 = 128;
 /// The same limit for commands that may return more than a few rows: up to 64 MiB.
 const MANY_ROWS_PERMITS: u32 = 4;
 
-/// Pages of streamed ranges that are read for one connection at a time.
-const PAGE_PERMITS: usize = 4;
+/// Concurrent long reads of one connection. Each may exceed its limit of unsent bytes.
+const READ_PERMITS: usize = 8;
 /// Memory of a call besides its headers: its stream, its task and their table entries.
 const CALL_BYTES: usize = 4 << 10;
 /// Memory of a header besides its name and its value.
@@ -47,10 +46,14 @@ const STALLED_MIN: usize = 8 << 20;
 /// A client must read at least one part in this many of its unread bytes between two checks.
 const STALLED_PART: u64 = 32;
 
+/// How often waiting calls check whether other connections of the account have made room.
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Memory of a small response that HTTP/2 has not sent, with its stream.
+const SMALL_ANSWER_BYTES: usize = 2 << 10;
 /// Responses are sent in pieces, which shows the client's read progress.
 const PIECE: usize = 256 << 10;
-/// Frames below this size are not counted: a connection can hold at most 20 MB of them.
-const COUNTED_MIN: usize = 1 << 10;
+/// Smaller frames do not count as unsent. The response to a unary call then counts as its request.
+pub(crate) const COUNTED_MIN: usize = 1 << 10;
 
 /// What a connection holds of its account's share.
 struct Charges {
@@ -69,11 +72,12 @@ pub struct ConnectionMemory {
     taken: AtomicU64,
     /// Bytes that the client has sent so far.
     received: AtomicU64,
-    waiting: Mutex<Vec<Waker>>,
+    /// Notified when the client has read enough.
+    read: Notify,
     /// Permits for commands that return few or many rows.
     few_rows_permits: Semaphore,
     many_rows_permits: Semaphore,
-    page_permits: Semaphore,
+    read_permits: Semaphore,
     /// Whether the connection must be closed.
     closing: watch::Sender<bool>,
 }
@@ -109,10 +113,10 @@ impl ConnectionMemory {
             long: AtomicUsize::new(0),
             taken: AtomicU64::new(0),
             received: AtomicU64::new(0),
-            waiting: Mutex::default(),
+            read: Notify::new(),
             few_rows_permits: Semaphore::new(PERMITS as usize),
             many_rows_permits: Semaphore::new(MANY_ROWS_PERMITS as usize),
-            page_permits: Semaphore::new(PAGE_PERMITS),
+            read_permits: Semaphore::new(READ_PERMITS),
             closing: watch::Sender::new(false),
         })
     }
@@ -155,22 +159,18 @@ impl ConnectionMemory {
         }
     }
 
-    /// Returns `Ready` if it may; otherwise registers the waker.
-    pub(crate) fn poll_room(&self, kind: Kind, waker: &Waker) -> Poll<()> {
-        if self.has_room(kind) {
-            return Poll::Ready(());
-        }
-        self.waiting.lock().push(waker.clone());
-        // Bytes that were read between the check and the lock did not wake this waker.
-        if self.has_room(kind) {
-            return Poll::Ready(());
-        }
-        Poll::Pending
-    }
-
     /// Waits until the connection may build another response of this kind.
     pub async fn room(&self, kind: Kind) {
-        std::future::poll_fn(|context| self.poll_room(kind, context.waker())).await;
+        while !self.has_room(kind) {
+            // Boxed, because few calls get here.
+            let read = Box::pin(tokio::time::timeout(
+                ROOM_POLL_INTERVAL,
+                self.read.notified(),
+            ));
+            if !self.has_room(kind) {
+                let _ = read.await;
+            }
+        }
     }
 
     fn permits(&self, returns_many: bool) -> &Semaphore {
@@ -191,9 +191,9 @@ impl ConnectionMemory {
         self.permits(returns_many).acquire().await.ok()
     }
 
-    /// The same for a page of a streamed range.
-    pub async fn page_permit(&self) -> Option<SemaphorePermit<'_>> {
-        self.page_permits.acquire().await.ok()
+    /// The same for a long read, or a page of a streamed range.
+    pub async fn read_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.read_permits.acquire().await.ok()
     }
 
     fn unsent_max(&self) -> usize {
@@ -239,10 +239,7 @@ impl ConnectionMemory {
             Kind::Long => LONG_UNSENT_MAX / 2,
         };
         if left <= enough {
-            let waiting = std::mem::take(&mut *self.waiting.lock());
-            for waker in waiting {
-                waker.wake();
-            }
+            self.read.notify_waiters();
         }
     }
 
@@ -379,7 +376,7 @@ impl CountedAnswer {
     }
 
     /// The connection's memory accounting.
-    pub fn memory(&self) -> &ConnectionMemory {
+    pub fn memory(&self) -> &Arc<ConnectionMemory> {
         &self.memory
     }
 
@@ -437,6 +434,29 @@ impl CountedRequest {
         }
     }
 
+    /// Another count on the same connection.
+    pub(crate) fn sibling(&self) -> CountedRequest {
+        CountedRequest::new(self.memory.clone())
+    }
+
+    /// Counts for a small response from now on, until that is sent.
+    pub(crate) fn into_answer(self: Arc<Self>, answer: Bytes) -> Bytes {
+        struct Counted {
+            answer: Bytes,
+            _request: Arc<CountedRequest>,
+        }
+        impl AsRef<[u8]> for Counted {
+            fn as_ref(&self) -> &[u8] {
+                &self.answer
+            }
+        }
+        self.shrink(SMALL_ANSWER_BYTES);
+        Bytes::from_owner(Counted {
+            answer,
+            _request: self,
+        })
+    }
+
     /// Counts the headers of a new call. A name or value that the client sent once counts for each
     /// header that refers to it in HPACK's table.
     ///
@@ -464,7 +484,14 @@ impl CountedRequest {
 
     /// A message of the request is complete: starts to count the next one at zero.
     pub(crate) fn reset(&self) {
-        let bytes = self.bytes.swap(0, Ordering::Relaxed);
+        self.shrink(0);
+    }
+
+    fn shrink(&self, to: usize) {
+        let bytes = self
+            .bytes
+            .fetch_min(to, Ordering::Relaxed)
+            .saturating_sub(to);
         let charges = &mut *self.memory.charges.lock();
         charges.inbound -= bytes;
         charges.requests.shrink(charges.inbound as u64);
@@ -489,7 +516,7 @@ pub(crate) fn lone_account(bytes: u64) -> Arc<Account> {
 mod tests {
     use super::*;
     use std::sync::atomic::AtomicBool;
-    use std::task::Wake;
+    use std::task::{Context, Wake, Waker};
 
     struct Flag(AtomicBool);
 
@@ -499,8 +526,24 @@ mod tests {
         }
     }
 
-    #[test]
-    fn calls_wait_until_the_client_has_read() {
+    #[tokio::test]
+    async fn calls_continue_when_other_connections_of_the_account_have_made_room() {
+        let account = lone_account(40 << 20);
+        let memory = ConnectionMemory::new(account.clone());
+        let _own = PendingAnswer::new(memory.clone(), 200 << 10);
+        let others = PendingAnswer::new(ConnectionMemory::new(account), 10 << 20);
+        let mut room = std::pin::pin!(memory.room(Kind::Short));
+        assert!(futures::poll!(&mut room).is_pending());
+        drop(others);
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it was not woken"),
+            () = room => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_wait_until_the_client_has_read() {
         let memory = ConnectionMemory::new(lone_account(1 << 30));
         let mut unsent = CountedAnswer::new(memory.clone(), None);
         let mut pieces = vec![unsent.begin(vec![0; UNSENT_MAX].into())];
@@ -509,7 +552,12 @@ mod tests {
         }
         let flag = Arc::new(Flag(AtomicBool::new(false)));
         let waker = Waker::from(flag.clone());
-        assert!(memory.poll_room(Kind::Short, &waker).is_pending());
+        let mut room = std::pin::pin!(memory.room(Kind::Short));
+        assert!(
+            room.as_mut()
+                .poll(&mut Context::from_waker(&waker))
+                .is_pending()
+        );
         assert!(memory.has_room(Kind::Long));
         pieces.truncate(pieces.len() / 2 + 1);
         assert!(!flag.0.load(Ordering::Relaxed));

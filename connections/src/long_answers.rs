@@ -141,15 +141,11 @@ impl LongAnswers {
         memory: &Arc<ConnectionMemory>,
     ) -> Share {
         let account = memory.account();
+        let mut charge = pin!(account.take(resource, attainable(&account, resource, bytes)));
         loop {
-            let wanted = attainable(&account, resource, bytes);
-            let mut charge = pin!(account.take(resource, wanted));
-            // The pool shrinks when the indexes grow.
-            while wanted <= account.ceiling(resource) {
-                match tokio::time::timeout(READERS_POLL_INTERVAL, charge.as_mut()).await {
-                    Ok(charge) => return self.share(charge, memory),
-                    Err(_) => self.close_late(&account, Instant::now()),
-                }
+            match tokio::time::timeout(READERS_POLL_INTERVAL, charge.as_mut()).await {
+                Ok(charge) => return self.share(charge, memory),
+                Err(_) => self.close_late(&account, Instant::now()),
             }
         }
     }
@@ -214,17 +210,19 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection_memory::lone_account;
+    use holdfast_accounts::{Class, Ledger, TenantAccount};
 
     const EVENTS: Resource = Resource::LongEvents;
 
     #[tokio::test]
     async fn who_reads_in_time_is_left_in_peace_and_who_does_not_is_not() {
-        let (pool, account) = (LongAnswers::new(), lone_account(3_200));
+        let tenant = TenantAccount::new(Ledger::new(|_| 3_200, Duration::default));
+        let user = |name: &str| Account::new(tenant.clone(), Class::User, name.into());
+        let (pool, account) = (LongAnswers::new(), user("alice"));
         let memory = || ConnectionMemory::new(account.clone());
         let (reads, does_not) = (memory(), memory());
         // Nobody waits because of this one.
-        let modest = ConnectionMemory::new(lone_account(3_200));
+        let modest = ConnectionMemory::new(user("bob"));
         let little = pool.try_take(EVENTS, 10, &modest).expect("room");
         little.sent();
         let read = pool.try_take(EVENTS, 400, &reads).expect("half of it");

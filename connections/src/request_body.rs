@@ -3,21 +3,22 @@
 use crate::connection_memory::CountedRequest;
 use crate::framing::{Messages, Unfinished};
 use bytes::{Buf, Bytes};
+use futures::Stream;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message;
 use std::error::Error;
 use std::future::Future;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Sleep;
-use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder};
+use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status, Streaming};
-use tonic_prost::ProstCodec;
 
 /// The compression of a request's messages.
 ///
@@ -40,6 +41,47 @@ fn encoding(headers: &http::HeaderMap) -> Result<Option<CompressionEncoding>, St
     }
 }
 
+/// Messages up to this length fit into the buffer that every stream is charged for.
+const UNCOUNTED_MESSAGE_BYTES: usize = 4 << 10;
+/// Bytes that are decoded before other tasks run. Compressed, they may be very few.
+const DECODED_AT_ONCE_BYTES: usize = 32 << 10;
+
+/// The messages of a client's stream.
+pub struct Requests<M> {
+    messages: Streaming<Bytes>,
+    /// The decoder keeps buffers for the longest message so far, compressed and not.
+    buffer: CountedRequest,
+    longest: usize,
+    unyielded_bytes: usize,
+    of: PhantomData<fn() -> M>,
+}
+
+impl<M: Message + Default> Stream for Requests<M> {
+    type Item = Result<M, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.unyielded_bytes > DECODED_AT_ONCE_BYTES {
+            this.unyielded_bytes = 0;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let Some(bytes) = ready!(Pin::new(&mut this.messages).poll_next(context)?) else {
+            return Poll::Ready(None);
+        };
+        this.unyielded_bytes += bytes.len();
+        if bytes.len() > this.longest {
+            this.buffer.add(2 * (bytes.len() - this.longest))?;
+            this.longest = bytes.len();
+        }
+        Poll::Ready(Some(M::decode(bytes).map_err(invalid)))
+    }
+}
+
+fn invalid(error: prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
+}
+
 /// Decodes a stream of requests. `max_bytes` limits each message after decompression;
 /// [`CountedBody`] limits the compressed size.
 ///
@@ -48,11 +90,16 @@ fn encoding(headers: &http::HeaderMap) -> Result<Option<CompressionEncoding>, St
 pub fn read_stream<M: Message + Default + 'static>(
     request: http::Request<CountedBody>,
     max_bytes: usize,
-) -> Result<Request<Streaming<M>>, Status> {
+) -> Result<Request<Requests<M>>, Status> {
     let encoding = encoding(request.headers())?;
     let (parts, body) = request.into_parts();
-    let decoder = ProstCodec::<(), M>::new().decoder();
-    let messages = Streaming::new_request(decoder, body, encoding, Some(max_bytes));
+    let messages = Requests {
+        buffer: body.inbound.sibling(),
+        longest: UNCOUNTED_MESSAGE_BYTES,
+        unyielded_bytes: 0,
+        messages: Streaming::new_request(Undecoded, body, encoding, Some(max_bytes)),
+        of: PhantomData,
+    };
     let metadata = MetadataMap::from_headers(parts.headers);
     Ok(Request::from_parts(metadata, Extensions::new(), messages))
 }
@@ -63,7 +110,7 @@ pub fn read_stream<M: Message + Default + 'static>(
 /// The message is invalid.
 pub fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
     let (metadata, extensions, bytes) = request.into_parts();
-    let message = M::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
+    let message = M::decode(bytes).map_err(invalid)?;
     Ok(Request::from_parts(metadata, extensions, message))
 }
 

@@ -139,7 +139,7 @@ impl Accounts {
         let capacity = |pool| match pool {
             Pool::Memory => memory_bytes,
             // The rest is for clients that have not finished their handshake.
-            Pool::Connections => (config.max_connections as u64 * 15 / 16).max(1),
+            Pool::Connections => (config.max_connections - config.max_connections / 8) as u64,
             Pool::ReadThreads => read_threads(workers),
             Pool::Hashes => HASHES,
             Pool::Snapshots => SNAPSHOTS,

@@ -3,7 +3,7 @@
 use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
 use crate::{Node, request_timeout};
-use holdfast_accounts::{Account, units};
+use holdfast_accounts::{Account, Resource, units};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Failure, Submission, Ticket};
@@ -117,7 +117,7 @@ impl Worker {
     pub async fn propose<H: Send + 'static>(
         &self,
         tenant: &Tenant,
-        account: &Account,
+        account: &Arc<Account>,
         command: Authorized<Command>,
         held: H,
     ) -> Result<(Answer, H), ProposeError> {
@@ -127,6 +127,11 @@ impl Worker {
             return Err(Refusal::from(TenantError::Suspended).into());
         }
         let kept = self.node.tenants.kept_bytes(tenant, command);
+        // A put that keeps its value is short, but writes the whole value again.
+        let charge = (kept > 0).then(|| account.try_take(Resource::KeptValues, kept));
+        let _charge = charge
+            .transpose()
+            .map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
         let cost = units::of_write(command.payload_bytes() + kept, tenant.cost_of(command));
         account.spend(cost);
         let window = &self.node.log_window;

@@ -95,7 +95,7 @@ impl ClientIdentity {
     }
 
     /// The account of the connection until a token names a user. A client that has yet to log in is
-    /// not in the tenant's account, unless the tenant has issued its certificate.
+    /// not in the tenant's account, so that it cannot use up the tenant's shares and limits.
     pub(crate) fn account(&self, node: &Node, address: Option<SocketAddr>) -> Arc<Account> {
         let auth = self.tenant.auth().clone();
         if auth.is_enabled()
@@ -108,10 +108,13 @@ impl ClientIdentity {
             };
             return node.accounts.of_user(&self.tenant, name.clone(), &caller);
         }
-        let needs_login = self.tenant.id == TenantId::DEFAULT && auth.is_enabled();
-        let tenant = (self.is_of_tenant() && !needs_login).then_some(&*self.tenant);
-        node.accounts
-            .of_client(tenant, self.certificate.as_deref(), address)
+        let tenant = (self.is_of_tenant() && !auth.is_enabled()).then_some(&*self.tenant);
+        // A tenant can issue any number of certificates, so they count together.
+        let is_issued =
+            tenant.is_none() && self.is_of_tenant() && self.tenant.id != TenantId::DEFAULT;
+        let issuer = is_issued.then(|| format!("of tenant {}", self.tenant_name));
+        let name = issuer.as_deref().or(self.certificate.as_deref());
+        node.accounts.of_client(tenant, name, address)
     }
 
     /// Whether the client has shown a certificate.

@@ -241,3 +241,36 @@ async fn unfinished_requests() {
     // Two connections with 192 MiB each, plus allocator overhead for growing buffers.
     bounded(&mut server, before, 800 * MIB);
 }
+
+/// A stream's decoder keeps a buffer as long as its longest message, and each operation of a
+/// transaction takes a hundred times its two bytes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_for_decoding_is_charged() {
+    let mut server = Server::start(&["--memory-budget-bytes=33554432"]);
+    let good = server.client().await;
+    let before = server.rss();
+    // For a watch, this is an unknown field.
+    let long = grpc(&holdfast_proto::mvccpb::KeyValue {
+        value: vec![7; 1_500_000].into(),
+        ..Default::default()
+    });
+    let many = pb::TxnRequest {
+        success: vec![pb::RequestOp::default(); 1_000_000],
+        ..pb::TxnRequest::default()
+    };
+    let refused = good.kv.clone().txn(many).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+    let mut streams = Attacker::connect(server.port, &[]).await.paced().await;
+    for stream in (1..160).step_by(2) {
+        let begin = frame(
+            HEADERS,
+            END_HEADERS,
+            stream,
+            &call_headers("/etcdserverpb.Watch/Watch"),
+        );
+        streams.send(&begin, Duration::from_millis(500)).await;
+        streams.data(stream, &long, Duration::from_millis(50)).await;
+    }
+    assert!(good.slowest(10).await < TOLERABLE);
+    bounded(&mut server, before, 64 * MIB);
+}

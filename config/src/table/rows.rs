@@ -92,7 +92,7 @@ rows! {
         "Maximum length of a new key. All keys are in memory, and a deletion writes them again. 0 means no limit \
          except --max-request-bytes.").strict("1024").unit("bytes");
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
-        "Maximum memory for all responses to large range requests. Further requests wait.")
+        "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share.")
         .unit("bytes");
     ValueCacheBytes = Row::new(Holdfast, "value-cache-bytes", Int(0, MAX), "4194304",
         "Size of the cache for recently used values. Other values are read from disk.").unit("bytes");

@@ -125,7 +125,7 @@ fn lists_are_read_page_by_page() {
     assert_eq!(server.requests(), [page("", ""), page("", "b")]);
 
     let output = run(&[&flags[..], &["usage", "b"]].concat());
-    check(&output, 0, "b, 0, 0 B, 0, 0, 0, 0, 0, 0, 0 B, 0 B\n", "");
+    check(&output, 0, "b, 0, 0 B, 0, 0, 0, 0, 0, 0, 0 B, 0 B, 0\n", "");
     assert_eq!(server.requests().last(), Some(&page("b", "")));
 
     let output = run(&[&flags[..], &["get", "x"]].concat());

@@ -3,7 +3,7 @@
 use super::{Connection, MESSAGE_OVERHEAD_BYTES};
 use holdfast_connections::answer_body::{AnswerBody, message_stream, message_stream_in_parts};
 use holdfast_connections::connection_memory::{CountedRequest, Kind};
-use holdfast_connections::request_body::{CountedBody, decode, read_one, read_stream};
+use holdfast_connections::request_body::{CountedBody, read_one, read_stream};
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
 use hyper::body::Incoming;
@@ -14,7 +14,20 @@ use std::sync::Arc;
 /// The future response to a call.
 pub(crate) type PendingResponse = Pin<Box<dyn Future<Output = http::Response<AnswerBody>> + Send>>;
 
+/// Room for the fields of a keep-alive or a watch, besides its keys.
+const SMALL_MESSAGE_BYTES: usize = 16 << 10;
+
 impl Connection {
+    /// Messages on streams are decoded on the runtime, so they may only be as long as they need.
+    fn message_bytes_max(&self, rpc: Rpc) -> usize {
+        let most = self.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
+        match (rpc, self.node().settings().max_key_bytes) {
+            (Rpc::LeaseKeepAlive, _) => SMALL_MESSAGE_BYTES,
+            (Rpc::Watch, Some(key)) => most.min(2 * key.get().min(most) + SMALL_MESSAGE_BYTES),
+            _ => most,
+        }
+    }
+
     /// Handles a call; `None` if the RPC has no handler.
     #[expect(clippy::too_many_lines, reason = "a line for each RPC")]
     pub(crate) fn serve(
@@ -29,7 +42,7 @@ impl Connection {
             let refusal = AnswerBody::refusal(memory, status);
             return Some(Box::pin(std::future::ready(refusal)));
         }
-        let max_bytes = self.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
+        let max_bytes = self.message_bytes_max(rpc);
         let request = request.map(|body| {
             let streams = rpc.kind() == RpcKind::BidiStream;
             CountedBody::new(body, inbound.clone(), streams, max_bytes)
@@ -40,20 +53,18 @@ impl Connection {
                 if !memory.has_room(Kind::Short) {
                     memory.room(Kind::Short).await;
                 }
-                let answer = match $request {
+                match $request {
                     Ok(request) => connection.$handler(request).await,
                     Err(status) => Err(status),
-                };
-                drop(inbound);
-                answer
+                }
             }};
         }
         macro_rules! unary {
             ($handler:ident) => {
                 Box::pin(async move {
                     let request = read_one(request, max_bytes).await;
-                    let answer = answer!(request.and_then(decode), $handler);
-                    AnswerBody::unary(memory, answer)
+                    let answer = answer!(connection.decode(request).await, $handler);
+                    AnswerBody::unary(memory, inbound, answer)
                 })
             };
         }
@@ -61,7 +72,8 @@ impl Connection {
             ($handler:ident) => {
                 Box::pin(async move {
                     let request = read_one(request, max_bytes).await;
-                    let answers = answer!(request.and_then(decode), $handler);
+                    let answers = answer!(connection.decode(request).await, $handler);
+                    drop(inbound);
                     AnswerBody::stream(memory, answers.map(message_stream))
                 })
             };
@@ -73,7 +85,7 @@ impl Connection {
             Rpc::Txn => Box::pin(async move {
                 let request = read_one(request, max_bytes).await;
                 let answer = answer!(request, encoded_txn);
-                AnswerBody::unary(memory, answer)
+                AnswerBody::unary(memory, inbound, answer)
             }),
             Rpc::Compact => unary!(compact),
             Rpc::LeaseGrant => unary!(lease_grant),
@@ -131,8 +143,11 @@ impl Connection {
             Rpc::TenantAudit => server_stream!(tenant_audit),
             Rpc::HealthWatch => server_stream!(health_watch),
             Rpc::LeaseKeepAlive => Box::pin(async move {
-                let answers = answer!(read_stream(request, max_bytes), lease_keep_alive);
-                AnswerBody::stream(memory, answers.map(message_stream))
+                let answers = match read_stream(request, max_bytes) {
+                    Ok(request) => connection.lease_keep_alive(request).await,
+                    Err(status) => Err(status),
+                };
+                AnswerBody::stream(memory, answers.map(message_stream)).map(AnswerBody::urgent)
             }),
             Rpc::Watch => Box::pin(async move {
                 let answers = answer!(read_stream(request, max_bytes), watch);

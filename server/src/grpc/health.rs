@@ -2,8 +2,10 @@
 //! server.
 
 use super::{AnswerStream, Connection};
+use holdfast_accounts::Resource;
 use holdfast_api::status;
 use holdfast_connections::answer_body::Reply;
+use holdfast_connections::connection_memory::over_share;
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use std::sync::Arc;
@@ -65,6 +67,8 @@ impl Connection {
             let checked = self.traffic.check_streams(&self.tenant);
             checked.map_err(|refusal| status::refused(&refusal))?;
         }
+        let charge = self.memory.account().try_take(Resource::Streams, 1);
+        let open = (open, charge.map_err(over_share)?);
         if !request.get_ref().service.is_empty() {
             let unknown = HealthCheckResponse {
                 status: ServingStatus::ServiceUnknown as i32,

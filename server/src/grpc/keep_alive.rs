@@ -7,6 +7,7 @@ use holdfast_accounts::units;
 use holdfast_api::status;
 use holdfast_auth::{Caller, Denied};
 use holdfast_authn::Identified;
+use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
 use holdfast_node::errors;
@@ -18,7 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_stream::Stream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 /// Maximum number of leases renewed as a batch. Each batch needs two quorum round trips, regardless
 /// of its size.
@@ -31,7 +32,7 @@ type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 
 /// One keep-alive stream.
 pub(super) struct KeepAlives {
-    requests: Streaming<pb::LeaseKeepAliveRequest>,
+    requests: Requests<pb::LeaseKeepAliveRequest>,
     connection: Arc<Connection>,
     who: Arc<Identified>,
     end: StreamEnd,
@@ -42,7 +43,7 @@ pub(super) struct KeepAlives {
 
 impl KeepAlives {
     pub(super) fn new(
-        requests: Streaming<pb::LeaseKeepAliveRequest>,
+        requests: Requests<pb::LeaseKeepAliveRequest>,
         connection: Arc<Connection>,
         who: Arc<Identified>,
         end: StreamEnd,

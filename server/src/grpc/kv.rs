@@ -1,7 +1,6 @@
 //! The KV service.
 
 use super::call::Call;
-use super::large_txn::charge_operations;
 use super::range_stream::Pages;
 use super::work::{LONG_RANGE_BYTES, Work, returns_rows};
 use super::{AnswerStream, Connection};
@@ -151,7 +150,6 @@ impl Connection {
                     return Err(refuse(refusal));
                 }
             };
-            let _operations = charge_operations(call.account(), &txn)?;
             let valid = validate_txn(&txn);
             if txn.is_read_only() {
                 let txn = call.authorize(txn).await?;
@@ -383,6 +381,7 @@ impl Connection {
         T: Send + 'static,
         F: FnOnce() -> Result<T, Unread> + Send + 'static,
     {
+        let _permit = self.memory.read_permit().await;
         let account = self.memory.account();
         let ceiling = account.ceiling(Resource::LongReads);
         let of_keys = work.keys.saturating_mul(READ_KEY_BYTES).min(ceiling / 4);

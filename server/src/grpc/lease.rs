@@ -8,6 +8,7 @@ use holdfast_accounts::Resource;
 use holdfast_api::status;
 use holdfast_auth::{Access, Caller, Denied, KeyRange, RequiredAccess, Verb};
 use holdfast_connections::answer_body::Reply;
+use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
 use holdfast_node::Node;
@@ -17,7 +18,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tenant::{Answer, Command, LEASE_COST_BYTES, LeaseLife, Refusal, caller_bytes};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Status};
 
 /// Maximum TTL of a lease in seconds, as in etcd.
 const MAX_TTL_SECS: i64 = 9_000_000_000;
@@ -101,7 +102,7 @@ impl Connection {
 
     pub(super) async fn lease_keep_alive(
         self: &Arc<Self>,
-        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+        request: Request<Requests<pb::LeaseKeepAliveRequest>>,
     ) -> Result<AnswerStream<pb::LeaseKeepAliveResponse>, Status> {
         let call = self
             .begin_stream(Rpc::LeaseKeepAlive, request.metadata())

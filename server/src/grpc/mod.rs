@@ -11,7 +11,7 @@ mod health;
 mod index_load;
 mod keep_alive;
 mod kv;
-mod large_txn;
+mod large_request;
 mod lease;
 mod maintenance;
 mod quota;

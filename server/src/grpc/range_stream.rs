@@ -127,8 +127,12 @@ impl Pages {
         if is_short || self.rest.is_none() {
             return Ok((self.read_next()?, self));
         }
+        while let Err(over) = connection.memory.account().check_rate() {
+            // In steps, because the limit may be raised.
+            tokio::time::sleep(over.wait.min(Duration::from_secs(1))).await;
+        }
         // Few streams of one connection read at once, so that its limit of unsent bytes has an effect.
-        let _permit = connection.memory.page_permit().await;
+        let _permit = connection.memory.read_permit().await;
         connection.memory.room(Kind::Short).await;
         let page_bytes = 2 * self.connection.node().config.max_request_bytes;
 

@@ -6,7 +6,7 @@
 
 use super::{Connection, StreamGuard, off_runtime};
 use bytes::Bytes;
-use holdfast_accounts::Resource;
+use holdfast_accounts::{Pool, Resource};
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
@@ -38,6 +38,10 @@ const ROOM_CHECK_BYTES: usize = 8 << 20;
 /// A client that reads no message for this long is disconnected, because its file uses disk space
 /// and other clients wait for their snapshots.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// While others wait for a snapshot, a client must read this fast on average, after a first period.
+const READ_BYTES_PER_SECOND: u64 = 1 << 20;
+const SLOW_START: Duration = Duration::from_secs(10);
 
 type Item = Result<pb::SnapshotResponse, Status>;
 
@@ -116,7 +120,7 @@ async fn send(
 ) -> Result<(), Unsent> {
     let begun = Instant::now();
     let node = connection.node();
-    let _turn = tokio::select! {
+    let turn = tokio::select! {
         turn = connection.memory.account().take(Resource::Snapshots, 1) => turn,
         () = sender.closed() => return Err(Unsent::Gone),
     };
@@ -126,6 +130,7 @@ async fn send(
     })
     .await??;
     let (index, length) = (body.index, body.remaining);
+    let written = Instant::now();
     loop {
         let (read, messages) =
             off_runtime(move || body.read().map(|messages| (body, messages))).await??;
@@ -135,6 +140,12 @@ async fn send(
         }
         check(connection, who)?;
         for message in messages {
+            let due = SLOW_START
+                + Duration::from_secs((length - message.remaining_bytes) / READ_BYTES_PER_SECOND);
+            if written.elapsed() > due && turn.account().ledger().is_awaited(Pool::Snapshots) {
+                let text = "etcdserver: snapshot: the client reads too slowly while others wait";
+                return Err(Status::resource_exhausted(text).into());
+            }
             match tokio::time::timeout(PATIENCE, sender.send(Ok(message))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Unsent::Gone),

@@ -9,6 +9,7 @@ use holdfast_api::{from_wire, status};
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_authn::{How, Identified};
 use holdfast_connections::long_answers::Share;
+use holdfast_connections::request_body::Requests;
 use holdfast_metrics::Rpc;
 use holdfast_node::audit::Entry;
 use holdfast_proto::{encoded, etcdserverpb as pb};
@@ -24,7 +25,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 /// Maximum number of requests handled before the next events are sent.
 const REQUESTS_PER_TURN: usize = 64;
@@ -35,7 +36,7 @@ static NEXT_STREAM: AtomicU64 = AtomicU64::new(1);
 impl Connection {
     pub(super) async fn watch(
         self: &Arc<Self>,
-        request: Request<Streaming<pb::WatchRequest>>,
+        request: Request<Requests<pb::WatchRequest>>,
     ) -> Result<AnswerStream<encoded::WatchResponse>, Status> {
         let call = self.begin_stream(Rpc::Watch, request.metadata()).await;
         let mut guard = call.guard();
@@ -105,7 +106,7 @@ impl Connection {
 struct WatchStream {
     id: StreamId,
     /// `None` once the client has closed its side of the stream.
-    requests: Option<Streaming<pb::WatchRequest>>,
+    requests: Option<Requests<pb::WatchRequest>>,
     /// Whether the stream has ended with an error.
     failed: bool,
     sink: Arc<Sink>,

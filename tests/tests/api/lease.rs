@@ -473,7 +473,8 @@ async fn puts_that_are_sent_at_once_keep_the_limit_of_a_lease() {
 async fn grants_that_are_sent_at_once_keep_the_limit_of_leases() {
     const LIMIT: usize = 10;
     holdfast_only!();
-    let limit = format!("--max-leases={LIMIT}");
+    // One stays free for another tenant.
+    let limit = format!("--max-leases={}", LIMIT + 1);
     let server = Server::start_with(ServerOptions::new().flag(limit));
     let raw = server.raw().await;
     for _ in 0..2 {
