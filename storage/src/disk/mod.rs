@@ -95,7 +95,7 @@ pub trait DiskFile: fmt::Debug + Send {
     /// wait for all of them.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         static CHUNK: [u8; 256 * 1024] = [0; 256 * 1024];
-        const BACKLOG_BYTES: u64 = 512 * 1024;
+        const BACKLOG_BYTES: u64 = 4 * 1024 * 1024;
         let mut at = from;
         let mut backlog = 0;
         while at < to {
