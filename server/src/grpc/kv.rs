@@ -387,7 +387,8 @@ impl Connection {
         let of_keys = work.keys.saturating_mul(READ_KEY_BYTES).min(ceiling / 4);
         // The response is in memory twice: as it was read, and as it is sent.
         let fitting = |memory: u64| memory.saturating_sub(of_keys) / 2;
-        let limit = fitting(ceiling);
+        // The largest one exceeds its reservation by a third, but there is only one at a time.
+        let limit = ceiling * 2 / 3;
         let (mut too_few, mut bytes) = (0, work.bytes.max(LONG_RANGE_BYTES));
         loop {
             // Do not wait for other accounts because of an estimate. Their holdings may still grow.

@@ -51,7 +51,7 @@ async fn a_read_that_waited_is_judged_again() {
     let guarded = Guarded::start_with(options).await;
     let root = &guarded.root;
     // Both ranges are large and exceed the share of a user together.
-    fill(root, "/app/", 2_300, &"v".repeat(2 << 10)).await;
+    fill(root, "/app/", 2_300, &"v".repeat(2_800)).await;
     fill(root, "/secret/", 2_100, "old").await;
     for loss in [Loss::User, Loss::Role, Loss::Permission] {
         let permissions = [
