@@ -105,6 +105,9 @@ const CASES: &[&str] = &[
     "Tenants: credentials that outlive theirs",
     "Tenants: limits that are used up",
     "A user who fills the space",
+    "A user who takes all watches, connections or request units",
+    "A user with very many watches of one key, or huge events",
+    "Floods of a user or tenant",
     "Tenants: users and roles that fill the memory",
     "Tenants: the metrics of others",
 ];

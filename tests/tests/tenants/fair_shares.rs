@@ -17,6 +17,7 @@ const SMALL_BUDGET: &str = "--memory-budget-bytes=16777216";
 /// Adds a user who may use all keys from `k` on, and connects as that user.
 async fn user(server: &Secured<'_>, owner: &Owner, root: &Raw, name: &str) -> Raw {
     root.user_add_without_password(name).await.unwrap();
+    root.role_add(name).await.unwrap();
     root.role_set(name, &[(Readwrite, "k", "z")]).await;
     root.user_grant_role(name, name).await.unwrap();
     owner.raw(server, name).await

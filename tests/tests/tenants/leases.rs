@@ -41,8 +41,8 @@ async fn no_user_and_no_tenant_takes_all_leases() {
         root.user_add_without_password(user).await.unwrap();
     }
     let alice = a.raw(&server, "alice").await;
-    assert_eq!(take_all(&alice).await, 127);
-    let text = "etcdserver: too many requests: user alice holds 127 of 127 leases";
+    assert_eq!(take_all(&alice).await, 125);
+    let text = "etcdserver: too many requests: user alice holds 125 of 125 leases";
     refused(grant(&alice, 0, TTL).await, Code::ResourceExhausted, text);
 
     server.server.terminate();
@@ -50,7 +50,7 @@ async fn no_user_and_no_tenant_takes_all_leases() {
     let other = b.raw(&server, "root").await;
     assert_eq!(take_all(&other).await, 20);
     // The share of `a` has shrunk below what alice holds. There is still room for bob.
-    let text = "etcdserver: too many requests: tenant a holds 127 of 123 leases";
+    let text = "etcdserver: too many requests: tenant a holds 125 of 122 leases";
     let alice = a.raw(&server, "alice").await;
     refused(grant(&alice, 0, TTL).await, Code::ResourceExhausted, text);
     let bob = a.raw(&server, "bob").await;
@@ -62,7 +62,7 @@ async fn no_user_and_no_tenant_takes_all_leases() {
     root.user_delete("alice").await.unwrap();
     let ended = async || root.leases().await.unwrap().is_empty().then_some(());
     eventually(PATIENCE, "the leases end with their owner", ended).await;
-    assert_eq!(take_all(&other).await, 127 - 20);
+    assert_eq!(take_all(&other).await, 125 - 20);
 }
 
 #[tokio::test]
