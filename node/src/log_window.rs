@@ -15,6 +15,10 @@ use tokio::sync::oneshot;
 const LONE_UNITS: u64 = 64_000;
 /// The smallest window while several accounts write: about a millisecond of work.
 const SHARED_UNITS: u64 = 1_000;
+/// The window is this many times as large while no modest account writes: larger batches are cheaper.
+const BUSY_FACTOR: u64 = 4;
+/// How long a modest account is expected to write again.
+const MODEST_PERIOD: Duration = Duration::from_secs(1);
 /// How long the log counts as shared after two accounts have written, and how long the shortest
 /// time of a commit is remembered.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -37,6 +41,7 @@ struct State {
     waiting: FairQueue<(u64, oneshot::Sender<Place>)>,
     last_writer: Option<u64>,
     shared_until: Instant,
+    modest_until: Instant,
     /// The shortest commit of late, and when it ended.
     fastest: (Duration, Instant),
 }
@@ -57,7 +62,13 @@ impl State {
     /// With slow disks or distant members, the window must be larger for the same throughput. It
     /// then adds at most half to the time of a commit.
     fn is_full(&self, now: Instant) -> bool {
-        let shared = (self.fastest.0.as_micros() as u64 / 2).clamp(SHARED_UNITS, LONE_UNITS);
+        let least = SHARED_UNITS
+            * if now < self.modest_until {
+                1
+            } else {
+                BUSY_FACTOR
+            };
+        let shared = (self.fastest.0.as_micros() as u64 / 2).clamp(least, LONE_UNITS);
         self.units
             >= if now < self.shared_until {
                 shared
@@ -86,6 +97,7 @@ impl LogWindow {
                 waiting: FairQueue::default(),
                 last_writer: None,
                 shared_until: now,
+                modest_until: now,
                 fastest: (Duration::ZERO, now),
             }),
         })
@@ -94,6 +106,16 @@ impl LogWindow {
     /// Whether several accounts have written within the last seconds.
     pub fn is_shared(&self) -> bool {
         Instant::now() < self.state.lock().shared_until
+    }
+
+    /// The units that an account has on their way or waiting.
+    pub fn backlog(&self, flow: Flow) -> u64 {
+        self.state
+            .lock()
+            .by_account
+            .get(&flow.user)
+            .copied()
+            .unwrap_or(0)
     }
 
     fn place(self: &Arc<Self>, flow: Flow, units: u64, since: Instant) -> Place {
@@ -128,6 +150,9 @@ impl LogWindow {
         let own = state.by_account.entry(flow.user).or_default();
         *own += units;
         let is_modest = *own <= MODEST_UNITS;
+        if is_modest {
+            state.modest_until = now + MODEST_PERIOD;
+        }
         let is_full = state.is_full(now) || !state.waiting.is_empty();
         if is_full && !(is_modest && state.modest_units < ALL_MODEST_UNITS) {
             let (sender, turn) = oneshot::channel();

@@ -19,6 +19,8 @@ const GATHERED_BYTES_MAX: usize = 64 << 20;
 
 /// Commands of more units take longer in the log than on their worker, which measures its time.
 const LONG_COMMAND_UNITS: u64 = 100;
+/// A command that has to wait counts as this many microseconds for each unit of its account's backlog.
+const BACKLOG_FACTOR: u64 = 10;
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 
@@ -138,6 +140,11 @@ impl Worker {
         let place = match window.try_enter(account.flow(), cost, begun) {
             Ok(place) => place,
             Err(turn) => {
+                // With a backlog, an account is not modest, however small its share is.
+                let backlog = window.backlog(account.flow());
+                account.worked(Duration::from_micros(
+                    backlog.saturating_mul(BACKLOG_FACTOR),
+                ));
                 let turn = tokio::time::timeout(request_timeout(&self.node.config), turn);
                 let place = Box::pin(turn).await.ok().and_then(Result::ok);
                 let place = place.ok_or(ProposeError::TimedOut);
