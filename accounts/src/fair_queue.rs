@@ -85,8 +85,9 @@ impl<Q: Default> Level<Q> {
         self.forget_idle();
         let child = self.flows.entry(id).or_default();
         let before = child.start;
-        let time = cost.saturating_mul(Weight::MAX.get()) / weight.get();
-        child.start = before.max(self.now) + u128::from(time);
+        // Scaled, so that rounding does not distort small costs.
+        let time = u128::from(cost) * u128::from((1 << 32) / weight.get());
+        child.start = before.max(self.now) + time;
         if let Some(arrival) = child.arrival {
             self.waiting.remove(&(before, arrival));
             self.waiting.insert((child.start, arrival), id);
