@@ -169,6 +169,8 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
 pub(crate) async fn review_accounts(node: Arc<Node>) {
     loop {
         tokio::time::sleep(holdfast_node::accounts::REVIEW_INTERVAL).await;
-        node.accounts.review(&node.tenants);
+        // With thousands of tenants, this takes milliseconds. It fails only at shutdown.
+        let node = node.clone();
+        let _ = tokio::task::spawn_blocking(move || node.accounts.review(&node.tenants)).await;
     }
 }

@@ -13,6 +13,7 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, Revision, TenantId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl Machine {
     pub(super) fn change_tenants(&mut self, change: &TenantChange, now: Millis) -> Outcome {
@@ -63,8 +64,11 @@ impl Machine {
         if counts_leases {
             tenant.leases.lock().promote(now, Millis(0));
         }
+        let default = self.tenants.get(TenantId::DEFAULT);
+        if default.is_some_and(|default| default.has_owned_leases()) {
+            tenant.lease_ownership.store(true, Ordering::Release);
+        }
         self.tenants.by_id.write().insert(id, Arc::new(tenant));
-        self.tenants.share_lease_ownership();
         Ok(())
     }
 
