@@ -1,8 +1,8 @@
 //! The memory shared by large responses: large reads, and watch events of large transactions.
 //!
 //! While a call waits for memory, clients that stop reading or read too slowly are disconnected,
-//! since their unread responses use that memory. If no call waits, clients may read at any speed. So may
-//! those whose account holds little, unless it waits itself.
+//! since their unread responses use that memory. If no call waits, clients may read at any speed.
+//! So may those whose account holds little, unless it waits itself.
 
 use crate::connection_memory::ConnectionMemory;
 use holdfast_accounts::{Account, Charge, Pool, Resource};

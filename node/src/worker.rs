@@ -19,7 +19,7 @@ const GATHERED_BYTES_MAX: usize = 64 << 20;
 
 /// Commands of more units take longer in the log than on their worker, which measures its time.
 const LONG_COMMAND_UNITS: u64 = 100;
-/// A command that has to wait counts as this many microseconds for each unit of its account's backlog.
+/// A waiting command counts as this many microseconds for each unit of its account's backlog.
 const BACKLOG_FACTOR: u64 = 10;
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);

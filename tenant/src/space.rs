@@ -197,7 +197,7 @@ impl Tenants {
         };
         let space = &tenant.space;
         let bytes = cost + growth;
-        // Reservations are read before sizes, so a command that is applied meanwhile is in one of them.
+        // Reservations are read before sizes, so a command applied meanwhile is in one of them.
         let reserved = space.reserved.fetch_add(bytes, Ordering::AcqRel);
         let mut reservation = SpaceReservation {
             tenant: tenant.clone(),

@@ -1,4 +1,4 @@
-//! Places in long work at which its thread may pause. Whoever starts the work decides whether it does.
+//! Places in long work at which its thread may pause. Whoever starts the work decides.
 
 use std::cell::RefCell;
 

@@ -131,7 +131,7 @@ impl Pages {
             // In steps, because the limit may be raised.
             tokio::time::sleep(over.wait.min(Duration::from_secs(1))).await;
         }
-        // Few streams of one connection read at once, so that its limit of unsent bytes has an effect.
+        // Few streams of one connection read at once, so that its limit of unsent bytes holds.
         let _permit = connection.memory.read_permit().await;
         connection.memory.room(Kind::Short).await;
         let page_bytes = 2 * self.connection.node().config.max_request_bytes;
