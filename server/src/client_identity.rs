@@ -69,7 +69,8 @@ impl ClientIdentity {
         }
         let certificate = certificate.map(|certificate| {
             let name = user.as_deref().or(certificate.common_name.as_deref());
-            name.unwrap_or(&certificate.fingerprint_sha256).to_owned()
+            let fingerprint = || format!("{:.16}", certificate.fingerprint_sha256);
+            name.map_or_else(fingerprint, str::to_owned)
         });
         let is_certified = by_certificate.is_some();
         let found = by_certificate
