@@ -220,14 +220,16 @@ async fn certificate_and_host_name_must_agree() {
         r#"the client connects to the host name of tenant "b", but its certificate is of tenant "a""#,
         r#"the client connects to unknown.etcd.example.com, but there is no tenant "unknown""#,
     ] {
+        // Two certificates have this reason, and records of different workers have no order.
         let record = audit
-            .record(reason, |record| record["reason"] == reason)
+            .record(reason, |record| {
+                let object = record["object"].as_str().unwrap_or_default();
+                record["reason"] == reason && object.ends_with(r#"of "root""#)
+            })
             .await;
         assert_eq!(record["rpc"], "Client/Connect");
         assert_eq!(record["class"], "denied");
         assert!(record["principal"].is_null());
-        let object = record["object"].as_str().unwrap();
-        assert!(object.ends_with(r#"of "root""#), "{object}");
     }
 }
 
