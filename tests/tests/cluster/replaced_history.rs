@@ -19,6 +19,11 @@ async fn the_member_that_still_has_the_lost_writes_stops_and_says_what_to_do() {
     cluster.terminate(1);
     copy_folder(&data, &old);
     cluster.restart(1);
+    // Entries are compared by their terms. Member 2 must know the term of the lost write, and there
+    // must be no later one: otherwise the new history may use the same terms at the same indexes.
+    cluster.wait_healthy().await;
+    cluster.lead(0).await;
+    cluster.raw(2).put(put("kept", "v")).await.unwrap();
     cluster.terminate(2);
     cluster.wait_healthy().await;
     let write = put("lost", "v");
@@ -28,8 +33,8 @@ async fn the_member_that_still_has_the_lost_writes_stops_and_says_what_to_do() {
     let found = cluster.raw(1).range(get("lost")).await.unwrap();
     assert_eq!(found.count, 1, "both have it");
 
-    cluster.terminate(0);
     cluster.kill(1);
+    cluster.terminate(0);
     fs::remove_dir_all(&data).unwrap();
     copy_folder(&old, &data);
     cluster.restart_all(&[1, 2]);
