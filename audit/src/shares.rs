@@ -13,6 +13,11 @@ use crate::Subject;
 /// With this weight, an account may take about half of what the others have left. Room is not
 /// returned record by record, so the default of 88 % would leave too little after a few floods.
 const WEIGHT: u64 = 6;
+/// A tenant's room shrinks when other tenants grow, even below what it has used. Each of its users
+/// then still gets one part in this many of what is free.
+const SMALL_USER_PARTS: u64 = 256;
+/// The same for all its users together.
+const EXCESS_PARTS: u64 = 8;
 /// Bounds the table of a class, whatever the capacity is. Accounts beyond it share one per tenant.
 const ACCOUNTS_MAX: usize = 65_536;
 
@@ -68,6 +73,8 @@ pub(crate) struct Shares {
 struct TenantUse {
     bytes: u64,
     users: u64,
+    /// The part of `bytes` that small users got beyond their share.
+    excess: u64,
 }
 
 impl Shares {
@@ -99,7 +106,12 @@ impl Shares {
         );
         let bytes = bytes as u64;
         if own + bytes > limit(room, tenant.bytes, tenant.users, own) {
-            return false;
+            let free = capacity.saturating_sub(self.bytes);
+            if own + bytes > free / SMALL_USER_PARTS || tenant.excess + bytes > free / EXCESS_PARTS
+            {
+                return false;
+            }
+            tenant.excess += bytes;
         }
         self.bytes += bytes;
         tenant.bytes += bytes;
@@ -107,5 +119,27 @@ impl Shares {
         self.tenants.insert(account.tenant, tenant);
         self.users.insert(key, own + bytes);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_has_room_after_floods_in_its_tenant_and_in_another() {
+        let mut shares = Shares::default();
+        let mut flood = |tenant, user| {
+            let admit = |_: &u32| shares.admit(Flow::new(tenant, user), 500, 100 << 20);
+            (0..).take_while(admit).count()
+        };
+        for (tenant, user) in [(0, 1), (0, 2), (0, 3), (2, 1)] {
+            flood(tenant, user);
+        }
+        assert!(flood(0, 4) > 300);
+        for user in 5..1_000 {
+            flood(0, user);
+        }
+        assert!(flood(4, 1) > 10_000);
     }
 }

@@ -168,6 +168,7 @@ impl Buffer {
         let fields = line::request(out, formatter, plan, level, record, Some(end));
         // The order of administration matters, and a strict record needs the id of its begin.
         if matches!(class, None | Some(Class::Denied))
+            && plan.at_begin(record.keys).is_none()
             && let Some(folds) = &mut waiting.folds
             && folds.absorb(plan, &out[start..], fields, class, record.time)
         {

@@ -171,6 +171,33 @@ fn strict_rules_say_that_a_request_begins() {
 }
 
 #[test]
+fn denials_of_strict_requests_are_not_folded() {
+    let log = Log::new();
+    let mut config = log.config();
+    config.fold_interval = Some(LONG);
+    config.rules = rules("rules: [{level: metadata, delivery: strict}]");
+    let (auditor, _) = Auditor::start(config).unwrap();
+    let (put, keys) = (auditor.plan(&alice(), "KV/Put"), Keys::none());
+    let denied = End {
+        outcome: Outcome::Denied {
+            code: Code::PermissionDenied,
+            reason: "etcdserver: permission denied",
+        },
+        ..ok()
+    };
+    for id in 0..50 {
+        let record = Record {
+            id,
+            ..record(&keys)
+        };
+        auditor.writer().end(&put, &record, &denied);
+    }
+    auditor.stop(LONG);
+    // Each needs the id of its begin record.
+    assert_eq!(log.text().matches(r#""stage":"end""#).count(), 50);
+}
+
+#[test]
 fn without_a_matching_rule_or_a_sink_nothing_is_planned() {
     let log = Log::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
