@@ -1,5 +1,6 @@
 //! A thread that stands for another machine, and so gets only the CPU time that others leave.
 
+use rustix::process::{Pid, getpriority_process, setpriority_process};
 use std::{
     cell::Cell,
     future::poll_fn,
@@ -21,7 +22,26 @@ thread_local! {
 /// Lowers the priority of this thread. On Linux, the niceness applies to a single thread.
 pub(crate) fn enter() -> io::Result<()> {
     YIELDED.set(Some(Instant::now()));
-    Ok(rustix::process::setpriority_process(None, NICENESS)?)
+    Ok(setpriority_process(None, NICENESS)?)
+}
+
+/// Lowers the priority of all threads of another process by the same amount.
+pub(crate) fn lower_process(pid: u32) -> io::Result<()> {
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let id = thread?
+            .file_name()
+            .to_string_lossy()
+            .parse()
+            .ok()
+            .and_then(Pid::from_raw);
+        // The thread may have ended.
+        if id.is_some()
+            && let Ok(niceness) = getpriority_process(id)
+        {
+            let _ = setpriority_process(id, niceness + NICENESS / 2);
+        }
+    }
+    Ok(())
 }
 
 /// Yields the CPU if this thread has a low priority, and has run for long enough.

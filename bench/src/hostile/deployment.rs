@@ -99,6 +99,13 @@ impl Deployment {
         })
     }
 
+    /// Waits until the file system with the data has written everything.
+    pub(super) fn sync_disk(&self) -> Result {
+        let sync = |directory| Ok(rustix::fs::syncfs(directory)?);
+        let synced = std::fs::File::open(self.directory.path()).and_then(sync);
+        Ok(synced.map_err(failed("sync the file system"))?)
+    }
+
     /// The directory with the leader's audit files.
     pub(super) fn audit_directory(&self) -> PathBuf {
         self.directory

@@ -121,7 +121,7 @@ impl Settings {
         })
     }
 
-    /// Length of the measurement without an attack, and of the warm-up for weights.
+    /// Length of the measurement without an attack, and of the warm-up.
     fn calm_duration(&self) -> Duration {
         self.duration * 2 / 5
     }

@@ -113,6 +113,9 @@ fn measure(
         _ => settings.scale.of(LONG_LIST_KEYS),
     };
     let victim = victim::start(deployment, clients.victim, lock_ttl, long_list_keys)?;
+    // What the setup and the previous trial have left to write would delay the calm period.
+    deployment.sync_disk()?;
+    thread::sleep(settings.calm_duration());
     let calm_begin = Instant::now();
     thread::sleep(settings.calm_duration());
     let attack_begin = Instant::now();

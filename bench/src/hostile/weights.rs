@@ -8,7 +8,9 @@ use super::{
     report::readable,
     requests::{PUT, put, random_value},
 };
-use crate::{cluster::Scratch, load::to_float};
+use crate::{
+    cluster::Scratch, load::to_float, low_priority::lower_process, server_process::failed,
+};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     thread,
@@ -54,7 +56,10 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
     let deployment = Deployment::start(settings, scratch, AMPLE_QUOTA_BYTES, &[])?;
     let (parties, weighted) = create_parties(&deployment, mode)?;
     let writers = parties.clone();
-    // At a low priority, the backlog would be in this client instead of the server.
+    // One thread competes with dozens. The backlog must be in the servers, not in this client.
+    for pid in deployment.cluster.pids() {
+        lower_process(pid).map_err(failed("lower the priority of a member"))?;
+    }
     let load = ClientThread::spawn("writers", async move |stop| {
         let value = random_value(256);
         for party in &writers {

@@ -75,6 +75,11 @@ pub(super) enum Target {
 
 pub(super) const ALL: &[Attack] = &[
     attack(
+        "none",
+        "no attack: shows the noise of the machine",
+        Attacker::count_ok,
+    ),
+    attack(
         "watches",
         "1.1 million watches on one connection",
         watches::hoard,
