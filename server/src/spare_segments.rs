@@ -16,8 +16,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) fn keep_ready(node: &Node) -> Result<(), LogError> {
     lower_thread_priority(Priority::BehindRequests);
     let spares = node.group.spares();
+    let mut is_starting = spares.has_work();
     while spares.wait_for_work() {
-        match spares.work() {
+        let worked = match std::mem::take(&mut is_starting) {
+            true => spares.work(),
+            false => spares.work_slowly(),
+        };
+        match worked {
             // Appends within a segment need no space, and there may be space again for the next
             // one.
             Ok(()) | Err(LogError::NoSpace { .. }) => {}

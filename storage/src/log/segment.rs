@@ -51,16 +51,34 @@ pub(super) fn spare_name(number: u64) -> String {
     format!("spare-{number:08x}{SPARE_SUFFIX}")
 }
 
-/// Creates a file of `bytes` zeros and syncs it. Removes the file if that fails.
-pub(super) fn zeroed_file<D: Disk>(disk: &D, name: &str, bytes: u32) -> Result<D::File, LogError> {
+/// So many zeros delay a sync of the log by a fraction of a millisecond.
+const ZERO_STEP_BYTES: u64 = 128 << 10;
+
+/// Creates a file of `bytes` zeros and syncs it. Removes the file if that fails. It is written in
+/// small steps as long as `pause`, which is called before each, returns `true`.
+pub(super) fn zeroed_file<D: Disk>(
+    disk: &D,
+    name: &str,
+    bytes: u32,
+    mut pause: impl FnMut() -> bool,
+) -> Result<D::File, LogError> {
     let failed = |operation, source| LogError::io(disk.path(name), operation, source);
     let file = disk
         .create(name)
         .map_err(|source| failed("create", source))?;
-    let made = file
-        .write_zeros(0, u64::from(bytes))
-        .map_err(|source| failed("write", source))
-        .and_then(|()| file.sync_data().map_err(|source| failed("sync", source)));
+    let (mut at, end, mut made) = (0, u64::from(bytes), Ok(()));
+    while at < end && made.is_ok() {
+        let to = if pause() {
+            end.min(at + ZERO_STEP_BYTES)
+        } else {
+            end
+        };
+        made = file
+            .write_zeros(at, to)
+            .map_err(|source| failed("write", source))
+            .and_then(|()| file.sync_data().map_err(|source| failed("sync", source)));
+        at = to;
+    }
     match made {
         Ok(()) => Ok(file),
         Err(error) => {
@@ -116,7 +134,7 @@ pub(super) fn begin_segment<D: Disk>(
         None => {
             let spare = temporary_name(spares.next_number());
             header.capacity = affordable_capacity(disk, &spare, segment_bytes, purpose, needed)?;
-            let file = zeroed_file(disk, &spare, header.capacity)?;
+            let file = zeroed_file(disk, &spare, header.capacity, || false)?;
             (spare, file)
         }
     };

@@ -23,6 +23,8 @@ pub struct SparePool<D: Disk> {
 
 /// The number of spare segments that are kept when the disk is nearly full.
 const RESERVED: usize = 1;
+/// The pause between two steps of a segment that is made slowly: about 8 MB/s.
+const ZERO_STEP_PAUSE: Duration = Duration::from_millis(15);
 
 #[derive(Debug, Default)]
 struct Files {
@@ -90,6 +92,28 @@ impl<D: Disk> SparePool<D> {
     /// The log stays usable after an error, unless that reports a failed sync. Treat it like any
     /// other failed sync.
     pub fn work(&self) -> Result<(), LogError> {
+        self.work_with(|| false)
+    }
+
+    /// Like [`SparePool::work`], but makes a segment slowly as long as another one is ready. At
+    /// full speed, that delays each sync of the log by milliseconds. Without recycled segments, it
+    /// happens whenever the log begins a segment.
+    pub fn work_slowly(&self) -> Result<(), LogError> {
+        self.work_with(|| {
+            let has_room = self
+                .space()
+                .is_ok_and(|space| space.has_room(Purpose::Optional, self.segment_bytes.into()));
+            let mut files = self.files.lock();
+            // Retired segments must be removed soon if the disk fills up.
+            let has_time = has_room && !files.ready.is_empty() && !files.nobody_waits;
+            if has_time {
+                self.changed.wait_for(&mut files, ZERO_STEP_PAUSE);
+            }
+            has_time
+        })
+    }
+
+    fn work_with(&self, pause: impl Fn() -> bool) -> Result<(), LogError> {
         let wanted = if self.space()?.has_room(Purpose::Optional, 0) {
             self.wanted
         } else {
@@ -113,7 +137,7 @@ impl<D: Disk> SparePool<D> {
             let number = self.next_number();
             let temporary = temporary_name(number);
             let name = spare_name(number);
-            zeroed_file(&*self.disk, &temporary, self.segment_bytes)?;
+            zeroed_file(&*self.disk, &temporary, self.segment_bytes, &pause)?;
             self.rename(&temporary, &name)?;
             self.files.lock().ready.push(name);
         }
