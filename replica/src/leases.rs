@@ -13,6 +13,10 @@ use std::collections::HashSet;
 /// while it is applied, for less than a millisecond. The keys of one lease cannot be split.
 const ENTRY_COST: usize = 256;
 
+/// Owners whose leases one entry may revoke. A member may have to load the index of each one's
+/// tenant.
+const ENTRY_OWNERS: usize = 8;
+
 /// The owners whose leases the leader of one term must revoke or checkpoint. It serves tenants in
 /// turn, and the owners in each.
 #[derive(Default)]
@@ -65,11 +69,15 @@ impl Expiry {
     /// The commands of the next entry. There are none if all examined leases were renewed.
     pub fn next_entry(&mut self, tenants: &Tenants, now: Millis) -> Vec<(TenantId, Command)> {
         let mut commands = Vec::new();
-        let mut cost_left = ENTRY_COST;
+        let (mut cost_left, mut owners_left) = (ENTRY_COST, ENTRY_OWNERS);
         while cost_left > 0
+            && owners_left > 0
             && let Some((flow, (id, owner))) = self.queue.pop()
         {
             let tenant = tenants.get(id);
+            let is_unloaded = tenant
+                .as_ref()
+                .is_some_and(|tenant| !tenant.is_index_loaded());
             let due =
                 tenant.map(|tenant| tenant.take_due_leases(owner, expiry_time(now), cost_left));
             let due = due.unwrap_or_default();
@@ -81,6 +89,9 @@ impl Expiry {
                 self.queued.remove(&(id, owner));
             }
             self.queue.charge(flow, cost as u64);
+            if !due.expired.is_empty() {
+                owners_left = if is_unloaded { 0 } else { owners_left - 1 };
+            }
             let expired = due.expired.into_iter();
             commands.extend(expired.map(|lease| (id, Command::LeaseRevoke { id: lease })));
             if !due.checkpoints.is_empty() {
