@@ -61,6 +61,7 @@ macro_rules! resources {
 // have in this way.
 resources! {
     Requests "requests" "bytes of unfinished requests" Memory 1 2;
+    Unread "unread_requests" "bytes of unread requests on streams" Memory 1 1;
     Responses "responses" "bytes of unsent responses" Memory 1 2;
     LongReads "long_reads" "bytes for long reads" Memory 1 5;
     ManyRows "many_rows" "bytes for writes that return many keys" Memory 1 1;

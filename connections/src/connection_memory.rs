@@ -6,6 +6,7 @@
 //! client that stops reading for too long is disconnected. Other connections are not affected.
 
 use crate::long_answers::Share;
+use crate::unread::UnreadBytes;
 use bytes::Bytes;
 use holdfast_accounts::{Account, OverShare, Resource, SteppedCharge};
 use parking_lot::Mutex;
@@ -66,6 +67,7 @@ struct Charges {
 /// Memory accounting of one connection.
 pub struct ConnectionMemory {
     charges: Mutex<Charges>,
+    unread: Arc<UnreadBytes>,
     unsent: AtomicUsize,
     long: AtomicUsize,
     /// Bytes that the client has read so far.
@@ -103,6 +105,7 @@ impl ConnectionMemory {
     pub fn new(account: Arc<Account>) -> Arc<ConnectionMemory> {
         let charge = |resource| SteppedCharge::new(&account, resource, INCLUDED_BYTES as u64);
         Arc::new(ConnectionMemory {
+            unread: UnreadBytes::new(&account),
             charges: Mutex::new(Charges {
                 inbound: 0,
                 requests: charge(Resource::Requests),
@@ -132,6 +135,7 @@ impl ConnectionMemory {
         charges.requests.move_to(account);
         charges.responses.move_to(account);
         charges.account = account.clone();
+        self.unread.move_to(account);
     }
 
     /// Counts request units.
@@ -273,6 +277,9 @@ impl ConnectionMemory {
     /// Counts bytes that the client has sent.
     pub(crate) fn received(&self, bytes: usize) {
         self.received.fetch_add(bytes as u64, Ordering::Relaxed);
+        if !self.unread.received(bytes) {
+            self.close();
+        }
     }
 
     /// Bytes that the client has sent so far.
@@ -432,6 +439,10 @@ impl CountedRequest {
             memory,
             bytes: AtomicUsize::new(0),
         }
+    }
+
+    pub(crate) fn unread(&self) -> &Arc<UnreadBytes> {
+        &self.memory.unread
     }
 
     /// Another count on the same connection.

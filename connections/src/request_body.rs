@@ -2,6 +2,7 @@
 
 use crate::connection_memory::CountedRequest;
 use crate::framing::{Messages, Unfinished};
+use crate::unread::UnreadStream;
 use bytes::{Buf, Bytes};
 use futures::Stream;
 use http_body::{Body, Frame, SizeHint};
@@ -180,8 +181,8 @@ pub struct CountedBody<B = Incoming> {
     peeked: Option<Frame<Bytes>>,
     inbound: Arc<CountedRequest>,
     messages: Messages,
-    /// Whether the request is a stream of messages, each complete before the next begins.
-    streams: bool,
+    /// Set if the request is a stream of messages, each complete before the next begins.
+    stream: Option<Box<UnreadStream>>,
     /// Whether an incomplete request or message is pending.
     is_begun: bool,
     complete_max: Duration,
@@ -202,9 +203,9 @@ impl<B> CountedBody<B> {
         CountedBody {
             body,
             peeked: None,
+            stream: streams.then(|| Box::new(UnreadStream::new(inbound.unread().clone()))),
             inbound,
             messages: Messages::new(max_bytes),
-            streams,
             is_begun: !streams,
             complete_max: COMPLETE_MAX,
             deadline: None,
@@ -213,11 +214,12 @@ impl<B> CountedBody<B> {
 
     /// Counts received bytes.
     fn count(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        self.inbound.unread().read(bytes.len());
         let unfinished = self.messages.follow(bytes);
         let unfinished =
             unfinished.map_err(|error| Status::resource_exhausted(error.to_string()))?;
         let counted = match unfinished {
-            _ if !self.streams => bytes.len(),
+            _ if self.stream.is_none() => bytes.len(),
             Unfinished::Same(counted) => counted,
             Unfinished::Other(counted) => {
                 self.inbound.reset();
@@ -261,7 +263,12 @@ where
         if let Some(frame) = this.peeked.take() {
             return Poll::Ready(Some(Ok(frame)));
         }
-        let frame = match Pin::new(&mut this.body).poll_frame(context) {
+        let body = Pin::new(&mut this.body);
+        let polled = match &this.stream {
+            Some(stream) => stream.poll(context, |context| body.poll_frame(context)),
+            None => body.poll_frame(context),
+        };
+        let frame = match polled {
             Poll::Ready(Some(Ok(frame))) => frame,
             Poll::Ready(Some(Err(error))) => {
                 return Poll::Ready(Some(Err(Status::from_error(error.into()))));
