@@ -13,16 +13,22 @@ pub enum Pool {
     Hashes,
     /// Concurrent snapshots for clients.
     Snapshots,
+    /// Concurrent calls to the leader for clients of a follower.
+    LeaderCalls,
+    /// Concurrent renewals for which the permission on many keys is checked.
+    LeaseChecks,
 }
 
 impl Pool {
     /// All pools, in the order of their numbers.
-    pub const ALL: [Pool; 5] = [
+    pub const ALL: [Pool; 7] = [
         Pool::Memory,
         Pool::Connections,
         Pool::ReadThreads,
         Pool::Hashes,
         Pool::Snapshots,
+        Pool::LeaderCalls,
+        Pool::LeaseChecks,
     ];
 }
 
@@ -77,6 +83,8 @@ resources! {
     ReadThreads "read_threads" "threads for long reads" ReadThreads 1 8;
     Hashes "hashes" "hash computations" Hashes 1 8;
     Snapshots "snapshots" "snapshots" Snapshots 1 8;
+    LeaderCalls "leader_calls" "calls to the leader" LeaderCalls 1 2;
+    LeaseChecks "lease_checks" "renewals of leases with many keys" LeaseChecks 1 8;
 }
 
 impl Resource {

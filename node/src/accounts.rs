@@ -29,6 +29,10 @@ const THROTTLED_AGAIN_REVIEWS: u32 = 300;
 const SNAPSHOTS: u64 = 4;
 /// Concurrent hash computations. One user gets one.
 const HASHES: u64 = 3;
+/// Concurrent calls to the leader. A connection between members has 256 streams.
+const LEADER_CALLS: u64 = 224;
+/// Concurrent renewals that check many keys. One user gets one.
+const LEASE_CHECKS: u64 = 3;
 
 /// The number of long reads at a time. One user gets about one for each worker.
 fn read_threads(workers: usize) -> u64 {
@@ -143,6 +147,8 @@ impl Accounts {
             Pool::ReadThreads => read_threads(workers),
             Pool::Hashes => HASHES,
             Pool::Snapshots => SNAPSHOTS,
+            Pool::LeaderCalls => LEADER_CALLS,
+            Pool::LeaseChecks => LEASE_CHECKS,
         };
         let started = Instant::now();
         Accounts {

@@ -134,7 +134,7 @@ impl Worker {
         let _charge = charge
             .transpose()
             .map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
-        let cost = units::of_write(command.payload_bytes() + kept, tenant.cost_of(command));
+        let cost = units::of_write(command.payload_bytes() + kept, tenant.cost_for(caller, command));
         account.spend(cost);
         let window = &self.node.log_window;
         let place = match window.try_enter(account.flow(), cost, begun) {

@@ -90,5 +90,6 @@ pub(super) const HTTP_FRAME: u32 = 2 << 20;
 pub(super) const HEADER_LIST_BYTES: u32 = 16 << 10;
 /// Maximum concurrent streams per connection: one for messages, and calls.
 pub(super) const STREAMS_MAX: u32 = 256;
-/// Maximum reset streams that are not processed yet (rapid reset, CVE-2023-44487).
-pub(super) const PENDING_RESETS: usize = 32;
+/// Maximum reset streams that are not processed yet (rapid reset, CVE-2023-44487). All calls of a
+/// member may time out at once.
+pub(super) const PENDING_RESETS: usize = STREAMS_MAX as usize;

@@ -58,6 +58,40 @@ impl Tenant {
         self.may_use(&self.leases.lock(), access, caller, id, usage)
     }
 
+    /// How many attached keys may be visited to decide whether a caller can renew or use leases.
+    /// Stops after the lease with which they exceed `keys_max`. Returns the numbers of leases and
+    /// of keys.
+    pub fn checked_lease_keys(&self, caller: &Caller, ids: &[i64], keys_max: u64) -> (usize, u64) {
+        let auth = self.auth().clone();
+        let Some(access) = auth
+            .stream_access(caller)
+            .ok()
+            .filter(|access| !access.is_admin())
+        else {
+            return (ids.len(), 0);
+        };
+        let owner = caller.owner().filter(|_| self.has_owned_leases());
+        let leases = self.leases.lock();
+        let mut checked = 0;
+        for (count, &id) in (1..).zip(ids) {
+            let mut keys = leases.keys(id);
+            // The same shortcuts as in `may_use` and `covers`.
+            if let (Some(first), Some(last)) = (keys.next(), keys.next_back())
+                && !owns(&leases, owner.as_deref(), id)
+                && !access.allows(Verb::Write, &through(first, last))
+                && [first, last]
+                    .iter()
+                    .all(|key| access.allows(Verb::Write, &point(key)))
+            {
+                checked += leases.key_count(id) as u64;
+            }
+            if checked > keys_max {
+                return (count, checked);
+            }
+        }
+        (ids.len(), checked)
+    }
+
     fn may_use(
         &self,
         leases: &LeaseTable,
@@ -189,7 +223,6 @@ fn covers<'k>(
     verb: Verb,
     mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
 ) -> bool {
-    let point = |key: &[u8]| KeyRange::Point(Bytes::copy_from_slice(key));
     let Some(first) = keys.next() else {
         return true;
     };
@@ -215,6 +248,10 @@ fn covers<'k>(
             return false;
         }
     }
+}
+
+fn point(key: &[u8]) -> KeyRange {
+    KeyRange::Point(Bytes::copy_from_slice(key))
 }
 
 /// The range from `first` through `last`.

@@ -3,7 +3,7 @@
 use super::work::Work;
 use super::{Connection, off_runtime};
 use holdfast_accounts::{Account, Charge, OverRate, Resource};
-use holdfast_auth::Caller;
+use holdfast_auth::{Authorized, Caller};
 use holdfast_authn::{How, Identified};
 use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
 use holdfast_tenant::{Command, give_way};
@@ -111,11 +111,15 @@ impl Connection {
 
     /// Delays a command that is so long that all other writes notice it, if the account's previous
     /// one was recent. This applies where the size of commands is limited for the same reason.
-    pub(super) async fn pace(&self, account: &Account, command: &Command) -> Result<(), Status> {
+    pub(super) async fn pace(
+        &self,
+        account: &Account,
+        command: &Authorized<Command>,
+    ) -> Result<(), Status> {
         if self.node().settings().max_deleted_keys.is_none() {
             return Ok(());
         }
-        let keys = self.tenant.cost_of(command);
+        let keys = self.tenant.cost_for(command.caller(), command.request());
         if keys <= UNPACED_KEYS_MAX || !self.node().log_window.is_shared() {
             return Ok(());
         }

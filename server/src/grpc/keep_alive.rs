@@ -1,17 +1,17 @@
 //! Lease keep-alives: a stream of renewals, which the leader executes.
 
-use super::lease::{ASK_AGAIN, leader_of, not_leader};
+use super::lease::{ASK_AGAIN, leader_of};
 use super::{Connection, StreamEnd, StreamGuard};
 use futures::{FutureExt, StreamExt};
-use holdfast_accounts::units;
+use holdfast_accounts::{Resource, units};
 use holdfast_api::status;
 use holdfast_auth::{Caller, Denied};
 use holdfast_authn::Identified;
 use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
-use holdfast_node::errors;
 use holdfast_node::lease_renewal::renew_leases;
+use holdfast_node::{Node, errors};
 use holdfast_peer::KeepAlive;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tenant::caller_bytes;
@@ -27,6 +27,11 @@ const RENEWED_TOGETHER: usize = 1_000;
 
 /// Requests that are decoded before other tasks run.
 const DECODED_AT_ONCE: usize = 250;
+
+/// Attached keys whose permissions one batch may check without waiting: some 50 µs.
+const CHECKED_KEYS_MAX: u64 = 512;
+/// The wait before a batch that checks more: about twenty times as long as the checks.
+const GAP_MICROS_PER_KEY: u64 = 2;
 
 type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 
@@ -191,7 +196,7 @@ impl Connection {
     ) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
         // A renewed lease existed at this revision, even if it is revoked meanwhile.
         let before = self.header();
-        let ttls = self.renew(caller, ids).await?;
+        let ttls = self.renew_in_parts(caller, ids).await?;
         let after = self.header();
         let metrics = &self.node().metrics;
         let answers = ids.iter().zip(ttls).map(|(id, ttl)| {
@@ -208,6 +213,27 @@ impl Connection {
         metrics.messages_received(Rpc::LeaseKeepAlive, answers.len() as u64);
         metrics.messages_sent(Rpc::LeaseKeepAlive, answers.len() as u64);
         Ok(answers)
+    }
+
+    /// The leader checks permissions on a thread that raft needs. So renewals that check many keys
+    /// are split, and spaced.
+    async fn renew_in_parts(&self, caller: &Caller, mut ids: &[i64]) -> Result<Vec<i64>, Status> {
+        let mut ttls = Vec::with_capacity(ids.len());
+        while !ids.is_empty() {
+            let (count, keys) = self
+                .tenant
+                .checked_lease_keys(caller, ids, CHECKED_KEYS_MAX);
+            let (part, rest) = ids.split_at(count);
+            ids = rest;
+            if keys > CHECKED_KEYS_MAX {
+                self.memory.spend(keys);
+                let end = Instant::now() + self.node().request_timeout();
+                let _turn = self.take_until(Resource::LeaseChecks, end).await?;
+                tokio::time::sleep(Duration::from_micros(keys * GAP_MICROS_PER_KEY)).await;
+            }
+            ttls.extend(self.renew(caller, part).await?);
+        }
+        Ok(ttls)
     }
 
     /// Renews leases at the leader, within one request timeout.
@@ -228,11 +254,10 @@ impl Connection {
                     caller: caller_bytes(caller).into(),
                     leases: ids.to_vec(),
                 };
-                let answer = node.cluster.net.keep_alive(leader, request, left());
-                tokio::select! {
-                    answer = answer => answer.map_err(|error| self.not_asked(error)),
-                    () = node.another_leads(leader) => Err(not_leader()),
-                }
+                let call = move |node: Arc<Node>, left| async move {
+                    node.cluster.net.keep_alive(leader, request, left).await
+                };
+                self.ask_leader(leader, end, call).await
             };
             match renewed {
                 // Renewals are idempotent, so retry with the next leader.

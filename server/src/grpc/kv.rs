@@ -83,6 +83,7 @@ impl Connection {
             // Authorize first: an unauthorized client must not learn about the quota or raise its
             // alarm.
             let command = call.authorize(Command::Put(put)).await?;
+            self.pace(call.account(), &command).await?;
             let space = self.reserve_space(&call, &command, cost).await?;
             valid.map_err(refuse)?;
             let reserved = self.check_limits(command.request(), Some(space))?;
@@ -107,7 +108,7 @@ impl Connection {
         call.run(async {
             let delete = from_wire::delete(wire).map_err(refuse)?;
             let command = call.authorize(Command::DeleteRange(delete)).await?;
-            self.pace(call.account(), command.request()).await?;
+            self.pace(call.account(), &command).await?;
             let reserved = self.check_limits(command.request(), None)?;
             let committed = self.commit_rows(&call, command, reserved).await?;
             let (Answer::Delete(answer), share) = committed else {
@@ -165,7 +166,7 @@ impl Connection {
             }
             let cost = txn_cost(&txn);
             let command = call.authorize(Command::Txn(txn)).await?;
-            self.pace(call.account(), command.request()).await?;
+            self.pace(call.account(), &command).await?;
             let space = match needs_space {
                 true => Some(self.reserve_space(&call, &command, cost).await?),
                 false => None,
@@ -174,6 +175,8 @@ impl Connection {
             if let Command::Txn(txn) = command.request() {
                 let tenants = &self.node().tenants;
                 let checked = tenants.check_admitted_reads(&self.tenant, txn);
+                checked.map_err(refuse)?;
+                let checked = self.tenant.check_lease_cost(command.caller(), command.request());
                 checked.map_err(refuse)?;
             }
             let reserved = self.check_limits(command.request(), space)?;

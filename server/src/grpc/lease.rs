@@ -4,7 +4,7 @@ use super::keep_alive::KeepAlives;
 use super::kv::{refuse, unexpected};
 use super::work::Work;
 use super::{AnswerStream, Connection};
-use holdfast_accounts::Resource;
+use holdfast_accounts::{Charge, Resource};
 use holdfast_api::status;
 use holdfast_auth::{Access, Caller, Denied, KeyRange, RequiredAccess, Verb};
 use holdfast_connections::answer_body::Reply;
@@ -88,7 +88,7 @@ impl Connection {
             call.entry().concerns(|| self.keys_of(wire.id));
             let command = Command::LeaseRevoke { id: wire.id };
             let command = call.authorize(command).await?;
-            self.pace(call.account(), command.request()).await?;
+            self.pace(call.account(), &command).await?;
             match self.commit(&call, command).await? {
                 Answer::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
                     header: Some(self.header_at(revision)),
@@ -307,12 +307,11 @@ impl Connection {
                     caller: caller_bytes(caller).into(),
                     lease: id,
                 };
-                let limit = node.request_timeout();
-                let answer = node.cluster.net.time_to_live(leader, request, limit);
-                tokio::select! {
-                    answer = answer => answer.map_err(|error| self.not_asked(error)),
-                    () = node.another_leads(leader) => Err(not_leader()),
-                }
+                let end = Instant::now() + node.request_timeout();
+                let call = move |node: Arc<Node>, left| async move {
+                    node.cluster.net.time_to_live(leader, request, left).await
+                };
+                self.ask_leader(leader, end, call).await
             };
             match answer {
                 Err(status)
@@ -326,8 +325,45 @@ impl Connection {
         }
     }
 
+    /// Waits for one of a resource, at most until `end`.
+    pub(super) async fn take_until(
+        &self,
+        resource: Resource,
+        end: Instant,
+    ) -> Result<Charge, Status> {
+        let account = self.memory.account();
+        let taken = tokio::time::timeout_at(end.into(), account.take(resource, 1)).await;
+        taken.map_err(|_| errors::timed_out(self.node().timeout_cause()))
+    }
+
+    /// Calls the leader, within the account's share of such calls. `call` gets the time that is
+    /// left.
+    pub(super) async fn ask_leader<T: Send + 'static, F>(
+        &self,
+        leader: u64,
+        end: Instant,
+        call: impl FnOnce(Arc<Node>, Duration) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, CallError>> + Send + 'static,
+    {
+        let charge = self.take_until(Resource::LeaderCalls, end).await?;
+        let node = self.worker.node.clone();
+        let answer = call(node.clone(), end.saturating_duration_since(Instant::now()));
+        // A client must not be able to cancel it: many resets close the connection between members.
+        let asked = tokio::spawn(async move {
+            let _charge = charge;
+            tokio::select! {
+                answer = answer => Some(answer),
+                () = node.another_leads(leader) => None,
+            }
+        });
+        let answer = asked.await.ok().flatten().ok_or_else(not_leader)?;
+        answer.map_err(|error| self.not_asked(error))
+    }
+
     /// Converts the error of a request to the leader.
-    pub(super) fn not_asked(&self, error: CallError) -> Status {
+    fn not_asked(&self, error: CallError) -> Status {
         match error {
             // For lease requests, the leader uses this code only for `not leader`.
             CallError::Answered(status) if status.code() == Code::FailedPrecondition => {

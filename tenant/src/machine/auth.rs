@@ -85,7 +85,7 @@ fn may_attach_all(
         .try_for_each(|lease| may_attach(tenant, access, caller, lease))
 }
 
-fn collect_leases(txn: &Txn, leases: &mut HashSet<i64>) {
+pub(super) fn collect_leases(txn: &Txn, leases: &mut HashSet<i64>) {
     for op in txn.arms() {
         match op {
             Op::Put(put) if put.lease != 0 => drop(leases.insert(put.lease)),

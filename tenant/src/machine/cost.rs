@@ -5,6 +5,7 @@
 
 use super::Machine;
 use super::applied_reads::check_applied_reads;
+use super::auth::collect_leases;
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::lease_reservation::LeaseReservation;
@@ -12,17 +13,21 @@ use crate::read;
 use crate::request::{Compare, DeleteRange, Op, Operand, Order, Put, Range, Txn};
 use crate::state::Tenant;
 use bytes::Bytes;
-use holdfast_auth::KeyRange;
+use holdfast_auth::{Caller, KeyRange};
 use holdfast_storage::TenantId;
 use holdfast_storage::mvcc::View;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The cost of reading a row from the store. Changing a key in the index costs 1, some 0.5 µs.
 const ROW_COST: u64 = 5;
 
-/// The number of keys that can be visited at an old revision at a cost of 1. Such a visit takes some
-/// 0.1 µs, whether or not the key existed then.
+/// The number of keys that can be visited at an old revision at a cost of 1. Such a visit takes
+/// some 0.1 µs, whether or not the key existed then.
 const OLD_KEYS_PER_COST: u64 = 5;
+
+/// The number of a lease's keys whose permission can be checked at a cost of 1.
+const CHECKED_KEYS_PER_COST: u64 = 5;
 
 /// The cost of deleting a key and returning its value. Deleting it alone costs 1.
 pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
@@ -35,7 +40,10 @@ const READ_COST_MAX: u64 = 20_000 * ROW_COST;
 pub(crate) fn check_admitted_reads(view: View<'_>, txn: &Txn) -> Result<(), Refusal> {
     // Refuse here what would be refused when it is applied.
     check_applied_reads(view, txn)?;
-    let cost = of_reads(view, txn);
+    check_read_cost(of_reads(view, txn))
+}
+
+fn check_read_cost(cost: u64) -> Result<(), Refusal> {
     if cost > READ_COST_MAX {
         return Err(Refusal::TooManyReads {
             limit: READ_COST_MAX / ROW_COST,
@@ -158,8 +166,37 @@ impl Machine {
 }
 
 impl Tenant {
-    /// The same as [`Machine::cost`], for one command.
-    pub fn cost_of(&self, command: &Command) -> u64 {
+    /// The cost of a client's command, with that of checking its permissions.
+    pub fn cost_for(&self, caller: &Caller, command: &Command) -> u64 {
+        self.cost_of(command)
+            .saturating_add(self.cost_of_leases(caller, command))
+    }
+
+    /// Checks the work of deciding whether a command may attach keys to its leases.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyReads`].
+    pub fn check_lease_cost(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
+        check_read_cost(self.cost_of_leases(caller, command))
+    }
+
+    fn cost_of_leases(&self, caller: &Caller, command: &Command) -> u64 {
+        let leases = match command {
+            Command::Put(put) if put.lease != 0 => vec![put.lease],
+            Command::Txn(txn) => {
+                let mut leases = HashSet::new();
+                collect_leases(txn, &mut leases);
+                Vec::from_iter(leases)
+            }
+            _ => Vec::new(),
+        };
+        if leases.is_empty() {
+            return 0;
+        }
+        self.checked_lease_keys(caller, &leases, u64::MAX).1 / CHECKED_KEYS_PER_COST
+    }
+
+    fn cost_of(&self, command: &Command) -> u64 {
         match command {
             Command::DeleteRange(delete) => self
                 .index()

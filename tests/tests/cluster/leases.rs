@@ -296,3 +296,31 @@ async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
     let took = begun.elapsed();
     assert!(took < Duration::from_secs(9), "{took:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canceled_calls_on_a_follower_do_not_end_its_connection_to_the_leader() {
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let client = cluster.raw(follower);
+    client.grant(grant(600, 1)).await.unwrap();
+    assert_eq!(client.keep_alive(1).await.unwrap(), 600);
+    let log = cluster.member(follower).log().clone();
+    let mark = log.len();
+
+    // The leader finds all calls, and their resets, at once.
+    cluster.pause(leader);
+    for _ in 0..4 {
+        let hostile = cluster.raw(follower);
+        let call = async |_| {
+            let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
+            tokio::time::timeout(Duration::from_millis(50), hostile.time_to_live(request)).await
+        };
+        futures::future::join_all((0..100).map(call)).await;
+    }
+    cluster.resume(leader);
+
+    assert_eq!(client.keep_alive(1).await.unwrap(), 600);
+    client.put(put_leased("k", "v", 1)).await.unwrap();
+    let lost = log.wait_after(mark, "lost the stream to a member", Duration::ZERO);
+    assert_eq!(lost, None);
+}

@@ -3,12 +3,14 @@
 use super::{Owner, create, look, tenants};
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
-use holdfast_proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest};
+use holdfast_proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest,
+};
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
-    wire::{del, get, put},
+    wire::{IntoOp, always, del, get, put, put_leased},
 };
 use tonic::{Code, Status};
 
@@ -205,4 +207,59 @@ async fn revisions_that_only_together_exceed_the_budget_are_delivered() {
         ..watch_prefix("k")
     };
     RawWatch::on(&root, all).await.0.events(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_wait_on_a_stream_are_charged_to_their_user() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let a = create(&admin, "a").await;
+    let root = a.raw(&server, "root").await;
+    let mut alice = user(&server, &a, &root, "alice").await;
+    // The server stops reading, because nobody reads its responses.
+    let renewals = futures::stream::repeat(LeaseKeepAliveRequest { id: i64::MAX });
+    let unread = alice.lease.lease_keep_alive(renewals).await.unwrap();
+    let memory_bytes = async || {
+        let all = top(&admin).await.unwrap().accounts;
+        all.iter().map(|row| row.memory_bytes).sum::<u64>()
+    };
+    let is_charged = async || (memory_bytes().await > 1_500_000).then_some(());
+    eventually(3 * PATIENCE, "the charge", is_charged).await;
+
+    drop((unread, alice));
+    let is_free = async || (memory_bytes().await == 0).then_some(());
+    eventually(PATIENCE, "the release of all memory", is_free).await;
+}
+
+#[tokio::test]
+async fn checks_of_the_keys_of_other_users_leases_are_charged() {
+    const KEYS: usize = 2_000;
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let a = create(&admin, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    // No single permission covers the keys of the lease, so each key must be checked.
+    root.role_grant("alice", (Readwrite, "a", "b"))
+        .await
+        .unwrap();
+    root.grant(LeaseGrantRequest { id: 1, ttl: 600 })
+        .await
+        .unwrap();
+    root.put(put_leased("a", "", 1)).await.unwrap();
+    for first in (0..KEYS).step_by(100) {
+        let puts = (first..first + 100).map(|n| put_leased(&format!("k{n}"), "", 1).op());
+        root.txn(always(puts.collect())).await.unwrap();
+    }
+    let units = async || look(&admin, "a").await.unwrap().usage.unwrap().units as usize;
+
+    let before = units().await;
+    assert_eq!(alice.keep_alive(1).await.unwrap(), 600);
+    let renewed = units().await;
+    assert!(renewed - before >= KEYS, "{before} {renewed}");
+    alice.put(put_leased("k", "", 1)).await.unwrap();
+    let attached = units().await;
+    assert!(attached - renewed >= KEYS / 2, "{renewed} {attached}");
 }
