@@ -141,6 +141,8 @@ pub struct Account {
     counters: Counters,
     /// When its CPU time so far is that of a modest account: see [`Account::worked`].
     pub(crate) rested_at: AtomicU64,
+    /// When its CPU time so far is that of a throttled account.
+    pub(crate) paced_until: AtomicU64,
     /// What it alone uses of its tenant's rate.
     of_tenant_rate: Rate,
 }
@@ -166,6 +168,7 @@ impl Account {
             name,
             counters: Counters::default(),
             rested_at: AtomicU64::new(0),
+            paced_until: AtomicU64::new(0),
             of_tenant_rate: Rate::default(),
         })
     }
@@ -233,8 +236,8 @@ impl Account {
         self.counters.throttled.fetch_add(1, Relaxed);
     }
 
-    /// Counts request units. Some cannot be refused, such as those of keep-alives. So what an account
-    /// uses beyond its own limit, or alone beyond its tenant's, is only its own debt.
+    /// Counts request units. Some cannot be refused, such as those of keep-alives. So what an
+    /// account uses beyond its own limit, or alone beyond its tenant's, is only its own debt.
     pub fn spend(&self, units: u64) {
         self.counters.units.fetch_add(units, Relaxed);
         let now = || self.tenant.ledger.now();

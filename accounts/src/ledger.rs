@@ -1,6 +1,7 @@
 //! The root of the account tree: who holds what, and how much each may hold.
 
 use crate::precedence::Precedences;
+use crate::throttle::Throttle;
 use crate::waiting::Waiting;
 use crate::{Account, Pool, Resource, Threshold, Weight};
 use parking_lot::Mutex;
@@ -71,6 +72,7 @@ pub struct Ledger {
     holdings: Holdings,
     pub(crate) pools: [Mutex<Waiting>; Pool::ALL.len()],
     pub(crate) precedences: Precedences,
+    pub(crate) throttle: Throttle,
     ids: AtomicU64,
     clock: Box<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -87,6 +89,7 @@ impl Ledger {
             holdings: Holdings::default(),
             pools: Default::default(),
             precedences: Precedences::default(),
+            throttle: Throttle::default(),
             ids: AtomicU64::new(1),
             clock: Box::new(clock),
         })

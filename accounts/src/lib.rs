@@ -14,6 +14,7 @@ mod rate;
 mod resource;
 mod stepped;
 mod threshold;
+mod throttle;
 pub mod units;
 mod waiting;
 

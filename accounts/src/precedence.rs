@@ -49,8 +49,12 @@ impl Drop for Precedence<'_> {
 }
 
 impl Ledger {
-    fn nanos(&self) -> u64 {
+    pub(crate) fn nanos(&self) -> u64 {
         self.now().as_nanos() as u64
+    }
+
+    pub(crate) fn has_busy(&self, now: u64) -> bool {
+        now < self.precedences.busy_until.load(Relaxed)
     }
 
     /// Whether a request had precedence within the last second. Long work should then yield the CPU
@@ -69,6 +73,12 @@ impl Account {
 
     /// Counts CPU time.
     pub fn worked(&self, time: Duration) {
+        self.demanded(time);
+        self.pace(time);
+    }
+
+    /// Counts time only for the decision whether the account is busy.
+    pub fn demanded(&self, time: Duration) {
         let (now, burst) = (self.ledger().nanos(), BURST_NANOS * BUSY_PARTS);
         let before = self.rested_at.load(Relaxed).max(now);
         let rest = (time.as_nanos() as u64).saturating_mul(BUSY_PARTS);
@@ -97,8 +107,8 @@ impl Account {
         self.rested_at.load(Relaxed) > now + BURST_NANOS * BUSY_PARTS
     }
 
-    /// Reserves a time for work that stops everybody, and after which the account has to leave `gap`
-    /// to the others. Returns the wait until then.
+    /// Reserves a time for work that stops everybody, and after which the account has to leave
+    /// `gap` to the others. Returns the wait until then.
     ///
     /// # Errors
     /// The wait, if it is longer than `wait_max`.
@@ -131,7 +141,7 @@ impl Account {
             return None;
         }
         let now = ledger.nanos();
-        if now >= all.busy_until.load(Relaxed) || self.is_busy_at(now) {
+        if !ledger.has_busy(now) || self.is_busy_at(now) {
             return None;
         }
         all.requests.fetch_add(1, Relaxed);

@@ -1,19 +1,20 @@
 //! Shares the time of one worker thread between accounts.
 //!
 //! Tokio runs tasks in the order in which they become ready, so a client with 10,000 requests gets
-//! 10,000 times the time of a client with one. Here, the tasks of a connection have a queue of their
-//! own. Connections take turns by their accounts, which are charged the time that was really used:
-//! for TLS, HTTP/2, decoding, short reads and encoding alike.
+//! 10,000 times the time of a client with one. Here, the tasks of a connection have a queue of
+//! their own. Connections take turns by their accounts, which are charged the time that was really
+//! used: for TLS, HTTP/2, decoding, short reads and encoding alike.
 
 use async_task::{Runnable, Task};
 use holdfast_accounts::{Account, FairQueue, Flow, Ledger, Pauses};
 use holdfast_threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use tokio::sync::Notify;
 
 /// How long tasks run before the worker looks for new requests and submits the commands so far.
 const ROUND: Duration = Duration::from_micros(150);
@@ -25,6 +26,16 @@ const LONE_POLLS_UNTIMED: u64 = 8;
 const SHARED_FOR: Duration = Duration::from_secs(1);
 /// Handshakes make an address busy this many times as fast: one client often has several.
 const HANDSHAKE_FACTOR: u32 = 8;
+/// An older handshake does not throttle its address any more, so that none times out for this
+/// reason.
+const HANDSHAKE_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// A connection with more tasks left after its turn has a backlog.
+const MODEST_TASKS: usize = 4;
+/// Each of them then counts as this much work.
+const BACKLOG_TIME: Duration = Duration::from_micros(500);
+/// How often throttled accounts are checked.
+const RESUME_INTERVAL: Duration = Duration::from_micros(500);
 
 thread_local! {
     static CURRENT_POLL: Cell<(u64, bool)> = const { Cell::new((0, false)) };
@@ -39,13 +50,47 @@ pub(crate) fn current_poll() -> (u64, bool) {
 #[derive(Default)]
 pub struct Scheduler {
     ready: Mutex<Ready>,
+    idle: Notify,
 }
 
 #[derive(Default)]
 struct Ready {
     connections: FairQueue<Tasks>,
+    /// The connections of throttled accounts, by [`Flow::user`]. They have work, too.
+    parked: BTreeMap<u64, (Arc<Account>, VecDeque<Tasks>)>,
     /// Set while the scheduler waits.
     waker: Option<Waker>,
+}
+
+impl Ready {
+    /// Queues one connection of each throttled account that may continue. Moving all of them back
+    /// and forth would take longer than their turns.
+    fn resume(&mut self) {
+        self.parked.retain(|_, (account, parked)| {
+            if account.delay().is_none()
+                && let Some(tasks) = parked.pop_back()
+            {
+                self.connections.push(account.flow(), tasks);
+            }
+            !parked.is_empty()
+        });
+    }
+
+    /// Gives the turn of `tasks` to the account's connection that has waited longest, if any may
+    /// run.
+    fn exchange(&mut self, account: Arc<Account>, tasks: Tasks) -> Option<Tasks> {
+        let (id, is_delayed) = (account.flow().user, account.delay().is_some());
+        if !is_delayed && !self.parked.contains_key(&id) {
+            return Some(tasks);
+        }
+        let (account, parked) = self.parked.entry(id).or_insert((account, VecDeque::new()));
+        parked.push_back(tasks);
+        if is_delayed {
+            account.count_throttled();
+            return None;
+        }
+        parked.pop_front()
+    }
 }
 
 /// What a scheduler keeps from round to round.
@@ -63,8 +108,8 @@ pub struct Tasks(Arc<Mutex<Queue>>);
 struct Queue {
     scheduler: Arc<Scheduler>,
     account: Arc<Account>,
-    /// The first account, until the connection is established.
-    handshake: Option<Arc<Account>>,
+    /// The first account and the time of arrival, until the connection is established.
+    handshake: Option<(Arc<Account>, Instant)>,
     ready: VecDeque<Runnable>,
     /// Whether the connection waits for its turn, or has it.
     is_scheduled: bool,
@@ -75,7 +120,7 @@ impl Scheduler {
     pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> Tasks {
         Tasks(Arc::new(Mutex::new(Queue {
             scheduler: self.clone(),
-            handshake: Some(account.clone()),
+            handshake: Some((account.clone(), Instant::now())),
             account,
             ready: VecDeque::new(),
             is_scheduled: false,
@@ -92,7 +137,16 @@ impl Scheduler {
         };
         let rounds = async {
             loop {
-                std::future::poll_fn(|context| self.round(&mut state, context.waker())).await;
+                let mut timer = None;
+                let round = |context: &mut Context<'_>| {
+                    let polled = self.round(&mut state, context.waker());
+                    if polled.is_ready() || self.ready.lock().parked.is_empty() {
+                        return polled;
+                    }
+                    let sleep = || Box::pin(tokio::time::sleep(RESUME_INTERVAL));
+                    timer.get_or_insert_with(sleep).as_mut().poll(context)
+                };
+                std::future::poll_fn(round).await;
                 tokio::task::yield_now().await;
             }
         };
@@ -100,19 +154,34 @@ impl Scheduler {
         tokio::task::coop::unconstrained(rounds).await
     }
 
+    /// Waits until no connection waits for a turn, except those of throttled accounts, or until
+    /// this thread has used `cpu_max`.
+    pub async fn catch_up(&self, cpu_max: Duration) {
+        let end = thread_time() + cpu_max;
+        loop {
+            let idle = self.idle.notified();
+            let left = end.saturating_sub(thread_time());
+            if left.is_zero()
+                || self.ready.lock().connections.is_empty()
+                || tokio::time::timeout(left, idle).await.is_ok()
+            {
+                return;
+            }
+        }
+    }
+
     /// Runs tasks until the round is over, or none is ready.
     fn round(&self, state: &mut Rounds, waker: &Waker) -> Poll<()> {
         let is_contended = state.ledger.is_contended();
-        let cpu_begun = is_contended.then(thread_time);
         let begun = Instant::now();
+        let cpu_begun = (is_contended || begun < state.shared_until).then(thread_time);
         let mut now = begun;
+        self.ready.lock().resume();
+        let is_throttled = state.ledger.throttled_cpus().is_some();
         loop {
-            let mut ready = self.ready.lock();
-            let Some((flow, tasks)) = ready.connections.pop() else {
-                ready.waker = Some(waker.clone());
+            let Some((flow, tasks)) = self.next(is_throttled, waker) else {
                 return Poll::Pending;
             };
-            drop(ready);
             let handshake = tasks.0.lock().handshake.clone();
             if handshake.is_none()
                 && state
@@ -143,7 +212,10 @@ impl Scheduler {
                 _ => now - turn,
             };
             match handshake {
-                Some(source) => source.worked(time * HANDSHAKE_FACTOR),
+                Some((source, since)) if now - since > HANDSHAKE_DELAY_MAX => {
+                    source.demanded(time * HANDSHAKE_FACTOR)
+                }
+                Some((source, _)) => source.worked(time * HANDSHAKE_FACTOR),
                 None => tasks.0.lock().account.worked(time),
             }
             self.end_turn(&tasks, flow, time);
@@ -156,11 +228,42 @@ impl Scheduler {
         }
     }
 
+    /// The connection whose turn it is. Without one, `waker` is woken when there is new work.
+    fn next(&self, is_throttled: bool, waker: &Waker) -> Option<(Flow, Tasks)> {
+        loop {
+            let mut ready = self.ready.lock();
+            if ready.connections.is_empty() {
+                ready.resume();
+            }
+            let Some((flow, tasks)) = ready.connections.pop() else {
+                ready.waker = Some(waker.clone());
+                drop(ready);
+                self.idle.notify_waiters();
+                return None;
+            };
+            if !is_throttled && ready.parked.is_empty() {
+                return Some((flow, tasks));
+            }
+            // A connection is always locked first.
+            drop(ready);
+            let account = tasks.0.lock().account.clone();
+            if let Some(tasks) = self.ready.lock().exchange(account, tasks) {
+                return Some((flow, tasks));
+            }
+        }
+    }
+
     /// Charges `flow`, for which the connection got its turn. It may have another account by now.
     fn end_turn(&self, tasks: &Tasks, flow: Flow, time: Duration) {
         let mut queue = tasks.0.lock();
         let mut ready = self.ready.lock();
         ready.connections.charge(flow, time.as_nanos() as u64);
+        // With a backlog, an account is not modest, however small its share is.
+        if queue.ready.len() > MODEST_TASKS {
+            queue
+                .account
+                .demanded(BACKLOG_TIME * queue.ready.len() as u32);
+        }
         queue.is_scheduled = !queue.ready.is_empty();
         if queue.is_scheduled {
             ready.connections.push(queue.account.flow(), tasks.clone());
@@ -169,8 +272,10 @@ impl Scheduler {
 
     /// Drops the tasks that are ready, after the runtime has ended. That wakes and ends the others.
     pub fn clear(&self) {
-        let next = || self.ready.lock().connections.pop();
-        while let Some((_, tasks)) = next() {
+        let parked = std::mem::take(&mut self.ready.lock().parked);
+        let parked = parked.into_values().flat_map(|(_, parked)| parked);
+        let next = || Some(self.ready.lock().connections.pop()?.1);
+        for tasks in parked.chain(std::iter::from_fn(next)) {
             while let Some(task) = tasks.next() {
                 drop(task);
             }

@@ -2,7 +2,7 @@
 
 use holdfast_accounts::{Account, Class, Ledger, Pool, TenantAccount, Usage, Weight};
 use holdfast_auth::{Caller, UserId};
-use holdfast_config::Config;
+use holdfast_config::{Config, Profile};
 use holdfast_metrics::AccountGauges;
 use holdfast_storage::TenantId;
 use holdfast_tenant::{Tenant, TenantLimit, Tenants};
@@ -136,7 +136,7 @@ impl Entry {
 
 impl Accounts {
     /// Sizes the pools.
-    pub fn new(config: &Config, workers: usize) -> Accounts {
+    pub fn new(config: &Config, profile: Profile, workers: usize) -> Accounts {
         // With less, the largest request would not fit into any share.
         let least = (config.max_request_bytes as u64).saturating_mul(8);
         let memory_bytes = config.memory_budget_bytes.max(least);
@@ -151,8 +151,13 @@ impl Accounts {
             Pool::LeaseChecks => LEASE_CHECKS,
         };
         let started = Instant::now();
+        let ledger = Ledger::new(capacity, move || started.elapsed());
+        let target = config.for_profile(profile).latency_target;
+        if !target.is_zero() {
+            ledger.set_latency_target(target, workers);
+        }
         Accounts {
-            ledger: Ledger::new(capacity, move || started.elapsed()),
+            ledger,
             memory_bytes,
             groups: Mutex::default(),
             reviewed: Mutex::new((Default::default(), started)),
@@ -164,8 +169,8 @@ impl Accounts {
         self.find(Some(tenant), Class::User, name, caller)
     }
 
-    /// The account of a client that is no user, by the name in its certificate and its address. Many
-    /// clients may have the same certificate, and log in with passwords.
+    /// The account of a client that is no user, by the name in its certificate and its address.
+    /// Many clients may have the same certificate, and log in with passwords.
     pub fn of_client(
         &self,
         tenant: Option<&Tenant>,

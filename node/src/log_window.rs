@@ -15,15 +15,18 @@ use tokio::sync::oneshot;
 const LONE_UNITS: u64 = 64_000;
 /// The smallest window while several accounts write: about a millisecond of work.
 const SHARED_UNITS: u64 = 1_000;
-/// The window is this many times as large while no modest account writes: larger batches are cheaper.
+/// The window is this many times as large while no modest account writes: larger batches are
+/// cheaper.
 const BUSY_FACTOR: u64 = 4;
 /// How long a modest account is expected to write again.
 const MODEST_PERIOD: Duration = Duration::from_secs(1);
-/// How long the log counts as shared after two accounts have written, and how long the shortest
-/// time of a commit is remembered.
+/// How long the log counts as shared after two accounts have written, and how often the shortest
+/// time of a commit may double.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Units that an account may have on their way even if the window is full.
-const MODEST_UNITS: u64 = 50;
+/// The first commit counts as at most this long: it may have waited for an election.
+const FIRST_COMMIT_MAX: Duration = Duration::from_millis(8);
+/// Units that a modest account may have on their way even if the window is full.
+pub(crate) const MODEST_UNITS: u64 = 50;
 /// The same for all accounts together.
 const ALL_MODEST_UNITS: u64 = 1_000;
 
@@ -42,19 +45,24 @@ struct State {
     last_writer: Option<u64>,
     shared_until: Instant,
     modest_until: Instant,
+    /// How many members have such a window before the same log.
+    members: u64,
     /// The shortest commit of late, and when it ended.
-    fastest: (Duration, Instant),
+    fastest: Option<(Duration, Instant)>,
 }
 
 /// A command's part of the window, until this is dropped.
 pub struct Place {
     /// `None` if it was given back already.
     window: Option<Arc<LogWindow>>,
-    account: u64,
+    flow: Flow,
     units: u64,
     is_modest: bool,
-    /// Whether the time of its commit matters, because the log is shared.
+    /// Whether the time of its commit matters.
     is_timed: bool,
+    /// Whether it found the window empty. Other commits take longer the larger the window is, so
+    /// they must not make it grow.
+    is_alone: bool,
     since: Instant,
 }
 
@@ -68,7 +76,8 @@ impl State {
             } else {
                 BUSY_FACTOR
             };
-        let shared = (self.fastest.0.as_micros() as u64 / 2).clamp(least, LONE_UNITS);
+        let fastest = self.fastest.map_or(Duration::ZERO, |(time, _)| time);
+        let shared = (fastest.as_micros() as u64 / 2).clamp(least / self.members, LONE_UNITS);
         self.units
             >= if now < self.shared_until {
                 shared
@@ -98,14 +107,21 @@ impl LogWindow {
                 last_writer: None,
                 shared_until: now,
                 modest_until: now,
-                fastest: (Duration::ZERO, now),
+                members: 1,
+                fastest: None,
             }),
         })
     }
 
     /// Whether several accounts have written within the last seconds.
-    pub fn is_shared(&self) -> bool {
-        Instant::now() < self.state.lock().shared_until
+    pub fn is_shared(&self, now: Instant) -> bool {
+        now < self.state.lock().shared_until
+    }
+
+    /// Notes that several accounts write, perhaps through other members.
+    pub fn share(&self, now: Instant, members: usize) {
+        let mut state = self.state.lock();
+        (state.shared_until, state.members) = (now + PERIOD, members.max(1) as u64);
     }
 
     /// The units that an account has on their way or waiting.
@@ -121,10 +137,11 @@ impl LogWindow {
     fn place(self: &Arc<Self>, flow: Flow, units: u64, since: Instant) -> Place {
         Place {
             window: Some(self.clone()),
-            account: flow.user,
+            flow,
             units,
             is_modest: false,
             is_timed: true,
+            is_alone: false,
             since,
         }
     }
@@ -137,6 +154,7 @@ impl LogWindow {
         self: &Arc<Self>,
         flow: Flow,
         units: u64,
+        is_busy: bool,
         now: Instant,
     ) -> Result<Place, oneshot::Receiver<Place>> {
         let mut state = self.state.lock();
@@ -149,7 +167,7 @@ impl LogWindow {
         }
         let own = state.by_account.entry(flow.user).or_default();
         *own += units;
-        let is_modest = *own <= MODEST_UNITS;
+        let is_modest = *own <= MODEST_UNITS && !is_busy;
         if is_modest {
             state.modest_until = now + MODEST_PERIOD;
         }
@@ -161,7 +179,8 @@ impl LogWindow {
         }
         let mut place = self.place(flow, units, now);
         place.is_modest = is_full;
-        place.is_timed = now < state.shared_until;
+        place.is_alone = state.units == 0 && units <= MODEST_UNITS;
+        place.is_timed = place.is_alone;
         match place.is_modest {
             true => state.modest_units += units,
             false => state.units += units,
@@ -177,7 +196,7 @@ impl Drop for Place {
             return;
         };
         let mut state = window.state.lock();
-        state.forget(self.account, self.units);
+        state.forget(self.flow.user, self.units);
         match self.is_modest {
             true => state.modest_units -= self.units,
             false => state.units -= self.units,
@@ -205,13 +224,27 @@ impl Drop for Place {
 }
 
 impl Place {
-    /// Gives the place back after its command was applied.
-    pub fn applied(self) {
+    /// Raises the units of a place for which its command has waited.
+    pub fn grow(&mut self, units: u64) {
+        let more = units.saturating_sub(self.units);
+        if let Some(window) = self.window.as_ref().filter(|_| more > 0 && !self.is_modest) {
+            let mut state = window.state.lock();
+            self.units = units;
+            state.units += more;
+            *state.by_account.entry(self.flow.user).or_default() += more;
+            state.waiting.charge(self.flow, more);
+        }
+    }
+
+    /// Notes that its command was applied.
+    pub fn applied(&self) {
         if let Some(window) = self.window.as_ref().filter(|_| self.is_timed) {
             let now = Instant::now();
             let fastest = &mut window.state.lock().fastest;
-            if now - self.since < fastest.0 || now > fastest.1 + PERIOD {
-                *fastest = (now - self.since, now);
+            let took = now - self.since;
+            let (time, at) = fastest.get_or_insert((took.min(FIRST_COMMIT_MAX), now));
+            if took < *time || (self.is_alone && now > *at + PERIOD) {
+                (*time, *at) = (took.min(*time * 2), now);
             }
         }
     }
@@ -224,7 +257,8 @@ mod tests {
     #[test]
     fn accounts_take_turns_and_cancelled_commands_leave_nothing() {
         let window = LogWindow::new();
-        let enter = |user, units| window.try_enter(Flow::new(0, user), units, Instant::now());
+        let enter =
+            |user, units| window.try_enter(Flow::new(0, user), units, false, Instant::now());
         let first = enter(1, LONE_UNITS).ok().unwrap();
         let wait = |user| enter(user, SHARED_UNITS).err().unwrap();
         let mut backlog: Vec<_> = (0..100).map(|_| wait(1)).collect();

@@ -2,6 +2,7 @@
 
 use crate::clock::Clock;
 use crate::compaction::Compaction;
+use crate::log_window::LogWindow;
 use bytes::Bytes;
 use holdfast_metrics::Metrics;
 use holdfast_replica::Observer;
@@ -32,6 +33,10 @@ pub struct StateObserver {
     pub compaction: Arc<Compaction>,
     /// The last known value of [`holdfast_tenant::Tenants::compactions`].
     pub compactions: u64,
+    /// Is told when several clients write.
+    pub log_window: Arc<LogWindow>,
+    /// The last known value of [`Machine::writer_changes`].
+    pub writer_changes: u64,
     /// When the current entry or snapshot was started.
     pub begun: Instant,
 }
@@ -50,6 +55,10 @@ impl StateObserver {
         if have_tenants_changed {
             // One may have been removed, and its data with it.
             self.compaction.requested_for([]);
+        }
+        let writers = machine.writer_changes();
+        if std::mem::replace(&mut self.writer_changes, writers) != writers {
+            self.log_window.share(self.begun, tenants.members().len());
         }
         let members = tenants.members();
         self.member_changes.send_if_modified(|known| {

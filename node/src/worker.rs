@@ -1,17 +1,20 @@
 //! A worker's commands, which are batched before they are submitted to the raft group.
 
+use crate::log_window::{MODEST_UNITS, Place};
 use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
 use crate::{Node, request_timeout};
 use holdfast_accounts::{Account, Resource, units};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
+use holdfast_connections::scheduler::Scheduler;
 use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
 
 /// Limit in bytes for the commands that wait in a worker while the store lags. Clients that reset
 /// their streams at once do not wait, so only this limits their commands.
@@ -19,8 +22,12 @@ const GATHERED_BYTES_MAX: usize = 64 << 20;
 
 /// Commands of more units take longer in the log than on their worker, which measures its time.
 const LONG_COMMAND_UNITS: u64 = 100;
-/// A waiting command counts as this many microseconds for each unit of its account's backlog.
+/// Microseconds that each member spends for a unit of a write: in log, store and compactions.
+const WRITE_FACTOR: u64 = 3;
+/// A command counts as this many microseconds for each unit of its account's backlog.
 const BACKLOG_FACTOR: u64 = 10;
+/// The CPU time of a worker after which [`Worker::release_places`] no longer waits for it.
+const PLACE_KEPT_MAX: Duration = Duration::from_millis(12);
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 
@@ -38,6 +45,16 @@ pub struct Worker {
     gathered: Mutex<Gathered>,
     gathered_reads: Mutex<Vec<Ticket>>,
     flush: Notify,
+    used_places: Mutex<Vec<Place>>,
+    place_used: Notify,
+}
+
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 /// Commands waiting to be submitted to the raft group, in order of arrival.
@@ -110,58 +127,139 @@ impl Worker {
             gathered: Mutex::default(),
             gathered_reads: Mutex::default(),
             flush: Notify::new(),
+            used_places: Mutex::default(),
+            place_used: Notify::new(),
         }
     }
 
     /// Commits a client's command through the log, when it is its account's turn. `held` is a
-    /// resource that the response needs; it is kept until the command is applied, even if the handler
-    /// is cancelled.
+    /// resource that the response needs; it is kept until the command is applied, even if the
+    /// handler is cancelled.
     pub async fn propose<H: Send + 'static>(
-        &self,
-        tenant: &Tenant,
+        self: &Arc<Self>,
+        tenant: &Arc<Tenant>,
         account: &Arc<Account>,
         command: Authorized<Command>,
         held: H,
     ) -> Result<(Answer, H), ProposeError> {
         let begun = Instant::now();
+        let is_shared = self.node.log_window.is_shared(begun) || account.ledger().is_contended();
+        if !is_shared {
+            return self
+                .commit(tenant, account, &command, held, begun, false)
+                .await;
+        }
+
+        // A handler runs only in its account's turns. The window must not depend on them.
+        let (worker, tenant, account) = (self.clone(), tenant.clone(), account.clone());
+        let mut task = AbortOnDrop(tokio::spawn(async move {
+            // With a backlog, an account is not modest, however small its share is.
+            let backlog = worker.node.log_window.backlog(account.flow());
+            if backlog > MODEST_UNITS {
+                account.demanded(Duration::from_micros(
+                    backlog.saturating_mul(BACKLOG_FACTOR),
+                ));
+            }
+            worker
+                .commit(&tenant, &account, &command, held, begun, true)
+                .await
+        }));
+        (&mut task.0)
+            .await
+            .unwrap_or(Err(ProposeError::Failure(Failure::Stopped)))
+    }
+
+    async fn commit<H: Send + 'static>(
+        &self,
+        tenant: &Tenant,
+        account: &Arc<Account>,
+        command: &Authorized<Command>,
+        held: H,
+        begun: Instant,
+        is_shared: bool,
+    ) -> Result<(Answer, H), ProposeError> {
         let (caller, command) = (command.caller(), command.request());
         if !tenant.is_writable() {
             return Err(Refusal::from(TenantError::Suspended).into());
         }
-        let kept = self.node.tenants.kept_bytes(tenant, command);
-        // A put that keeps its value is short, but writes the whole value again.
-        let charge = (kept > 0).then(|| account.try_take(Resource::KeptValues, kept));
-        let _charge = charge
-            .transpose()
-            .map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
-        let cost = units::of_write(command.payload_bytes() + kept, tenant.cost_for(caller, command));
-        account.spend(cost);
-        let window = &self.node.log_window;
-        let place = match window.try_enter(account.flow(), cost, begun) {
+        let measure = || {
+            let kept = self.node.tenants.kept_bytes(tenant, command);
+            (
+                kept,
+                units::of_write(
+                    command.payload_bytes() + kept,
+                    tenant.cost_for(caller, command),
+                ),
+            )
+        };
+        let (mut kept, mut cost) = measure();
+
+        let is_busy = account.is_busy();
+        let mut is_observed = cost <= LONG_COMMAND_UNITS && !is_busy;
+        let place = match self
+            .node
+            .log_window
+            .try_enter(account.flow(), cost, is_busy, begun)
+        {
             Ok(place) => place,
             Err(turn) => {
-                // With a backlog, an account is not modest, however small its share is.
-                let backlog = window.backlog(account.flow());
-                account.worked(Duration::from_micros(
-                    backlog.saturating_mul(BACKLOG_FACTOR),
-                ));
-                let turn = tokio::time::timeout(request_timeout(&self.node.config), turn);
-                let place = Box::pin(turn).await.ok().and_then(Result::ok);
-                let place = place.ok_or(ProposeError::TimedOut);
-                self.node.count_failed(&place);
-                place?
+                let mut place = Box::pin(self.wait_for(turn)).await?;
+                // The account's earlier commands may have made this one more expensive.
+                (kept, cost) = measure();
+                place.grow(cost);
+                is_observed = false;
+                place
             }
         };
-        if cost > LONG_COMMAND_UNITS {
-            account.worked(Duration::from_micros(cost));
+        account.spend(cost);
+        if cost > LONG_COMMAND_UNITS || account.ledger().is_contended() {
+            let members = self.node.tenants.members().len() as u64;
+            account.worked(Duration::from_micros(
+                cost.saturating_mul(WRITE_FACTOR * members),
+            ));
         }
+        // A put that keeps its value is short, but writes the whole value again.
+        let charge = (kept > 0).then(|| account.try_take(Resource::KeptValues, kept));
+        let charge = charge
+            .transpose()
+            .map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
         let expected = self.submit(tenant, caller, command, kept, begun)?;
-        let (completion, (held, place)) = expected.with((held, place)).await;
+        let (completion, (held, place, _)) = expected.with((held, place, charge)).await;
         let result = applied(completion);
         self.node.count_failed(&result);
         let answer = result?;
         place.applied();
+        if is_shared && is_busy {
+            self.used_places.lock().push(place);
+            self.place_used.notify_one();
+        }
+        if is_observed {
+            account.ledger().observe_latency(begun.elapsed());
+        }
         Ok((answer, held))
+    }
+
+    async fn wait_for(&self, turn: oneshot::Receiver<Place>) -> Result<Place, ProposeError> {
+        let turn = tokio::time::timeout(request_timeout(&self.node.config), turn);
+        let place = turn
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(ProposeError::TimedOut);
+        self.node.count_failed(&place);
+        place
+    }
+
+    /// Releases the places of busy accounts when this worker has caught up. So the window also
+    /// fills if the workers are the bottleneck. With backlogs in two places, shares would not
+    /// follow the weights. Never returns.
+    pub async fn release_places(self: Arc<Self>, scheduler: Arc<Scheduler>) {
+        loop {
+            self.place_used.notified().await;
+            scheduler.catch_up(PLACE_KEPT_MAX).await;
+            let places = std::mem::take(&mut *self.used_places.lock());
+            drop(places);
+        }
     }
 
     /// Commits a command of the server itself: lease expiry, checkpoints, alarms and

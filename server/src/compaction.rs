@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 /// The cost of a batch that is full, of rows or of bytes. A pause follows this much work.
 const BATCH_COST: u64 = 1_000_000;
+/// Batches and pauses are divided into this many parts while modest accounts compete with busy
+/// ones.
+const CONTENDED_PARTS: u32 = 10;
 /// On a nearly full disk, space is reclaimed this often even if compactions never end.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -96,8 +99,13 @@ fn remove_requested(node: &Node) -> bool {
     let mut reclaimed_at = Instant::now();
     jobs.add_requested(node);
     while let Some((flow, mut job)) = jobs.queue.pop() {
+        let parts = if node.accounts.ledger.is_contended() {
+            CONTENDED_PARTS
+        } else {
+            1
+        };
         let batch = match job.garbage {
-            Garbage::Compacted(tenant) => remove_revisions(node, tenant, &mut job),
+            Garbage::Compacted(tenant) => remove_revisions(node, tenant, &mut job, parts),
             Garbage::Purged => remove_purged(node, &job),
         };
         job.batches += 1;
@@ -107,10 +115,14 @@ fn remove_requested(node: &Node) -> bool {
             jobs.queue.push(flow, job);
         }
         cost_since_pause += batch.cost;
-        if cost_since_pause >= BATCH_COST {
-            cost_since_pause = 0;
+        if cost_since_pause >= BATCH_COST / u64::from(parts) {
+            let share =
+                std::mem::take(&mut cost_since_pause).min(BATCH_COST) as f64 / BATCH_COST as f64;
             // Pause to let writes proceed, as long as etcd does.
-            if !node.compaction.pause(node.config.compaction_sleep_interval) {
+            if !node
+                .compaction
+                .pause(node.config.compaction_sleep_interval.mul_f64(share))
+            {
                 return false;
             }
         }
@@ -126,8 +138,8 @@ fn remove_requested(node: &Node) -> bool {
     true
 }
 
-/// Deletes a batch of one tenant's compacted revisions.
-fn remove_revisions(node: &Node, id: TenantId, job: &mut Job) -> Batch {
+/// Deletes a batch of one tenant's compacted revisions, or one of `parts` parts of it.
+fn remove_revisions(node: &Node, id: TenantId, job: &mut Job, parts: u32) -> Batch {
     let Some(tenant) = node.tenants.get(id) else {
         // The tenant was removed. Its requests must not wait forever.
         node.compaction.removed(id, i64::MAX);
@@ -139,10 +151,15 @@ fn remove_revisions(node: &Node, id: TenantId, job: &mut Job) -> Batch {
     let generation = node.status.installed();
     let mark = tenant.compacted();
     let most = node.config.compaction_batch_limit.max(1);
-    let pruned = holdfast_replica::prune(&node.tenants, &tenant, most, |rows, bytes| {
-        node.group
-            .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
-    });
+    let pruned = holdfast_replica::prune(
+        &node.tenants,
+        &tenant,
+        most.div_ceil(parts as usize),
+        |rows, bytes| {
+            node.group
+                .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
+        },
+    );
     job.rows += pruned.rows;
     if let Err(error) = pruned.unsized_rows {
         tracing::warn!(%error, "cannot read the size of compacted rows");

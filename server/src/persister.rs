@@ -3,8 +3,9 @@
 
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
+use holdfast_storage::backend::Writeback;
 use holdfast_threads::{Priority, lower_thread_priority};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,8 @@ const PERSIST_AT_BYTES: usize = 512 << 10;
 /// Interval while there are staged rows. Frequent small batches avoid long bursts of CPU use, which
 /// would delay requests.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
+/// See [`Writeback::is_active`].
+const WRITEBACK_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum interval between two batches.
 const PERSIST_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a leader with a full store tries to transfer leadership, since all members may be in
@@ -52,9 +55,15 @@ impl Persister {
     ) -> Result<(), CheckpointError> {
         lower_thread_priority(Priority::BehindRequests);
         let mut offered_at = None;
+        let mut writeback = Writeback::default();
         loop {
-            let stopped = self.wait(node, &checkpointer);
-            persist(node, &mut checkpointer)?;
+            let stopped = self.wait(node, &checkpointer, &mut writeback);
+            let bytes = persist(node, &mut checkpointer)?;
+            // Additional syncs cost throughput, so they are made only for the latency target.
+            match node.accounts.ledger.throttled_cpus() {
+                Some(_) => writeback.persisted(node.tenants.store(), bytes),
+                None => writeback = Writeback::default(),
+            }
             checkpoint(node, &mut checkpointer, stopped)?;
             report(node, &checkpointer);
             node.measure_disks();
@@ -67,7 +76,7 @@ impl Persister {
     }
 
     /// Waits for the next batch. Returns whether to stop.
-    fn wait(&self, node: &Node, checkpointer: &Checkpointer) -> bool {
+    fn wait(&self, node: &Node, checkpointer: &Checkpointer, writeback: &mut Writeback) -> bool {
         let mut stopped = self.stopped.lock();
         let staged_bytes = node.tenants.store().staged_bytes();
         if !*stopped && (checkpointer.full().is_some() || staged_bytes < PERSIST_AT_BYTES) {
@@ -76,19 +85,27 @@ impl Persister {
             } else {
                 PERSIST_INTERVAL
             };
-            self.wake.wait_for(&mut stopped, interval);
+            let end = Instant::now() + interval;
+            while !*stopped && writeback.is_active() && Instant::now() < end {
+                self.wake.wait_for(&mut stopped, WRITEBACK_INTERVAL);
+                MutexGuard::unlocked(&mut stopped, || writeback.sync_tables(node.tenants.store()));
+            }
+            if !*stopped {
+                self.wake.wait_until(&mut stopped, end);
+            }
         }
         *stopped
     }
 }
 
-fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<(), CheckpointError> {
+/// Returns the bytes that were moved.
+fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<usize, CheckpointError> {
     let begun = Instant::now();
     let moved = checkpointer.persist(node.tenants.store(), &node.disks, node.clock.now())?;
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
         node.metrics.persisted(begun.elapsed());
     }
-    Ok(())
+    Ok(moved.map_or(0, |moved| moved.bytes))
 }
 
 fn checkpoint(

@@ -109,6 +109,7 @@ async fn work(
     let worker = Arc::new(Worker::new(node.clone(), index));
     tokio::spawn(worker.mailbox.clone().serve(request_timeout(&node.config)));
     tokio::spawn(worker.clone().flush_commands());
+    tokio::spawn(worker.clone().release_places(scheduler.clone()));
     tokio::spawn(scheduler.clone().run(node.accounts.ledger.clone()));
     if index == 0 {
         tokio::spawn(background_tasks::leases(worker.clone()));
@@ -295,8 +296,8 @@ fn count(
     Ok((payer, Some(open)))
 }
 
-/// Decides whose connection it is. If that is invalid, the connection must be closed; the refusal is
-/// then counted, logged and in the audit log.
+/// Decides whose connection it is. If that is invalid, the connection must be closed; the refusal
+/// is then counted, logged and in the audit log.
 fn identify(
     shared: &Shared,
     worker: &Worker,

@@ -1,9 +1,14 @@
 //! Long reads of busy accounts give way to the requests of modest ones.
 
 use holdfast_accounts::{Account, Pauses};
+use holdfast_threads::thread_time;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+/// A throttled account's thread sleeps at most this many times as long as it has worked. Other
+/// accounts may wait for the thread, or for its memory.
+const SLEEP_FACTOR_MAX: u32 = 32;
 
 thread_local! {
     static PAUSES: RefCell<Pauses> = RefCell::default();
@@ -13,9 +18,14 @@ thread_local! {
 /// It sleeps, so it is not for threads that serve requests.
 pub fn give_way(account: Arc<Account>) -> impl FnMut() {
     let begun = Instant::now();
-    let (mut since, mut given) = (begun, Duration::ZERO);
+    let (mut used, mut given) = (thread_time(), Duration::ZERO);
     move || {
-        account.worked(since.elapsed());
+        // Not the time that has passed: on a busy machine, this thread mostly waits for a CPU.
+        let before = std::mem::replace(&mut used, thread_time());
+        account.worked(used.saturating_sub(before));
+        if let Some(delay) = account.delay() {
+            std::thread::sleep(delay.min((used.saturating_sub(before)) * SLEEP_FACTOR_MAX));
+        }
         // On a busy machine, each yield may cost a whole slice, and the work would hardly progress.
         if account.ledger().is_contended() && account.is_busy() && given <= begun.elapsed() / 2 {
             let yielded = Instant::now();
@@ -27,6 +37,5 @@ pub fn give_way(account: Arc<Account>) -> impl FnMut() {
             });
             given += yielded.elapsed();
         }
-        since = Instant::now();
     }
 }

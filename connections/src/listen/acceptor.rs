@@ -9,6 +9,7 @@ use super::stream::Socket;
 use super::throttle::Throttle;
 use futures::future::join_all;
 use holdfast_metrics::Metrics;
+use holdfast_threads::CpuYielder;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -203,7 +204,9 @@ struct Distributor<F> {
 impl<F: Fn(usize, Incoming)> Distributor<F> {
     /// Accepts on one listening socket forever.
     async fn serve(&self, listener: &AsyncListener) {
+        let mut yielder = CpuYielder::default();
         loop {
+            yielder.tick();
             match listener.accept().await {
                 Ok((stream, peer)) => self.take(listener, stream, peer),
                 Err(error) if is_about_one_connection(&error) => {}

@@ -123,6 +123,7 @@ pub(crate) fn boot(
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));
     let audit = peer_audit.clone();
+    let log_window = observer.log_window.clone();
     let replica = Replica::start(
         log,
         machine,
@@ -145,9 +146,9 @@ pub(crate) fn boot(
     let data_dir = directory.data_dir;
     let node = Arc::new(Node {
         lease_expiry: LeaseExpiry::default(),
-        accounts: Accounts::new(&config, workers),
+        accounts: Accounts::new(&config, identity.profile, workers),
         long_answers: LongAnswers::new(),
-        log_window: LogWindow::new(),
+        log_window,
         hashes: Semaphore::new(1),
         status: group.status().clone(),
         snap_dir: data_dir.snap_dir(),
@@ -211,6 +212,8 @@ fn observer(
     let (member_changes, members) = watch::channel(tenants.members());
     let observer = StateObserver {
         compactions: tenants.compactions(),
+        log_window: LogWindow::new(),
+        writer_changes: 0,
         auth_changes,
         tenant_changes,
         member_changes,

@@ -9,7 +9,7 @@ use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
 use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// Commands that cost more keys take several milliseconds to apply.
@@ -120,7 +120,7 @@ impl Connection {
             return Ok(());
         }
         let keys = self.tenant.cost_for(command.caller(), command.request());
-        if keys <= UNPACED_KEYS_MAX || !self.node().log_window.is_shared() {
+        if keys <= UNPACED_KEYS_MAX || !self.node().log_window.is_shared(Instant::now()) {
             return Ok(());
         }
         let gap = Duration::from_micros(keys.saturating_mul(GAP_MICROS_PER_KEY)).min(GAP_MAX);

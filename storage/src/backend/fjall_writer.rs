@@ -150,6 +150,13 @@ impl FjallWriter {
         Ok(())
     }
 
+    /// Syncs the journal without making a checkpoint.
+    pub(super) fn sync_journal(&mut self) -> Result<(), PersistError> {
+        self.check_running()?;
+        let synced = self.journals.sync_newest();
+        synced.map_err(|e| self.stop(&fjall::Error::Io(e)))
+    }
+
     /// Flushes the buffer of the meta keyspace.
     pub(super) fn rotate_meta(&mut self) -> Result<(), PersistError> {
         let rotated = self.engine.meta.rotate_memtable();

@@ -72,11 +72,14 @@ impl JournalSync {
     /// Syncs everything that fjall has written to the operating system. Returns each journal's
     /// length.
     pub(super) fn sync(&mut self) -> Result<Vec<JournalMark>, SyncFault> {
-        self.follow_rotation().map_err(SyncFault::Sync)?;
-        if let Some((_, file)) = &self.newest {
-            file.sync_all().map_err(SyncFault::Sync)?;
-        }
+        self.sync_newest().map_err(SyncFault::Sync)?;
         self.walk()
+    }
+
+    /// Like [`JournalSync::sync`], without reading the journals.
+    pub(super) fn sync_newest(&mut self) -> io::Result<()> {
+        self.follow_rotation()?;
+        self.newest.iter().try_for_each(|(_, file)| file.sync_all())
     }
 
     /// Reads the journals to their ends. There is no other writer, so each must end with a complete

@@ -23,7 +23,7 @@ const KEYSPACES_DIR: &str = "keyspaces";
 const CURRENT_FILE: &str = "current";
 /// fjall's own keyspace, the rows, and the small records.
 const KEYSPACES: usize = 3;
-const TABLES_DIR: &str = "tables";
+pub(super) const TABLES_DIR: &str = "tables";
 const TRAILER_BYTES: u64 = 38;
 const TRAILER_MAGIC: &[u8; 6] = b"SFA!\x01\x00";
 /// A table has some ten sections with short names.

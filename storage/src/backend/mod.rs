@@ -39,6 +39,7 @@ mod scan;
 mod staged;
 #[cfg(test)]
 mod tests;
+mod writeback;
 
 pub use engine::MemoryStore;
 pub use errors::{EngineError, OpenError, PersistError, ReadError};
@@ -47,6 +48,7 @@ pub use reclaim::Reclaimed;
 pub use record::RowHeader;
 pub use replace::{IncomingStore, ReplaceError};
 pub use scan::{RowHeaders, RowScan, StoreView};
+pub use writeback::Writeback;
 
 pub(crate) use record::{decode as decode_record, encode as encode_record};
 pub(crate) use replace::IncomingGeneration;

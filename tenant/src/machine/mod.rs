@@ -121,12 +121,30 @@ pub struct Machine {
     keeps_answers: bool,
     /// Bytes of the values that the current entry has kept so far: see [`ENTRY_KEPT_BYTES_MAX`].
     kept_bytes: u64,
+    /// The client of the last command.
+    last_writer: Option<(TenantId, Caller)>,
+    writer_changes: u64,
 }
 
 impl Machine {
     /// The state, for readers.
     pub fn tenants(&self) -> &Arc<Tenants> {
         &self.tenants
+    }
+
+    /// How often a command came from another client than the one before, through any member.
+    pub fn writer_changes(&self) -> u64 {
+        self.writer_changes
+    }
+
+    fn note_writer(&mut self, tenant: TenantId, mut caller: Caller) {
+        match &mut caller {
+            Caller::Server => return,
+            Caller::User { token, .. } => *token = None,
+            Caller::Anonymous | Caller::External { .. } => {}
+        }
+        let last = self.last_writer.replace((tenant, caller));
+        self.writer_changes += u64::from(last.is_some() && last != self.last_writer);
     }
 
     /// The last applied entry.
@@ -210,6 +228,7 @@ impl Machine {
                 return Err(ApplyError::Unreadable(reason));
             }
             outcomes.push(outcome);
+            self.note_writer(id, caller);
             if !touched.iter().any(|other| other.id == id) {
                 touched.push(tenant);
             }

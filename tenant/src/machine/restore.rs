@@ -121,6 +121,8 @@ impl Machine {
             has_unloaded,
             keeps_answers: true,
             kept_bytes: 0,
+            last_writer: None,
+            writer_changes: 0,
         })
     }
 }
@@ -253,8 +255,8 @@ fn restore_registry(
     Ok((registry, with_data.into_iter().collect()))
 }
 
-/// `index_bytes` sums up the indexes that stay loaded. The others are built, too: that validates the
-/// rows, and finds the keys of the leases.
+/// `index_bytes` sums up the indexes that stay loaded. The others are built, too: that validates
+/// the rows, and finds the keys of the leases.
 fn restore_tenant(
     store: &StoreView,
     records: &Records,

@@ -1,0 +1,195 @@
+//! Slows busy accounts down while modest ones miss the latency target.
+//!
+//! Queues cannot share what the server does not schedule: the disk, the kernel, the store's
+//! compactions, other members. So their effect is measured, and the load is reduced until it ends.
+//! Linux's `io.latency` controller works in a similar way.
+
+use crate::{Account, Ledger, Weight};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The CPUs that a busy account of default weight always gets: a little more than a modest one
+/// uses.
+const CPUS_MIN: f64 = 0.1;
+/// So many requests in time make up for a late one, which keeps the late ones out of the p99.
+const TIMELY_PER_LATE: f64 = 400.0;
+/// The CPUs of busy accounts also double in this many seconds.
+const DOUBLING_SECONDS: f64 = 4.0;
+/// The part of the target for the log. The rest is for receiving the request and responding.
+const LOG_PART: f64 = 0.4;
+/// A request is never late below this multiple of the usual latency.
+const USUAL_FACTOR: f64 = 1.25;
+/// The factor by which one slower request raises the usual latency.
+const USUAL_STEP: f64 = 1.05;
+/// How long accounts stay throttled after the last request of a modest one, and the longest delay.
+const PERIOD_NANOS: u64 = 1_000_000_000;
+/// An account may be this far ahead of its rate, because timers have a resolution of a millisecond.
+const AHEAD_NANOS: u64 = 2_000_000;
+
+/// The state of a [`Ledger`].
+#[derive(Default)]
+pub(crate) struct Throttle {
+    /// `None` without a target.
+    controller: Mutex<Option<Controller>>,
+    /// The bits of [`Controller::cpus`].
+    cpus: AtomicU64,
+    /// Until when accounts are throttled, in nanoseconds; 0 if they are not.
+    until: AtomicU64,
+}
+
+/// Times are in seconds.
+struct Controller {
+    target: f64,
+    /// What a busy account may use.
+    cpus: f64,
+    cpus_max: f64,
+    /// A high percentile of the latency that throttling does not improve, as with a slow disk.
+    usual: f64,
+    observed_at: f64,
+    /// When the last slow request ended. Those that began before were slow for the same reason.
+    slow_at: f64,
+}
+
+impl Controller {
+    fn observe(&mut self, now: f64, latency: f64, has_busy: bool) {
+        let passed = (now - std::mem::replace(&mut self.observed_at, now)).max(0.0);
+        let mut doublings = passed / DOUBLING_SECONDS;
+        let is_usual = !has_busy || self.cpus < 2.0 * CPUS_MIN;
+        let is_late = latency > self.usual * USUAL_FACTOR;
+        let is_new = latency > self.usual && now - latency >= self.slow_at;
+        if is_new {
+            self.slow_at = now;
+        }
+        if !is_late {
+            doublings += 1.0 / TIMELY_PER_LATE;
+        } else if is_new && has_busy {
+            doublings -= if latency > 2.0 * self.usual { 2.0 } else { 1.0 };
+        }
+        if is_usual {
+            let steps = if is_new { 1.0 } else { -1.0 / TIMELY_PER_LATE };
+            self.usual = (self.usual * USUAL_STEP.powf(steps)).max(self.target / USUAL_FACTOR);
+        }
+        self.cpus = (self.cpus * doublings.exp2()).clamp(CPUS_MIN, self.cpus_max);
+    }
+}
+
+impl Ledger {
+    /// Switches throttling on, for a server with this many CPUs.
+    pub fn set_latency_target(&self, target: Duration, cpus: usize) {
+        let (target, cpus) = (target.as_secs_f64() * LOG_PART, cpus.max(1) as f64);
+        *self.throttle.controller.lock() = Some(Controller {
+            target,
+            cpus,
+            cpus_max: cpus,
+            usual: target / USUAL_FACTOR,
+            observed_at: 0.0,
+            slow_at: 0.0,
+        });
+    }
+
+    /// Reports how long the log took for a small request of a modest account.
+    pub fn observe_latency(&self, latency: Duration) {
+        let Some(controller) = &mut *self.throttle.controller.lock() else {
+            return;
+        };
+        let now = self.nanos();
+        controller.observe(now as f64 / 1e9, latency.as_secs_f64(), self.has_busy(now));
+        self.throttle.cpus.store(controller.cpus.to_bits(), Relaxed);
+        let until = (controller.cpus < controller.cpus_max).then_some(now + PERIOD_NANOS);
+        self.throttle.until.store(until.unwrap_or(0), Relaxed);
+    }
+
+    /// The CPUs that a busy account of default weight may use, if such accounts are throttled.
+    pub fn throttled_cpus(&self) -> Option<f64> {
+        let until = self.throttle.until.load(Relaxed);
+        (until > 0 && self.nanos() < until)
+            .then(|| f64::from_bits(self.throttle.cpus.load(Relaxed)))
+    }
+}
+
+impl Account {
+    /// Counts CPU time against the rate of busy accounts.
+    pub(crate) fn pace(&self, time: Duration) {
+        let Some(cpus) = self.ledger().throttled_cpus().filter(|_| self.is_busy()) else {
+            return;
+        };
+        let factor = |weight: Weight| weight.get() as f64 / Weight::DEFAULT.get() as f64;
+        // A tenant sets the weights of its users, so these must not raise its rate.
+        let weight = factor(self.tenant.weight()) * factor(self.node.weight()).min(1.0);
+        let nanos = (time.as_nanos() as f64 / (cpus * weight).max(CPUS_MIN)) as u64;
+        let now = self.ledger().nanos();
+        let later = |at: u64| Some(at.max(now).saturating_add(nanos).min(now + PERIOD_NANOS));
+        // Cannot fail: `later` always has a value.
+        let _ = self.paced_until.fetch_update(Relaxed, Relaxed, later);
+    }
+
+    /// How long work for this account has to wait because it is throttled: at most a second.
+    pub fn delay(&self) -> Option<Duration> {
+        self.ledger().throttled_cpus()?;
+        let ahead = self.ledger().nanos() + AHEAD_NANOS;
+        let nanos = self.paced_until.load(Relaxed).checked_sub(ahead)?;
+        Some(Duration::from_nanos(nanos))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Class, TenantAccount};
+    use std::sync::Arc;
+
+    const MILLI: Duration = Duration::from_millis(1);
+
+    /// A busy account works whenever it may, and a modest one writes 100 times a second. `latency`
+    /// gets the CPUs that the busy one may use. Returns the part of each second in which it worked.
+    fn run(seconds: u64, latency: impl Fn(u64, f64) -> Option<Duration>) -> Vec<f64> {
+        let millis = Arc::new(AtomicU64::new(0));
+        let clock = millis.clone();
+        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
+        ledger.set_latency_target(5 * MILLI, 4);
+        let account =
+            |name: &str| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into());
+        let (busy, modest) = (account("alice"), account("bob"));
+        let mut worked = vec![0.0; seconds as usize];
+        for now in 0..seconds * 1_000 {
+            millis.store(now, Relaxed);
+            if busy.delay().is_none() {
+                busy.worked(MILLI);
+                worked[now as usize / 1_000] += 0.001;
+            }
+            let cpus = ledger.throttled_cpus().unwrap_or(4.0);
+            if now % 10 == 0
+                && let Some(latency) = latency(now / 1_000, cpus)
+            {
+                modest.worked(MILLI / 2);
+                ledger.observe_latency(latency);
+            }
+            assert_eq!(modest.delay(), None);
+        }
+        worked
+    }
+
+    #[test]
+    fn nobody_is_throttled_while_the_target_is_met() {
+        assert!(run(10, |_, _| Some(MILLI)).iter().all(|part| *part > 0.99));
+    }
+
+    #[test]
+    fn a_busy_account_gets_what_does_no_harm_and_everything_when_it_is_alone_again() {
+        let harm = |cpus| if cpus > 0.6 { 3 * MILLI } else { MILLI };
+        let worked = run(30, |second, cpus| (second < 28).then(|| harm(cpus)));
+        assert!(
+            worked[1..28].iter().all(|part| (0.3..0.6).contains(part)),
+            "{worked:?}"
+        );
+        assert!(worked[29] > 0.99, "{worked:?}");
+    }
+
+    #[test]
+    fn throttling_has_a_floor_and_ends_if_it_does_not_help() {
+        let worked = run(20, |_, _| Some(40 * MILLI));
+        assert!(worked.iter().all(|part| *part > 0.095), "{worked:?}");
+        assert!(worked[1] < 0.11 && worked[19] > 0.99, "{worked:?}");
+    }
+}
