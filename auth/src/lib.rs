@@ -44,5 +44,5 @@ pub use permission::{Permission, PermissionKind, Role};
 pub use policy::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy, http_policy, policy};
 pub use ranges::Grants;
 pub use required_access::{Demand, RequiredAccess, RequiredRole, Verb};
-pub use state::{AuthState, RecordError};
+pub use state::{AuthState, ImportError, ImportedUser, RecordError};
 pub use user::{PLATFORM_ADMIN, ROOT, User, UserId};

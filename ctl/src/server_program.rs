@@ -1,6 +1,13 @@
 //! Finds and runs the server binary, which some commands need.
 
-use std::{env, ffi::OsString, fs, path::PathBuf};
+use std::{
+    env,
+    ffi::OsString,
+    fs,
+    io::{self, IsTerminal},
+    path::PathBuf,
+    process::Stdio,
+};
 
 use tokio::process::Command;
 
@@ -24,21 +31,29 @@ pub(crate) fn find(named: &str) -> Result<PathBuf, Failure> {
     })
 }
 
-/// Runs the server binary and returns its output.
+/// Runs the server binary and returns its output. At a terminal, it shows its progress and its
+/// errors itself.
 pub(crate) async fn run(
     named: &str,
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<String, Failure> {
     let program = find(named)?;
-    let ended = Command::new(&program)
-        .args(arguments)
-        .kill_on_drop(true)
-        .output()
+    let is_terminal = io::stderr().is_terminal();
+    let mut command = Command::new(&program);
+    command.args(arguments).kill_on_drop(true);
+    command.stdin(Stdio::null()).stdout(Stdio::piped());
+    if !is_terminal {
+        command.stderr(Stdio::piped());
+    }
+    let ended = async { command.spawn()?.wait_with_output().await }
         .await
         .map_err(|error| {
             let program = program.display();
             Failure::new(Exit::Error, format!("cannot start {program}: {error}"))
         })?;
+    if is_terminal && ended.status.code() == Some(1) {
+        return Err(Failure::reported(Exit::Error));
+    }
     if !ended.status.success() {
         let said = String::from_utf8_lossy(&ended.stderr);
         let said = said.trim_end();

@@ -409,8 +409,9 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
     let backup = Backup {
         hash: 0xfe01_cf57,
         revision: 10,
-        rows: 7,
+        keys: 7,
         bytes: 2_097_184,
+        version: "3.6.0".to_owned(),
     };
     check("snapshot status", Answer::Backup(&backup));
     tenants(check);

@@ -21,6 +21,7 @@ pub type Target = fn(&[u8]) -> bool;
 /// All targets by name. Each has a program in `fuzz_targets/` and a directory in `corpus/`.
 pub const TARGETS: &[(&str, Target)] = &[
     ("auth_records", targets::auth_records::run),
+    ("backup", targets::backup::run),
     ("command", targets::command::run),
     ("framing", targets::framing::run),
     ("grpc_message", targets::grpc_message::run),

@@ -140,6 +140,7 @@ macro_rules! smoke_tests {
 
 smoke_tests![
     auth_records,
+    backup,
     command,
     framing,
     grpc_message,
@@ -162,6 +163,8 @@ fn of_the_seeds_only_these_are_refused() {
         .map(|(target, name, _)| format!("{target}/{name}"))
         .collect();
     let expected = [
+        // Its entries are newer than the empty database.
+        "backup/log",
         "headers/rebound",
         "headers/two_hosts",
         // These requests have no Host header.

@@ -16,7 +16,7 @@ use holdfast_storage::backend::{MemoryStore, Store, StoreOptions, StoreView};
 use holdfast_storage::disk::{DiskSpace, MemDisk};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
-use holdfast_storage::snapshot::{SnapshotReader, SnapshotScope};
+use holdfast_storage::snapshot::SnapshotReader;
 use holdfast_storage::{LogPosition, TenantId, crc32c};
 use holdfast_tenant::watch::{HubLimits, Wake};
 use holdfast_tenant::{Machine, MachineOptions, Member, Outcome, Tenant};
@@ -348,7 +348,7 @@ impl Process {
 }
 
 fn read_view(view: StoreView) -> Result<Vec<Bytes>, String> {
-    let reader = SnapshotReader::new(view, CLUSTER, &SnapshotScope::All);
+    let reader = SnapshotReader::new(view, CLUSTER);
     let reader = reader.map_err(|error| error.to_string())?;
     reader
         .map(|chunk| chunk.map_err(|error| error.to_string()))

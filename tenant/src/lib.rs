@@ -41,8 +41,8 @@ pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
-    ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions, Outcome,
-    PurgedData, RestoreError, found_anew, recorded_revision, snapshot_of,
+    ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
+    Outcome, PurgedData, RestoreError, TenantRecords, found_anew,
 };
 pub use membership::{
     LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL, MEMBER_LEVEL,

@@ -104,6 +104,7 @@ const CASES: &[&str] = &[
     "Tenants: the host name of another one",
     "Tenants: credentials that outlive theirs",
     "Tenants: limits that are used up",
+    "Backups: damaged or hostile files",
     "A user who fills the space",
     "A user who takes all watches, connections or request units",
     "A user with very many watches of one key, or huge events",

@@ -1,9 +1,11 @@
 //! One tenant's users and roles.
 
 mod apply;
+mod import;
 mod record;
 mod size;
 
+pub use import::{ImportError, ImportedUser};
 pub use record::RecordError;
 
 use crate::permission::Role;

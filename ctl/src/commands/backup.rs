@@ -1,4 +1,4 @@
-//! snapshot status and snapshot restore, which run the server binary because it knows the file
+//! snapshot status, verify and restore, which run the server binary because it knows the file
 //! formats.
 
 use std::{
@@ -38,14 +38,25 @@ pub(super) async fn status(line: &Read, style: Style) -> Result<(), Failure> {
     output::show(style, Answer::Backup(&backup))
 }
 
-pub(super) async fn restore(line: &Read) -> Result<(), Failure> {
-    if line.text("data-dir").is_empty() {
-        return bad_arguments("snapshot restore needs --data-dir");
-    }
-    let given = SERVER_FLAGS.iter().filter(|name| line.is_given(name));
-    let flags = given.map(|name| format!("--{name}={}", line.text(name)).into());
-    let said = run(line, "restore", flags.collect()).await?;
+pub(super) async fn verify(line: &Read) -> Result<(), Failure> {
+    let said = run(line, "verify", switches(line, &["skip-hash-check"])).await?;
     output::write_stdout(said.as_bytes())
+}
+
+pub(super) async fn restore(line: &Read) -> Result<(), Failure> {
+    let mut flags = switches(line, &["skip-hash-check", "mark-compacted"]);
+    let given = SERVER_FLAGS.iter().filter(|name| line.is_given(name));
+    flags.extend(given.map(|name| format!("--{name}={}", line.text(name)).into()));
+    let bump = line.int("bump-revision");
+    flags.extend((bump != 0).then(|| format!("--bump-revision={bump}").into()));
+    let said = run(line, "restore", flags).await?;
+    output::write_stdout(said.as_bytes())
+}
+
+/// Those of the boolean flags that are set.
+fn switches(line: &Read, names: &[&str]) -> Vec<OsString> {
+    let set = names.iter().filter(|name| line.flag(name));
+    set.map(|name| format!("--{name}").into()).collect()
 }
 
 async fn run(line: &Read, what: &str, flags: Vec<OsString>) -> Result<String, Failure> {
@@ -69,7 +80,8 @@ fn parse(said: &str) -> Option<Backup> {
     Some(Backup {
         hash: u32::from_str_radix(value("hash")?, 16).ok()?,
         revision: value("revision")?.parse().ok()?,
-        rows: value("rows")?.parse().ok()?,
+        keys: value("keys")?.parse().ok()?,
         bytes: value("bytes")?.parse().ok()?,
+        version: value("version")?.to_owned(),
     })
 }

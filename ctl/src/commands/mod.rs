@@ -83,6 +83,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::RecoverRoot => return recover::root(line).await,
         Action::RecoverStatus => return recover::status(line).await,
         Action::SnapshotStatus => return backup::status(line, style).await,
+        Action::SnapshotVerify => return backup::verify(line).await,
         Action::SnapshotRestore => return backup::restore(line).await,
         _ => {}
     }
@@ -143,6 +144,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         | Action::RecoverRoot
         | Action::RecoverStatus
         | Action::SnapshotStatus
+        | Action::SnapshotVerify
         | Action::SnapshotRestore
         | Action::Completion
         | Action::Version
@@ -156,7 +158,7 @@ fn has_fields(action: Action, line: &Read) -> bool {
     match action {
         Action::AuthStatus | Action::UserList => false,
         Action::AuditVerify | Action::AuditTail | Action::AuditGrep => false,
-        Action::DevCluster | Action::SnapshotRestore => false,
+        Action::DevCluster | Action::SnapshotVerify | Action::SnapshotRestore => false,
         Action::RecoverRoot | Action::RecoverStatus => false,
         Action::ProfileUpgrade | Action::Top => false,
         Action::UserGet => line.flag("detail"),
@@ -222,6 +224,7 @@ fn has_table(action: Action) -> bool {
         | Action::DevCluster
         | Action::RecoverRoot
         | Action::RecoverStatus
+        | Action::SnapshotVerify
         | Action::SnapshotRestore => false,
     }
 }

@@ -135,8 +135,9 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
         Answer::Backup(backup) => {
             lines.plain("Hash", backup.hash)?;
             lines.plain("Revision", backup.revision)?;
-            lines.plain("Keys", backup.rows)?;
-            lines.plain("Size", backup.bytes)
+            lines.plain("Keys", backup.keys)?;
+            lines.plain("Size", backup.bytes)?;
+            lines.plain("Version", &backup.version)
         }
         Answer::Tenant { tenant, .. } => lines.tenant(tenant),
         Answer::Tenants(tenants) | Answer::TenantUsage(tenants) => {

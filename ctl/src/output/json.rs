@@ -130,8 +130,9 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
         Answer::Backup(backup) => {
             o.number("hash", backup.hash);
             o.number("revision", backup.revision);
-            o.number("totalKey", backup.rows);
+            o.number("totalKey", backup.keys);
             o.number("totalSize", backup.bytes);
+            o.text_unless_empty("version", &backup.version);
         }
         Answer::Tenant { tenant, .. } => tenant::json(tenant, o),
         Answer::Tenants(tenants) | Answer::TenantUsage(tenants) => {

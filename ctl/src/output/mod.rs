@@ -138,14 +138,16 @@ pub struct ClientCertificate {
 /// A summary of a saved snapshot.
 #[derive(Debug, Clone)]
 pub struct Backup {
-    /// The first bytes of its SHA-256.
+    /// CRC-32C of its contents.
     pub hash: u32,
-    /// The last revision.
+    /// The revision of the last stored change.
     pub revision: i64,
-    /// Number of key-value pairs, including older revisions.
-    pub rows: u64,
-    /// The size of the file.
+    /// The keys that exist.
+    pub keys: u64,
+    /// The size of the database.
     pub bytes: u64,
+    /// etcd's storage version; empty before 3.6.
+    pub version: String,
 }
 
 /// The health of one endpoint.

@@ -77,12 +77,13 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
             response.keys.iter().map(token_key).collect(),
         ),
         Answer::Backup(backup) => (
-            &["hash", "revision", "total keys", "total size"],
+            &["hash", "revision", "total keys", "total size", "version"],
             vec![vec![
                 format!("{:x}", backup.hash),
                 backup.revision.to_string(),
-                backup.rows.to_string(),
+                backup.keys.to_string(),
                 human_size(backup.bytes),
+                backup.version.clone(),
             ]],
         ),
         Answer::Tenant { tenant, .. } => (tenant::COLUMNS, vec![tenant::row(tenant)]),

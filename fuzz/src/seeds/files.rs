@@ -452,3 +452,19 @@ fn own_files() -> Vec<u8> {
     }
     seed
 }
+
+pub(super) fn backups() -> Vec<(&'static str, Vec<u8>)> {
+    use crate::targets::backup::pack;
+    macro_rules! file {
+        ($name:literal) => {
+            &include_bytes!(concat!("../../../backup/tests/files/", $name))[..]
+        };
+    }
+    vec![
+        ("etcd_3_4", pack(file!("etcd-3.4.23.snap"))),
+        ("etcd_3_7", pack(file!("etcd-3.7.4.snap"))),
+        ("holdfast", pack(file!("holdfast.snap"))),
+        ("stream", [&[0], file!("holdfast.hfsnap")].concat()),
+        ("log", [&[2], file!("etcd-3.4.23.wal")].concat()),
+    ]
+}

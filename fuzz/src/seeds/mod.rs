@@ -12,6 +12,7 @@ use crate::TARGETS;
 pub fn of(target: &str) -> Vec<(&'static str, Vec<u8>)> {
     match target {
         "auth_records" => files::auth_records(),
+        "backup" => files::backups(),
         "command" => files::commands(),
         "peer_frames" => crate::targets::peer_frames::seeds::frames(),
         "peer_messages" => peers::messages(),

@@ -1,6 +1,7 @@
 //! The fuzz targets, one module each.
 
 pub(crate) mod auth_records;
+pub(crate) mod backup;
 pub(crate) mod command;
 pub(crate) mod framing;
 pub(crate) mod grpc_message;

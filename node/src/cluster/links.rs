@@ -5,7 +5,7 @@ use holdfast_consensus::{ENTRY_BYTES_MAX, Outgoing, Peers};
 use holdfast_peer::bounds::FRAME_BYTES_MAX;
 use holdfast_peer::{PeerNet, SnapshotPieces};
 use holdfast_storage::backend::StoreView;
-use holdfast_storage::snapshot::{SnapshotReader, SnapshotScope};
+use holdfast_storage::snapshot::SnapshotReader;
 use std::io;
 
 /// Each entry must fit into a message to the followers, which has its own header.
@@ -58,7 +58,7 @@ impl Iterator for Pieces {
 
     fn next(&mut self) -> Option<io::Result<Bytes>> {
         if let Pieces::Begin(view, cluster) = self {
-            let reader = SnapshotReader::new(view.take()?, *cluster, &SnapshotScope::All);
+            let reader = SnapshotReader::new(view.take()?, *cluster);
             *self = match reader {
                 Ok(reader) => Pieces::Reading(Box::new(reader)),
                 Err(error) => {

@@ -16,7 +16,7 @@ const SEGMENT_BYTES: u64 = 32 << 20;
 /// Size of the log's in-memory cache, which serves followers that lag slightly.
 const LOG_CACHE_BYTES: usize = 2 << 20;
 /// The log of a raft group starts after this entry.
-const FOUNDING_INDEX: u64 = 1;
+pub(crate) const FOUNDING_INDEX: u64 = 1;
 
 /// A data directory that this process has locked.
 pub(super) struct Directory {

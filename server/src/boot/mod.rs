@@ -4,6 +4,8 @@ mod disk;
 mod errors;
 mod state;
 
+pub(crate) use disk::FOUNDING_INDEX;
+
 use crate::grpc::MESSAGE_OVERHEAD_BYTES;
 use crate::tls;
 use disk::Directory;

@@ -1,5 +1,5 @@
-//! The Snapshot stream: Holdfast's own snapshot format (docs/formats.md, "Snapshot stream"), padded
-//! to a multiple of 512 bytes and followed by its SHA-256 hash, as etcd's clients expect.
+//! The Snapshot stream: the tenant as an etcd database (docs/formats.md, "Backups"), followed by
+//! its SHA-256 hash.
 //!
 //! The snapshot is first written to an unlinked temporary file. So its length is known, and a slow
 //! client does not keep a view of the store open.
@@ -10,15 +10,15 @@ use holdfast_accounts::{Pool, Resource};
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
+use holdfast_backup::ExportError;
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::disk::{Purpose, is_disk_full, space_at};
-use holdfast_storage::snapshot::SnapshotReader;
-use holdfast_tenant::{give_way, snapshot_of};
+use holdfast_tenant::give_way;
 use holdfast_threads::with_yield_points;
 use sha2::{Digest, Sha256};
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,8 +29,6 @@ use tonic::{Code, Status};
 
 /// Bytes in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;
-/// Clients expect a body length that is a multiple of this.
-const SECTOR_BYTES: u64 = 512;
 /// Number of messages read from the file at once and queued for the client.
 const QUEUED_CHUNKS: usize = 8;
 /// Bytes written between two checks of the free disk space.
@@ -173,35 +171,23 @@ struct Body {
 impl Body {
     fn write(connection: &Connection) -> io::Result<Body> {
         let node = connection.node();
-        let reader = SnapshotReader::new(
-            node.tenants.store().view(),
-            node.identity.cluster,
-            &snapshot_of(connection.tenant.id),
-        )
-        .map_err(io::Error::other)?;
-        let index = reader.position().index;
-        let mut file = unlinked_file(&node.snap_dir)?;
-        let mut length = 0u64;
         check_room(&node.snap_dir, connection.tenant.size_bytes())?;
-        let mut unchecked = 0;
-        for chunk in reader {
-            let chunk = chunk.map_err(io::Error::other)?;
-            unchecked += chunk.len();
-            if unchecked > ROOM_CHECK_BYTES {
-                // Other writers use the disk, too.
-                check_room(&node.snap_dir, 0)?;
-                unchecked = 0;
-            }
-            file.write_all(&chunk)?;
-            length += chunk.len() as u64;
-        }
-        let padding = length.next_multiple_of(SECTOR_BYTES) - length;
-        file.write_all(&vec![0; padding as usize])?;
-        file.rewind()?;
+        let mut copy = CheckedFile {
+            file: tempfile::tempfile_in(&node.snap_dir)?,
+            directory: &node.snap_dir,
+            unchecked_bytes: 0,
+        };
+        let (view, tenant) = (node.tenants.store().view(), connection.tenant.id);
+        let written = holdfast_backup::write(&view, tenant, node.identity.cluster, &mut copy);
+        let length = written.map_err(|error| match error {
+            ExportError::Io(error) => error,
+            error => io::Error::other(error),
+        })?;
+        copy.rewind()?;
         Ok(Body {
-            file,
-            index,
-            remaining: length + padding,
+            file: copy.file,
+            index: view.position().index,
+            remaining: length,
             hash: Some(Sha256::new()),
         })
     }
@@ -249,6 +235,30 @@ fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
 
-fn unlinked_file(dir: &Path) -> io::Result<File> {
-    tempfile::tempfile_in(dir)
+/// A file whose writes fail before the disk is full. Other writers use the disk, too.
+struct CheckedFile<'a> {
+    file: File,
+    directory: &'a Path,
+    unchecked_bytes: usize,
+}
+
+impl Write for CheckedFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.unchecked_bytes += bytes.len();
+        if self.unchecked_bytes > ROOM_CHECK_BYTES {
+            check_room(self.directory, 0)?;
+            self.unchecked_bytes = 0;
+        }
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Seek for CheckedFile<'_> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.file.seek(to)
+    }
 }

@@ -17,7 +17,7 @@ mod table;
 mod tests;
 
 pub use owners::OwnerId;
-pub use record::{Owner, RecordError};
+pub use record::{LeaseRecord, Owner, RecordError};
 pub use table::{AlreadyGranted, DueLeases, LeaseTable, NotPrimary, Renewal, TimeToLive};
 
 /// A time on a monotonic clock of the caller's choice, or a duration, in milliseconds.

@@ -37,11 +37,13 @@ pub(super) const TTL_MAX_SECS: i64 = 9_000_000_000;
 
 /// The replicated part of a lease, without its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) ttl_secs: i64,
-    /// 0: the full TTL.
-    pub(super) checkpoint_secs: i64,
-    pub(super) owner: Option<Owner>,
+pub struct LeaseRecord {
+    /// The granted TTL in seconds.
+    pub ttl_secs: i64,
+    /// The seconds that remained at the last checkpoint; 0 for the full TTL.
+    pub checkpoint_secs: i64,
+    /// Who created it.
+    pub owner: Option<Owner>,
 }
 
 /// Why bytes are not a lease's record.
@@ -71,8 +73,20 @@ pub enum RecordError {
     Id(i64),
 }
 
-impl Record {
-    pub(super) fn encode(&self) -> Bytes {
+impl LeaseRecord {
+    /// The valid record that is nearest to these times, without an owner.
+    pub fn nearest(ttl_secs: i64, remaining_secs: i64) -> LeaseRecord {
+        let ttl_secs = ttl_secs.clamp(1, TTL_MAX_SECS);
+        let is_valid = (0..ttl_secs).contains(&remaining_secs);
+        LeaseRecord {
+            ttl_secs,
+            checkpoint_secs: if is_valid { remaining_secs } else { 0 },
+            owner: None,
+        }
+    }
+
+    /// The value in the store.
+    pub fn encode(&self) -> Bytes {
         let owner = self.owner.as_ref().map_or(&[][..], Owner::as_bytes);
         let mut bytes = Vec::with_capacity(LENGTH + owner.len());
         bytes.push(if owner.is_empty() {
@@ -86,7 +100,11 @@ impl Record {
         Bytes::from(bytes)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Record, RecordError> {
+    /// The inverse of [`LeaseRecord::encode`].
+    ///
+    /// # Errors
+    /// [`RecordError`].
+    pub fn decode(bytes: &[u8]) -> Result<LeaseRecord, RecordError> {
         let wrong_length = || RecordError::Length(bytes.len());
         let (&format, fields) = bytes.split_first().ok_or_else(wrong_length)?;
         if !matches!(format, WITHOUT_OWNER | WITH_OWNER) {
@@ -112,7 +130,7 @@ impl Record {
                 ttl_secs,
             });
         }
-        Ok(Record {
+        Ok(LeaseRecord {
             ttl_secs,
             checkpoint_secs,
             owner,

@@ -4,7 +4,7 @@ use super::Millis;
 use super::attached::Attached;
 use super::owners::{OwnerId, Owners};
 use super::queue::{NEVER, Queue};
-use super::record::{Owner, Record, RecordError, TTL_MAX_SECS};
+use super::record::{LeaseRecord, Owner, RecordError, TTL_MAX_SECS};
 use crate::planted::{Defect, is_planted};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +130,7 @@ impl LeaseTable {
         let ttl_secs = ttl_secs.clamp(1, TTL_MAX_SECS);
         self.insert(
             id,
-            Record {
+            LeaseRecord {
                 ttl_secs,
                 checkpoint_secs: 0,
                 owner,
@@ -140,7 +140,7 @@ impl LeaseTable {
         .ok_or(AlreadyGranted)
     }
 
-    fn insert(&mut self, id: i64, record: Record, now: Millis) -> Option<()> {
+    fn insert(&mut self, id: i64, record: LeaseRecord, now: Millis) -> Option<()> {
         let std::collections::btree_map::Entry::Vacant(vacant) = self.leases.entry(id) else {
             return None;
         };
@@ -516,7 +516,7 @@ impl LeaseTable {
     pub fn encode(&self, id: i64) -> Option<Bytes> {
         let lease = self.leases.get(&id)?;
         Some(
-            Record {
+            LeaseRecord {
                 ttl_secs: lease.ttl_secs,
                 checkpoint_secs: lease.checkpoint_secs,
                 owner: self.owners.get(lease.owner).cloned(),
@@ -527,7 +527,7 @@ impl LeaseTable {
 
     /// Restores a lease from its record. Its keys are attached later, from the index.
     pub fn decode(&mut self, id: i64, record: &[u8], now: Millis) -> Result<(), RecordError> {
-        let record = Record::decode(record)?;
+        let record = LeaseRecord::decode(record)?;
         if id == 0 {
             return Err(RecordError::Id(id));
         }

@@ -26,7 +26,7 @@ mod view;
 
 pub use generations::{Generation, Generations};
 pub use range::Range;
-pub use restore::{Restore, RestoreError, RowHeader};
+pub use restore::{REVISION_MAX, Restore, RestoreError, RowHeader};
 pub use txn::{Deleted, Put, WriteTxn};
 pub use version::Version;
 pub use view::{KeySpan, Snapshot, View};

@@ -17,7 +17,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
 /// Higher revisions are damage: at a million writes per second it takes 146,000 years to get there.
 /// Arithmetic on lower ones cannot overflow.
-const REVISION_MAX: i64 = i64::MAX / 2;
+pub const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// A row without its value.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use holdfast_threads::CpuYielder;
 
 /// The maximum size of a record: the largest request that can be configured has 256 MiB.
-const RECORD_MAX_BYTES: usize = (256 << 20) + (1 << 20);
+pub const RECORD_MAX_BYTES: usize = (256 << 20) + (1 << 20);
 /// Far above the index of any log. Raft continues from this position.
 const POSITION_MAX: u64 = i64::MAX as u64;
 /// Far above the tenants of any cluster; limits the memory that a false header can take.

@@ -6,7 +6,7 @@ use crate::{
         IncomingGeneration, IncomingStore, OpenError, PersistError, ReplaceError, Store,
         StoreOptions,
     },
-    types::{Change, LogPosition},
+    types::{Change, LogPosition, Row, TenantId},
 };
 use std::path::Path;
 
@@ -33,9 +33,6 @@ pub enum InstallError {
     /// The new store could not be written.
     #[error(transparent)]
     Persist(#[from] PersistError),
-    /// The stream's source failed.
-    #[error("snapshot could not be read: {0}")]
-    Source(Box<dyn std::error::Error + Send + Sync>),
     /// The present contents could not be replaced.
     #[error(transparent)]
     Replace(#[from] ReplaceError),
@@ -106,52 +103,79 @@ impl Installer {
     }
 }
 
-/// Installs a whole stream in the store in `target`, which is created if it is missing. No process
-/// may have it open.
-///
-/// # Errors
-/// See [`InstallError`].
-pub fn install<C, E>(
-    chunks: impl IntoIterator<Item = Result<C, E>>,
-    target: &Path,
-    expected_cluster: Option<u64>,
-    options: &StoreOptions,
-) -> Result<SnapshotInfo, InstallError>
-where
-    C: AsRef<[u8]>,
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let (store, _) = Store::open(target, options.clone())?;
-    let mut installer = store.incoming(expected_cluster)?;
-    for chunk in chunks {
-        let chunk = chunk.map_err(|e| InstallError::Source(e.into()))?;
-        installer.push(chunk.as_ref())?;
-    }
-    let incoming = installer.finish()?;
-    let info = incoming.info.clone();
-    store.install(incoming)?;
-    // Removes the replaced contents.
-    store.persist()?;
-    Ok(info)
+/// Fills the store in a directory with rows from another source than a stream. They replace its
+/// contents at the end. No process may have the store open.
+#[derive(Debug)]
+pub struct StoreBuilder {
+    /// Declared before the store, whose lock protects its files.
+    generation: IncomingGeneration,
+    store: Store,
+    batch: Vec<Change>,
+    batch_bytes: usize,
+    rows: u64,
+    position: LogPosition,
 }
 
-/// Reads and checks a whole stream without storing it.
-///
-/// # Errors
-/// [`InstallError::Snapshot`] and [`InstallError::Source`].
-pub fn verify<C, E>(
-    chunks: impl IntoIterator<Item = Result<C, E>>,
-) -> Result<SnapshotInfo, InstallError>
-where
-    C: AsRef<[u8]>,
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let mut decoder = SnapshotDecoder::new();
-    let mut items = Vec::new();
-    for chunk in chunks {
-        let chunk = chunk.map_err(|e| InstallError::Source(e.into()))?;
-        decoder.push(chunk.as_ref(), &mut items)?;
-        items.clear();
+impl StoreBuilder {
+    /// Creates the store if it is missing. It is at `position` from now on, so that it cannot be
+    /// taken for a new one after a crash.
+    ///
+    /// # Errors
+    /// [`InstallError::Open`], [`InstallError::Persist`].
+    pub fn begin(
+        directory: &Path,
+        options: StoreOptions,
+        position: LogPosition,
+    ) -> Result<StoreBuilder, InstallError> {
+        let (store, opened) = Store::open(directory, options)?;
+        store.stage(position.max(opened.applied), Vec::new());
+        store.persist()?;
+        store.checkpoint()?;
+        Ok(StoreBuilder {
+            generation: store.incoming(None)?.generation,
+            store,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            rows: 0,
+            position,
+        })
     }
-    Ok(decoder.finish()?)
+
+    /// Adds the next row, in the order of tenants and revisions.
+    ///
+    /// # Errors
+    /// [`InstallError::Persist`].
+    pub fn add(&mut self, tenant: TenantId, row: Row) -> Result<(), InstallError> {
+        self.rows += 1;
+        self.batch_bytes += size_of::<Change>() + row.key.len() + row.value.len();
+        self.batch.push(Change::PutRow(tenant, row));
+        if self.batch_bytes > PERSIST_ABOVE_BYTES {
+            let store = &self.generation.store;
+            store.stage(LogPosition::default(), std::mem::take(&mut self.batch));
+            store.persist()?;
+            self.batch_bytes = 0;
+        }
+        Ok(())
+    }
+
+    /// Syncs the rows, and makes them the store's contents.
+    ///
+    /// # Errors
+    /// [`InstallError`].
+    pub fn finish(self) -> Result<(), InstallError> {
+        self.generation
+            .store
+            .stage(LogPosition::default(), self.batch);
+        let info = SnapshotInfo {
+            position: self.position,
+            cluster_id: 0,
+            tenants: Vec::new(),
+            meta_records: 0,
+            rows: self.rows,
+        };
+        self.store.install(self.generation.finish(info)?)?;
+        // Removes the replaced contents.
+        self.store.persist()?;
+        Ok(())
+    }
 }

@@ -18,9 +18,9 @@ mod reader;
 mod tests;
 
 pub use blocks::SnapshotBlocks;
-pub use decode::{SnapshotDecoder, SnapshotError, SnapshotInfo, SnapshotItem};
-pub use install::{InstallError, Installer, install, verify};
-pub use reader::{SnapshotReader, SnapshotScope};
+pub use decode::{RECORD_MAX_BYTES, SnapshotDecoder, SnapshotError, SnapshotInfo, SnapshotItem};
+pub use install::{InstallError, Installer, StoreBuilder};
+pub use reader::SnapshotReader;
 
 const MAGIC: [u8; 6] = *b"HFSNAP";
 const VERSION: u16 = 1;

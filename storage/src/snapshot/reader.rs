@@ -8,30 +8,12 @@ use crate::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_threads::CpuYielder;
 
-/// What a snapshot covers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SnapshotScope {
-    /// Everything.
-    All,
-    /// One tenant's rows and state records, written as those of another tenant.
-    Tenant {
-        /// The tenant.
-        tenant: TenantId,
-        /// The tenant in the snapshot.
-        written_as: TenantId,
-        /// Prefixes of the keys of its records, and with what they are replaced. Only the state
-        /// machine knows which records belong to a tenant. No prefix may begin with another one.
-        records: Vec<(Bytes, Bytes)>,
-    },
-}
-
 /// The stream of one [`StoreView`]: an iterator of chunks of at most 256 KiB. It holds one chunk in
 /// memory (more only for a row that is larger). Ends after the first error.
 pub struct SnapshotReader {
     position: LogPosition,
     view: StoreView,
-    /// Each with its number in the snapshot.
-    tenants: std::vec::IntoIter<(TenantId, TenantId)>,
+    tenants: std::vec::IntoIter<TenantId>,
     current: Option<(TenantId, RowScan)>,
     meta: std::vec::IntoIter<(Bytes, Bytes)>,
     pending: BytesMut,
@@ -48,44 +30,15 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// [`ReadError`] if the tenants or state records cannot be read.
-    pub fn new(
-        view: StoreView,
-        cluster_id: u64,
-        scope: &SnapshotScope,
-    ) -> Result<SnapshotReader, ReadError> {
-        let (tenants, meta): (Vec<(TenantId, TenantId)>, _) = match scope {
-            SnapshotScope::All => {
-                let all = view.tenants()?.into_iter();
-                (
-                    all.map(|tenant| (tenant, tenant)).collect(),
-                    view.meta(&[])?,
-                )
-            }
-            SnapshotScope::Tenant {
-                tenant,
-                written_as,
-                records,
-            } => {
-                let mut meta = Vec::new();
-                for (prefix, replacement) in records {
-                    let found = view.meta(prefix)?.into_iter();
-                    meta.extend(found.map(|(key, value)| {
-                        let key = [replacement, &key[prefix.len()..]].concat();
-                        (Bytes::from(key), value)
-                    }));
-                }
-                meta.sort();
-                (vec![(*tenant, *written_as)], meta)
-            }
-        };
-        let position = position(&view, scope);
+    pub fn new(view: StoreView, cluster_id: u64) -> Result<SnapshotReader, ReadError> {
+        let (tenants, meta, position) = (view.tenants()?, view.meta(&[])?, view.position());
         let mut pending = BytesMut::with_capacity(BLOCK_PAYLOAD_BYTES + 1024);
         pending.put_u64(position.index);
         pending.put_u64(position.term);
         pending.put_u64(cluster_id);
         pending.put_u32(tenants.len() as u32);
-        for (_, written_as) in &tenants {
-            pending.put_u32(written_as.0);
+        for tenant in &tenants {
+            pending.put_u32(tenant.0);
         }
         Ok(SnapshotReader {
             position,
@@ -135,11 +88,11 @@ impl SnapshotReader {
                 }
                 self.current = None;
             }
-            let Some((tenant, written_as)) = self.tenants.next() else {
+            let Some(tenant) = self.tenants.next() else {
                 return Ok(false);
             };
             let rows = self.view.scan(tenant, Revision::first(0), i64::MAX);
-            self.current = Some((written_as, rows));
+            self.current = Some((tenant, rows));
         }
     }
 
@@ -159,17 +112,6 @@ impl SnapshotReader {
         out.extend_from_slice(&self.pending[..len]);
         self.pending.advance(len);
         out.freeze()
-    }
-}
-
-/// The position in the header. For a tenant that is written as another one, it is that of a new log:
-/// the real one would tell how much all tenants have written.
-fn position(view: &StoreView, scope: &SnapshotScope) -> LogPosition {
-    match scope {
-        SnapshotScope::Tenant {
-            tenant, written_as, ..
-        } if tenant != written_as => LogPosition { index: 1, term: 1 },
-        _ => view.position(),
     }
 }
 

@@ -72,8 +72,8 @@ fn contents(view: &StoreView) -> Contents {
     )
 }
 
-fn chunks(store: &Store, scope: &SnapshotScope) -> Vec<Bytes> {
-    SnapshotReader::new(store.view(), CLUSTER, scope)
+fn chunks(store: &Store) -> Vec<Bytes> {
+    SnapshotReader::new(store.view(), CLUSTER)
         .unwrap()
         .collect::<Result<_, _>>()
         .unwrap()
@@ -83,13 +83,43 @@ fn pieces(stream: &[u8], size: usize) -> impl Iterator<Item = Result<&[u8], Infa
     stream.chunks(size).map(Ok)
 }
 
+/// Installs a whole stream in the store in `target`.
+fn install<C: AsRef<[u8]>>(
+    chunks: impl IntoIterator<Item = Result<C, Infallible>>,
+    target: &Path,
+    expected_cluster: Option<u64>,
+    options: &StoreOptions,
+) -> Result<SnapshotInfo, InstallError> {
+    let (store, _) = Store::open(target, options.clone())?;
+    let mut installer = store.incoming(expected_cluster)?;
+    for Ok(chunk) in chunks {
+        installer.push(chunk.as_ref())?;
+    }
+    let incoming = installer.finish()?;
+    let info = incoming.info.clone();
+    store.install(incoming)?;
+    store.persist()?;
+    Ok(info)
+}
+
+/// Checks a whole stream without storing it.
+fn verify<C: AsRef<[u8]>>(
+    chunks: impl IntoIterator<Item = Result<C, Infallible>>,
+) -> Result<SnapshotInfo, InstallError> {
+    let mut decoder = SnapshotDecoder::new();
+    for Ok(chunk) in chunks {
+        decoder.push(chunk.as_ref(), &mut Vec::new())?;
+    }
+    Ok(decoder.finish()?)
+}
+
 #[test]
 fn a_snapshot_is_of_its_moment_and_installs_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let store = source(&dir.path().join("from"));
     let view = store.view();
     let expected = contents(&view);
-    let mut reader = SnapshotReader::new(view, CLUSTER, &SnapshotScope::All).unwrap();
+    let mut reader = SnapshotReader::new(view, CLUSTER).unwrap();
     let first = reader.next().unwrap().unwrap();
     // Later changes are not in the stream.
     let later = vec![
@@ -134,38 +164,10 @@ fn a_snapshot_is_of_its_moment_and_installs_as_it_was() {
 }
 
 #[test]
-fn one_tenants_snapshot_has_nothing_of_the_others() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = source(&dir.path().join("from"));
-    let scope = SnapshotScope::Tenant {
-        tenant: TenantId(7),
-        written_as: TenantId(3),
-        records: vec![(Bytes::from_static(b"1/"), Bytes::from_static(b"new/"))],
-    };
-    let target = dir.path().join("to");
-    let stream = chunks(&store, &scope);
-    let info = install(
-        stream.into_iter().map(Ok::<_, Infallible>),
-        &target,
-        None,
-        &options(),
-    )
-    .unwrap();
-    assert_eq!(
-        (info.tenants, info.rows, info.meta_records),
-        (vec![TenantId(3)], 100, 10)
-    );
-    let (installed, _) = Store::open(&target, options()).unwrap();
-    let (rows, meta) = contents(&installed.view());
-    assert_eq!(rows.len(), 1);
-    assert!(meta.iter().all(|(k, _)| k.starts_with(b"new/")));
-}
-
-#[test]
 fn every_damage_is_found_and_leaves_the_present_store() {
     let dir = tempfile::tempdir().unwrap();
     let store = source(&dir.path().join("from"));
-    let blocks = chunks(&store, &SnapshotScope::All);
+    let blocks = chunks(&store);
     let stream = blocks.concat();
     assert_eq!(verify(pieces(&stream, 5000)).unwrap().cluster_id, CLUSTER);
     let refused = |stream: &[u8], case: &str| {
@@ -218,7 +220,7 @@ fn every_damage_is_found_and_leaves_the_present_store() {
 fn an_empty_store_has_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = Store::open(&dir.path().join("s"), options()).unwrap();
-    let stream = chunks(&store, &SnapshotScope::All);
+    let stream = chunks(&store);
     let info = verify(stream.into_iter().map(Ok::<_, Infallible>)).unwrap();
     assert_eq!((info.rows, info.position), (0, LogPosition::default()));
 }
@@ -273,5 +275,22 @@ fn an_impossible_position_is_damage() {
     for (index, is_possible) in [(1 << 62, true), (1 << 63, false), (u64::MAX - 1, false)] {
         let stream = stream_at(index, &[row(2, 5)]);
         assert_eq!(verify(pieces(&stream, 11)).is_ok(), is_possible, "{index}");
+    }
+}
+
+#[test]
+fn a_store_whose_filling_was_interrupted_does_not_look_new() {
+    let dir = tempfile::tempdir().unwrap();
+    let position = LogPosition { index: 2, term: 1 };
+    for is_finished in [false, true] {
+        let mut builder = StoreBuilder::begin(dir.path(), options(), position).unwrap();
+        builder.add(TenantId(1), row(2, 3)).unwrap();
+        match is_finished {
+            true => builder.finish().unwrap(),
+            false => drop(builder),
+        }
+        let (store, opened) = Store::open(dir.path(), options()).unwrap();
+        assert_eq!(opened.applied, position);
+        assert_eq!(contents(&store.view()).0.len(), usize::from(is_finished));
     }
 }

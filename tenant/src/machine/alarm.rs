@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 /// Maximum alarms of one tenant: two for each of many members. Clients choose the member id, so
 /// there is no other limit.
-const ALARMS_MAX: usize = 1_024;
+pub const ALARMS_MAX: usize = 1_024;
 
 /// The record of a NOSPACE that a server raised. The records of other alarms are empty.
 const BY_QUOTA: &[u8] = &[1];

@@ -14,13 +14,15 @@ mod lease;
 mod members;
 mod records;
 mod restore;
+mod tenant_records;
 mod tenants;
 mod unload;
 
+pub use alarm::ALARMS_MAX;
 pub use install::{IncomingState, InstallFault};
 pub use members::found_anew;
-pub use records::{recorded_revision, snapshot_of};
 pub use restore::RestoreError;
+pub use tenant_records::TenantRecords;
 pub use tenants::PurgedData;
 pub(crate) use tenants::PurgedTenants;
 

@@ -4,7 +4,6 @@ use crate::answer::Alarm;
 use crate::state::alarm_bit;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_storage::TenantId;
-use holdfast_storage::snapshot::SnapshotScope;
 
 pub(super) const REVISION: u8 = b'r';
 pub(super) const COMPACTED: u8 = b'c';
@@ -26,29 +25,6 @@ pub(super) const GIVEN_UP: u8 = b'f';
 
 /// The kinds of records that belong to one tenant.
 pub(super) const OF_TENANT: [u8; 6] = [REVISION, COMPACTED, LEASE, ALARM, AUTH, OWNED_LEASES];
-
-/// The current revision of the default tenant, if this is its record.
-pub fn recorded_revision(key: &[u8], value: &[u8]) -> Option<i64> {
-    let is_it = *key == *record_key(REVISION, TenantId::DEFAULT, &[]);
-    let value = <[u8; 8]>::try_from(value).ok().filter(|_| is_it)?;
-    Some(i64::from_le_bytes(value))
-}
-
-/// A snapshot of one tenant alone. It has what an etcd of its own would have, so it is written as the
-/// default tenant's.
-pub fn snapshot_of(tenant: TenantId) -> SnapshotScope {
-    let kinds = OF_TENANT.iter();
-    SnapshotScope::Tenant {
-        tenant,
-        written_as: TenantId::DEFAULT,
-        records: kinds
-            .map(|kind| {
-                let key = |tenant| record_key(*kind, tenant, &[]);
-                (key(tenant), key(TenantId::DEFAULT))
-            })
-            .collect(),
-    }
-}
 
 pub(super) fn record_key(kind: u8, tenant: TenantId, rest: &[u8]) -> Bytes {
     let mut key = BytesMut::with_capacity(5 + rest.len());

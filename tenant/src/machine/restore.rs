@@ -6,13 +6,13 @@ use super::records::{
     ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, MEMBER, OWNED_LEASES, REMOVED, REVISION, TOKEN_KEY,
     record_key,
 };
+use super::tenant_records::decode_alarm;
 use super::{Machine, MachineOptions};
-use crate::answer::{Alarm, AlarmKind};
 use crate::index::{Index, Indexes, build_index};
 use crate::membership::{Membership, MembershipFault};
 use crate::registry::{FORMER_NAME, LAST_TENANT, LIMITS, Registry, TENANT};
 
-use crate::state::{Tenant, TenantState, alarm_bit};
+use crate::state::{Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::token_key::TokenKeyRecord;
 use crate::watch::Inbox;
@@ -170,7 +170,7 @@ impl StoredState {
 /// All state records in key order. They are read only once, because a million may be leases.
 type Records = [(Bytes, Bytes)];
 
-fn with_prefix<'a>(records: &'a Records, prefix: &[u8]) -> &'a Records {
+pub(super) fn with_prefix<'a>(records: &'a Records, prefix: &[u8]) -> &'a Records {
     let rest = &records[records.partition_point(|(key, _)| **key < *prefix)..];
     &rest[..rest.partition_point(|(key, _)| key.starts_with(prefix))]
 }
@@ -297,21 +297,8 @@ fn restore_tenant(
     }
     *index_bytes += mvcc.memory_bytes();
     let auth = restore_auth(store, id)?;
-    let mut alarms = BTreeSet::new();
-    for (key, _) in store.meta(&record_key(ALARM, id, &[]))? {
-        let alarm = key
-            .get(5..)
-            .and_then(|rest| rest.split_last())
-            .and_then(|(kind, member)| {
-                let kind = [AlarmKind::NoSpace, AlarmKind::Corrupt]
-                    .into_iter()
-                    .find(|known| alarm_bit(*known) == *kind)?;
-                let member = u64::from_be_bytes(<[u8; 8]>::try_from(member).ok()?);
-                Some(Alarm { member, kind })
-            })
-            .ok_or_else(|| damaged(&key, "not an alarm"))?;
-        alarms.insert(alarm);
-    }
+    let alarms = with_prefix(records, &record_key(ALARM, id, &[])).iter();
+    let alarms = alarms.map(decode_alarm).collect::<Result<_, _>>()?;
     let owned_leases = !store.meta(&record_key(OWNED_LEASES, id, &[]))?.is_empty();
     Ok(TenantState {
         owned_leases,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
-use holdfast_storage::snapshot::{SnapshotDecoder, SnapshotItem, SnapshotReader, SnapshotScope};
+use holdfast_storage::snapshot::{SnapshotDecoder, SnapshotItem, SnapshotReader};
 use holdfast_storage::{Change, LogPosition, TenantId};
 use holdfast_tenant::{
     Command, Machine, MachineOptions, Member, MemberVersion, Membership, Outcome, RestoreError,
@@ -102,7 +102,7 @@ impl Group {
         let store = self.machine.as_ref().unwrap().tenants().store();
         let mut decoder = SnapshotDecoder::new();
         let mut items = Vec::new();
-        for piece in SnapshotReader::new(store.view(), 7, &SnapshotScope::All).unwrap() {
+        for piece in SnapshotReader::new(store.view(), 7).unwrap() {
             decoder.push(&piece.unwrap(), &mut items).unwrap();
         }
         decoder.finish().unwrap();

@@ -2,7 +2,7 @@
 
 use holdfast_storage::backend::{IncomingStore, MemoryStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
-use holdfast_storage::snapshot::{SnapshotReader, SnapshotScope};
+use holdfast_storage::snapshot::SnapshotReader;
 use holdfast_tenant::Machine;
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(crate) fn replica(machine: &Machine) -> Machine {
 /// The content of `from`, as the member of `to` receives it.
 pub(crate) fn received(to: &Store, from: &Store) -> IncomingStore {
     let mut installer = to.incoming(Some(CLUSTER)).unwrap();
-    let stream = SnapshotReader::new(from.view(), CLUSTER, &SnapshotScope::All).unwrap();
+    let stream = SnapshotReader::new(from.view(), CLUSTER).unwrap();
     for piece in stream {
         installer.push(&piece.unwrap()).unwrap();
     }

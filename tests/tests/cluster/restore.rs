@@ -205,7 +205,11 @@ async fn nothing_is_made_of_a_damaged_backup() {
     let mut database = vec![0; 32 << 10];
     database[8] = 4;
     database[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
-    assert!(refusal(&database).await.contains("is an etcd database"));
+    assert!(
+        refusal(&database)
+            .await
+            .contains("first two pages are damaged")
+    );
 }
 
 /// Like an administrator who restores data as `root` for the service's user.

@@ -11,6 +11,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+mod backups;
 mod interpreter;
 mod program;
 

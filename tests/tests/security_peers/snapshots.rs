@@ -3,7 +3,6 @@
 use crate::attacker::{Answer, Target, frame};
 use holdfast_proto::peer as pb;
 use holdfast_tests::raft_message::{Raft, configuration};
-use holdfast_tests::security::snapshot;
 use holdfast_tests::{
     PATIENCE, holdfast_only,
     wire::{get, put},
@@ -16,21 +15,54 @@ const PIECE_BYTES: usize = 256 << 10;
 /// the first block.
 const HEAD: usize = 16;
 
-/// A snapshot in the format used between members: that of clients without the trailer.
+/// A snapshot in the format used between members (docs/formats.md, "Snapshot stream").
 struct Stream(Vec<u8>);
 
 impl Stream {
+    /// One with the members of the cluster and no keys, at the position of a member's log.
     async fn of(target: &Target, index: usize) -> Stream {
-        let bytes = snapshot(&target.raw(index)).await;
-        let mut end = 8;
-        while let Some(length) = bytes[end..].first_chunk::<4>() {
-            match u32::from_be_bytes(*length) as usize {
-                0 => break,
-                length if end + 8 + length > bytes.len() - 32 => break,
-                length => end += 8 + length,
-            }
+        let raw = target.raw(index);
+        let (status, members) = (
+            raw.status().await.unwrap(),
+            raw.member_list().await.unwrap(),
+        );
+        let text = |text: &str| [&(text.len() as u16).to_le_bytes(), text.as_bytes()].concat();
+        let head = [
+            status.raft_applied_index,
+            status.raft_term,
+            target.cluster_id,
+        ];
+        let mut payload = head.map(u64::to_be_bytes).concat();
+        // No tenant has rows.
+        payload.extend(0_u32.to_be_bytes());
+        let mut ids: Vec<_> = target.ids.iter().zip(&target.instances).collect();
+        ids.sort_unstable();
+        for (id, instance) in ids {
+            let member = members.iter().find(|member| member.id == *id).unwrap();
+            let fields: [&[u8]; 8] = [
+                &[1, 0],
+                &instance.to_le_bytes(),
+                &1_u32.to_le_bytes(),
+                &text("0.1.0"),
+                &text(&member.name),
+                &1_u16.to_le_bytes(),
+                &text(&member.peer_ur_ls[0]),
+                &0_u16.to_le_bytes(),
+            ];
+            let (key, value) = ([&b"m"[..], &id.to_be_bytes()].concat(), fields.concat());
+            payload.push(1);
+            payload.extend(
+                [key.len() as u32, value.len() as u32]
+                    .map(u32::to_be_bytes)
+                    .concat(),
+            );
+            payload.extend([key, value].concat());
         }
-        Stream(bytes[..end].to_vec())
+        payload.push(3);
+        payload.extend([members.len() as u64, 0].map(u64::to_be_bytes).concat());
+        let length = (payload.len() as u32).to_be_bytes();
+        let stream = [&b"HFSNAP\0\x01"[..], &length, &[0; 4], &payload].concat();
+        Stream(stream).with(2, target.cluster_id)
     }
 
     fn number(&self, place: usize) -> u64 {
@@ -315,4 +347,26 @@ async fn a_snapshot_that_is_not_its_messages_stops_nobody() {
     }
     target.cluster.restart(STOLEN);
     target.serves("the return of the right one").await;
+}
+
+/// Otherwise, the other tests could pass because their snapshots are invalid anyway.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_forged_snapshot_is_accepted_if_nothing_is_wrong_with_it() {
+    holdfast_only!();
+    let mut target = Target::start().await;
+    let new = Stream::of(&target, 0).await;
+    target.cluster.kill(STOLEN);
+    let to = target.cluster.follower().await;
+    let ahead = new.index() + 1_000;
+    let right = message(
+        &target,
+        to,
+        term(&target, to).await + 1,
+        ahead,
+        new.number(1),
+    );
+    let answer = send(&target, to, &right, &new.with(0, ahead).0)
+        .await
+        .unwrap();
+    assert_eq!(answer.code, 0, "{answer:?}");
 }

@@ -5,13 +5,14 @@ use super::limits::{NO_SPACE, limit};
 use futures::future::join_all;
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, PutRequest, alarm_request::AlarmAction,
+    AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, PutRequest,
+    alarm_request::AlarmAction,
 };
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Permission, ROOT_PASSWORD, Raw, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     denied, eventually, refused,
-    security::Site,
+    security::{Site, holdfastctl, snapshot},
     wire::{IntoOp, always, del, exists, get, put, txn},
 };
 use tonic::{Code, Status};
@@ -286,4 +287,56 @@ async fn the_total_size_of_users_and_roles_is_limited() {
     );
     root.role_delete("0").await.unwrap();
     root.role_add("more").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tenants_backup_keeps_limits_used_bytes_and_the_owners_of_leases() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let owner = create(&server.root().await, "a").await;
+    let root = owner.raw(&server, "root").await;
+    for user in ["alice", "bob"] {
+        server.add_user(&root, user, "a", "z").await;
+        set(&root, user, "quota-bytes", 100_000).await.unwrap();
+    }
+    let (alice, bob) = (
+        owner.raw(&server, "alice").await,
+        owner.raw(&server, "bob").await,
+    );
+    for writer in [&alice, &alice, &bob, &root, &alice] {
+        writer.put(large("k")).await.unwrap();
+    }
+    alice
+        .grant(LeaseGrantRequest { id: -1, ttl: 600 })
+        .await
+        .unwrap();
+    let (file, data) = (site.path("backup"), site.path("restored"));
+    std::fs::write(&file, snapshot(&root).await).unwrap();
+    let to = format!("--data-dir={}", data.display());
+    let mut restore = std::process::Command::new(holdfastctl());
+    let ended = restore
+        .args(["snapshot", "restore", &to])
+        .arg(file)
+        .output()
+        .unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+
+    // There it is the tenant `default`.
+    let restored = site.strict(&[&to]);
+    let root = restored.root().await;
+    assert_eq!(
+        [used(&root, "alice").await, used(&root, "bob").await],
+        [3 * 10_065, 10_065]
+    );
+    assert_eq!(
+        shown(&root, "alice", "quota-bytes").await.own,
+        Some(100_000)
+    );
+    denied(restored.raw(&site.client("bob")).await.revoke(-1).await);
+    restored
+        .raw(&site.client("alice"))
+        .await
+        .revoke(-1)
+        .await
+        .unwrap();
 }

@@ -49,6 +49,16 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "holdfast-backup",
+        &[
+            "holdfast-auth",
+            "holdfast-proto",
+            "holdfast-storage",
+            "holdfast-tenant",
+            "holdfast-threads",
+        ],
+    ),
+    (
         "holdfast-bench",
         &["holdfast-certs", "holdfast-proto", "holdfast-transport"],
     ),
@@ -85,6 +95,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-api",
             "holdfast-auth",
             "holdfast-authn",
+            "holdfast-backup",
             "holdfast-certs",
             "holdfast-config",
             "holdfast-connections",
@@ -161,6 +172,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-audit",
             "holdfast-auth",
             "holdfast-authn",
+            "holdfast-backup",
             "holdfast-bootstrap",
             "holdfast-certs",
             "holdfast-config",
@@ -256,6 +268,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         "prost",
         &[
             "holdfast-api",
+            "holdfast-backup",
             "holdfast-bench",
             "holdfast-connections",
             "holdfast-fuzz",

@@ -70,6 +70,7 @@ pub(crate) enum Action {
     Defrag,
     SnapshotSave,
     SnapshotStatus,
+    SnapshotVerify,
     SnapshotRestore,
     MemberList,
     AuthEnable,

@@ -1,10 +1,17 @@
 //! Commands to save, verify and restore snapshots.
 
-use super::{Action, Command, Kind, SERVER_PROGRAM, flag, group, leaf};
+use super::{Action, Command, Flag, Kind, SERVER_PROGRAM, flag, group, leaf};
+
+const SKIP_HASH_CHECK: Flag = flag(
+    "skip-hash-check",
+    Kind::Bool,
+    "false",
+    "accept a file without the right SHA-256 at its end",
+);
 
 pub(super) const SNAPSHOT: Command = group(
     "snapshot",
-    "Save, check and restore snapshots.",
+    "Save, check and restore snapshots of Holdfast and etcd.",
     &[
         leaf(
             "save",
@@ -18,8 +25,16 @@ pub(super) const SNAPSHOT: Command = group(
             "<filename>",
             Action::SnapshotStatus,
             "Verify a snapshot file and show its contents.\n\
-             With -w simple: hash, revision, total keys, total size.",
+             With -w simple: hash, revision, total keys, total size, version.",
             &[SERVER_PROGRAM],
+        ),
+        leaf(
+            "verify",
+            "<filename>",
+            Action::SnapshotVerify,
+            "Check that a snapshot file can be restored, and describe it.\n\
+             The data directory of an etcd that has shut down can be named instead.",
+            &[SKIP_HASH_CHECK, SERVER_PROGRAM],
         ),
         leaf(
             "restore",
@@ -27,9 +42,15 @@ pub(super) const SNAPSHOT: Command = group(
             Action::SnapshotRestore,
             "Create a member's data directory from a snapshot file: keys with their history, leases, users and roles.\n\
              The restored members form a new cluster. Run this once for each member, with the same file, --initial-cluster and\n\
-             --initial-cluster-token. Then start each member with the same flags. The file is verified first.",
+             --initial-cluster-token. Then start each member with the same flags. The file is verified first.\n\
+             It can be of Holdfast or of etcd 3.4 and later, or be the data directory of an etcd that has shut down.",
             &[
-                flag("data-dir", Kind::Text, "", "data directory to create"),
+                flag(
+                    "data-dir",
+                    Kind::Text,
+                    "",
+                    "data directory to create; default: <name>.etcd",
+                ),
                 flag(
                     "wal-dir",
                     Kind::Text,
@@ -61,6 +82,19 @@ pub(super) const SNAPSHOT: Command = group(
                     "strict",
                     "profile of the new cluster: strict or etcd",
                 ),
+                flag(
+                    "bump-revision",
+                    Kind::Int,
+                    "0",
+                    "raise the revision by this much, beyond what clients have seen",
+                ),
+                flag(
+                    "mark-compacted",
+                    Kind::Bool,
+                    "false",
+                    "compact at the raised revision; --bump-revision needs it",
+                ),
+                SKIP_HASH_CHECK,
                 SERVER_PROGRAM,
             ],
         ),

@@ -1,7 +1,7 @@
 //! The tables that a received snapshot is written to.
 
 use super::*;
-use crate::snapshot::{SnapshotReader, SnapshotScope};
+use crate::snapshot::SnapshotReader;
 use ::fjall::AbstractTree;
 
 /// Rows of each tenant, some 20 MB in all.
@@ -31,7 +31,7 @@ fn filled(ground: &Ground, last: i64) -> Store {
     }
     let (store, _) = ground.open();
     let mut installer = store.incoming(None).unwrap();
-    for piece in SnapshotReader::new(source.view(), 1, &SnapshotScope::All).unwrap() {
+    for piece in SnapshotReader::new(source.view(), 1).unwrap() {
         installer.push(&piece.unwrap()).unwrap();
     }
     store.install(installer.finish().unwrap()).unwrap();

@@ -2,7 +2,7 @@
 //! failures.
 
 use super::*;
-use crate::snapshot::{Installer, SnapshotReader, SnapshotScope};
+use crate::snapshot::{Installer, SnapshotReader};
 use damage::image;
 use std::{
     fs,
@@ -17,7 +17,7 @@ fn stream(last: i64, tag: u64) -> Vec<Bytes> {
     let (source, _) = Store::in_memory(&MemoryStore::default(), small()).unwrap();
     let rows = (2..=last).map(|main| Change::PutRow(T1, tagged(main, tag)));
     source.stage(at(1000 + tag), rows.collect());
-    SnapshotReader::new(source.view(), CLUSTER, &SnapshotScope::All)
+    SnapshotReader::new(source.view(), CLUSTER)
         .unwrap()
         .collect::<Result<_, _>>()
         .unwrap()

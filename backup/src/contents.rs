@@ -1,0 +1,192 @@
+//! Verifies all contents of a backup.
+
+use crate::bolt::{Database, ReadAt};
+use crate::import::Head;
+use crate::rows::{KeptRows, RowReader, kept_rows};
+use crate::{BackupError, Progress, buckets, stream_file};
+use holdfast_auth::bounds::STATE_BYTES;
+use holdfast_storage::mvcc::{self, KeySpan, Mvcc, Restore, RestoreError, RowHeader};
+use holdfast_storage::snapshot::SnapshotItem;
+use holdfast_storage::{Row, TenantId, crc32c};
+use holdfast_tenant::TenantRecords;
+
+/// The highest revision and version in a backup. The other half of what the store permits stays for
+/// later writes.
+pub const REVISION_MAX: i64 = mvcc::REVISION_MAX / 2;
+
+/// Who wrote a backup, and how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Holdfast, as an etcd database.
+    Holdfast,
+    /// etcd.
+    Etcd,
+    /// An earlier release of Holdfast, in its own format.
+    Stream,
+}
+
+/// What a backup contains. The first five fields are those of `etcdutl snapshot status`.
+pub struct Contents {
+    /// CRC-32C of all buckets. For [`Format::Stream`], the first bytes of the SHA-256.
+    pub hash: u32,
+    /// The revision of the last row. A compaction can leave it below the store's revision.
+    pub last_revision: i64,
+    /// The keys that exist.
+    pub keys: u64,
+    /// The size of the database.
+    pub bytes: u64,
+    /// etcd's storage version; empty before 3.6.
+    pub version: String,
+    /// Who wrote it.
+    pub format: Format,
+    /// All stored changes of keys.
+    pub rows: u64,
+    /// Everything but the rows.
+    pub records: TenantRecords,
+    /// The cluster that wrote it; 0 if the file does not say.
+    pub cluster_id: u64,
+    /// What an operator should know before a restore, in whole sentences.
+    pub notes: Vec<String>,
+    /// The last entry of etcd's log that it contains, and the number of etcd's members.
+    pub(crate) index: u64,
+    pub(crate) members: usize,
+    pub(crate) kept_rows: KeptRows,
+}
+
+impl Contents {
+    pub(crate) fn of_database(
+        source: &dyn ReadAt,
+        progress: &Progress,
+    ) -> Result<Contents, BackupError> {
+        let database = Database::open(source)?;
+        let mut head = Head::read(&database)?;
+        let kept_rows = kept_rows(&database, &head)?;
+
+        // A further pass reads each bucket exactly once, which finds pages that two of them share.
+        let all = Database::open(source)?;
+        let mut rows = RowReader::new(&database, head.is_own, &kept_rows);
+        let (mut check, mut hash) = (RowCheck::new(), 0);
+        for name in all.buckets().keys() {
+            hash = crc32c(hash, name);
+            for element in all.cursor(name) {
+                let element = element?;
+                hash = crc32c(crc32c(hash, &element.key), &element.value);
+                progress.add(element.key.len() + element.value.len());
+                if name == buckets::KEY
+                    && let Some(row) = rows.read(&element)?
+                {
+                    let invalid = |error| BackupError::record(buckets::KEY, &element, error);
+                    check.add(&row).map_err(invalid)?;
+                }
+            }
+        }
+        let last_revision = rows.last_revision();
+        head.records.revision = head.records.revision.max(last_revision);
+        Ok(Contents {
+            hash,
+            last_revision,
+            bytes: database.bytes(),
+            version: head.version,
+            format: if head.is_own {
+                Format::Holdfast
+            } else {
+                Format::Etcd
+            },
+            rows: check.rows,
+            keys: check.finish(&head.records)?,
+            records: head.records,
+            cluster_id: head.cluster_id,
+            notes: head.notes,
+            index: head.index,
+            members: head.members,
+            kept_rows,
+        })
+    }
+
+    pub(crate) fn of_stream(
+        source: &dyn ReadAt,
+        progress: &Progress,
+    ) -> Result<Contents, BackupError> {
+        let (mut check, mut records) = (RowCheck::new(), Vec::new());
+        let info = stream_file::read(source, progress, |item| match item {
+            SnapshotItem::Meta(key, value) => {
+                records.push((key, value));
+                Ok(())
+            }
+            SnapshotItem::Row(TenantId::DEFAULT, row) => check.add(&row).map_err(invalid),
+            // No release has sent such a snapshot to a client.
+            SnapshotItem::Row(tenant, _) => Err(invalid(format!("it has rows of tenant {tenant}"))),
+        })?;
+        records.sort_unstable();
+        let records = TenantRecords::decode(&records, TenantId::DEFAULT).map_err(invalid)?;
+        Ok(Contents {
+            hash: 0,
+            last_revision: check.last_revision,
+            bytes: source.length()?,
+            version: String::new(),
+            format: Format::Stream,
+            rows: check.rows,
+            keys: check.finish(&records)?,
+            records,
+            cluster_id: info.cluster_id,
+            notes: Vec::new(),
+            index: 0,
+            members: 0,
+            kept_rows: None,
+        })
+    }
+}
+
+/// Builds the index as a member does at its start, which checks that the rows fit together.
+struct RowCheck {
+    index: Restore,
+    rows: u64,
+    last_revision: i64,
+}
+
+impl RowCheck {
+    fn new() -> RowCheck {
+        RowCheck {
+            // The real revisions are known only at the end.
+            index: Mvcc::restore(REVISION_MAX, -1),
+            rows: 0,
+            last_revision: 0,
+        }
+    }
+
+    fn add(&mut self, row: &Row) -> Result<(), RestoreError> {
+        (self.rows, self.last_revision) = (self.rows + 1, row.revision.main);
+        if row.version > REVISION_MAX {
+            return Err(RestoreError::Malformed(row.revision));
+        }
+        self.index.row(RowHeader {
+            revision: row.revision,
+            key: &row.key,
+            create_revision: row.create_revision,
+            version: row.version,
+            lease: row.lease,
+            tombstone: row.tombstone,
+        })
+    }
+
+    /// Returns the number of keys that exist.
+    fn finish(self, records: &TenantRecords) -> Result<u64, BackupError> {
+        let revision = records.revision;
+        if !(self.last_revision..=REVISION_MAX).contains(&revision) {
+            return Err(invalid(format!("its revision {revision} is impossible")));
+        }
+        let auth = &records.auth;
+        // One change may exceed the limit by a tenth.
+        if auth.revision() > REVISION_MAX.unsigned_abs() || auth.size_bytes() > 2 * STATE_BYTES {
+            return Err(invalid(
+                "its users and roles are too large, or their revision is impossible",
+            ));
+        }
+        let index = self.index.finish().map_err(invalid)?;
+        Ok(index.view().count_at(KeySpan::ALL, REVISION_MAX))
+    }
+}
+
+fn invalid(error: impl ToString) -> BackupError {
+    BackupError::Contents(error.to_string())
+}

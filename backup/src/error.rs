@@ -1,0 +1,63 @@
+//! Why a backup cannot be read.
+
+use crate::bolt::{BoltError, Element};
+use crate::wal::WalError;
+use holdfast_storage::snapshot::SnapshotError;
+use std::fmt::Display;
+use std::io;
+
+/// Why a backup cannot be read. The text does not name the file.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The file cannot be read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The pages are invalid.
+    #[error(transparent)]
+    Pages(#[from] BoltError),
+    /// A snapshot in the format of earlier releases is invalid.
+    #[error(transparent)]
+    Stream(#[from] SnapshotError),
+    /// A key or value of a bucket is invalid.
+    #[error("bucket {bucket} is damaged in page {page}: {reason}")]
+    Record {
+        /// The bucket.
+        bucket: &'static str,
+        /// The page with the key.
+        page: u64,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The buckets contradict each other, or exceed a limit of Holdfast.
+    #[error("the contents cannot be restored: {0}")]
+    Contents(String),
+    /// The checksum is wrong.
+    #[error("the file is damaged: the SHA-256 checksum at its end does not match")]
+    OtherHash,
+    /// There is no checksum.
+    #[error(
+        "the file has no SHA-256 checksum at its end. If it was copied from the data directory of an etcd, name that directory instead, or give --skip-hash-check"
+    )]
+    NoHash,
+    /// A process has locked the database.
+    #[error("an etcd is using this data: stop it, or take a snapshot with `etcdctl snapshot save`")]
+    InUse,
+    /// A directory has no database.
+    #[error("not the data directory of an etcd: it has no member/snap/db")]
+    NoDatabase,
+    /// The log of an etcd cannot be read, or has changes that the database lacks.
+    #[error(
+        "{0}. Start etcd on a copy of the directory, with its other members if it has any, and take a snapshot with `etcdctl snapshot save`"
+    )]
+    Wal(#[from] WalError),
+}
+
+impl BackupError {
+    pub(crate) fn record(bucket: &'static str, element: &Element, reason: impl Display) -> Self {
+        BackupError::Record {
+            bucket,
+            page: element.page,
+            reason: reason.to_string(),
+        }
+    }
+}

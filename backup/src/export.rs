@@ -1,0 +1,137 @@
+//! Writes one tenant as an etcd database, in one pass over its rows.
+
+use crate::bolt::{BucketWriter, FileWriter};
+use crate::buckets::{self, revision_key};
+use crate::users;
+use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
+use holdfast_proto::mvccpb::KeyValue;
+use holdfast_storage::backend::{ReadError, StoreView};
+use holdfast_storage::{Revision, TenantId};
+use holdfast_tenant::{AlarmKind, RestoreError, TenantRecords};
+use holdfast_threads::CpuYielder;
+use prost::Message;
+use std::io::{self, Seek, Write};
+
+/// etcd 3.6 refuses a newer version, later ones upgrade it, and earlier ones ignore it.
+const STORAGE_VERSION: &str = "3.6.0";
+
+/// Why a backup was not written.
+#[derive(Debug, thiserror::Error)]
+pub enum ExportError {
+    /// The file cannot be written.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The rows cannot be read.
+    #[error(transparent)]
+    Rows(#[from] ReadError),
+    /// The state records cannot be read.
+    #[error(transparent)]
+    Records(#[from] RestoreError),
+}
+
+/// Writes the database of `tenant` to the empty file `out`, without the checksum that follows it in
+/// a snapshot. Returns its length in bytes. Only leases, users and roles are all in memory at once.
+///
+/// # Errors
+/// [`ExportError`].
+pub fn write(
+    view: &StoreView,
+    tenant: TenantId,
+    cluster_id: u64,
+    out: impl Write + Seek,
+) -> Result<u64, ExportError> {
+    let mut file = FileWriter::new(out);
+    let records = TenantRecords::read(view, tenant)?;
+    let own = [
+        (buckets::FORMAT, buckets::FORMAT_VERSION),
+        (buckets::CLUSTER_ID, cluster_id),
+        (buckets::OWNED_LEASES, records.has_owned_leases.into()),
+    ];
+    file.add_all(buckets::OWN, own.map(|(key, n)| (key, n.to_be_bytes())))?;
+    write_records(&mut file, records)?;
+    write_rows(&mut file, view, tenant)?;
+    // Without members and a consistent index, an etcd also starts directly on the file.
+    for name in [buckets::MEMBERS, buckets::MEMBERS_REMOVED, buckets::CLUSTER] {
+        file.add(name, BucketWriter::default())?;
+    }
+    Ok(file.finish()?)
+}
+
+fn write_records<W: Write + Seek>(
+    file: &mut FileWriter<W>,
+    records: TenantRecords,
+) -> io::Result<()> {
+    let mut meta = vec![(buckets::STORAGE_VERSION, STORAGE_VERSION.into())];
+    if let Some(compacted) = records.compacted {
+        // Rows that still wait for their removal stay in an etcd until its next compaction.
+        let mut key = Vec::new();
+        revision_key(Revision::first(compacted), false, &mut key);
+        meta.push((buckets::SCHEDULED_COMPACTION, key.clone()));
+        meta.push((buckets::FINISHED_COMPACTION, key));
+    }
+    file.add_all(buckets::META, meta)?;
+
+    let (mut leases, mut owners) = (BucketWriter::default(), BucketWriter::default());
+    let (mut sorted, mut yielder) = (records.leases, CpuYielder::default());
+    sorted.sort_unstable_by_key(|(id, _)| id.to_be_bytes());
+    for (id, record) in sorted {
+        let lease = buckets::Lease {
+            id,
+            ttl: record.ttl_secs,
+            remaining_ttl: record.checkpoint_secs,
+        };
+        leases.put(file, &id.to_be_bytes(), &lease.encode_to_vec())?;
+        if let Some(owner) = record.owner {
+            owners.put(file, &id.to_be_bytes(), owner.as_bytes())?;
+        }
+        yielder.tick();
+    }
+    file.add(buckets::LEASE, leases)?;
+    file.add(buckets::LEASE_OWNERS, owners)?;
+
+    let alarms = records.alarms.iter().map(|alarm| {
+        let kind = match alarm.kind {
+            AlarmKind::NoSpace => AlarmType::Nospace,
+            AlarmKind::Corrupt => AlarmType::Corrupt,
+        };
+        let alarm = AlarmMember {
+            member_id: alarm.member,
+            alarm: kind.into(),
+        };
+        (alarm.encode_to_vec(), [])
+    });
+    file.add_all(buckets::ALARM, alarms)?;
+    users::write(file, &records.auth)
+}
+
+fn write_rows<W: Write + Seek>(
+    file: &mut FileWriter<W>,
+    view: &StoreView,
+    tenant: TenantId,
+) -> Result<(), ExportError> {
+    let (mut rows, mut writers) = (BucketWriter::default(), BucketWriter::default());
+    let (mut key, mut value, mut writer) = (Vec::new(), Vec::new(), 0);
+    let mut yielder = CpuYielder::default();
+    for row in view.scan(tenant, Revision::first(0), i64::MAX) {
+        let row = row?;
+        key.clear();
+        value.clear();
+        revision_key(row.revision, row.tombstone, &mut key);
+        let message = KeyValue {
+            key: row.key,
+            create_revision: row.create_revision,
+            mod_revision: if row.tombstone { 0 } else { row.revision.main },
+            version: row.version,
+            value: row.value,
+            lease: row.lease,
+        };
+        message.encode(&mut value).map_err(io::Error::other)?;
+        rows.put(file, &key, &value)?;
+        if std::mem::replace(&mut writer, row.writer) != row.writer {
+            writers.put(file, &key, &writer.to_be_bytes())?;
+        }
+        yielder.tick();
+    }
+    file.add(buckets::KEY, rows)?;
+    Ok(file.add(buckets::WRITERS, writers)?)
+}

@@ -1,0 +1,135 @@
+//! A backup in any format that can be restored.
+
+use crate::bolt::{Database, ReadAt};
+use crate::rows::RowReader;
+use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory, stream_file};
+use holdfast_storage::snapshot::SnapshotItem;
+use holdfast_storage::{Row, TenantId};
+use sha2::{Digest, Sha256};
+use std::path::Path;
+
+/// A file has a checksum if its length exceeds a multiple of this by that of the checksum.
+pub(crate) const SECTOR_BYTES: u64 = 512;
+pub(crate) const HASH_BYTES: u64 = 32;
+/// Bytes that are hashed at once.
+const HASH_STEP_BYTES: u64 = 256 << 10;
+
+/// What to do about the SHA-256 at the end of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashCheck {
+    /// It must exist and match. A data directory needs none.
+    Required,
+    /// It must match if it exists.
+    IfPresent,
+    /// It is ignored.
+    Skipped,
+}
+
+/// A backup whose whole contents were verified.
+pub struct Backup {
+    source: Box<dyn ReadAt>,
+    /// What the verification found.
+    pub contents: Contents,
+}
+
+impl Backup {
+    /// Verifies a snapshot, or the data directory of an etcd that is not running.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn open(path: &Path, check: HashCheck, progress: &Progress) -> Result<Backup, BackupError> {
+        if !path.is_dir() {
+            let file = etcd_directory::open_locked(path)?;
+            return Backup::verify(Box::new(file), check, progress);
+        }
+        let file = etcd_directory::open_database(path)?;
+        let mut backup = Backup::verify(Box::new(file), HashCheck::Skipped, progress)?;
+        etcd_directory::check_wal(path, backup.contents.index)?;
+        if backup.contents.members > 1 {
+            backup.contents.notes.push(format!(
+                "This is one of {} members. If it was behind the others, their newest writes are missing. Restore all new members from this same directory.",
+                backup.contents.members
+            ));
+        }
+        Ok(backup)
+    }
+
+    /// Verifies a snapshot. Takes as much memory as the index of a server with its data.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn verify(
+        source: Box<dyn ReadAt>,
+        check: HashCheck,
+        progress: &Progress,
+    ) -> Result<Backup, BackupError> {
+        let length = source.length()?;
+        progress.begin(length);
+        let has_hash = length % SECTOR_BYTES == HASH_BYTES;
+        let (contents, hash) = std::thread::scope(|scope| {
+            let is_hashed = has_hash && check != HashCheck::Skipped;
+            let hash = is_hashed.then(|| scope.spawn(|| check_hash(&*source, length)));
+            let contents = match stream_file::is_stream(&*source) {
+                true => Contents::of_stream(&*source, progress),
+                false => Contents::of_database(&*source, progress),
+            };
+            let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
+            (contents, hash)
+        });
+        // An error in the contents comes first, because it has a place.
+        let mut backup = Backup {
+            source,
+            contents: contents?,
+        };
+        match hash.transpose()? {
+            None if check == HashCheck::Required => return Err(BackupError::NoHash),
+            Some(hash) if backup.contents.format == Format::Stream => backup.contents.hash = hash,
+            _ => {}
+        }
+        Ok(backup)
+    }
+
+    /// Reads the rows again, in the order of their revisions.
+    ///
+    /// # Errors
+    /// Those of `each`, and [`BackupError`] if the file has changed.
+    pub fn read_rows<E: From<BackupError>>(
+        &self,
+        progress: &Progress,
+        mut each: impl FnMut(Row) -> Result<(), E>,
+    ) -> Result<(), E> {
+        progress.begin(self.contents.bytes);
+        if self.contents.format == Format::Stream {
+            let each = |item| match item {
+                SnapshotItem::Row(TenantId::DEFAULT, row) => each(row),
+                _ => Ok(()),
+            };
+            return stream_file::read(&*self.source, progress, each).map(drop);
+        }
+        let database = Database::open(&*self.source).map_err(BackupError::from)?;
+        let is_own = self.contents.format == Format::Holdfast;
+        let mut rows = RowReader::new(&database, is_own, &self.contents.kept_rows);
+        for element in database.cursor(buckets::KEY) {
+            let element = element.map_err(BackupError::from)?;
+            progress.add(element.key.len() + element.value.len());
+            rows.read(&element)?.map_or(Ok(()), &mut each)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first bytes of the SHA-256.
+fn check_hash(source: &dyn ReadAt, length: u64) -> Result<u32, BackupError> {
+    let (end, mut hash, mut buffer) = (length - HASH_BYTES, Sha256::new(), Vec::new());
+    for at in (0..end).step_by(HASH_STEP_BYTES as usize) {
+        buffer.resize(HASH_STEP_BYTES.min(end - at) as usize, 0);
+        source.fill(&mut buffer, at)?;
+        hash.update(&buffer);
+    }
+    let mut found = [0; HASH_BYTES as usize];
+    source.fill(&mut found, end)?;
+    match hash.finalize()[..] == found {
+        true => Ok(u32::from_be_bytes([found[0], found[1], found[2], found[3]])),
+        false => Err(BackupError::OtherHash),
+    }
+}

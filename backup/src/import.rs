@@ -1,0 +1,188 @@
+//! Reads everything of an etcd database but its keys.
+
+use crate::bolt::{Database, Element};
+use crate::buckets::{self, ALARM, LEASE, LEASE_OWNERS, META, OWN, parse_revision_key};
+use crate::{BackupError, users};
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
+use holdfast_storage::lease::{LeaseRecord, Owner};
+use holdfast_tenant::{ALARMS_MAX, Alarm, AlarmKind, TenantRecords};
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// Buckets with settings have a few short keys and values.
+const SMALL_BUCKET_KEYS_MAX: usize = 64;
+const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) type SmallBucket = BTreeMap<Bytes, Element>;
+
+/// The small buckets of a database.
+pub(crate) struct Head {
+    /// Its revision is still that of the compaction.
+    pub(crate) records: TenantRecords,
+    /// Whether a compaction was interrupted, which may have left gaps in the older rows.
+    pub(crate) is_compacting: bool,
+    /// Whether Holdfast wrote the file, and no etcd has changed it since.
+    pub(crate) is_own: bool,
+    pub(crate) cluster_id: u64,
+    /// The last entry of the log that the file contains.
+    pub(crate) index: u64,
+    pub(crate) version: String,
+    pub(crate) members: usize,
+    pub(crate) notes: Vec<String>,
+}
+
+impl Head {
+    pub(crate) fn read(database: &Database<'_>) -> Result<Head, BackupError> {
+        for name in [buckets::KEY, META] {
+            if !database.buckets().contains_key(name.as_bytes()) {
+                let text = format!("it is a bbolt file, but lacks etcd's bucket {name}");
+                return Err(BackupError::Contents(text));
+            }
+        }
+        let (meta, own) = (small_bucket(database, META)?, small_bucket(database, OWN)?);
+        let consistent_index = number(META, &meta, buckets::CONSISTENT_INDEX)?;
+        let members = (database.cursor(buckets::MEMBERS)).try_fold(0, |n, e| e.map(|_| n + 1))?;
+        // An etcd keeps our buckets, but does not update them. It always writes these two.
+        let is_own = !own.is_empty() && consistent_index.is_none() && members == 0;
+        let own_number = |key| match is_own {
+            true => number(OWN, &own, key).map(Option::unwrap_or_default),
+            false => Ok(0),
+        };
+        let format = own_number(buckets::FORMAT)?;
+        if format > buckets::FORMAT_VERSION {
+            let text = format!("a newer release of Holdfast wrote it, in format {format}");
+            return Err(BackupError::Contents(text));
+        }
+        let mut notes = Vec::new();
+        if !is_own && !own.is_empty() {
+            let note = "An etcd has changed this backup of Holdfast. Limits of users and roles, and the owners of leases, are not restored.";
+            notes.push(note.to_owned());
+        }
+        let finished = compaction(&meta, buckets::FINISHED_COMPACTION)?;
+        let compacted = compaction(&meta, buckets::SCHEDULED_COMPACTION)?.max(finished);
+        let version = meta.get(buckets::STORAGE_VERSION.as_bytes());
+        let version = version.map(|element| element.value.escape_ascii().to_string());
+        Ok(Head {
+            records: TenantRecords {
+                revision: compacted.unwrap_or(1).max(1),
+                compacted,
+                leases: leases(database, is_own)?,
+                has_owned_leases: own_number(buckets::OWNED_LEASES)? != 0,
+                alarms: alarms(database)?,
+                auth: match is_own {
+                    true => users::read_own(database)?,
+                    false => users::read(database, &mut notes)?,
+                },
+            },
+            is_compacting: compacted != finished,
+            is_own,
+            cluster_id: own_number(buckets::CLUSTER_ID)?,
+            index: consistent_index.unwrap_or(0),
+            version: version.unwrap_or_default(),
+            members,
+            notes,
+        })
+    }
+}
+
+pub(crate) fn small_bucket(
+    database: &Database<'_>,
+    bucket: &'static str,
+) -> Result<SmallBucket, BackupError> {
+    let mut found = SmallBucket::new();
+    for element in database.cursor(bucket) {
+        let mut element = element?;
+        if found.len() == SMALL_BUCKET_KEYS_MAX || element.value.len() > SMALL_VALUE_BYTES_MAX {
+            let reason = "it has too many keys, or a value is too long";
+            return Err(BackupError::record(bucket, &element, reason));
+        }
+        // Copies do not keep the page in memory.
+        element.key = Bytes::copy_from_slice(&element.key);
+        element.value = Bytes::copy_from_slice(&element.value);
+        found.insert(element.key.clone(), element);
+    }
+    Ok(found)
+}
+
+/// The big-endian number at `key`.
+pub(crate) fn number(
+    bucket: &'static str,
+    elements: &SmallBucket,
+    key: &str,
+) -> Result<Option<u64>, BackupError> {
+    let parse = |element: &Element| {
+        let number = element.value[..].try_into().map(u64::from_be_bytes);
+        number.map_err(|_| BackupError::record(bucket, element, format!("{key} is not 8 bytes")))
+    };
+    elements.get(key.as_bytes()).map(parse).transpose()
+}
+
+/// Decodes the key or the value of `element`.
+pub(crate) fn decode<M: Message + Default>(
+    bucket: &'static str,
+    element: &Element,
+    bytes: &Bytes,
+) -> Result<M, BackupError> {
+    M::decode(bytes.clone()).map_err(|error| BackupError::record(bucket, element, error))
+}
+
+fn compaction(meta: &SmallBucket, key: &str) -> Result<Option<i64>, BackupError> {
+    let parse = |element: &Element| {
+        let main = parse_revision_key(&element.value).map(|(revision, _)| revision.main);
+        main.ok_or_else(|| BackupError::record(META, element, format!("{key} is no revision")))
+    };
+    meta.get(key.as_bytes()).map(parse).transpose()
+}
+
+/// The leases, ordered by the bytes of their ids.
+fn leases(database: &Database<'_>, is_own: bool) -> Result<Vec<(i64, LeaseRecord)>, BackupError> {
+    let mut leases = Vec::new();
+    for element in database.cursor(LEASE) {
+        let element = element?;
+        let lease: buckets::Lease = decode(LEASE, &element, &element.value)?;
+        if lease.id == 0 || element.key != lease.id.to_be_bytes()[..] {
+            let reason = format!("lease {:x} has another key, or the id 0", lease.id);
+            return Err(BackupError::record(LEASE, &element, reason));
+        }
+        leases.push((
+            lease.id,
+            LeaseRecord::nearest(lease.ttl, lease.remaining_ttl),
+        ));
+    }
+    for element in is_own
+        .then(|| database.cursor(LEASE_OWNERS))
+        .into_iter()
+        .flatten()
+    {
+        let element = element?;
+        let at = leases.binary_search_by(|(id, _)| id.to_be_bytes()[..].cmp(&element.key));
+        let (Ok(at), Some(owner)) = (at, Owner::new(&element.value)) else {
+            let reason = "an owner is invalid, or has no lease";
+            return Err(BackupError::record(LEASE_OWNERS, &element, reason));
+        };
+        leases[at].1.owner = Some(owner);
+    }
+    Ok(leases)
+}
+
+fn alarms(database: &Database<'_>) -> Result<Vec<Alarm>, BackupError> {
+    let mut alarms = Vec::new();
+    for element in database.cursor(ALARM) {
+        let element = element?;
+        let alarm: AlarmMember = decode(ALARM, &element, &element.key)?;
+        let kind = match alarm.alarm() {
+            AlarmType::Nospace => AlarmKind::NoSpace,
+            AlarmType::Corrupt => AlarmKind::Corrupt,
+            // etcd stores any number that a client sends, and it has no effect.
+            AlarmType::None => continue,
+        };
+        if alarms.len() == ALARMS_MAX {
+            let reason = format!("there are more than {ALARMS_MAX} alarms");
+            return Err(BackupError::record(ALARM, &element, reason));
+        }
+        let member = alarm.member_id;
+        alarms.push(Alarm { member, kind });
+    }
+    Ok(alarms)
+}

@@ -1,0 +1,26 @@
+//! Backups. Their format is etcd's database file, so that etcd's tools open those of Holdfast, and
+//! Holdfast opens those of etcd (`docs/formats.md`, "Backups").
+//!
+//! [`write`] makes the file of one tenant. [`Backup`] verifies a file, and turns it into the rows
+//! and state records of a store. This crate must not know about the network, members or raft.
+
+pub mod bolt;
+mod buckets;
+mod contents;
+mod error;
+mod etcd_directory;
+mod export;
+mod fields;
+mod file;
+mod import;
+mod progress;
+mod rows;
+mod stream_file;
+mod users;
+pub mod wal;
+
+pub use contents::{Contents, Format, REVISION_MAX};
+pub use error::BackupError;
+pub use export::{ExportError, write};
+pub use file::{Backup, HashCheck};
+pub use progress::Progress;

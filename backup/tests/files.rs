@@ -1,0 +1,226 @@
+//! Files that etcd and earlier releases wrote, and files with unusual histories.
+//!
+//! `files/etcd-*.snap` were saved from those releases of etcd. `holdfast.snap` and
+//! `holdfast.hfsnap` have the same data, in the present format and in that of earlier releases.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+use holdfast_auth::{PLATFORM_ADMIN, PermissionKind, UserLimits};
+use holdfast_backup::bolt::FileWriter;
+use holdfast_backup::wal::{WalCheck, WalError};
+use holdfast_backup::{Backup, BackupError, Format, HashCheck, Progress};
+use holdfast_proto::{authpb, mvccpb::KeyValue};
+use holdfast_storage::Row;
+use prost::Message;
+use std::io::Cursor;
+use std::path::{Path, PathBuf};
+
+type Elements = Vec<(Vec<u8>, Vec<u8>)>;
+
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/files")
+        .join(name)
+}
+
+fn open(name: &str) -> Backup {
+    Backup::open(&path(name), HashCheck::Required, &Progress::default()).unwrap()
+}
+
+fn rows(backup: &Backup) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let each = |row| -> Result<(), BackupError> {
+        rows.push(row);
+        Ok(())
+    };
+    backup.read_rows(&Progress::default(), each).unwrap();
+    rows
+}
+
+/// Verifies a database with these buckets.
+fn of(buckets: &[(&'static str, Elements)]) -> Result<Backup, BackupError> {
+    let mut out = Cursor::new(Vec::new());
+    let mut file = FileWriter::new(&mut out);
+    let empty = [("key", Vec::new()), ("meta", Vec::new())];
+    for (name, elements) in empty.iter().chain(buckets) {
+        file.add_all(name, elements.clone()).unwrap();
+    }
+    file.finish().unwrap();
+    Backup::verify(
+        Box::new(out.into_inner()),
+        HashCheck::IfPresent,
+        &Progress::default(),
+    )
+}
+
+fn refusal(buckets: &[(&'static str, Elements)]) -> String {
+    of(buckets).err().unwrap().to_string()
+}
+
+fn revision(main: i64) -> Vec<u8> {
+    [&main.to_be_bytes()[..], b"_", &[0; 8]].concat()
+}
+
+/// A put, or with version 0 a deletion.
+fn change(main: i64, key: &'static str, created: i64, version: i64) -> (Vec<u8>, Vec<u8>) {
+    let message = KeyValue {
+        key: key.into(),
+        create_revision: created,
+        mod_revision: if version == 0 { 0 } else { main },
+        version,
+        ..KeyValue::default()
+    };
+    let mark = if version == 0 { &b"t"[..] } else { b"" };
+    ([&revision(main), mark].concat(), message.encode_to_vec())
+}
+
+/// The figures are those of `etcdutl snapshot status`.
+#[test]
+fn snapshots_of_each_etcd_have_its_status() {
+    for (name, expected) in [
+        ("etcd-3.4.23.snap", (0x3332_c94e, 8, 4, 20_480, "")),
+        ("etcd-3.6.17.snap", (0x3ee6_0e16, 9, 4, 20_480, "3.6.0")),
+        ("etcd-3.7.4.snap", (0x50cf_57d7, 9, 4, 24_576, "3.7.0")),
+    ] {
+        let backup = open(name);
+        let c = &backup.contents;
+        assert_eq!(
+            (c.hash, c.last_revision, c.keys, c.bytes, &*c.version),
+            expected
+        );
+        assert_eq!(
+            (c.format, rows(&backup).len() as u64),
+            (Format::Etcd, c.rows)
+        );
+        assert_eq!(
+            (c.records.leases.len(), c.records.auth.users().len()),
+            (1, 1)
+        );
+    }
+}
+
+#[test]
+fn both_formats_of_holdfast_have_the_same_contents() {
+    let (new, old) = (open("holdfast.snap"), open("holdfast.hfsnap"));
+    assert_eq!(
+        (new.contents.format, old.contents.format),
+        (Format::Holdfast, Format::Stream)
+    );
+    for backup in [&new, &old] {
+        let records = &backup.contents.records;
+        assert_eq!((records.revision, records.compacted), (6, Some(3)));
+        let changes = rows(backup).into_iter().map(|row| (row.key, row.version));
+        let expected = [("a", 2), ("b", 1), ("b", 0), ("leased", 1)];
+        assert!(changes.eq(expected.map(|(key, version)| (key.into(), version))));
+        assert_eq!(records.leases[0].0, rows(backup)[3].lease);
+        assert_ne!(
+            records.auth.user("alice").unwrap().limits,
+            UserLimits::default()
+        );
+    }
+    assert_eq!(new.contents.records.auth, old.contents.records.auth);
+}
+
+#[test]
+fn an_interrupted_compaction_is_completed() {
+    let key = vec![
+        change(2, "gap", 2, 1),
+        change(4, "gap", 2, 3),
+        change(5, "deleted", 5, 1),
+        change(6, "deleted", 0, 0),
+        change(7, "deleted last", 0, 0),
+        change(8, "gap", 2, 4),
+    ];
+    let said = refusal(&[("key", key.clone())]);
+    assert!(
+        said.contains("bucket key is damaged in page 2: row 4/0"),
+        "{said}"
+    );
+    let meta = vec![(b"scheduledCompactRev".to_vec(), revision(7))];
+    let backup = of(&[("key", key), ("meta", meta)]).unwrap();
+    let kept = rows(&backup).into_iter().map(|row| row.revision.main);
+    assert!(kept.eq([4, 7, 8]));
+    assert_eq!(backup.contents.records.compacted, Some(7));
+}
+
+#[test]
+fn the_revision_can_be_beyond_the_last_row() {
+    let meta = vec![(b"finishedCompactRev".to_vec(), revision(90))];
+    let emptied = of(&[("meta", meta)]).unwrap().contents;
+    assert_eq!((emptied.last_revision, emptied.records.revision), (0, 90));
+
+    let key = vec![change(2, "k", 2, 1), (revision(1_002), Vec::new())];
+    let raised = of(&[("key", key)]).unwrap().contents;
+    assert_eq!((raised.rows, raised.records.revision), (1, 1_002));
+    // After one more write, a member could not start.
+    let said = refusal(&[("key", vec![(revision(i64::MAX / 2), Vec::new())])]);
+    assert!(said.contains("is impossible"), "{said}");
+    let said = refusal(&[("key", vec![change(2, "k", 2, i64::MAX / 2)])]);
+    assert!(said.contains("row 2/0 has an invalid"), "{said}");
+}
+
+#[test]
+fn odd_users_and_roles_grant_no_more_than_in_etcd() {
+    let permission = |perm_type, key: &'static str, end: &'static str| authpb::Permission {
+        perm_type,
+        key: key.into(),
+        range_end: end.into(),
+    };
+    let role = |key_permission| {
+        let role = authpb::Role {
+            name: "r".into(),
+            key_permission,
+        };
+        ("authRoles", vec![(b"r".to_vec(), role.encode_to_vec())])
+    };
+    let user = authpb::User {
+        password: format!("$2a$31${}", "x".repeat(53)).into(),
+        roles: ["r", "missing", PLATFORM_ADMIN].map(String::from).into(),
+        ..authpb::User::default()
+    };
+    let users = ("authUsers", vec![(b"u".to_vec(), user.encode_to_vec())]);
+    let odd = [(0, "a", "b"), (1, "a", "b"), (2, "z", "a"), (2, "", "\0")];
+    let odd = role(
+        odd.map(|(kind, key, end)| permission(kind, key, end))
+            .into(),
+    );
+    let contents = of(&[odd, users.clone()]).unwrap().contents;
+    let auth = &contents.records.auth;
+    let kinds = auth.role("r").unwrap().permissions().map(|p| p.kind);
+    assert!(kinds.eq([PermissionKind::ReadWrite]));
+    let user = auth.user("u").unwrap();
+    assert!(user.password.is_none() && user.roles.len() == 1);
+    assert!(contents.notes[0].contains("\"u\" needs a new password"));
+
+    let said = refusal(&[role(vec![permission(9, "a", "")])]);
+    assert!(said.contains("unknown type of permission"), "{said}");
+    let said = refusal(&[role(vec![permission(0, "", ""); 5_000])]);
+    assert!(said.contains("more roles or permissions"), "{said}");
+    let said = refusal(&[users, ("auth", vec![(b"authEnabled".to_vec(), vec![1])])]);
+    assert!(said.contains("root user does not exist"), "{said}");
+}
+
+#[test]
+fn a_log_that_is_ahead_or_damaged_is_found() {
+    let log = std::fs::read(path("etcd-3.4.23.wal")).unwrap();
+    let check = |index, log: &[u8]| {
+        let mut check = WalCheck::new(index);
+        check.read("file", log).and_then(|()| check.finish())
+    };
+    check(5, &log).unwrap();
+    assert!(matches!(
+        check(0, &log),
+        Err(WalError::Ahead { changes: 1, .. })
+    ));
+    assert!(matches!(check(5, &[]), Err(WalError::Gap(5))));
+    let end = log.iter().rposition(|byte| *byte != 0).unwrap();
+    let (mut changed, mut zeroed) = (log.clone(), log.clone());
+    changed[end] ^= 1;
+    zeroed[..8].fill(0);
+    for damaged in [&log[..end], &changed, &zeroed] {
+        assert!(matches!(check(5, damaged), Err(WalError::Damaged { .. })));
+    }
+}

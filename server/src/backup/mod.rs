@@ -1,0 +1,177 @@
+//! `holdfast snapshot status|verify|restore`: inspects a backup, or creates a data directory from
+//! it. `holdfastctl snapshot` starts this program for the same commands.
+
+mod progress;
+mod restore;
+
+use holdfast_backup::{Backup, BackupError, Contents, Format, HashCheck, Progress, REVISION_MAX};
+use holdfast_config::{ConfigError, Outcome};
+use holdfast_storage::backend::{OpenError, PersistError};
+use holdfast_storage::datadir::{DataDirError, IdentityError};
+use holdfast_storage::log::LogError;
+use holdfast_tenant::RestoreError;
+use progress::with_progress;
+use std::path::{Path, PathBuf};
+
+/// Why `holdfast snapshot` failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error(
+        "usage: holdfast snapshot status|verify|restore FILE [flags]; see `holdfastctl snapshot --help`"
+    )]
+    Usage,
+    #[error("--bump-revision needs a number from 1 to {0}, and it needs --mark-compacted")]
+    Bump(i64),
+    #[error("--mark-compacted needs --bump-revision")]
+    MarkWithoutBump,
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: BackupError },
+    #[error("{} has a member's data: restore into another directory, or move it away", path.display())]
+    Founded { path: PathBuf },
+    #[error("{} has the raft log of another member: remove it, or move it away", path.display())]
+    OldLog { path: PathBuf },
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Copy(#[from] restore::CopyError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Persist(#[from] PersistError),
+    #[error(transparent)]
+    Found(#[from] RestoreError),
+}
+
+fn failed_at(path: &Path, source: impl Into<BackupError>) -> CommandError {
+    CommandError::File {
+        path: path.to_owned(),
+        source: source.into(),
+    }
+}
+
+/// The flags of the command itself, and those of the server.
+struct Flags {
+    hash_check: HashCheck,
+    /// By how much the revision is raised, and compacted there.
+    bump: Option<i64>,
+    server: Vec<String>,
+}
+
+impl Flags {
+    fn parse(arguments: &[String]) -> Result<Flags, CommandError> {
+        let (mut hash_check, mut server) = (HashCheck::Required, Vec::new());
+        let (mut bump, mut marks_compacted) = (None, false);
+        for argument in arguments {
+            match argument.split_once('=').unwrap_or((argument, "")) {
+                ("--skip-hash-check", "") => hash_check = HashCheck::Skipped,
+                ("--mark-compacted", "") => marks_compacted = true,
+                ("--bump-revision", amount) => bump = Some(amount.parse().unwrap_or(0)),
+                _ => server.push(argument.clone()),
+            }
+        }
+        // Without the compaction, a watch from a lost revision would silently miss its changes.
+        match (bump, marks_compacted) {
+            (None, false) | (Some(1..=REVISION_MAX), true) => Ok(Flags {
+                hash_check,
+                bump,
+                server,
+            }),
+            (None, true) => Err(CommandError::MarkWithoutBump),
+            (Some(_), _) => Err(CommandError::Bump(REVISION_MAX)),
+        }
+    }
+}
+
+/// Runs `holdfast snapshot …` and returns its output.
+pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, CommandError> {
+    let [what, file, flags @ ..] = arguments else {
+        return Err(CommandError::Usage);
+    };
+    let (path, flags) = (Path::new(file), Flags::parse(flags)?);
+    let open = |check| {
+        let open = |progress: &Progress| Backup::open(path, check, progress);
+        with_progress("verifying", open).map_err(|error| failed_at(path, error))
+    };
+    match what.as_str() {
+        "status" if arguments.len() == 2 => Ok(status(&open(HashCheck::IfPresent)?.contents)),
+        "verify" if flags.server.is_empty() && flags.bump.is_none() => {
+            let contents = open(flags.hash_check)?.contents;
+            Ok(description(path, &contents) + &notes(&contents))
+        }
+        "restore" => {
+            let read = |path: &Path| std::fs::read(path);
+            // Ignore environment variables: they may configure a server that runs on this machine.
+            let Outcome::Serve(config) = holdfast_config::load(program, flags.server, [], read)?
+            else {
+                return Err(CommandError::Usage);
+            };
+            restore::check_target(&config)?;
+            // Verify the whole backup before creating anything.
+            let mut backup = open(flags.hash_check)?;
+            let records = &mut backup.contents.records;
+            if let Some(amount) = flags.bump {
+                let most = REVISION_MAX - records.revision;
+                if amount > most {
+                    return Err(CommandError::Bump(most));
+                }
+                records.revision += amount;
+                records.compacted = Some(records.revision);
+            }
+            let restore = |progress: &Progress| restore::restore(&config, &backup, progress);
+            Ok(with_progress("restoring", restore)? + &notes(&backup.contents))
+        }
+        _ => Err(CommandError::Usage),
+    }
+}
+
+/// `holdfastctl snapshot status` parses these lines.
+fn status(contents: &Contents) -> String {
+    format!(
+        "hash: {:x}\nrevision: {}\nkeys: {}\nbytes: {}\nversion: {}\n",
+        contents.hash, contents.last_revision, contents.keys, contents.bytes, contents.version
+    )
+}
+
+fn description(path: &Path, contents: &Contents) -> String {
+    let records = &contents.records;
+    let origin = match contents.format {
+        Format::Holdfast => "Holdfast",
+        Format::Etcd => "etcd",
+        Format::Stream => "an earlier release of Holdfast; etcd cannot read it",
+    };
+    let compacted = records
+        .compacted
+        .map(|mark| format!(", compacted at {mark}"));
+    format!(
+        "{} is intact and can be restored.\n\
+         written by: {origin}\nrevision: {}{}\nkeys: {}, with {} stored changes\nleases: {}\n\
+         users: {}\nroles: {}\nauthentication: {}\n",
+        path.display(),
+        records.revision,
+        compacted.unwrap_or_default(),
+        contents.keys,
+        contents.rows,
+        records.leases.len(),
+        records.auth.users().len(),
+        records.auth.roles().len(),
+        if records.auth.is_enabled() {
+            "on"
+        } else {
+            "off"
+        },
+    )
+}
+
+fn notes(contents: &Contents) -> String {
+    let alarms =
+        "An alarm is raised in the backup, and refuses writes until `etcdctl alarm disarm`.";
+    let alarms = (!contents.records.alarms.is_empty()).then_some(alarms);
+    let notes = contents.notes.iter().map(String::as_str).chain(alarms);
+    notes.map(|note| format!("Note: {note}\n")).collect()
+}
