@@ -66,4 +66,17 @@ impl SteppedCharge {
         moved.set(self.charge.amount());
         self.charge = moved;
     }
+
+    /// Charges the bytes to another account.
+    ///
+    /// # Errors
+    /// Its share does not permit them. The charge is unchanged then.
+    pub fn try_move_to(&mut self, account: &Arc<Account>) -> Result<(), OverShare> {
+        let amount = self.charge.amount();
+        // Released first, so that the bytes do not compete with themselves.
+        self.charge.set(0);
+        let moved = account.try_take(self.charge.resource(), amount);
+        self.charge = moved.inspect_err(|_| self.charge.set(amount))?;
+        Ok(())
+    }
 }

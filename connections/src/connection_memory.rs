@@ -129,13 +129,30 @@ impl ConnectionMemory {
         self.charges.lock().account.clone()
     }
 
-    /// Charges another account, because the client has turned out to be someone else.
-    pub fn move_to(&self, account: &Arc<Account>) {
-        let mut charges = self.charges.lock();
-        charges.requests.move_to(account);
-        charges.responses.move_to(account);
-        charges.account = account.clone();
-        self.unread.move_to(account);
+    /// Charges another account, because the client has turned out to be someone else. `also` moves
+    /// what else the connection holds.
+    ///
+    /// # Errors
+    /// That account's share does not permit it, and nothing has moved. Otherwise a user could fill
+    /// the share of its address again and again, and take it over each time.
+    pub fn move_to(
+        &self,
+        account: &Arc<Account>,
+        also: impl FnOnce() -> Result<(), OverShare>,
+    ) -> Result<(), OverShare> {
+        let (charges, mut unread) = (&mut *self.charges.lock(), self.unread.charge());
+        let mut all = [&mut charges.requests, &mut charges.responses, &mut *unread];
+        let moved = all
+            .iter_mut()
+            .try_for_each(|each| each.try_move_to(account));
+        let moved = moved.and_then(|()| also());
+        match moved {
+            Ok(()) => charges.account = account.clone(),
+            Err(_) => all
+                .iter_mut()
+                .for_each(|each| each.move_to(&charges.account)),
+        }
+        moved
     }
 
     /// Counts request units.
@@ -606,6 +623,26 @@ mod tests {
             drop(unsent.next());
         }
         assert!(!memory.is_stalled(&mut look));
+    }
+
+    #[test]
+    fn a_user_takes_over_no_connection_beyond_its_share() {
+        use holdfast_accounts::{Class, Ledger, TenantAccount};
+        let ledger = Ledger::new(|_| 40 << 20, Duration::default);
+        let [address, user] = ["address", "user"]
+            .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));
+        let half_sent = || {
+            let request = CountedRequest::new(ConnectionMemory::new(address.clone()));
+            request.add(6 << 20).unwrap();
+            request
+        };
+        let first = half_sent();
+        first.memory.move_to(&user, || Ok(())).unwrap();
+        let second = half_sent();
+        second.memory.move_to(&user, || Ok(())).unwrap_err();
+        let held = [&user, &address].map(|account| account.holdings().of(Resource::Requests));
+        assert_eq!(held, [6 << 20; 2]);
+        assert!(Arc::ptr_eq(&second.memory.account(), &address));
     }
 
     #[test]

@@ -12,4 +12,4 @@ pub mod long_answers;
 pub mod metered;
 pub mod request_body;
 pub mod scheduler;
-pub mod unread;
+mod unread;

@@ -214,7 +214,9 @@ impl<B> CountedBody<B> {
 
     /// Counts received bytes.
     fn count(&mut self, bytes: &[u8]) -> Result<(), Status> {
-        self.inbound.unread().read(bytes.len());
+        if let Some(stream) = &self.stream {
+            stream.read(bytes.len());
+        }
         let unfinished = self.messages.follow(bytes);
         let unfinished =
             unfinished.map_err(|error| Status::resource_exhausted(error.to_string()))?;

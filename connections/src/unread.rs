@@ -1,66 +1,75 @@
 //! Charges what clients have sent on streams that the server does not read.
 //!
-//! A handler stops reading requests while its client reads no responses. HTTP/2 then buffers them
-//! up to the connection's window, and does not tell how many there are. So all bytes count that
-//! arrive while some stream has unread data, less those that handlers have read.
+//! A handler stops reading requests while its client reads no responses. HTTP/2 then buffers them,
+//! and does not tell how many there are. Each frame also keeps the whole buffer in memory into
+//! which it was received, so the connection's window is no bound. Therefore all bytes of the
+//! connection count that arrive while a stream has unread data, less those read from that stream.
 
 use crate::connection_memory::INCLUDED_BYTES;
 use holdfast_accounts::{Account, Resource, SteppedCharge};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// HTTP/2 receive window of a connection, in bytes.
-pub const CONNECTION_WINDOW: u32 = 4 << 20;
-
 /// The unread bytes of one connection. Only its worker uses this.
-pub(crate) struct UnreadBytes {
-    /// The streams that may have some.
-    streams: AtomicUsize,
-    state: Mutex<(usize, SteppedCharge)>,
+pub(crate) struct UnreadBytes(Mutex<State>);
+
+struct State {
+    /// All bytes from the client.
+    received: u64,
+    /// How many streams may have unread data from each position in these bytes on.
+    positions: BTreeMap<u64, usize>,
+    charge: SteppedCharge,
+}
+
+impl State {
+    fn unread(&self) -> u64 {
+        let oldest = self.positions.first_key_value();
+        oldest.map_or(0, |(position, _)| self.received.saturating_sub(*position))
+    }
+
+    fn add(&mut self, position: u64) {
+        *self.positions.entry(position).or_default() += 1;
+    }
+
+    fn remove(&mut self, position: u64) {
+        if let Entry::Occupied(mut streams) = self.positions.entry(position) {
+            *streams.get_mut() -= 1;
+            if *streams.get() == 0 {
+                streams.remove();
+            }
+        }
+        self.charge.shrink(self.unread());
+    }
 }
 
 impl UnreadBytes {
     pub(crate) fn new(account: &Arc<Account>) -> Arc<UnreadBytes> {
-        let charge = SteppedCharge::new(account, Resource::Unread, INCLUDED_BYTES as u64);
-        Arc::new(UnreadBytes {
-            streams: AtomicUsize::new(0),
-            state: Mutex::new((0, charge)),
-        })
+        Arc::new(UnreadBytes(Mutex::new(State {
+            received: 0,
+            positions: BTreeMap::new(),
+            charge: SteppedCharge::new(account, Resource::Unread, INCLUDED_BYTES as u64),
+        })))
     }
 
-    pub(crate) fn move_to(&self, account: &Arc<Account>) {
-        self.state.lock().1.move_to(account);
+    pub(crate) fn charge(&self) -> MappedMutexGuard<'_, SteppedCharge> {
+        MutexGuard::map(self.0.lock(), |state| &mut state.charge)
     }
 
     /// Counts bytes from the client. Returns whether the account's share permits them.
     pub(crate) fn received(&self, bytes: usize) -> bool {
-        if self.streams.load(Relaxed) == 0 {
-            return true;
-        }
-        let (unread, charge) = &mut *self.state.lock();
-        *unread = (*unread + bytes).min(CONNECTION_WINDOW as usize);
-        charge.resize(*unread as u64).is_ok()
+        let state = &mut *self.0.lock();
+        state.received += bytes as u64;
+        state.charge.resize(state.unread()).is_ok()
     }
 
-    /// Counts bytes that a handler has read.
-    pub(crate) fn read(&self, bytes: usize) {
-        if self.streams.load(Relaxed) > 0 {
-            self.release(bytes);
-        }
-    }
-
-    fn release(&self, bytes: usize) {
-        let (unread, charge) = &mut *self.state.lock();
-        *unread = unread.saturating_sub(bytes);
-        charge.shrink(*unread as u64);
-    }
-
-    fn stream_is_empty(&self) {
-        if self.streams.fetch_sub(1, Relaxed) == 1 {
-            self.release(usize::MAX);
-        }
+    /// Notes that a stream may have unread data from now on.
+    fn begin(&self) -> Reading {
+        let state = &mut *self.0.lock();
+        state.add(state.received);
+        Reading::From(state.received)
     }
 }
 
@@ -72,25 +81,36 @@ pub(crate) struct UnreadStream {
 
 struct Shared {
     connection: Arc<UnreadBytes>,
-    /// The handler, while it has read everything.
-    reader: Mutex<Option<Waker>>,
+    reading: Mutex<Reading>,
+}
+
+enum Reading {
+    /// Data may wait from this position in the connection's bytes on.
+    From(u64),
+    /// The handler has read everything, and waits.
+    Waiting(Waker),
+    Ended,
 }
 
 impl Wake for Shared {
     fn wake(self: Arc<Self>) {
-        let reader = self.reader.lock().take();
-        if let Some(reader) = reader {
-            self.connection.streams.fetch_add(1, Relaxed);
-            reader.wake();
+        let mut reading = self.reading.lock();
+        if matches!(*reading, Reading::Waiting(_))
+            && let Reading::Waiting(handler) =
+                std::mem::replace(&mut *reading, self.connection.begin())
+        {
+            drop(reading);
+            handler.wake();
         }
     }
 }
 
 impl UnreadStream {
     pub(crate) fn new(connection: Arc<UnreadBytes>) -> UnreadStream {
-        connection.streams.fetch_add(1, Relaxed);
-        let reader = Mutex::default();
-        let shared = Arc::new(Shared { connection, reader });
+        let shared = Arc::new(Shared {
+            reading: Mutex::new(connection.begin()),
+            connection,
+        });
         let waker = shared.clone().into();
         UnreadStream { shared, waker }
     }
@@ -103,20 +123,67 @@ impl UnreadStream {
     ) -> Poll<Option<T>> {
         let frame = next(&mut Context::from_waker(&self.waker));
         if !matches!(frame, Poll::Ready(Some(_))) {
-            let before = self.shared.reader.lock().replace(context.waker().clone());
-            if before.is_none() {
-                self.shared.connection.stream_is_empty();
-            }
+            self.set_empty(Reading::Waiting(context.waker().clone()));
         }
         frame
+    }
+
+    /// Counts bytes that the handler has read.
+    pub(crate) fn read(&self, bytes: usize) {
+        if let Reading::From(position) = &mut *self.shared.reading.lock() {
+            let mut state = self.shared.connection.0.lock();
+            let after = state.received.min(*position + bytes as u64);
+            state.add(after);
+            state.remove(std::mem::replace(position, after));
+        }
+    }
+
+    fn set_empty(&self, next: Reading) {
+        let before = std::mem::replace(&mut *self.shared.reading.lock(), next);
+        if let Reading::From(position) = before {
+            self.shared.connection.0.lock().remove(position);
+        }
     }
 }
 
 impl Drop for UnreadStream {
     fn drop(&mut self) {
-        let reader = self.shared.reader.lock().take();
-        if reader.is_none() {
-            self.shared.connection.stream_is_empty();
-        }
+        self.set_empty(Reading::Ended);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::connection_memory::lone_account;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn everything_counts_that_arrives_after_the_oldest_unread_frame() {
+        let account = lone_account(800 << 20);
+        let held_mib = || account.holdings().of(Resource::Unread) >> 20;
+        let connection = UnreadBytes::new(&account);
+        let [stalled, other] = [(); 2].map(|()| UnreadStream::new(connection.clone()));
+        let drain = |stream: &UnreadStream| {
+            let context = Context::from_waker(Waker::noop());
+            let _ = stream.poll(&context, |_| Poll::<Option<()>>::Pending);
+        };
+        drain(&stalled);
+        drain(&other);
+        assert!(connection.received(500 * MIB));
+
+        // Far more than the window: other frames lie between those of the stalled stream.
+        stalled.waker.wake_by_ref();
+        other.waker.wake_by_ref();
+        assert!(connection.received(90 * MIB));
+        other.read(80 * MIB);
+        drain(&other);
+        assert_eq!(held_mib(), 90);
+        stalled.read(10 * MIB);
+        assert_eq!(held_mib(), 80);
+        assert!(!connection.received(30 * MIB));
+        drop(stalled);
+        assert_eq!(held_mib(), 0);
     }
 }

@@ -17,7 +17,6 @@ use holdfast_connections::listen::{
 };
 use holdfast_connections::metered::{ByteCounts, Metered};
 use holdfast_connections::scheduler::{Scheduler, Tasks};
-use holdfast_connections::unread::CONNECTION_WINDOW;
 use holdfast_node::accounts::blocking_threads;
 use holdfast_node::audit;
 use holdfast_node::tenant_traffic::{OpenConnection, TenantTraffic};
@@ -496,6 +495,8 @@ async fn ended(
 
 /// HTTP/2 receive window of a stream, in bytes: more than the largest request by default.
 const STREAM_WINDOW: u32 = 2 << 20;
+/// HTTP/2 receive window of a connection, in bytes.
+const CONNECTION_WINDOW: u32 = 4 << 20;
 /// Maximum size of a request's headers: enough for tokens, but a limit for CONTINUATION floods
 /// (2024).
 const HEADER_LIST_BYTES: u32 = 32 << 10;

@@ -55,7 +55,7 @@ impl Connection {
     /// Who pays for a call of `who`, and from now on for the connection.
     ///
     /// # Errors
-    /// That user has its share of connections already.
+    /// That user has its share of connections already, or of the memory that this one holds.
     pub(super) fn payer_for(&self, who: &Arc<Identified>) -> Result<Arc<Payer>, Status> {
         let mut payer = self.payer.lock();
         if payer
@@ -72,13 +72,18 @@ impl Connection {
         let accounts = &self.node().accounts;
         let account = accounts.of_user(&self.tenant, name.clone(), &who.caller);
         if !Arc::ptr_eq(&account, &payer.account) {
-            if let Some(charge) = &mut *payer.connection.lock() {
-                // Released first, so that the connection does not compete with itself.
-                charge.set(0);
-                let moved = account.try_take(Resource::Connections, 1);
-                *charge = moved.inspect_err(|_| charge.set(1)).map_err(over_share)?;
-            }
-            self.memory.move_to(&account);
+            let move_connection = || {
+                if let Some(charge) = &mut *payer.connection.lock() {
+                    // Released first, so that the connection does not compete with itself.
+                    charge.set(0);
+                    let moved = account.try_take(Resource::Connections, 1);
+                    *charge = moved.inspect_err(|_| charge.set(1))?;
+                }
+                Ok(())
+            };
+            self.memory
+                .move_to(&account, move_connection)
+                .map_err(over_share)?;
             self.tasks.move_to(&account);
         }
         let connection = payer.connection.lock().take().into();
