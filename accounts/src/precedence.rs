@@ -73,12 +73,6 @@ impl Account {
 
     /// Counts CPU time.
     pub fn worked(&self, time: Duration) {
-        self.demanded(time);
-        self.pace(time);
-    }
-
-    /// Counts time only for the decision whether the account is busy.
-    pub fn demanded(&self, time: Duration) {
         let (now, burst) = (self.ledger().nanos(), BURST_NANOS * BUSY_PARTS);
         let before = self.rested_at.load(Relaxed).max(now);
         let rest = (time.as_nanos() as u64).saturating_mul(BUSY_PARTS);
@@ -127,6 +121,11 @@ impl Account {
                 .map(wait)
                 .map_err(wait)
         };
+        // A refusal for the tenant must not cost the user its turn.
+        let of_tenant = wait(self.tenant.node.exclusive_at.load(Relaxed));
+        if of_tenant > wait_max {
+            return Err(of_tenant);
+        }
         let own = reserve(&self.node.exclusive_at, gap)?;
         Ok(own.max(reserve(
             &self.tenant.node.exclusive_at,

@@ -1,8 +1,9 @@
-//! Slows busy accounts down while modest ones miss the latency target.
+//! Slows the writes of busy accounts down while modest ones miss the latency target.
 //!
 //! Queues cannot share what the server does not schedule: the disk, the kernel, the store's
 //! compactions, other members. So their effect is measured, and the load is reduced until it ends.
-//! Linux's `io.latency` controller works in a similar way.
+//! Linux's `io.latency` controller works in a similar way. Only commands wait, so the reads and
+//! keep-alives of a throttled account go on.
 
 use crate::{Account, Ledger, Weight};
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub(crate) struct Throttle {
     cpus: AtomicU64,
     /// Until when accounts are throttled, in nanoseconds; 0 if they are not.
     until: AtomicU64,
+    /// Until when the log is slow because of a long command that throttling would not delay.
+    excused_until: AtomicU64,
 }
 
 /// Times are in seconds.
@@ -94,6 +97,10 @@ impl Ledger {
             return;
         };
         let now = self.nanos();
+        if now.saturating_sub(latency.as_nanos() as u64) < self.throttle.excused_until.load(Relaxed)
+        {
+            return;
+        }
         controller.observe(now as f64 / 1e9, latency.as_secs_f64(), self.has_busy(now));
         self.throttle.cpus.store(controller.cpus.to_bits(), Relaxed);
         let until = (controller.cpus < controller.cpus_max).then_some(now + PERIOD_NANOS);
@@ -109,9 +116,17 @@ impl Ledger {
 }
 
 impl Account {
-    /// Counts CPU time against the rate of busy accounts.
-    pub(crate) fn pace(&self, time: Duration) {
-        let Some(cpus) = self.ledger().throttled_cpus().filter(|_| self.is_busy()) else {
+    /// Counts a command that enters the log, and takes `time` there. If the account is modest,
+    /// others are not throttled for its delay. Otherwise it could throttle them by making itself
+    /// late.
+    pub fn wrote(&self, time: Duration, is_long: bool) {
+        let (ledger, is_busy) = (self.ledger(), self.is_busy());
+        self.worked(time);
+        if is_long && !is_busy {
+            let end = ledger.nanos().saturating_add(time.as_nanos() as u64);
+            ledger.throttle.excused_until.fetch_max(end, Relaxed);
+        }
+        let Some(cpus) = ledger.throttled_cpus().filter(|_| is_busy) else {
             return;
         };
         let factor = |weight: Weight| weight.get() as f64 / Weight::DEFAULT.get() as f64;
@@ -124,7 +139,7 @@ impl Account {
         let _ = self.paced_until.fetch_update(Relaxed, Relaxed, later);
     }
 
-    /// How long work for this account has to wait because it is throttled: at most a second.
+    /// How long its next command has to wait because it is throttled: at most a second.
     pub fn delay(&self) -> Option<Duration> {
         self.ledger().throttled_cpus()?;
         let ahead = self.ledger().nanos() + AHEAD_NANOS;
@@ -155,19 +170,37 @@ mod tests {
         for now in 0..seconds * 1_000 {
             millis.store(now, Relaxed);
             if busy.delay().is_none() {
-                busy.worked(MILLI);
+                busy.wrote(MILLI, false);
                 worked[now as usize / 1_000] += 0.001;
             }
             let cpus = ledger.throttled_cpus().unwrap_or(4.0);
             if now % 10 == 0
                 && let Some(latency) = latency(now / 1_000, cpus)
             {
-                modest.worked(MILLI / 2);
+                modest.wrote(MILLI / 2, false);
                 ledger.observe_latency(latency);
             }
             assert_eq!(modest.delay(), None);
         }
         worked
+    }
+
+    #[test]
+    fn a_modest_account_throttles_nobody_by_delaying_itself() {
+        let millis = Arc::new(AtomicU64::new(0));
+        let clock = millis.clone();
+        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
+        ledger.set_latency_target(5 * MILLI, 4);
+        let [busy, hostile] = ["alice", "mallory"]
+            .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));
+        for _ in 0..10 {
+            millis.fetch_add(700, Relaxed);
+            busy.wrote(700 * MILLI, false);
+            hostile.wrote(33 * MILLI, true);
+            millis.fetch_add(10, Relaxed);
+            ledger.observe_latency(9 * MILLI);
+            assert_eq!(ledger.throttled_cpus(), None);
+        }
     }
 
     #[test]

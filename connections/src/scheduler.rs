@@ -10,9 +10,9 @@ use holdfast_accounts::{Account, FairQueue, Flow, Ledger, Pauses};
 use holdfast_threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -26,16 +26,10 @@ const LONE_POLLS_UNTIMED: u64 = 8;
 const SHARED_FOR: Duration = Duration::from_secs(1);
 /// Handshakes make an address busy this many times as fast: one client often has several.
 const HANDSHAKE_FACTOR: u32 = 8;
-/// An older handshake does not throttle its address any more, so that none times out for this
-/// reason.
-const HANDSHAKE_DELAY_MAX: Duration = Duration::from_secs(2);
-
 /// A connection with more tasks left after its turn has a backlog.
 const MODEST_TASKS: usize = 4;
 /// Each of them then counts as this much work.
 const BACKLOG_TIME: Duration = Duration::from_micros(500);
-/// How often throttled accounts are checked.
-const RESUME_INTERVAL: Duration = Duration::from_micros(500);
 
 thread_local! {
     static CURRENT_POLL: Cell<(u64, bool)> = const { Cell::new((0, false)) };
@@ -56,41 +50,8 @@ pub struct Scheduler {
 #[derive(Default)]
 struct Ready {
     connections: FairQueue<Tasks>,
-    /// The connections of throttled accounts, by [`Flow::user`]. They have work, too.
-    parked: BTreeMap<u64, (Arc<Account>, VecDeque<Tasks>)>,
     /// Set while the scheduler waits.
     waker: Option<Waker>,
-}
-
-impl Ready {
-    /// Queues one connection of each throttled account that may continue. Moving all of them back
-    /// and forth would take longer than their turns.
-    fn resume(&mut self) {
-        self.parked.retain(|_, (account, parked)| {
-            if account.delay().is_none()
-                && let Some(tasks) = parked.pop_back()
-            {
-                self.connections.push(account.flow(), tasks);
-            }
-            !parked.is_empty()
-        });
-    }
-
-    /// Gives the turn of `tasks` to the account's connection that has waited longest, if any may
-    /// run.
-    fn exchange(&mut self, account: Arc<Account>, tasks: Tasks) -> Option<Tasks> {
-        let (id, is_delayed) = (account.flow().user, account.delay().is_some());
-        if !is_delayed && !self.parked.contains_key(&id) {
-            return Some(tasks);
-        }
-        let (account, parked) = self.parked.entry(id).or_insert((account, VecDeque::new()));
-        parked.push_back(tasks);
-        if is_delayed {
-            account.count_throttled();
-            return None;
-        }
-        parked.pop_front()
-    }
 }
 
 /// What a scheduler keeps from round to round.
@@ -108,8 +69,8 @@ pub struct Tasks(Arc<Mutex<Queue>>);
 struct Queue {
     scheduler: Arc<Scheduler>,
     account: Arc<Account>,
-    /// The first account and the time of arrival, until the connection is established.
-    handshake: Option<(Arc<Account>, Instant)>,
+    /// The first account, until the connection is established.
+    handshake: Option<Arc<Account>>,
     ready: VecDeque<Runnable>,
     /// Whether the connection waits for its turn, or has it.
     is_scheduled: bool,
@@ -120,7 +81,7 @@ impl Scheduler {
     pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> Tasks {
         Tasks(Arc::new(Mutex::new(Queue {
             scheduler: self.clone(),
-            handshake: Some((account.clone(), Instant::now())),
+            handshake: Some(account.clone()),
             account,
             ready: VecDeque::new(),
             is_scheduled: false,
@@ -137,16 +98,7 @@ impl Scheduler {
         };
         let rounds = async {
             loop {
-                let mut timer = None;
-                let round = |context: &mut Context<'_>| {
-                    let polled = self.round(&mut state, context.waker());
-                    if polled.is_ready() || self.ready.lock().parked.is_empty() {
-                        return polled;
-                    }
-                    let sleep = || Box::pin(tokio::time::sleep(RESUME_INTERVAL));
-                    timer.get_or_insert_with(sleep).as_mut().poll(context)
-                };
-                std::future::poll_fn(round).await;
+                std::future::poll_fn(|context| self.round(&mut state, context.waker())).await;
                 tokio::task::yield_now().await;
             }
         };
@@ -154,8 +106,7 @@ impl Scheduler {
         tokio::task::coop::unconstrained(rounds).await
     }
 
-    /// Waits until no connection waits for a turn, except those of throttled accounts, or until
-    /// this thread has used `cpu_max`.
+    /// Waits until no connection waits for a turn, or until this thread has used `cpu_max`.
     pub async fn catch_up(&self, cpu_max: Duration) {
         let end = thread_time() + cpu_max;
         loop {
@@ -176,10 +127,8 @@ impl Scheduler {
         let begun = Instant::now();
         let cpu_begun = (is_contended || begun < state.shared_until).then(thread_time);
         let mut now = begun;
-        self.ready.lock().resume();
-        let is_throttled = state.ledger.throttled_cpus().is_some();
         loop {
-            let Some((flow, tasks)) = self.next(is_throttled, waker) else {
+            let Some((flow, tasks)) = self.next(waker) else {
                 return Poll::Pending;
             };
             let handshake = tasks.0.lock().handshake.clone();
@@ -212,10 +161,7 @@ impl Scheduler {
                 _ => now - turn,
             };
             match handshake {
-                Some((source, since)) if now - since > HANDSHAKE_DELAY_MAX => {
-                    source.demanded(time * HANDSHAKE_FACTOR)
-                }
-                Some((source, _)) => source.worked(time * HANDSHAKE_FACTOR),
+                Some(source) => source.worked(time * HANDSHAKE_FACTOR),
                 None => tasks.0.lock().account.worked(time),
             }
             self.end_turn(&tasks, flow, time);
@@ -229,28 +175,15 @@ impl Scheduler {
     }
 
     /// The connection whose turn it is. Without one, `waker` is woken when there is new work.
-    fn next(&self, is_throttled: bool, waker: &Waker) -> Option<(Flow, Tasks)> {
-        loop {
-            let mut ready = self.ready.lock();
-            if ready.connections.is_empty() {
-                ready.resume();
-            }
-            let Some((flow, tasks)) = ready.connections.pop() else {
-                ready.waker = Some(waker.clone());
-                drop(ready);
-                self.idle.notify_waiters();
-                return None;
-            };
-            if !is_throttled && ready.parked.is_empty() {
-                return Some((flow, tasks));
-            }
-            // A connection is always locked first.
+    fn next(&self, waker: &Waker) -> Option<(Flow, Tasks)> {
+        let mut ready = self.ready.lock();
+        let next = ready.connections.pop();
+        if next.is_none() {
+            ready.waker = Some(waker.clone());
             drop(ready);
-            let account = tasks.0.lock().account.clone();
-            if let Some(tasks) = self.ready.lock().exchange(account, tasks) {
-                return Some((flow, tasks));
-            }
+            self.idle.notify_waiters();
         }
+        next
     }
 
     /// Charges `flow`, for which the connection got its turn. It may have another account by now.
@@ -262,7 +195,7 @@ impl Scheduler {
         if queue.ready.len() > MODEST_TASKS {
             queue
                 .account
-                .demanded(BACKLOG_TIME * queue.ready.len() as u32);
+                .worked(BACKLOG_TIME * queue.ready.len() as u32);
         }
         queue.is_scheduled = !queue.ready.is_empty();
         if queue.is_scheduled {
@@ -272,10 +205,8 @@ impl Scheduler {
 
     /// Drops the tasks that are ready, after the runtime has ended. That wakes and ends the others.
     pub fn clear(&self) {
-        let parked = std::mem::take(&mut self.ready.lock().parked);
-        let parked = parked.into_values().flat_map(|(_, parked)| parked);
-        let next = || Some(self.ready.lock().connections.pop()?.1);
-        for tasks in parked.chain(std::iter::from_fn(next)) {
+        let next = || self.ready.lock().connections.pop();
+        while let Some((_, tasks)) = next() {
             while let Some(task) = tasks.next() {
                 drop(task);
             }

@@ -11,9 +11,10 @@ use holdfast_connections::scheduler::Scheduler;
 use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 
 /// Limit in bytes for the commands that wait in a worker while the store lags. Clients that reset
@@ -47,6 +48,8 @@ pub struct Worker {
     flush: Notify,
     used_places: Mutex<Vec<Place>>,
     place_used: Notify,
+    /// The queues in which the commands of throttled accounts wait, by account.
+    throttled: Mutex<HashMap<u64, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 struct AbortOnDrop<T>(JoinHandle<T>);
@@ -129,6 +132,7 @@ impl Worker {
             flush: Notify::new(),
             used_places: Mutex::default(),
             place_used: Notify::new(),
+            throttled: Mutex::default(),
         }
     }
 
@@ -156,7 +160,7 @@ impl Worker {
             // With a backlog, an account is not modest, however small its share is.
             let backlog = worker.node.log_window.backlog(account.flow());
             if backlog > MODEST_UNITS {
-                account.demanded(Duration::from_micros(
+                account.worked(Duration::from_micros(
                     backlog.saturating_mul(BACKLOG_FACTOR),
                 ));
             }
@@ -192,9 +196,16 @@ impl Worker {
                 ),
             )
         };
-        let (mut kept, mut cost) = measure();
-
         let is_busy = account.is_busy();
+        // It is kept until the command is counted, so that the next one waits for that.
+        let mut turn = None;
+        if is_busy && account.ledger().throttled_cpus().is_some() {
+            turn = Some(Box::pin(self.wait_for(self.throttled_turn(account))).await?);
+        }
+        let (mut kept, mut cost) = measure();
+        self.count_write(account, cost);
+        drop(turn);
+
         let mut is_observed = cost <= LONG_COMMAND_UNITS && !is_busy;
         let place = match self
             .node
@@ -203,21 +214,17 @@ impl Worker {
         {
             Ok(place) => place,
             Err(turn) => {
-                let mut place = Box::pin(self.wait_for(turn)).await?;
+                let mut place = Box::pin(self.wait_for(async { turn.await.ok() })).await?;
                 // The account's earlier commands may have made this one more expensive.
+                let before = cost;
                 (kept, cost) = measure();
+                self.count_write(account, cost.saturating_sub(before));
                 place.grow(cost);
                 is_observed = false;
                 place
             }
         };
         account.spend(cost);
-        if cost > LONG_COMMAND_UNITS || account.ledger().is_contended() {
-            let members = self.node.tenants.members().len() as u64;
-            account.worked(Duration::from_micros(
-                cost.saturating_mul(WRITE_FACTOR * members),
-            ));
-        }
         // A put that keeps its value is short, but writes the whole value again.
         let charge = (kept > 0).then(|| account.try_take(Resource::KeptValues, kept));
         let charge = charge
@@ -239,15 +246,41 @@ impl Worker {
         Ok((answer, held))
     }
 
-    async fn wait_for(&self, turn: oneshot::Receiver<Place>) -> Result<Place, ProposeError> {
-        let turn = tokio::time::timeout(request_timeout(&self.node.config), turn);
-        let place = turn
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .ok_or(ProposeError::TimedOut);
-        self.node.count_failed(&place);
-        place
+    /// Counts what a command of `units` costs all members, if that can matter.
+    fn count_write(&self, account: &Account, units: u64) {
+        let is_long = units > LONG_COMMAND_UNITS;
+        if is_long || account.ledger().is_contended() {
+            let members = self.node.tenants.members().len() as u64;
+            let micros = units.saturating_mul(WRITE_FACTOR * members);
+            account.wrote(Duration::from_micros(micros), is_long);
+        }
+    }
+
+    /// Waits until a throttled account may send its next command.
+    async fn throttled_turn(&self, account: &Account) -> Option<OwnedMutexGuard<()>> {
+        let queue = {
+            let (mut all, id) = (self.throttled.lock(), account.flow().user);
+            all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let queue = Arc::default();
+                all.retain(|_, queue| queue.strong_count() > 0);
+                all.insert(id, Arc::downgrade(&queue));
+                queue
+            })
+        };
+        let turn = queue.lock_owned().await;
+        while let Some(delay) = account.delay() {
+            account.count_throttled();
+            tokio::time::sleep(delay).await;
+        }
+        Some(turn)
+    }
+
+    /// Waits for a command's turn, at most for the request timeout.
+    async fn wait_for<T>(&self, turn: impl Future<Output = Option<T>>) -> Result<T, ProposeError> {
+        let turn = tokio::time::timeout(request_timeout(&self.node.config), turn).await;
+        let turn = turn.ok().flatten().ok_or(ProposeError::TimedOut);
+        self.node.count_failed(&turn);
+        turn
     }
 
     /// Releases the places of busy accounts when this worker has caught up. So the window also

@@ -6,10 +6,6 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A throttled account's thread sleeps at most this many times as long as it has worked. Other
-/// accounts may wait for the thread, or for its memory.
-const SLEEP_FACTOR_MAX: u32 = 32;
-
 thread_local! {
     static PAUSES: RefCell<Pauses> = RefCell::default();
 }
@@ -23,9 +19,6 @@ pub fn give_way(account: Arc<Account>) -> impl FnMut() {
         // Not the time that has passed: on a busy machine, this thread mostly waits for a CPU.
         let before = std::mem::replace(&mut used, thread_time());
         account.worked(used.saturating_sub(before));
-        if let Some(delay) = account.delay() {
-            std::thread::sleep(delay.min((used.saturating_sub(before)) * SLEEP_FACTOR_MAX));
-        }
         // On a busy machine, each yield may cost a whole slice, and the work would hardly progress.
         if account.ledger().is_contended() && account.is_busy() && given <= begun.elapsed() / 2 {
             let yielded = Instant::now();
