@@ -186,23 +186,26 @@ impl Worker {
         if !tenant.is_writable() {
             return Err(Refusal::from(TenantError::Suspended).into());
         }
-        let measure = || {
+        // A put that keeps its value is short, but writes the whole value again.
+        let mut charge = None;
+        let mut measure = || {
             let kept = self.node.tenants.kept_bytes(tenant, command);
-            (
-                kept,
-                units::of_write(
-                    command.payload_bytes() + kept,
-                    tenant.cost_for(caller, command),
-                ),
-            )
+            if kept > 0 {
+                let charge = charge.get_or_insert_with(|| account.empty(Resource::KeptValues));
+                let charged = charge.resize(kept);
+                charged.map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
+            }
+            let keys = tenant.cost_for(caller, command);
+            Ok::<_, ProposeError>((kept, units::of_write(command.payload_bytes() + kept, keys)))
         };
+        let (mut kept, mut cost) = measure()?;
         let is_busy = account.is_busy();
         // It is kept until the command is counted, so that the next one waits for that.
         let mut turn = None;
         if is_busy && account.ledger().throttled_cpus().is_some() {
             turn = Some(Box::pin(self.wait_for(self.throttled_turn(account))).await?);
+            (kept, cost) = measure()?;
         }
-        let (mut kept, mut cost) = measure();
         self.count_write(account, cost);
         drop(turn);
 
@@ -217,7 +220,7 @@ impl Worker {
                 let mut place = Box::pin(self.wait_for(async { turn.await.ok() })).await?;
                 // The account's earlier commands may have made this one more expensive.
                 let before = cost;
-                (kept, cost) = measure();
+                (kept, cost) = measure()?;
                 self.count_write(account, cost.saturating_sub(before));
                 place.grow(cost);
                 is_observed = false;
@@ -225,11 +228,6 @@ impl Worker {
             }
         };
         account.spend(cost);
-        // A put that keeps its value is short, but writes the whole value again.
-        let charge = (kept > 0).then(|| account.try_take(Resource::KeptValues, kept));
-        let charge = charge
-            .transpose()
-            .map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
         let expected = self.submit(tenant, caller, command, kept, begun)?;
         let (completion, (held, place, _)) = expected.with((held, place, charge)).await;
         let result = applied(completion);
