@@ -22,7 +22,9 @@ async fn rapid_reset() {
             let port = server.port;
             tokio::spawn(async move {
                 let mut bad = Attacker::connect(port, &[]).await;
-                for batch in 0..20u32 {
+                // A worker that several accounts use reads too little at once to notice it.
+                let end = std::time::Instant::now() + Duration::from_secs(8);
+                for batch in (0u32..).take_while(|_| std::time::Instant::now() < end) {
                     let mut bytes = Vec::new();
                     for call in 0..1_000 {
                         let stream = (batch * 1_000 + call) * 2 + 1;
