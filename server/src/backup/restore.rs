@@ -52,6 +52,8 @@ pub(super) fn restore(
     backup: &Backup,
     progress: &Progress,
 ) -> Result<String, CommandError> {
+    // A member or another restore may have filled the directory during the verification.
+    check_target(config)?;
     let contents = &backup.contents;
     // The restored cluster gets a new ID even if names, URLs and token are unchanged. Its members
     // must not connect to members of the old cluster. Nor must members form a cluster that have
