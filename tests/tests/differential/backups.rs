@@ -22,8 +22,8 @@ struct Etcd(PathBuf);
 
 impl Etcd {
     fn find() -> Option<Etcd> {
-        // A restore fills the tenant `default`.
         if is_in_tenant() || is_reference() {
+            eprintln!("skipped: a restore fills the tenant `default` of a Holdfast");
             return None;
         }
         let found = reference_etcd().map(Etcd);
