@@ -62,8 +62,11 @@ impl Machine {
                 self.replace_index(tenant, copy);
             }
         }
-        self.announce(&touched);
+        let deferred = self.announce(&tenants, &touched);
         drop(applying);
+        if let Some(deferred) = deferred {
+            deferred.deliver();
+        }
         // Dropped last, because freeing the rest of the old indexes takes time.
         drop(changed);
         Ok(())

@@ -36,7 +36,7 @@ use crate::space::RowBytes;
 use crate::state::{ROW_OVERHEAD_BYTES, Tenant};
 use crate::tenants::Tenants;
 use crate::txn::{self, Execution, Leases, PendingRows};
-use crate::watch::{Event, Message, Transaction};
+use crate::watch::{Deferred, Event, Message, Transaction};
 use applied_reads::check_applied_reads;
 use bytes::Bytes;
 pub(crate) use cost::{PREVIOUS_VALUE_COST, check_admitted_reads, check_deletes};
@@ -197,8 +197,11 @@ impl Machine {
         let touched = self.commands(position, entry, now, outcomes)?;
         let changes = self.take_changes(&touched);
         self.tenants.store.stage(position, changes);
-        self.announce(&touched);
+        let deferred = self.announce(&tenants, &touched);
         drop(applying);
+        if let Some(deferred) = deferred {
+            deferred.deliver();
+        }
         Ok(())
     }
 
@@ -287,16 +290,15 @@ impl Machine {
     }
 
     /// Notifies the hub of the current entry, when index and store have it.
-    fn announce(&mut self, touched: &[Arc<Tenant>]) {
+    fn announce<'a>(&mut self, all: &'a Tenants, touched: &[Arc<Tenant>]) -> Option<Deferred<'a>> {
         self.flush_transactions();
-        if !self.messages.is_empty() {
-            self.tenants.inbox.push_all(self.messages.drain(..));
-        }
+        let deferred = all.inbox.push_applied(&mut self.messages);
         // Set after the inbox has the messages. The hub reads this first, so it has received
         // everything up to the revision that it reads.
         for tenant in touched {
             tenant.published.store(tenant.revision(), Ordering::Release);
         }
+        deferred
     }
 
     /// Completes the collected transactions, before another message for the hub.

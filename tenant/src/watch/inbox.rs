@@ -5,6 +5,7 @@ use holdfast_auth::Caller;
 use holdfast_storage::TenantId;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Instant;
 
 /// A message to the hub.
@@ -71,7 +72,7 @@ pub enum Message {
         /// Its id.
         stream: StreamId,
     },
-    /// The slow lane has finished some work.
+    /// The slow lane has finished some work, or another thread has left some.
     Continue,
     /// Stop the hub's thread.
     Stop,
@@ -87,6 +88,15 @@ pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// must not be dropped; above the limit, all watches that it may affect end.
 pub(super) const RIGHTS_MAX: usize = 100_000;
 
+/// Maximum bytes of changes that the applying thread delivers itself.
+const INLINE_BYTES_MAX: usize = 32 << 10;
+/// The same for the number of changes.
+const INLINE_EVENTS_MAX: usize = 4;
+
+/// Runs one short turn of the hub on the calling thread, if that is possible now. Returns whether
+/// nothing is left for the hub's own thread.
+pub(super) type InlineTurn = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// The hub's queue. Transactions are limited by [`BACKLOG_MAX`] and [`BACKLOG_BYTES_MAX`]. A
 /// stream's requests are read only while its sink has room. Changes of users and roles are never
 /// dropped and keep their position; they are limited by [`RIGHTS_MAX`].
@@ -94,6 +104,22 @@ pub(super) const RIGHTS_MAX: usize = 100_000;
 pub struct Inbox {
     queue: Mutex<Queue>,
     arrived: Condvar,
+    pub(super) inline_turn: OnceLock<InlineTurn>,
+}
+
+/// Changes that are in the inbox, of which the hub's thread was not notified.
+#[must_use = "the changes wait until `deliver` is called"]
+pub(crate) struct Deferred<'a>(&'a Inbox);
+
+impl Deferred<'_> {
+    /// Delivers them on this thread if possible, and otherwise wakes the hub. The caller must hold
+    /// no lock of a tenant.
+    pub(crate) fn deliver(self) {
+        if !self.0.inline_turn.get().is_some_and(|turn| turn()) {
+            self.0.queue.lock().messages.push(Message::Continue);
+            self.0.arrived.notify_one();
+        }
+    }
 }
 
 #[derive(Default)]
@@ -104,6 +130,8 @@ struct Queue {
     /// See [`RIGHTS_MAX`].
     rights: usize,
     overflowed: bool,
+    /// Whether the hub's thread has nothing to do.
+    is_idle: bool,
     watches: usize,
     behind: usize,
 }
@@ -149,6 +177,25 @@ impl Inbox {
         }
     }
 
+    /// Adds the messages of an applied entry. A few small changes do not wake an idle hub. At a low
+    /// rate of writes, waking it and then the workers costs more than their delivery.
+    pub(crate) fn push_applied(&self, messages: &mut Vec<Message>) -> Option<Deferred<'_>> {
+        let is_small = matches!(&messages[..], [Message::Applied(all)]
+            if all.iter().map(|t| t.events.len()).sum::<usize>() <= INLINE_EVENTS_MAX
+                && all.iter().map(Transaction::bytes).sum::<usize>() <= INLINE_BYTES_MAX);
+        if is_small {
+            let mut queue = self.queue.lock();
+            if queue.is_idle && queue.messages.is_empty() {
+                messages.drain(..).for_each(|message| queue.push(message));
+                return Some(Deferred(self));
+            }
+        }
+        if !messages.is_empty() {
+            self.push_all(messages.drain(..));
+        }
+        None
+    }
+
     /// The work of the hub.
     pub fn load(&self) -> HubLoad {
         let queue = self.queue.lock();
@@ -178,11 +225,11 @@ impl Inbox {
     /// Waits until there is a message, or `deadline` has passed.
     pub fn wait(&self, deadline: Instant) {
         let mut queue = self.queue.lock();
-        while queue.messages.is_empty() {
-            if self.arrived.wait_until(&mut queue, deadline).timed_out() {
-                return;
-            }
-        }
+        queue.is_idle = true;
+        while queue.messages.is_empty()
+            && !self.arrived.wait_until(&mut queue, deadline).timed_out()
+        {}
+        queue.is_idle = false;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Watches deliver every change, in order, to all clients that requested it, without delaying the
 //! log or growing without limit.
 //!
-//! The state machine puts each transaction's events into the [`Inbox`]. The [`Hub`], on its own
+//! The state machine puts each transaction's events into the [`Inbox`]. The [`Hub`], mostly on its own
 //! thread, delivers them to streams. A watch is *current* (fed by the inbox) or *behind* (fed from
 //! the store, because it starts in the past or because its stream had no room). Nothing is queued
 //! for a stream without room: the watch falls behind and catches up from the store.
@@ -22,6 +22,7 @@ mod intervals;
 mod permission;
 
 pub use hub::{Hub, HubLimits, SlowLane};
+pub(crate) use inbox::Deferred;
 pub use inbox::{HubLoad, Inbox, Message};
 pub(crate) use permission::may_watch;
 pub use permission::{AuthNotice, INTERRUPTED, Rights, denial_reason};

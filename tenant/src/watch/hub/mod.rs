@@ -24,6 +24,7 @@ use holdfast_accounts::{Account, FairQueue, Flow};
 use holdfast_auth::KeyRange;
 use holdfast_storage::TenantId;
 use holdfast_threads::with_yield_points;
+use parking_lot::Mutex;
 use shard::Shard;
 use slab::Slab;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -35,6 +36,10 @@ use std::time::{Duration, Instant};
 const TURN_NANOS: u64 = 100_000;
 /// The same if only one account has watch streams.
 const LONE_TURN_NANOS: u64 = 4_000_000;
+
+/// Minimum time between two turns on the thread that applies entries. At higher rates the hub's
+/// thread runs in parallel, and a wake-up serves many transactions.
+const INLINE_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The hub's limits.
 #[derive(Clone, Copy, Debug)]
@@ -155,6 +160,7 @@ pub struct Hub {
     slow: FairQueue<Lent>,
     is_lane_busy: bool,
     next_tick: Instant,
+    next_inline_turn: Instant,
     stopped: bool,
 }
 
@@ -195,6 +201,7 @@ impl Hub {
             slow: FairQueue::default(),
             is_lane_busy: false,
             next_tick: now + limits.progress_interval,
+            next_inline_turn: now,
             stopped: false,
         }
     }
@@ -208,20 +215,49 @@ impl Hub {
     }
 
     /// Runs until [`Message::Stop`].
-    pub fn run(mut self) {
-        while !self.stopped {
-            let more = self.step(Instant::now());
-            if !more && !self.stopped {
-                self.inbox.wait(self.next_tick);
-            } else if self.slots.len() > 1 {
+    pub fn run(self) {
+        let inbox = self.inbox.clone();
+        let shared = Arc::new(Mutex::new(self));
+        let weak = Arc::downgrade(&shared);
+        let inline_turn = move || {
+            let shared = weak.upgrade();
+            let hub = shared.as_ref().and_then(|shared| shared.try_lock());
+            hub.is_some_and(|mut hub| hub.inline_turn(Instant::now()))
+        };
+        // An inbox has only one hub.
+        let _ = inbox.inline_turn.set(Box::new(inline_turn));
+        loop {
+            let mut hub = shared.lock();
+            let more = hub.step(Instant::now());
+            let (stopped, next_tick, is_shared) = (hub.stopped, hub.next_tick, hub.slots.len() > 1);
+            drop(hub);
+            if stopped {
+                return;
+            } else if !more {
+                inbox.wait(next_tick);
+            } else if is_shared {
                 // Otherwise the workers that were just woken may wait for this CPU.
                 std::thread::yield_now();
             }
         }
     }
 
+    /// Works for a short turn on the thread that applies entries, unless it did so just before.
+    /// Returns whether all work is done.
+    fn inline_turn(&mut self, now: Instant) -> bool {
+        if now < self.next_inline_turn || now >= self.next_tick || self.slow_lane.is_none() {
+            return false;
+        }
+        self.next_inline_turn = now + INLINE_INTERVAL;
+        !self.turn(now, false) && !self.stopped
+    }
+
     /// Distributes the inbox, and works for one turn. Returns whether there is more work.
     pub fn step(&mut self, now: Instant) -> bool {
+        self.turn(now, true)
+    }
+
+    fn turn(&mut self, now: Instant, is_own_thread: bool) -> bool {
         // Read before the inbox is taken, which then has everything published by now.
         let published: Vec<Published> = std::mem::take(&mut self.active)
             .into_iter()
@@ -252,14 +288,14 @@ impl Hub {
             self.next_tick = now + self.limits.progress_interval;
         }
         self.queue_upkeep(is_tick);
-        self.work();
+        self.work(is_own_thread && self.slots.len() == 1);
         self.lend();
         self.wake.wake();
         !self.ready.is_empty() || !self.unsettled.is_empty()
     }
 
-    fn work(&mut self) {
-        let is_alone = self.slots.len() == 1;
+    /// `is_alone`: nobody else waits for this thread.
+    fn work(&mut self, is_alone: bool) {
         let mut left = if is_alone {
             LONE_TURN_NANOS
         } else {
