@@ -62,6 +62,8 @@ const INCOMING_BYTES_MAX: usize = 128 << 20;
 /// After this many messages of other members, the resulting work is done. It takes memory, up to a
 /// megabyte per message.
 const TASKS_BETWEEN: usize = 128;
+/// A leader that is the only voter holds no elections. It wakes once for so many ticks.
+const LONE_TICKS: u32 = 10;
 /// Minimum time between two log lines about refused messages.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -406,10 +408,14 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     fn run_core(&self) -> Result<(), CoreError> {
         let mut next_tick = Instant::now() + self.options.tick;
         loop {
+            let wake_at = match self.status.leads_alone() {
+                true => next_tick + self.options.tick * (LONE_TICKS - 1),
+                false => next_tick,
+            };
             let stopped = {
                 let mut queue = self.queue.lock();
                 while queue.is_empty() && !queue.stopped && !self.failed.load(Ordering::Relaxed) {
-                    if self.arrived.wait_until(&mut queue, next_tick).timed_out() {
+                    if self.arrived.wait_until(&mut queue, wake_at).timed_out() {
                         break;
                     }
                 }
