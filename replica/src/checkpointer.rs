@@ -106,7 +106,6 @@ pub struct LogCut {
 #[derive(Debug)]
 pub struct Checkpointer {
     options: CheckpointOptions,
-    is_busy: bool,
     /// The error, while the store's disk is full.
     full: Option<PersistError>,
     is_stopped: bool,
@@ -124,7 +123,6 @@ impl Checkpointer {
     pub fn new(options: CheckpointOptions, status: &Status, now: Millis) -> Checkpointer {
         Checkpointer {
             options,
-            is_busy: false,
             full: None,
             is_stopped: false,
             reopen_attempts: 0,
@@ -134,11 +132,6 @@ impl Checkpointer {
             checkpointed_at: now,
             log_bytes: status.log_bytes(),
         }
-    }
-
-    /// Whether the last call of `persist` wrote any rows.
-    pub fn is_busy(&self) -> bool {
-        self.is_busy
     }
 
     /// The error, while the store's disk is full. The rows remain in memory and in the log.
@@ -179,7 +172,6 @@ impl Checkpointer {
         match store.persist() {
             Ok(persisted) => {
                 self.persisted = persisted.position;
-                self.is_busy = persisted.rows > 0;
                 self.full = None;
                 Ok(Some(persisted))
             }

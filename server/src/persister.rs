@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 
 /// Size of staged rows at which they are moved at once.
 const PERSIST_AT_BYTES: usize = 512 << 10;
-/// Interval while there are staged rows. Frequent small batches avoid long bursts of CPU use, which
-/// would delay requests.
+/// The intended size of a batch. Larger ones are long bursts of CPU use, which delay requests.
+/// Smaller ones cost mostly the wake-up of the thread.
+const BATCH_BYTES: u32 = 64 << 10;
+/// Minimum interval between two batches below [`PERSIST_AT_BYTES`].
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// See [`Writeback::is_active`].
 const WRITEBACK_INTERVAL: Duration = Duration::from_millis(1);
@@ -56,9 +58,14 @@ impl Persister {
         lower_thread_priority(Priority::BehindRequests);
         let mut offered_at = None;
         let mut writeback = Writeback::default();
+        let mut interval = PERSIST_INTERVAL;
         loop {
-            let stopped = self.wait(node, &checkpointer, &mut writeback);
+            let stopped = self.wait(node, &checkpointer, &mut writeback, interval);
             let bytes = persist(node, &mut checkpointer)?;
+            let moved = u32::try_from(bytes).unwrap_or(u32::MAX).max(1);
+            interval = (interval * BATCH_BYTES / moved)
+                .min(interval * 2)
+                .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
             // Additional syncs cost throughput, so they are made only for the latency target.
             match node.accounts.ledger.throttled_cpus() {
                 Some(_) => writeback.persisted(node.tenants.store(), bytes),
@@ -76,15 +83,16 @@ impl Persister {
     }
 
     /// Waits for the next batch. Returns whether to stop.
-    fn wait(&self, node: &Node, checkpointer: &Checkpointer, writeback: &mut Writeback) -> bool {
+    fn wait(
+        &self,
+        node: &Node,
+        checkpointer: &Checkpointer,
+        writeback: &mut Writeback,
+        interval: Duration,
+    ) -> bool {
         let mut stopped = self.stopped.lock();
         let staged_bytes = node.tenants.store().staged_bytes();
         if !*stopped && (checkpointer.full().is_some() || staged_bytes < PERSIST_AT_BYTES) {
-            let interval = if checkpointer.is_busy() {
-                BUSY_INTERVAL
-            } else {
-                PERSIST_INTERVAL
-            };
             let end = Instant::now() + interval;
             while !*stopped && writeback.is_active() && Instant::now() < end {
                 self.wake.wait_for(&mut stopped, WRITEBACK_INTERVAL);
