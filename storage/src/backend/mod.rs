@@ -97,7 +97,7 @@ impl Default for StoreOptions {
         StoreOptions {
             cache_bytes: 4 << 20,
             block_cache_bytes: 8 << 20,
-            memtable_bytes: 4 << 20,
+            memtable_bytes: 8 << 20,
             journal_bytes: 64 << 20,
             max_batch_bytes: 1 << 20,
             reserve_bytes: None,

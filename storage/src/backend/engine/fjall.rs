@@ -6,7 +6,10 @@ use super::super::{
     journal,
     keys::{META_KEYSPACE, ROWS_KEYSPACE},
 };
-use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, config::BlockSizePolicy};
+use fjall::{
+    CompressionType, Database, Keyspace, KeyspaceCreateOptions, compaction::Leveled,
+    config::BlockSizePolicy,
+};
 use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -17,6 +20,9 @@ use std::{
 /// Larger than fjall's default of 4 KiB: an index rebuild reads all blocks, and a cache miss costs
 /// one checksum over a block either way.
 const BLOCK_BYTES: u32 = 8 * 1024;
+/// Twice fjall's default. A flush with the rows of several tenants, or with those that a compaction
+/// drops, overlaps all tables of the next level, and each compaction rewrites them.
+const FLUSHES_PER_COMPACTION: u8 = 8;
 /// With several workers, fjall's first one keeps itself free for flushes. It puts compaction
 /// messages back into the queue, and so spins on a whole core while another worker compacts.
 const WORKER_THREADS: usize = 1;
@@ -67,6 +73,9 @@ impl FjallEngine {
         let rows = db.keyspace(ROWS_KEYSPACE, || {
             KeyspaceCreateOptions::default()
                 .max_memtable_size(options.memtable_bytes)
+                .compaction_strategy(Arc::new(
+                    Leveled::default().with_l0_threshold(FLUSHES_PER_COMPACTION),
+                ))
                 .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
                 // The index names only existing rows, so a filter in the last level would be
                 // useless.
