@@ -6,8 +6,8 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 8] = [
-    "kv", "auth", "rpc", "lock", "election", "health", "admin", "tenants",
+const FILES: [&str; 9] = [
+    "kv", "auth", "rpc", "lock", "election", "health", "admin", "tenants", "import",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

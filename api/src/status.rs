@@ -3,7 +3,7 @@
 
 use holdfast_auth::{AuthError, Denied};
 use holdfast_consensus::Failure;
-use holdfast_tenant::{Refusal, TenantError};
+use holdfast_tenant::{ImportError, Refusal, TenantError};
 use std::error::Error;
 use std::sync::Arc;
 use tonic::metadata::MetadataValue;
@@ -15,6 +15,9 @@ pub fn refused(refusal: &Refusal) -> Status {
         Refusal::Denied(reason) => return denied(*reason),
         Refusal::Auth(error) => auth_code(error),
         Refusal::Tenant(error) => tenant_code(*error),
+        // Clients try again, and succeed when the import has come far enough.
+        Refusal::Import(ImportError::Copying | ImportError::Importing) => Code::Unavailable,
+        Refusal::Import(_) => Code::FailedPrecondition,
         Refusal::EmptyKey
         | Refusal::KeyNotFound
         | Refusal::ValueProvided

@@ -124,6 +124,7 @@ const CHANGES: &[&str] = &[
     "Admin/SetUserLimits",
     "Admin/SetRoleLimits",
     "Tenants/*",
+    "Import/*",
 ];
 
 fn built_in(rpcs: &[&str], level: Level) -> Rule {

@@ -115,6 +115,24 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Policy::PlatformAdmin,
     ),
+    ("/holdfast.admin.v1.Import/ImportBegin", Policy::TenantAdmin),
+    (
+        "/holdfast.admin.v1.Import/ImportFinish",
+        Policy::TenantAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Import/ImportFollow",
+        Policy::TenantAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Import/ImportLeases",
+        Policy::TenantAdmin,
+    ),
+    ("/holdfast.admin.v1.Import/ImportRows", Policy::TenantAdmin),
+    (
+        "/holdfast.admin.v1.Import/ImportStatus",
+        Policy::TenantAdmin,
+    ),
     (
         "/holdfast.admin.v1.Tenants/TenantAudit",
         Policy::TenantAdmin,

@@ -150,6 +150,12 @@ mod table {
         TenantUndelete = Unary "holdfast.admin.v1.Tenants" "TenantUndelete";
         TenantSetClientCas = Unary "holdfast.admin.v1.Tenants" "TenantSetClientCas";
         TenantAudit = ServerStream "holdfast.admin.v1.Tenants" "TenantAudit";
+        ImportBegin = Unary "holdfast.admin.v1.Import" "ImportBegin";
+        ImportFinish = Unary "holdfast.admin.v1.Import" "ImportFinish";
+        ImportFollow = Unary "holdfast.admin.v1.Import" "ImportFollow";
+        ImportLeases = Unary "holdfast.admin.v1.Import" "ImportLeases";
+        ImportRows = Unary "holdfast.admin.v1.Import" "ImportRows";
+        ImportStatus = Unary "holdfast.admin.v1.Import" "ImportStatus";
         Lock = Unary "v3lockpb.Lock" "Lock";
         Unlock = Unary "v3lockpb.Lock" "Unlock";
         Campaign = Unary "v3electionpb.Election" "Campaign";

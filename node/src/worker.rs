@@ -32,6 +32,9 @@ const PLACE_KEPT_MAX: Duration = Duration::from_millis(12);
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 
+/// An imported row also has revisions and a version, and must fit if its put did.
+const IMPORT_OVERHEAD_BYTES: usize = 1 << 10;
+
 /// Maximum capacity reserved in advance for the next batch, in bytes.
 const GATHERED_RESERVE_BYTES: usize = 64 << 10;
 
@@ -186,6 +189,9 @@ impl Worker {
         if !tenant.is_writable() {
             return Err(Refusal::from(TenantError::Suspended).into());
         }
+        tenant
+            .check_importing(caller, command)
+            .map_err(Refusal::from)?;
         // A put that keeps its value is short, but writes the whole value again.
         let mut charge = None;
         let mut measure = || {
@@ -321,7 +327,7 @@ impl Worker {
             if gathered.bytes > GATHERED_BYTES_MAX {
                 return Err(ProposeError::Failure(Failure::Overloaded));
             }
-            let most = request_bytes_max(&self.node, tenant, caller);
+            let most = command_bytes_max(&self.node, tenant, caller, command);
             let encode = |data: &mut Vec<u8>| command.encode(tenant.id, caller, data);
             let mut expected = None;
             let ticket = || {
@@ -419,12 +425,21 @@ impl Worker {
 }
 
 /// Maximum size of a command. The server's own do not depend on the tenant's limit.
-fn request_bytes_max(node: &Node, tenant: &Tenant, caller: &Caller) -> usize {
-    let most = node.config.max_request_bytes;
-    match tenant.limit(TenantLimit::RequestBytes) {
-        Some(limit) if *caller != Caller::Server => {
-            usize::try_from(limit).map_or(most, |limit| most.min(limit))
-        }
-        _ => most,
+fn command_bytes_max(node: &Node, tenant: &Tenant, caller: &Caller, command: &Command) -> usize {
+    match command {
+        _ if *caller == Caller::Server => node.config.max_request_bytes,
+        Command::Import(_) => node.request_bytes_max(tenant) + IMPORT_OVERHEAD_BYTES,
+        _ => node.request_bytes_max(tenant),
+    }
+}
+
+impl Node {
+    /// Maximum size of a request of this tenant's clients, in bytes.
+    pub fn request_bytes_max(&self, tenant: &Tenant) -> usize {
+        let limit = tenant.limit(TenantLimit::RequestBytes);
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+        limit
+            .unwrap_or(usize::MAX)
+            .min(self.config.max_request_bytes)
     }
 }

@@ -35,6 +35,14 @@ impl Revision {
     pub const fn first(main: i64) -> Revision {
         Revision { main, sub: 0 }
     }
+
+    /// A position behind all changes of transaction `main`.
+    pub const fn last(main: i64) -> Revision {
+        Revision {
+            main,
+            sub: u32::MAX,
+        }
+    }
 }
 
 /// One change of one key, as stored: the row `(tenant, revision)`.

@@ -1,5 +1,6 @@
 //! The answers to requests, in domain terms.
 
+use crate::import::ImportError;
 use crate::machine::PREVIOUS_VALUE_COST;
 use crate::membership::Membership;
 use crate::registry::{TenantError, TenantRecord};
@@ -299,6 +300,9 @@ pub enum Refusal {
     /// A rule for tenants forbids it.
     #[error(transparent)]
     Tenant(#[from] TenantError),
+    /// A step of an import is refused, or a request during one.
+    #[error(transparent)]
+    Import(#[from] ImportError),
     /// The caller lacks the permission.
     #[error(transparent)]
     Denied(#[from] Denied),

@@ -9,6 +9,7 @@ mod command;
 mod committed;
 mod give_way;
 mod hash;
+mod import;
 mod index;
 mod lease_expiry;
 mod lease_reservation;
@@ -36,23 +37,27 @@ pub use command::{
 };
 pub use give_way::give_way;
 pub use hash::KvHash;
+pub use import::{
+    IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError, ImportProgress, ImportStep,
+};
 pub use index::IndexPin;
 pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
     ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
-    Outcome, PurgedData, RestoreError, TenantRecords, found_anew,
+    Outcome, PurgedData, RestoreError, TenantRecords, found_anew, stored_revision,
 };
 pub use membership::{
-    LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL, MEMBER_LEVEL,
-    MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX, MEMBER_VERSION_BYTES_MAX,
-    MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault, TENANTS_LEVEL,
-    USER_LIMITS_LEVEL,
+    IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL,
+    MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
+    MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault,
+    TENANTS_LEVEL, USER_LIMITS_LEVEL,
 };
 pub use registry::{
     CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registry, TENANT_NAME_BYTES_MAX,
     TENANTS_MAX, TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord,
+    registry_record_tenant,
 };
 pub use request_limits::KeyReservation;
 pub use space::{RowBytes, SpaceRefusal, SpaceReservation};

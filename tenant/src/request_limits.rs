@@ -2,6 +2,7 @@
 
 use crate::answer::Refusal;
 use crate::command::Command;
+use crate::import::ImportStep;
 use crate::registry::TenantLimit;
 use crate::request::{Op, Put, Txn};
 use crate::state::Tenant;
@@ -23,20 +24,38 @@ impl Tenant {
     ) -> Result<Option<KeyReservation>, Refusal> {
         match command {
             Command::Put(put) => {
-                self.check_value(put)?;
+                self.check_value(&put.value)?;
                 self.reserve_keys(|new| {
                     new.insert(&put.key);
                 })
             }
             Command::Txn(txn) => {
                 self.check_operations(txn)?;
-                visit_puts(txn, &mut |put| self.check_value(put))?;
+                visit_puts(txn, &mut |put| self.check_value(&put.value))?;
                 self.reserve_keys(|new| {
                     // The visitor returns no error.
                     let _ = visit_puts(txn, &mut |put| {
                         new.insert(&put.key);
                         Ok(())
                     });
+                })
+            }
+            Command::Import(ImportStep::Rows { rows, through, .. }) => {
+                rows.iter()
+                    .try_for_each(|row| self.check_value(&row.value))?;
+                let held = match &*self.import.lock() {
+                    Some(import) if *through != 0 && self.limit(TenantLimit::Keys).is_some() => {
+                        import.held.clone()
+                    }
+                    _ => Vec::new(),
+                };
+                self.reserve_keys(|new| {
+                    for row in held.iter().chain(rows) {
+                        match row.tombstone {
+                            true => new.remove(&row.key),
+                            false => new.insert(&row.key),
+                        };
+                    }
                 })
             }
             _ => Ok(None),
@@ -54,9 +73,9 @@ impl Tenant {
         }
     }
 
-    fn check_value(&self, put: &Put) -> Result<(), Refusal> {
+    fn check_value(&self, value: &[u8]) -> Result<(), Refusal> {
         match self.limit(TenantLimit::ValueBytes) {
-            Some(limit) if put.value.len() as u64 > limit => Err(Refusal::RequestTooLarge),
+            Some(limit) if value.len() as u64 > limit => Err(Refusal::RequestTooLarge),
             _ => Ok(()),
         }
     }

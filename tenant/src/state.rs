@@ -1,6 +1,7 @@
 //! The state of the tenants, which readers and the watch hub share with the state machine.
 
 use crate::answer::{Alarm, AlarmKind};
+use crate::import::{Import, phase_of};
 use crate::index::{Index, IndexUse, Indexes};
 use crate::lease_reservation::Reserved;
 use crate::lease_rules::LeaseLife;
@@ -62,6 +63,10 @@ pub struct Tenant {
     /// Shared, so that long uses can take a reference and do not delay changes.
     pub(crate) auth: RwLock<Arc<AuthState>>,
     limits: LimitsInUse,
+    /// No other lock is taken while this one is held.
+    pub(crate) import: Mutex<Option<Import>>,
+    /// Derived from `import`, for fast checks.
+    pub(crate) import_phase: AtomicU8,
     /// New keys of commands in the log, if keys are limited.
     pub(crate) reserved_keys: AtomicU64,
     /// Whether leases belong to their creators, by [`MachineOptions::lease_ownership`] or
@@ -84,6 +89,7 @@ pub(crate) struct TenantState {
     pub(crate) bytes: RowBytes,
     /// Whether [`Command::EnableLeaseOwnership`] was applied.
     pub(crate) owned_leases: bool,
+    pub(crate) import: Option<Import>,
 }
 
 impl TenantState {
@@ -96,6 +102,7 @@ impl TenantState {
             alarms: BTreeSet::new(),
             bytes: RowBytes::default(),
             owned_leases: false,
+            import: None,
         }
     }
 }
@@ -160,6 +167,8 @@ impl Tenant {
             alarms: RwLock::new(state.alarms),
             auth: RwLock::new(auth_of(id, state.auth)),
             limits: LimitsInUse::new(limits),
+            import_phase: AtomicU8::new(phase_of(state.import.as_ref())),
+            import: Mutex::new(state.import),
             reserved_keys: AtomicU64::new(0),
             lease_ownership: AtomicBool::new(options.lease_ownership || state.owned_leases),
             replaced: AtomicU64::new(0),
@@ -209,6 +218,9 @@ impl Tenant {
         std::mem::swap(&mut *mvcc, &mut state.mvcc);
         std::mem::swap(&mut *leases, &mut state.leases);
         std::mem::swap(&mut *alarms, &mut state.alarms);
+        let phase = phase_of(state.import.as_ref());
+        self.import_phase.store(phase, Ordering::Release);
+        std::mem::swap(&mut *self.import.lock(), &mut state.import);
         state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
         self.space.swap(&mut state.bytes);
         self.lease_share.lock().set_leases(leases.len());

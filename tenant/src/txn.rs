@@ -298,7 +298,7 @@ impl Leases<'_> {
         }
     }
 
-    fn attach(&mut self, id: i64, key: &[u8]) {
+    pub(crate) fn attach(&mut self, id: i64, key: &[u8]) {
         match self {
             Leases::Held(leases) => leases.attach(id, key),
             Leases::Shared(leases) => leases.lock().attach(id, key),
@@ -471,6 +471,19 @@ impl Execution<'_, '_> {
             deleted: count,
             previous,
         })
+    }
+
+    /// Adds a row of another store, which [`holdfast_storage::mvcc::ImportCheck`] has accepted. Its
+    /// key is attached to its lease when the import ends.
+    pub(crate) fn import(&mut self, row: &Row) {
+        let previous = self.txn.import(row.into());
+        if let Some(previous) = previous.filter(|previous| previous.lease != 0) {
+            self.leases.detach(previous.lease, &row.key);
+        }
+        // The key would keep the whole entry in memory.
+        let key = Bytes::copy_from_slice(&row.key);
+        let row = Row { key, ..row.clone() };
+        self.write(row, previous.map(|version| version.modified));
     }
 
     fn write(&mut self, row: Row, replaced: Option<Revision>) {

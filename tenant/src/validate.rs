@@ -2,6 +2,7 @@
 
 use crate::answer::Refusal;
 use crate::command::Command;
+use crate::import::ImportStep;
 use crate::request::{Op, Put, Txn};
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
@@ -40,6 +41,9 @@ pub fn check_key_lengths(command: &Command, limit: usize) -> Result<(), Refusal>
     let fits = match command {
         Command::Put(put) => put.key.len() <= limit,
         Command::Txn(txn) => is_short(txn, limit),
+        Command::Import(ImportStep::Rows { rows, .. }) => {
+            rows.iter().all(|row| row.key.len() <= limit)
+        }
         _ => true,
     };
     if fits {

@@ -135,7 +135,10 @@ impl Entry {
             | Rpc::TenantList
             | Rpc::ListTokenKeys
             | Rpc::Hash
-            | Rpc::HashKv => false,
+            | Rpc::HashKv
+            | Rpc::ImportStatus => false,
+            // There are as many as the source has writes.
+            Rpc::ImportRows => false,
             _ => matches!(policy, Some(Policy::TenantAdmin | Policy::PlatformAdmin)),
         };
         audited

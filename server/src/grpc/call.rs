@@ -9,7 +9,7 @@ use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::audit::Entry;
-use holdfast_tenant::{IndexPin, TenantError};
+use holdfast_tenant::{ImportError, IndexPin, TenantError};
 use prost::Message;
 use std::future::Future;
 use std::sync::{Arc, LazyLock};
@@ -33,7 +33,7 @@ fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
 /// RPCs about users, members and tenants.
 fn is_administration(rpc: Rpc) -> bool {
     matches!(rpc.service(), "etcdserverpb.Auth" | "etcdserverpb.Cluster")
-        || rpc.service().starts_with("holdfast.admin.")
+        || (rpc.service().starts_with("holdfast.admin.") && rpc != Rpc::ImportRows)
 }
 
 /// A call in progress.
@@ -235,6 +235,7 @@ impl Call<'_> {
             return Err(status::refused(&TenantError::Suspended.into()));
         }
         self.spend_units()?;
+        self.check_import()?;
         self.check_traffic()?;
         if node.is_revoked() && self.rpc != Rpc::Status {
             return Err(status::revoked());
@@ -258,6 +259,20 @@ impl Call<'_> {
             super::boxed(self.connection.load_index()).await?;
         }
         Ok(())
+    }
+
+    /// Refuses reads of a state that the source of an import never had. A snapshot would lack leases.
+    fn check_import(&self) -> Result<(), Status> {
+        let tenant = &self.connection.tenant;
+        let is_early = match self.rpc {
+            Rpc::Range | Rpc::RangeStream | Rpc::Txn | Rpc::Watch => tenant.is_copying(),
+            Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive => tenant.is_importing(),
+            _ => false,
+        };
+        match is_early {
+            true => Err(status::refused(&ImportError::Copying.into())),
+            false => Ok(()),
+        }
     }
 
     /// Charges for the call, unless the account has used too many units. Even then its leases must

@@ -21,6 +21,7 @@ impl Connection {
                 | Rpc::Compact
                 | Rpc::Watch
                 | Rpc::LeaseRevoke
+                | Rpc::ImportRows
         );
         (needs_index && self.tenant.id != TenantId::DEFAULT).then(|| self.tenant.pin_index())
     }

@@ -305,7 +305,7 @@ const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
 impl Connection {
     /// Rejects requests that would block other writes for too long, now or when the keys are
     /// deleted. Returns what the command reserves until it is applied.
-    fn check_limits(
+    pub(super) fn check_limits(
         &self,
         command: &Command,
         space: Option<SpaceReservation>,

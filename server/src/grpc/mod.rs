@@ -8,6 +8,7 @@ mod call;
 mod cluster;
 mod dispatch;
 mod health;
+mod import;
 mod index_load;
 mod keep_alive;
 mod kv;

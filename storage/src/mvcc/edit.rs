@@ -3,7 +3,7 @@
 use super::Deleted;
 use super::keys::separator;
 use super::node::{Child, INNER_MAX, Inner, LEAF_MAX, Leaf, Node, Summary};
-use super::version::Version;
+use super::version::{Version, due};
 use crate::Revision;
 use bytes::Bytes;
 use std::ops::Range;
@@ -20,6 +20,11 @@ pub(super) struct Inserted {
     split: Option<Split>,
 }
 
+/// Makes the next version of a key from its newest one, if it has any.
+pub(super) trait NextVersion: FnOnce(Option<&Version>) -> Version {}
+
+impl<F: FnOnce(Option<&Version>) -> Version> NextVersion for F {}
+
 /// The right half of a node that became too large.
 struct Split {
     separator: Box<[u8]>,
@@ -27,9 +32,9 @@ struct Split {
 }
 
 impl Child {
-    /// Puts `key` into the tree with this root.
-    pub(super) fn put(&mut self, key: &[u8], modified: Revision, lease: i64) -> Inserted {
-        let mut inserted = self.insert(key, modified, lease);
+    /// Puts `key` into the tree with this root. `next` makes its version from the newest one so far.
+    pub(super) fn put(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
+        let mut inserted = self.insert(key, next);
         if let Some(split) = inserted.split.take() {
             let mut root = Inner::default();
             root.separators.push(&split.separator);
@@ -40,18 +45,18 @@ impl Child {
         inserted
     }
 
-    fn insert(&mut self, key: &[u8], modified: Revision, lease: i64) -> Inserted {
+    fn insert(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
         let (inserted, resized) = match &mut self.node {
             Node::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
-                let inserted = leaf.insert(key, modified, lease);
+                let inserted = leaf.insert(key, next);
                 let resized = inserted.split.is_some().then(|| leaf.summary());
                 (inserted, resized)
             }
             Node::Inner(inner) => {
                 let inner = Arc::make_mut(inner);
                 let at = inner.child_of(key);
-                let mut inserted = inner.children[at].insert(key, modified, lease);
+                let mut inserted = inner.children[at].insert(key, next);
                 if let Some(split) = inserted.split.take() {
                     inner.separators.insert(at, &split.separator);
                     inner.children.insert(at + 1, split.right);
@@ -63,8 +68,9 @@ impl Child {
         };
         self.sum = resized.unwrap_or(Summary {
             keys: self.sum.keys + usize::from(inserted.new_key),
-            live: self.sum.live + usize::from(inserted.previous.is_none()),
-            newest: modified.main,
+            live: self.sum.live + usize::from(inserted.version.alive())
+                - usize::from(inserted.previous.is_some()),
+            newest: inserted.version.modified.main,
             // Superseding a version can only lower its key's mark, so the minimum stays exact.
             due: self.sum.due.min(inserted.due),
         });
@@ -123,11 +129,11 @@ impl Child {
 }
 
 impl Leaf {
-    fn insert(&mut self, key: &[u8], modified: Revision, lease: i64) -> Inserted {
+    fn insert(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
         match self.keys.search(key) {
             Ok(at) => {
                 let before = self.entries.current(at);
-                let version = Version::following(Some(&before), modified, lease);
+                let version = next(Some(&before));
                 let due = self.entries.supersede(at, &before, &version);
                 Inserted {
                     version,
@@ -138,7 +144,7 @@ impl Leaf {
                 }
             }
             Err(at) => {
-                let version = Version::following(None, modified, lease);
+                let version = next(None);
                 self.keys.insert(at, key);
                 self.entries.insert(at, &version);
                 let split = self.split_if_full(at);
@@ -146,7 +152,7 @@ impl Leaf {
                     version,
                     previous: None,
                     new_key: true,
-                    due: i64::MAX,
+                    due: due(&version, i64::MAX),
                     split,
                 }
             }

@@ -12,6 +12,7 @@ mod edit;
 mod entries;
 mod generations;
 mod history;
+mod import;
 mod keys;
 mod node;
 mod packed;
@@ -25,6 +26,7 @@ mod version;
 mod view;
 
 pub use generations::{Generation, Generations};
+pub use import::{IMPORTED_REVISION_MAX, ImportCheck};
 pub use range::Range;
 pub use restore::{REVISION_MAX, Restore, RestoreError, RowHeader};
 pub use txn::{Deleted, Put, WriteTxn};

@@ -10,7 +10,7 @@ use super::entries::Entries;
 use super::node::{LEAF_MAX, Leaf};
 use super::version::Version;
 use super::{FIRST_REVISION, Mvcc, NEVER_COMPACTED};
-use crate::Revision;
+use crate::{Revision, Row};
 use std::collections::HashMap;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
@@ -34,6 +34,48 @@ pub struct RowHeader<'a> {
     pub lease: i64,
     /// See [`Row::tombstone`](crate::Row::tombstone).
     pub tombstone: bool,
+}
+
+impl<'a> From<&'a Row> for RowHeader<'a> {
+    fn from(row: &'a Row) -> RowHeader<'a> {
+        RowHeader {
+            revision: row.revision,
+            key: &row.key,
+            create_revision: row.create_revision,
+            version: row.version,
+            lease: row.lease,
+            tombstone: row.tombstone,
+        }
+    }
+}
+
+impl RowHeader<'_> {
+    /// The row's version, if its fields are possible.
+    pub(super) fn version(&self) -> Result<Version, RestoreError> {
+        let possible = if self.tombstone {
+            self.version == 0 && self.create_revision == 0
+        } else {
+            (1..=REVISION_MAX).contains(&self.version)
+                && self.create_revision > FIRST_REVISION
+                && self.create_revision <= self.revision.main
+        };
+        if self.key.is_empty() || !possible {
+            return Err(RestoreError::Malformed(self.revision));
+        }
+        Ok(self.unchecked_version())
+    }
+
+    pub(super) fn unchecked_version(&self) -> Version {
+        if self.tombstone {
+            return Version::tombstone(self.revision);
+        }
+        Version {
+            create_revision: self.create_revision,
+            modified: self.revision,
+            version: self.version,
+            lease: self.lease,
+        }
+    }
 }
 
 /// Why rows do not form an index. Each is damage or a defect: no sequence of writes and prunes
@@ -175,26 +217,7 @@ impl Restore {
         if modified.main <= FIRST_REVISION || modified.main > self.revision {
             return Err(RestoreError::OutOfBounds(modified));
         }
-        let possible = if row.tombstone {
-            row.version == 0 && row.create_revision == 0
-        } else {
-            (1..=REVISION_MAX).contains(&row.version)
-                && row.create_revision > FIRST_REVISION
-                && row.create_revision <= modified.main
-        };
-        if row.key.is_empty() || !possible {
-            return Err(RestoreError::Malformed(modified));
-        }
-        Ok(if row.tombstone {
-            Version::tombstone(modified)
-        } else {
-            Version {
-                create_revision: row.create_revision,
-                modified,
-                version: row.version,
-                lease: row.lease,
-            }
-        })
+        row.version()
     }
 
     /// Builds the index.
@@ -285,7 +308,7 @@ fn in_key_order(arena: &[u8], slots: &[Slot]) -> Vec<(u64, u32)> {
 }
 
 /// Whether `next` is the result of a write after `before`.
-fn follows(before: &Version, next: &Version) -> bool {
+pub(super) fn follows(before: &Version, next: &Version) -> bool {
     if !next.alive() {
         return before.alive();
     }

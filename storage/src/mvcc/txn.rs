@@ -2,6 +2,7 @@
 
 use super::Mvcc;
 use super::range::Range;
+use super::restore::RowHeader;
 use super::version::Version;
 use super::view::{KeySpan, View};
 use crate::Revision;
@@ -76,7 +77,8 @@ impl<'a> WriteTxn<'a> {
 
     /// Writes a key, attached to `lease` (0 for none).
     pub fn put(&mut self, key: &[u8], lease: i64) -> Put {
-        let inserted = self.mvcc.root.put(key, self.next, lease);
+        let next = |before: Option<&Version>| Version::following(before, self.next, lease);
+        let inserted = self.mvcc.root.put(key, next);
         if inserted.new_key {
             self.mvcc.key_bytes += key.len();
         } else {
@@ -105,6 +107,17 @@ impl<'a> WriteTxn<'a> {
             self.mvcc.revision = self.next.main;
         }
         deleted
+    }
+
+    /// Adds a row that [`super::ImportCheck`] has accepted, and returns the version that it replaces.
+    /// Such a transaction must have no other writes.
+    pub fn import(&mut self, row: RowHeader<'_>) -> Option<Version> {
+        self.mvcc.import(row)
+    }
+
+    /// Raises the revision without a change. Such a transaction must have no other writes.
+    pub fn skip_to(&mut self, revision: i64) {
+        self.mvcc.revision = self.mvcc.revision.max(revision);
     }
 
     /// Ends the transaction, and returns the revision after it.

@@ -3,8 +3,8 @@
 use super::Command;
 use crate::answer::Refusal;
 use crate::membership::{
-    LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_KEYS_LEVEL, Membership, TENANTS_LEVEL,
-    USER_LIMITS_LEVEL,
+    IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_KEYS_LEVEL, Membership,
+    TENANTS_LEVEL, USER_LIMITS_LEVEL,
 };
 use crate::registry::{TenantChange, TenantLimit};
 use holdfast_auth::{AuthChange, PLATFORM_ADMIN};
@@ -21,6 +21,7 @@ impl Command {
             Command::MemberAdd {
                 wants_vote: true, ..
             } => LATER_VOTES_LEVEL,
+            Command::Import(_) => IMPORT_LEVEL,
             Command::EnableLeaseOwnership => LEASE_OWNERSHIP_LEVEL,
             Command::MemberKey { .. } => MEMBER_KEYS_LEVEL,
             Command::Auth(

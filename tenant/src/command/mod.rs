@@ -8,13 +8,16 @@
 
 mod callers;
 mod codec;
+mod import;
 mod level;
 mod members;
 mod tenants;
 
 pub use callers::SUBJECT_BYTES_MAX;
+pub(crate) use import::{decode_import, decode_rows, encode_import, encode_rows};
 
 use crate::answer::{Alarm, AlarmKind};
+use crate::import::ImportStep;
 use crate::membership::MemberVersion;
 use crate::registry::{ClientCa, TenantChange};
 use crate::request::{DeleteRange, Put, Txn};
@@ -148,6 +151,8 @@ pub enum Command {
     /// Replace the CAs that sign this tenant's client certificates. Only its own administrators may
     /// do this, not those of the platform: whoever chooses the CA can act as any user.
     SetClientCas(Vec<ClientCa>),
+    /// A step of filling the tenant with the keys of another etcd.
+    Import(ImportStep),
 }
 
 impl Command {
@@ -195,7 +200,8 @@ impl RequiredAccess for Command {
             | Command::LeaseCheckpoint(_)
             | Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)
-            | Command::SetClientCas(_) => RequiredRole::Admin,
+            | Command::SetClientCas(_)
+            | Command::Import(_) => RequiredRole::Admin,
             Command::EnableLeaseOwnership
             | Command::PublishTokenKey { .. }
             | Command::MemberAdd { .. }
@@ -232,7 +238,8 @@ impl RequiredAccess for Command {
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
             | Command::Tenant(_)
-            | Command::SetClientCas(_) => {}
+            | Command::SetClientCas(_)
+            | Command::Import(_) => {}
         }
     }
 }
@@ -277,6 +284,8 @@ const ENABLE_LEASE_OWNERSHIP: u8 = 18;
 /// Since [`crate::TENANTS_LEVEL`], like the next one.
 const TENANT: u8 = 19;
 const SET_CLIENT_CAS: u8 = 20;
+/// Since [`crate::IMPORT_LEVEL`].
+const IMPORT: u8 = 21;
 
 /// This bit of a kind means that a caller follows. Entries from before callers existed never have
 /// it.
@@ -357,6 +366,7 @@ impl Command {
             }
             Command::Tenant(change) => encode_tenant(change, out),
             Command::SetClientCas(cas) => encode_cas(cas, out),
+            Command::Import(step) => encode_import(step, out),
         }
         // Requests are limited far below 4 GiB on arrival (`max-request-bytes`), so the length
         // fits.
@@ -386,6 +396,7 @@ impl Command {
             Command::MemberKey { .. } => MEMBER_KEY,
             Command::Tenant(_) => TENANT,
             Command::SetClientCas(_) => SET_CLIENT_CAS,
+            Command::Import(_) => IMPORT,
         }
     }
 
@@ -395,7 +406,8 @@ impl Command {
         let (length, body) = entry.split_first_chunk()?;
         let length = u32::from_le_bytes(*length) as usize;
         let kind = body.first()? & !WITH_CALLER;
-        let is_short = !matches!(kind, DELETE_RANGE | TXN | LEASE_REVOKE) && length <= body.len();
+        let is_short =
+            !matches!(kind, DELETE_RANGE | TXN | LEASE_REVOKE | IMPORT) && length <= body.len();
         Some(is_short.then_some(length + 4))
     }
 
@@ -498,6 +510,7 @@ impl Command {
             ENABLE_LEASE_OWNERSHIP => Command::EnableLeaseOwnership,
             TENANT => Command::Tenant(decode_tenant(body_ref)?),
             SET_CLIENT_CAS => Command::SetClientCas(decode_cas(body_ref)?),
+            IMPORT => Command::Import(decode_import(body_ref)?),
             _ => return Err(DecodeError::Unknown("command kind")),
         };
         if !body.is_empty() {

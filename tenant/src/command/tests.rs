@@ -345,6 +345,43 @@ fn command() -> impl Strategy<Value = Command> {
         of_members(),
         of_tenants().prop_map(Command::Tenant),
         client_cas().prop_map(Command::SetClientCas),
+        import_step().prop_map(Command::Import),
+    ]
+}
+
+fn import_step() -> impl Strategy<Value = ImportStep> {
+    use holdfast_storage::{Revision, Row, lease::LeaseRecord};
+    use proptest::collection::vec;
+    let revision = || any::<(i64, u32)>().prop_map(|(main, sub)| Revision { main, sub });
+    let fields = any::<([u8; 3], [u8; 9], [i64; 3], bool)>();
+    let row = (revision(), fields).prop_map(|(revision, (key, value, numbers, tombstone))| Row {
+        revision,
+        key: key.to_vec().into(),
+        value: value.to_vec().into(),
+        create_revision: numbers[0],
+        version: numbers[1],
+        lease: numbers[2],
+        tombstone,
+        writer: 0,
+    });
+    let lease = (any::<i64>(), 0..100_i64, 0..100_i64)
+        .prop_map(|(id, ttl, remaining)| (id, LeaseRecord::nearest(ttl, remaining)));
+    prop_oneof![
+        any::<(u64, i64)>().prop_map(|(source, source_compacted)| ImportStep::Begin {
+            source: source.to_string(),
+            source_compacted,
+        }),
+        (revision(), vec(row, 0..4), any::<(i64, u64)>()).prop_map(
+            |(after, rows, (through, held_max))| ImportStep::Rows {
+                after,
+                rows,
+                through,
+                held_max
+            }
+        ),
+        any::<i64>().prop_map(|compacted| ImportStep::Follow { compacted }),
+        vec(lease, 0..4).prop_map(ImportStep::Leases),
+        any::<u64>().prop_map(|lease_keys_max| ImportStep::Finish { lease_keys_max }),
     ]
 }
 

@@ -4,6 +4,7 @@ use super::records::alarm_key;
 use super::{Machine, Outcome};
 use crate::answer::{Alarm, AlarmKind, Refusal};
 use crate::command::Command;
+use crate::import::ImportStep;
 use crate::state::{Tenant, alarm_bit, alarm_bits};
 use crate::tenants::Tenants;
 use bytes::Bytes;
@@ -98,6 +99,7 @@ pub(super) fn check_alarms(alarms: u8, command: &Command) -> Result<(), Refusal>
     }
     let needs_space = match command {
         Command::Put(_) | Command::LeaseGrant { .. } => true,
+        Command::Import(ImportStep::Rows { .. } | ImportStep::Leases(_)) => true,
         Command::Txn(txn) => txn.has_put(),
         _ => false,
     };

@@ -8,6 +8,7 @@ use super::applied_reads::check_applied_reads;
 use super::auth::collect_leases;
 use crate::answer::Refusal;
 use crate::command::Command;
+use crate::import::ImportStep;
 use crate::lease_reservation::LeaseReservation;
 use crate::read;
 use crate::request::{Compare, DeleteRange, Op, Operand, Order, Put, Range, Txn};
@@ -203,6 +204,15 @@ impl Tenant {
                 .map_or(1, |mvcc| of_delete(mvcc.view(), delete)),
             Command::Txn(txn) => self.index().map_or(1, |mvcc| of_txn(mvcc.view(), txn)),
             Command::LeaseRevoke { id } => 1 + self.leases.lock().key_count(*id) as u64,
+            Command::Import(ImportStep::Rows { rows, through, .. }) => {
+                let held = if *through == 0 { 0 } else { self.held_rows().0 };
+                // Each row is checked, and then written.
+                1 + 2 * (rows.len() as u64 + held)
+            }
+            Command::Import(ImportStep::Leases(leases)) => 1 + leases.len() as u64,
+            Command::Import(ImportStep::Finish { .. }) => {
+                1 + (self.keys() + self.lease_count()) as u64
+            }
             _ => 1,
         }
     }
@@ -271,6 +281,10 @@ impl Command {
             Command::Put(put) => put_bytes(put),
             Command::DeleteRange(delete) => range_bytes(&delete.keys),
             Command::Txn(txn) => txn_bytes(txn),
+            Command::Import(ImportStep::Rows { rows, .. }) => rows
+                .iter()
+                .map(|row| (row.key.len() + row.value.len()) as u64)
+                .sum(),
             _ => 0,
         }
     }

@@ -8,6 +8,7 @@ mod alarm;
 mod applied_reads;
 mod auth;
 mod cost;
+mod import;
 mod index_copy;
 mod install;
 mod lease;
@@ -22,7 +23,7 @@ pub use alarm::ALARMS_MAX;
 pub use install::{IncomingState, InstallFault};
 pub use members::found_anew;
 pub use restore::RestoreError;
-pub use tenant_records::TenantRecords;
+pub use tenant_records::{TenantRecords, stored_revision};
 pub use tenants::PurgedData;
 pub(crate) use tenants::PurgedTenants;
 
@@ -45,7 +46,7 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use index_copy::IndexCopies;
 use records::{COMPACTED, REVISION, record_key};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -110,6 +111,8 @@ pub struct Machine {
     changes: Vec<Change>,
     /// Rows of the current entry, per tenant, in revision order.
     rows: HashMap<TenantId, Vec<Row>>,
+    /// The revisions that imports of the current entry have reached without a row.
+    skipped_to: BTreeMap<TenantId, i64>,
     /// Watched changes of the current entry since the last of `messages`.
     transactions: Vec<Transaction>,
     /// The messages of the current entry for the hub, in the order of its commands.
@@ -271,6 +274,7 @@ impl Machine {
     /// The changes of the current entry for the store.
     fn take_changes(&mut self, touched: &[Arc<Tenant>]) -> Vec<Change> {
         let mut changes = std::mem::take(&mut self.changes);
+        let skipped = self.skipped_revisions();
         for tenant in touched {
             let Some(rows) = self.rows.get_mut(&tenant.id) else {
                 continue;
@@ -286,6 +290,7 @@ impl Machine {
             tenant.space.add(rows);
             changes.extend(rows.drain(..).map(|row| Change::PutRow(tenant.id, row)));
         }
+        changes.extend(skipped);
         changes
     }
 
@@ -321,6 +326,7 @@ impl Machine {
         if *caller != Caller::Server && !tenant.is_writable() {
             return Err(TenantError::Suspended.into());
         }
+        tenant.check_importing(caller, command)?;
         let alarms = tenant.alarm_bits.load(Ordering::Acquire);
         if alarms != 0 {
             alarm::check_alarms(alarms, command)?;
@@ -355,6 +361,7 @@ impl Machine {
             | Command::MemberKey { .. } => self.change_members(command),
             Command::Tenant(change) => self.change_tenants(change, now),
             Command::SetClientCas(cas) => self.set_client_cas(tenant, cas),
+            Command::Import(step) => self.import(tenant, step, now),
         }
     }
 

@@ -13,6 +13,8 @@ pub(super) const ALARM: u8 = b'a';
 pub(super) const AUTH: u8 = b'u';
 /// A tenant whose leases belong to their creators although it was created without that setting.
 pub(super) const OWNED_LEASES: u8 = b'o';
+/// An import in progress. With a number behind the tenant, a part of an incomplete transaction.
+pub(super) const IMPORT: u8 = b'x';
 /// A token key, with its id. It belongs to the whole group, so there is no tenant in it.
 pub(super) const TOKEN_KEY: u8 = b'k';
 /// A member, with its id. Like the removed ones, it belongs to the whole group.
@@ -24,7 +26,15 @@ pub(super) const REMOVED: u8 = b'd';
 pub(super) const GIVEN_UP: u8 = b'f';
 
 /// The kinds of records that belong to one tenant.
-pub(super) const OF_TENANT: [u8; 6] = [REVISION, COMPACTED, LEASE, ALARM, AUTH, OWNED_LEASES];
+pub(super) const OF_TENANT: [u8; 7] = [
+    REVISION,
+    COMPACTED,
+    LEASE,
+    ALARM,
+    AUTH,
+    OWNED_LEASES,
+    IMPORT,
+];
 
 pub(super) fn record_key(kind: u8, tenant: TenantId, rest: &[u8]) -> Bytes {
     let mut key = BytesMut::with_capacity(5 + rest.len());

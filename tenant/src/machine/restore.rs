@@ -1,10 +1,11 @@
 //! Rebuilds the state from the store.
 
+use super::import::restore_import;
 use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::records::{
-    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, MEMBER, OWNED_LEASES, REMOVED, REVISION, TOKEN_KEY,
-    record_key,
+    ALARM, AUTH, COMPACTED, GIVEN_UP, IMPORT, LEASE, MEMBER, OWNED_LEASES, REMOVED, REVISION,
+    TOKEN_KEY, record_key,
 };
 use super::tenant_records::decode_alarm;
 use super::{Machine, MachineOptions};
@@ -22,7 +23,7 @@ use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::{LeaseTable, Millis};
 use holdfast_storage::{LogPosition, TenantId};
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -115,6 +116,7 @@ impl Machine {
             options,
             changes: Vec::new(),
             rows: HashMap::new(),
+            skipped_to: BTreeMap::new(),
             transactions: Vec::new(),
             messages: Vec::new(),
             copies: IndexCopies::new(),
@@ -186,7 +188,7 @@ pub(super) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
 fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
     match key.as_ref() {
         [
-            REVISION | COMPACTED | LEASE | ALARM | AUTH | OWNED_LEASES,
+            REVISION | COMPACTED | LEASE | ALARM | AUTH | OWNED_LEASES | IMPORT,
             a,
             b,
             c,
@@ -217,7 +219,7 @@ fn restore_auth(store: &StoreView, id: TenantId) -> Result<AuthState, RestoreErr
     AuthState::restore(records).map_err(|error| damaged(&prefix, error))
 }
 
-fn stored_revision(
+pub(super) fn stored_revision(
     store: &StoreView,
     kind: u8,
     tenant: TenantId,
@@ -302,6 +304,7 @@ fn restore_tenant(
     let owned_leases = !store.meta(&record_key(OWNED_LEASES, id, &[]))?.is_empty();
     Ok(TenantState {
         owned_leases,
+        import: restore_import(records, id)?,
         mvcc,
         leases,
         auth: Arc::new(auth),

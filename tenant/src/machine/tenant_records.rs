@@ -6,6 +6,7 @@ use super::records::{
 };
 use super::restore::{RestoreError, damaged, with_prefix};
 use crate::answer::{Alarm, AlarmKind};
+use crate::registry::Registry;
 use crate::state::alarm_bit;
 use bytes::Bytes;
 use holdfast_auth::AuthState;
@@ -98,6 +99,31 @@ impl TenantRecords {
         let auth = auth.map(move |(key, value)| (auth_key(tenant, &key), value));
         let single = single.into_iter().flatten();
         single.chain(leases).chain(alarms).chain(auth)
+    }
+}
+
+/// The current revision of a tenant in a view.
+///
+/// # Errors
+/// [`RestoreError::Read`], [`RestoreError::Record`].
+pub fn stored_revision(view: &StoreView, tenant: TenantId) -> Result<i64, RestoreError> {
+    let read = |kind| super::restore::stored_revision(view, kind, tenant);
+    Ok(read(REVISION)?.max(read(COMPACTED)?).unwrap_or(1).max(1))
+}
+
+impl Registry {
+    /// The inverse of [`Registry::to_records`].
+    ///
+    /// # Errors
+    /// [`RestoreError::Record`].
+    pub fn from_records(records: &[(Bytes, Bytes)]) -> Result<Registry, RestoreError> {
+        let mut registry = Registry::default();
+        for (key, value) in records {
+            registry
+                .restore(key, value)
+                .map_err(|error| damaged(key, error))?;
+        }
+        Ok(registry)
     }
 }
 

@@ -54,7 +54,7 @@ impl Machine {
 /// Whether a command needs the index, if no earlier command of its entry does.
 fn needs_index(tenant: &Tenant, command: &Command) -> bool {
     match command {
-        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Import(_) => true,
         Command::Compact { revision } => *revision > tenant.compacted(),
         Command::LeaseRevoke { id } => tenant.lease_key_count(*id) > 0,
         _ => false,

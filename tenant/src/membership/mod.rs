@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// are limited per member, and a transaction keeps few bytes of values. 5: learners that become
 /// voters automatically ([`Member::wants_vote`]). 6: the commands of an entry together keep few
 /// bytes of values. 7: tenants ([`crate::Command::Tenant`]). 8: see [`USER_LIMITS_LEVEL`].
-pub const MEMBER_LEVEL: u32 = 8;
+/// 9: imports ([`crate::Command::Import`]).
+pub const MEMBER_LEVEL: u32 = 9;
 /// From this level on every member has a key.
 pub const MEMBER_KEYS_LEVEL: u32 = 2;
 /// From this level on members know [`crate::Command::EnableLeaseOwnership`].
@@ -30,6 +31,8 @@ pub const TENANTS_LEVEL: u32 = 7;
 /// `units-per-second` and `user-quota-bytes`. Rows can name their writers. The total size of a
 /// tenant's users and roles is limited.
 pub const USER_LIMITS_LEVEL: u32 = 8;
+/// From this level on members know [`crate::Command::Import`].
+pub const IMPORT_LEVEL: u32 = 9;
 
 /// From this level on each member has its own limit of token keys.
 const TOKEN_KEYS_LEVEL: u32 = 4;

@@ -11,6 +11,7 @@ pub use change::TenantChange;
 pub(crate) use change::TenantEffect;
 pub(crate) use limit::LimitsInUse;
 pub use limit::{DEFAULT_LIMITS, TenantLimit, TenantLimits};
+pub use record::registry_record_tenant;
 pub(crate) use record::{FORMER_NAME, LAST_TENANT, LIMITS, TENANT};
 
 use crate::state::DEFAULT_TENANT;

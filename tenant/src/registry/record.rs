@@ -71,7 +71,35 @@ fn former_name_key(name: &str) -> Bytes {
     [&[FORMER_NAME], name.as_bytes()].concat().into()
 }
 
+/// The tenant that a record of the registry describes, if it is of one.
+pub fn registry_record_tenant(key: &[u8]) -> Option<TenantId> {
+    let number = key.strip_prefix(&[TENANT])?.try_into().ok()?;
+    Some(TenantId(u32::from_be_bytes(number)))
+}
+
 impl Registry {
+    /// Its state records, with their keys.
+    pub fn to_records(&self) -> Vec<(Bytes, Bytes)> {
+        let tenants = self.iter().map(|(id, record)| put_tenant(id, record));
+        let names = self
+            .former_names
+            .iter()
+            .map(|(name, at)| put_former_name(name, *at));
+        let single = [
+            put_last(self.last),
+            put_default_limits(&self.default_limits),
+        ];
+        let record = |change| match change {
+            Change::PutMeta(key, value) => Some((key, value)),
+            _ => None,
+        };
+        tenants
+            .chain(names)
+            .chain(single)
+            .filter_map(record)
+            .collect()
+    }
+
     /// Adds a stored record. Its key has one of the kinds above.
     pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Result<(), RecordError> {
         let mut value = value.clone();

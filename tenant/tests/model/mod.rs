@@ -224,6 +224,7 @@ impl Model {
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
             | Command::Tenant(_)
+            | Command::Import(_)
             | Command::SetClientCas(_) => panic!("a command of the whole group: {command:?}"),
         }
     }

@@ -42,6 +42,7 @@ impl Model {
                 | Command::MemberPublish { .. }
                 | Command::MemberKey { .. }
                 | Command::Tenant(_)
+                | Command::Import(_)
                 | Command::SetClientCas(_) => false,
             };
         if permitted {

@@ -386,6 +386,40 @@ fn rows() -> Vec<Row> {
         Root,
         admin::UpgradeProfileRequest { check_only: true },
     ));
+    // An import that began would refuse the calls of the other rows.
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportBegin",
+        Root,
+        admin::ImportBeginRequest {
+            source: "x".repeat(257),
+            source_compacted: 0,
+        },
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportFinish",
+        Root,
+        admin::ImportFinishRequest::default(),
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportFollow",
+        Root,
+        admin::ImportFollowRequest::default(),
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportLeases",
+        Root,
+        admin::ImportLeasesRequest::default(),
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportRows",
+        Root,
+        admin::ImportRowsRequest::default(),
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportStatus",
+        Root,
+        admin::ImportStatusRequest::default(),
+    ));
     rows.push(row(
         "/holdfast.admin.v1.Tenants/TenantCreate",
         Root,

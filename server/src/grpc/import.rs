@@ -1,0 +1,204 @@
+//! The Import service: fills a new tenant with the keys of another etcd.
+
+use super::Connection;
+use super::auth::Look;
+use super::call::Call;
+use super::kv::{refuse, unexpected};
+use bytes::Bytes;
+use holdfast_auth::RequiredRole;
+use holdfast_connections::answer_body::Reply;
+use holdfast_metrics::Rpc;
+use holdfast_proto::admin as pb;
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::{Revision, Row};
+use holdfast_tenant::{
+    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, LEASE_COST_BYTES,
+    ROW_OVERHEAD_BYTES, Refusal,
+};
+use prost::Message;
+use std::sync::Arc;
+use tonic::{Request, Status};
+
+type Response = Result<Reply<pb::ImportResponse>, Status>;
+
+impl Connection {
+    pub(super) async fn import_status(
+        self: &Arc<Self>,
+        request: Request<pb::ImportStatusRequest>,
+    ) -> Result<Reply<pb::ImportStatusResponse>, Status> {
+        let (call, _) = self.begin(Rpc::ImportStatus, request).await;
+        call.run(async {
+            self.linearizable().await?;
+            call.authorize(Look(RequiredRole::Admin)).await?;
+            let (tenant, progress) = (&self.tenant, self.tenant.import_progress());
+            let phase = match &progress {
+                None => pb::ImportPhase::None,
+                Some(progress) if progress.is_following => pb::ImportPhase::Following,
+                Some(_) => pb::ImportPhase::Copying,
+            };
+            Ok(pb::ImportStatusResponse {
+                tenant: tenant.name().to_string(),
+                phase: phase.into(),
+                source_compacted: progress.as_ref().map_or(0, |p| p.source_compacted),
+                source: progress.map(|p| p.source).unwrap_or_default(),
+                revision: tenant.revision(),
+                compacted: tenant.compacted().max(0),
+                keys: tenant.keys() as u64,
+                bytes: tenant.size_bytes(),
+                request_bytes_max: self.node().request_bytes_max(tenant) as u64,
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(super) async fn import_begin(
+        self: &Arc<Self>,
+        request: Request<pb::ImportBeginRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportBegin, request).await;
+        self.import(&call, || {
+            if wire.source.len() > IMPORT_SOURCE_BYTES_MAX {
+                return Err(Refusal::Malformed("the source of an import is too long"));
+            }
+            call.entry().object(&wire.source);
+            Ok(ImportStep::Begin {
+                source: wire.source,
+                source_compacted: wire.source_compacted,
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn import_rows(
+        self: &Arc<Self>,
+        request: Request<pb::ImportRowsRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportRows, request).await;
+        self.import(&call, || {
+            Ok(ImportStep::Rows {
+                after: Revision {
+                    main: wire.after_revision,
+                    sub: wire.after_sub,
+                },
+                rows: rows(wire.rows)?,
+                through: wire.through,
+                held_max: self.deleted_keys_max(),
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn import_follow(
+        self: &Arc<Self>,
+        request: Request<pb::ImportFollowRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportFollow, request).await;
+        let compacted = wire.compacted;
+        self.import(&call, || Ok(ImportStep::Follow { compacted }))
+            .await
+    }
+
+    pub(super) async fn import_leases(
+        self: &Arc<Self>,
+        request: Request<pb::ImportLeasesRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportLeases, request).await;
+        self.import(&call, || leases(&wire).map(ImportStep::Leases))
+            .await
+    }
+
+    pub(super) async fn import_finish(
+        self: &Arc<Self>,
+        request: Request<pb::ImportFinishRequest>,
+    ) -> Response {
+        let (call, _) = self.begin(Rpc::ImportFinish, request).await;
+        let lease_keys_max = self.deleted_keys_max();
+        self.import(&call, || Ok(ImportStep::Finish { lease_keys_max }))
+            .await
+    }
+
+    fn deleted_keys_max(&self) -> u64 {
+        let limit = self.node().settings().max_deleted_keys;
+        limit.map_or(u64::MAX, |limit| limit.get())
+    }
+
+    /// Commits a step, within the same limits as other writes.
+    async fn import(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        step: impl FnOnce() -> Result<ImportStep, Refusal>,
+    ) -> Response {
+        call.run(async {
+            call.check_policy().await?;
+            let command = Command::Import(step().map_err(refuse)?);
+            let command = call.authorize(command).await?;
+            self.pace(call.account(), &command).await?;
+            let (mut cost, mut leases) = (0, Vec::new());
+            match command.request() {
+                Command::Import(ImportStep::Rows { rows, .. }) => {
+                    let overhead = rows.len() as u64 * ROW_OVERHEAD_BYTES;
+                    cost = command.request().payload_bytes() + overhead + self.tenant.held_rows().1;
+                }
+                Command::Import(ImportStep::Leases(all)) => {
+                    cost = LEASE_COST_BYTES;
+                    let most = self.node().config.max_leases as u64;
+                    for (id, _) in all.iter().filter(|(id, _)| !self.tenant.has_lease(*id)) {
+                        let reserved = self.tenant.reserve_lease(command.caller(), *id, most);
+                        leases.push(reserved.map_err(refuse)?);
+                    }
+                }
+                _ => {}
+            }
+            let space = match cost {
+                0 => None,
+                cost => Some(self.reserve_space(call, &command, cost).await?),
+            };
+            let reserved = (self.check_limits(command.request(), space)?, leases);
+            match self.commit_reserved(call, command, reserved).await? {
+                Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
+                _ => Err(unexpected()),
+            }
+        })
+        .await
+        .map(Reply::new)
+    }
+}
+
+fn rows(mut encoded: Bytes) -> Result<Vec<Row>, Refusal> {
+    let mut rows = Vec::new();
+    while !encoded.is_empty() {
+        let row = pb::ImportRow::decode_length_delimited(&mut encoded).ok();
+        let row = row.filter(|_| rows.len() < IMPORT_ITEMS_MAX);
+        let row = row.ok_or(Refusal::Malformed("imported rows are invalid or too many"))?;
+        rows.push(Row {
+            revision: Revision {
+                main: row.revision,
+                sub: row.sub,
+            },
+            key: row.key,
+            value: row.value,
+            create_revision: row.create_revision,
+            version: row.version,
+            lease: row.lease,
+            tombstone: row.is_deletion,
+            writer: 0,
+        });
+    }
+    Ok(rows)
+}
+
+fn leases(wire: &pb::ImportLeasesRequest) -> Result<Vec<(i64, LeaseRecord)>, Refusal> {
+    let count = wire.ids.len();
+    if count > IMPORT_ITEMS_MAX
+        || [wire.ttl_seconds.len(), wire.remaining_seconds.len()] != [count; 2]
+        || wire.ids.contains(&0)
+    {
+        return Err(Refusal::Malformed(
+            "imported leases are invalid or too many",
+        ));
+    }
+    let times = wire.ttl_seconds.iter().zip(&wire.remaining_seconds);
+    let records = times.map(|(ttl, remaining)| LeaseRecord::nearest(*ttl, *remaining));
+    Ok(wire.ids.iter().copied().zip(records).collect())
+}

@@ -1,0 +1,145 @@
+//! The steps of an import, field by field.
+
+use super::DecodeError;
+use super::callers::take_text;
+use super::codec::{
+    blob, signed, take_blob, take_count, take_flags, take_signed, take_u8, take_unsigned, unsigned,
+};
+use crate::import::{IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
+use bytes::{BufMut, Bytes};
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::{Revision, Row};
+
+const BEGIN: u8 = 1;
+const ROWS: u8 = 2;
+const FOLLOW: u8 = 3;
+const LEASES: u8 = 4;
+const FINISH: u8 = 5;
+
+const TOMBSTONE: u8 = 1;
+
+pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
+    match step {
+        ImportStep::Begin {
+            source,
+            source_compacted,
+        } => {
+            out.put_u8(BEGIN);
+            blob(source.as_bytes(), out);
+            signed(*source_compacted, out);
+        }
+        ImportStep::Rows {
+            after,
+            rows,
+            through,
+            held_max,
+        } => {
+            out.put_u8(ROWS);
+            encode_revision(*after, out);
+            signed(*through, out);
+            unsigned(*held_max, out);
+            encode_rows(rows, out);
+        }
+        ImportStep::Follow { compacted } => {
+            out.put_u8(FOLLOW);
+            signed(*compacted, out);
+        }
+        ImportStep::Leases(leases) => {
+            out.put_u8(LEASES);
+            unsigned(leases.len() as u64, out);
+            for (id, lease) in leases {
+                for number in [*id, lease.ttl_secs, lease.checkpoint_secs] {
+                    signed(number, out);
+                }
+            }
+        }
+        ImportStep::Finish { lease_keys_max } => {
+            out.put_u8(FINISH);
+            unsigned(*lease_keys_max, out);
+        }
+    }
+}
+
+pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError> {
+    Ok(match take_u8(body)? {
+        BEGIN => ImportStep::Begin {
+            source: Some(take_text(body)?)
+                .filter(|source| source.len() <= IMPORT_SOURCE_BYTES_MAX)
+                .ok_or(DecodeError::Unknown("source"))?,
+            source_compacted: take_signed(body)?,
+        },
+        ROWS => ImportStep::Rows {
+            after: decode_revision(body)?,
+            through: take_signed(body)?,
+            held_max: take_unsigned(body)?,
+            rows: decode_rows(body)?,
+        },
+        FOLLOW => ImportStep::Follow {
+            compacted: take_signed(body)?,
+        },
+        LEASES => ImportStep::Leases(decode_items(body, decode_lease)?),
+        FINISH => ImportStep::Finish {
+            lease_keys_max: take_unsigned(body)?,
+        },
+        _ => return Err(DecodeError::Unknown("step of an import")),
+    })
+}
+
+fn decode_items<T>(
+    body: &mut Bytes,
+    decode: fn(&mut Bytes) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    match take_count(body)? {
+        count @ ..=IMPORT_ITEMS_MAX => (0..count).map(|_| decode(body)).collect(),
+        _ => Err(DecodeError::Unknown("number of rows or leases")),
+    }
+}
+
+fn decode_lease(body: &mut Bytes) -> Result<(i64, LeaseRecord), DecodeError> {
+    let id = take_signed(body)?;
+    let times = (take_signed(body)?, take_signed(body)?);
+    let lease = LeaseRecord::nearest(times.0, times.1);
+    match times == (lease.ttl_secs, lease.checkpoint_secs) {
+        true => Ok((id, lease)),
+        false => Err(DecodeError::Unknown("time of a lease")),
+    }
+}
+
+fn encode_revision(revision: Revision, out: &mut Vec<u8>) {
+    signed(revision.main, out);
+    unsigned(revision.sub.into(), out);
+}
+
+fn decode_revision(body: &mut Bytes) -> Result<Revision, DecodeError> {
+    let (main, sub) = (take_signed(body)?, take_unsigned(body)?);
+    let sub = u32::try_from(sub).map_err(|_| DecodeError::Unknown("revision"))?;
+    Ok(Revision { main, sub })
+}
+
+pub(crate) fn encode_rows(rows: &[Row], out: &mut Vec<u8>) {
+    unsigned(rows.len() as u64, out);
+    for row in rows {
+        out.put_u8(if row.tombstone { TOMBSTONE } else { 0 });
+        encode_revision(row.revision, out);
+        for number in [row.create_revision, row.version, row.lease] {
+            signed(number, out);
+        }
+        blob(&row.key, out);
+        blob(&row.value, out);
+    }
+}
+
+pub(crate) fn decode_rows(body: &mut Bytes) -> Result<Vec<Row>, DecodeError> {
+    decode_items(body, |body| {
+        Ok(Row {
+            tombstone: take_flags(body, TOMBSTONE)? != 0,
+            revision: decode_revision(body)?,
+            create_revision: take_signed(body)?,
+            version: take_signed(body)?,
+            lease: take_signed(body)?,
+            key: take_blob(body)?,
+            value: take_blob(body)?,
+            writer: 0,
+        })
+    })
+}

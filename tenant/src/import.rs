@@ -1,0 +1,167 @@
+//! The state of a tenant that takes its keys from another etcd, with their revisions.
+//!
+//! An import has two phases. While the history is *copied*, the keys are in no state that the source
+//! ever had, so clients cannot read them. While the source is *followed*, clients can read. Only the
+//! import writes in both phases, and leases do not expire.
+
+use crate::machine::row_bytes;
+use crate::state::Tenant;
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::mvcc::RestoreError;
+use holdfast_storage::{Revision, Row};
+use std::sync::atomic::Ordering;
+
+/// Maximum length of [`ImportStep::Begin::source`] in bytes.
+pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
+/// Maximum rows or leases of one step: some milliseconds of work.
+pub const IMPORT_ITEMS_MAX: usize = 4_096;
+/// Maximum logical size of the rows of an incomplete transaction, which stay in memory.
+pub(crate) const HELD_BYTES_MAX: u64 = 64 << 20;
+
+/// One step of an import. Each but the last can be repeated without a further effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportStep {
+    /// Begin to copy into a tenant that was never written.
+    Begin {
+        /// Identifies the source, so that no other one is continued by mistake.
+        source: String,
+        /// The compacted revision of the source; 0 if it has none.
+        source_compacted: i64,
+    },
+    /// Add rows. Those that the tenant has already are skipped.
+    Rows {
+        /// The source has no rows between this position and the first of `rows`.
+        after: Revision,
+        /// In the order of their revisions, and without writers.
+        rows: Vec<Row>,
+        /// The revision that is complete with them. With 0 they are a part of one transaction, and
+        /// are held until it is complete.
+        through: i64,
+        /// Maximum rows that may be held: the proposer's limit of deleted keys.
+        held_max: u64,
+    },
+    /// The history is complete: let clients read.
+    Follow {
+        /// Compact here, unless that was done already; 0 for no compaction.
+        compacted: i64,
+    },
+    /// Create the leases that do not exist yet, without owners.
+    Leases(Vec<(i64, LeaseRecord)>),
+    /// Let clients write, and leases expire.
+    Finish {
+        /// Maximum keys of a lease: the proposer's limit of deleted keys.
+        lease_keys_max: u64,
+    },
+}
+
+/// Why a step of an import is refused, or a request during one.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    /// A client reads while the history is copied.
+    #[error("etcdserver: the keys are being imported, and cannot be read yet")]
+    Copying,
+    /// A client writes during the import.
+    #[error(
+        "etcdserver: the keys are being imported, and cannot be changed until that is finished"
+    )]
+    Importing,
+    /// The tenant has data of its own.
+    #[error("etcdserver: import: the tenant must be new, but it has leases or was written")]
+    NotNew,
+    /// Another import is in progress.
+    #[error("etcdserver: import: the tenant is importing from another source")]
+    OtherSource,
+    /// No import is in progress.
+    #[error("etcdserver: import: no import is in progress")]
+    NotImporting,
+    /// Rows before those of the step are missing, or the rest of a transaction.
+    #[error("etcdserver: import: rows after revision {0} are missing")]
+    Incomplete(i64),
+    /// The rows are not a valid history.
+    #[error("etcdserver: import: {0}")]
+    Rows(#[from] RestoreError),
+    /// A transaction is too large.
+    #[error(
+        "etcdserver: import: the transaction of revision {0} changes more keys than --max-deleted-keys, or more than {HELD_BYTES_MAX} bytes"
+    )]
+    TransactionTooLarge(i64),
+    /// A key has a lease that was not imported.
+    #[error("etcdserver: import: a key has the lease {0:x}, which was not imported")]
+    LeaseMissing(i64),
+}
+
+/// How far an import is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportProgress {
+    /// See [`ImportStep::Begin`].
+    pub source: String,
+    /// See [`ImportStep::Begin`].
+    pub source_compacted: i64,
+    /// Whether [`ImportStep::Follow`] was applied.
+    pub is_following: bool,
+}
+
+/// The replicated state of an import.
+pub(crate) struct Import {
+    pub(crate) progress: ImportProgress,
+    /// The first rows of a transaction that does not fit into one command.
+    pub(crate) held: Vec<Row>,
+    pub(crate) held_bytes: u64,
+    /// The number of state records that have them.
+    pub(crate) held_records: u32,
+}
+
+impl Import {
+    pub(crate) fn new(progress: ImportProgress) -> Import {
+        Import {
+            progress,
+            held: Vec::new(),
+            held_bytes: 0,
+            held_records: 0,
+        }
+    }
+
+    pub(crate) fn hold(&mut self, rows: Vec<Row>) {
+        self.held_bytes += rows.iter().map(row_bytes).sum::<u64>();
+        self.held.extend(rows);
+        self.held_records += 1;
+    }
+}
+
+/// The values of [`Tenant::import_phase`].
+const NOT_IMPORTING: u8 = 0;
+const COPYING: u8 = 1;
+const FOLLOWING: u8 = 2;
+
+pub(crate) fn phase_of(import: Option<&Import>) -> u8 {
+    match import {
+        None => NOT_IMPORTING,
+        Some(import) if import.progress.is_following => FOLLOWING,
+        Some(_) => COPYING,
+    }
+}
+
+impl Tenant {
+    /// Whether an import is in progress.
+    pub fn is_importing(&self) -> bool {
+        self.import_phase.load(Ordering::Acquire) != NOT_IMPORTING
+    }
+
+    /// Whether an import is in progress whose keys must not be read yet.
+    pub fn is_copying(&self) -> bool {
+        self.import_phase.load(Ordering::Acquire) == COPYING
+    }
+
+    /// How far the import is, if one is in progress.
+    pub fn import_progress(&self) -> Option<ImportProgress> {
+        let import = self.import.lock();
+        import.as_ref().map(|import| import.progress.clone())
+    }
+
+    /// The number and the logical size of the rows that wait for the rest of their transaction.
+    pub fn held_rows(&self) -> (u64, u64) {
+        let import = self.import.lock();
+        let held = |import: &Import| (import.held.len() as u64, import.held_bytes);
+        import.as_ref().map_or((0, 0), held)
+    }
+}

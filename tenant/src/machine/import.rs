@@ -1,0 +1,329 @@
+//! Applies the steps of an import, and restores its state.
+
+use super::records::{IMPORT, REVISION, lease_key, record_key};
+use super::restore::{RestoreError, damaged, with_prefix};
+use super::{Machine, Outcome, row_bytes};
+use crate::answer::{Answer, Refusal};
+use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
+use crate::import::{HELD_BYTES_MAX, Import, ImportError, ImportProgress, ImportStep, phase_of};
+use crate::state::Tenant;
+use crate::watch::Transaction;
+use bytes::Bytes;
+use holdfast_auth::Caller;
+use holdfast_storage::lease::{LeaseRecord, Millis};
+use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, KeySpan, RowHeader};
+use holdfast_storage::{Change, Revision, Row, TenantId};
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+
+/// What the step of an import returns instead of an [`Answer`] of its own.
+type Step = Result<(), Refusal>;
+
+impl Tenant {
+    /// Refuses the commands that would interfere with an import.
+    ///
+    /// # Errors
+    /// [`ImportError::Importing`].
+    pub fn check_importing(&self, caller: &Caller, command: &Command) -> Result<(), ImportError> {
+        let interferes = || match command {
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. } => true,
+            // Members prune at their own pace, and would then differ about rows without a history.
+            Command::Compact { .. } => self.is_copying() || *caller != Caller::Server,
+            _ => false,
+        };
+        match self.is_importing() && interferes() {
+            true => Err(ImportError::Importing),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Machine {
+    pub(super) fn import(&mut self, tenant: &Tenant, step: &ImportStep, now: Millis) -> Outcome {
+        if !tenant.is_importing() && !matches!(step, ImportStep::Begin { .. }) {
+            return Err(ImportError::NotImporting.into());
+        }
+        match step {
+            ImportStep::Begin {
+                source,
+                source_compacted,
+            } => self.begin_import(tenant, source, *source_compacted),
+            ImportStep::Rows {
+                after,
+                rows,
+                through,
+                held_max,
+            } => self.import_rows(tenant, *after, rows, *through, *held_max),
+            ImportStep::Follow { compacted } => self.follow(tenant, *compacted),
+            ImportStep::Leases(leases) => self.import_leases(tenant, leases, now),
+            ImportStep::Finish { lease_keys_max } => {
+                self.finish_import(tenant, *lease_keys_max, now)
+            }
+        }?;
+        Ok(self.done(tenant, Vec::new()))
+    }
+
+    fn begin_import(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) -> Step {
+        match tenant.import_progress() {
+            Some(progress) if progress.source == source => return Ok(()),
+            Some(_) => return Err(ImportError::OtherSource.into()),
+            None if self.revision(tenant) > 1 || tenant.lease_count() > 0 => {
+                return Err(ImportError::NotNew.into());
+            }
+            None => {}
+        }
+        *tenant.import.lock() = Some(Import::new(ImportProgress {
+            source: source.to_owned(),
+            source_compacted,
+            is_following: false,
+        }));
+        self.record_import(tenant);
+        Ok(())
+    }
+
+    /// Stores and publishes the phase of the import.
+    fn record_import(&mut self, tenant: &Tenant) {
+        let (import, key) = (tenant.import.lock(), record_key(IMPORT, tenant.id, &[]));
+        self.changes.push(match &*import {
+            Some(import) => Change::PutMeta(key, encode_progress(&import.progress)),
+            None => Change::DropMeta(key),
+        });
+        let phase = phase_of(import.as_ref());
+        tenant.import_phase.store(phase, Ordering::Release);
+    }
+
+    fn import_rows(
+        &mut self,
+        tenant: &Tenant,
+        after: Revision,
+        rows: &[Row],
+        through: i64,
+        held_max: u64,
+    ) -> Step {
+        let revision = self.revision(tenant);
+        let mut import = tenant.import.lock();
+        let state = import.as_mut().ok_or(ImportError::NotImporting)?;
+        let held = state.held.last().map(|row| row.revision);
+        let last = held.unwrap_or(Revision::last(revision));
+        if after > last {
+            return Err(ImportError::Incomplete(revision).into());
+        }
+        let known = rows.iter().take_while(|row| row.revision <= last).count();
+        let rows = &rows[known..];
+        if through == 0 {
+            return self.hold(tenant, state, rows, held_max);
+        }
+        if through > IMPORTED_REVISION_MAX || rows.iter().any(|row| row.revision.main > through) {
+            return Err(Refusal::Malformed("revision of imported rows"));
+        }
+        if Revision::last(through) <= last {
+            return Ok(());
+        }
+        // Invalid rows are dropped, too. Otherwise the import could never continue.
+        let taken = std::mem::replace(state, Import::new(state.progress.clone()));
+        drop(import);
+        let parts = (0..taken.held_records).map(|part| held_key(tenant.id, part));
+        self.changes.extend(parts.map(Change::DropMeta));
+        let mut all = taken.held;
+        all.extend_from_slice(rows);
+        self.write_rows(tenant, &all, through)
+    }
+
+    /// Keeps a part of a transaction, since readers and watches must see all of it at once.
+    fn hold(&mut self, tenant: &Tenant, import: &mut Import, rows: &[Row], most: u64) -> Step {
+        let Some(main) = import
+            .held
+            .first()
+            .or(rows.first())
+            .map(|row| row.revision.main)
+        else {
+            return Ok(());
+        };
+        if rows.iter().any(|row| row.revision.main != main) {
+            return Err(Refusal::Malformed("part of an imported transaction"));
+        }
+        let bytes = import.held_bytes + rows.iter().map(row_bytes).sum::<u64>();
+        if bytes > HELD_BYTES_MAX || (import.held.len() + rows.len()) as u64 > most {
+            return Err(ImportError::TransactionTooLarge(main).into());
+        }
+        if !rows.is_empty() {
+            let mut record = Vec::new();
+            encode_rows(rows, &mut record);
+            let record = Bytes::copy_from_slice(&record);
+            // These are slices of the record, and do not keep the whole entry in memory.
+            let rows = decode_rows(&mut record.clone()).map_err(|_| Refusal::Malformed("rows"))?;
+            let key = held_key(tenant.id, import.held_records);
+            self.changes.push(Change::PutMeta(key, record));
+            import.hold(rows);
+        }
+        Ok(())
+    }
+
+    fn write_rows(&mut self, tenant: &Tenant, rows: &[Row], through: i64) -> Step {
+        let is_copying = tenant.is_copying();
+        self.write(tenant, |execution| {
+            let mut check = ImportCheck::new(execution.txn.view(), is_copying);
+            for row in rows {
+                if row.tombstone && (row.lease != 0 || !row.value.is_empty()) {
+                    return Err(Refusal::Malformed("deletion with a value or a lease"));
+                }
+                check.row(RowHeader::from(row)).map_err(ImportError::from)?;
+            }
+            Ok(nothing())
+        })?;
+        for transaction in rows.chunk_by(|a, b| a.revision.main == b.revision.main) {
+            self.write(tenant, |execution| {
+                transaction.iter().for_each(|row| execution.import(row));
+                Ok(nothing())
+            })?;
+        }
+        if self.revision(tenant) < through {
+            self.write(tenant, |execution| {
+                execution.txn.skip_to(through);
+                Ok(nothing())
+            })?;
+            self.skipped_to.insert(tenant.id, through);
+            // The hub learns of the revision, for its reports of progress.
+            self.transactions.push(Transaction {
+                tenant: tenant.id,
+                main: through,
+                events: Vec::new(),
+            });
+        }
+        Ok(())
+    }
+
+    /// The records of the revisions that the current entry has reached without a row.
+    pub(super) fn skipped_revisions(&mut self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (id, revision) in std::mem::take(&mut self.skipped_to) {
+            let last_row = self.rows.get(&id).and_then(|rows| rows.last());
+            if last_row.is_none_or(|row| row.revision.main < revision) {
+                let value = Bytes::copy_from_slice(&revision.to_le_bytes());
+                changes.push(Change::PutMeta(record_key(REVISION, id, &[]), value));
+            }
+        }
+        changes
+    }
+
+    fn follow(&mut self, tenant: &Tenant, compacted: i64) -> Step {
+        if compacted > 0 {
+            match self.compact(tenant, compacted) {
+                Ok(_) | Err(Refusal::Compacted) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        if let Some(import) = &mut *tenant.import.lock() {
+            import.progress.is_following = true;
+        }
+        self.record_import(tenant);
+        Ok(())
+    }
+
+    fn import_leases(&mut self, tenant: &Tenant, all: &[(i64, LeaseRecord)], now: Millis) -> Step {
+        let mut leases = tenant.leases.lock();
+        for (id, lease) in all {
+            let record = lease.encode();
+            // It refuses the id 0, and those that exist.
+            if leases.decode(*id, &record, now).is_ok() {
+                let key = lease_key(tenant.id, *id);
+                self.changes.push(Change::PutMeta(key, record));
+            }
+        }
+        tenant.lease_share.lock().set_leases(leases.len());
+        Ok(())
+    }
+
+    fn finish_import(&mut self, tenant: &Tenant, lease_keys_max: u64, now: Millis) -> Step {
+        if tenant.is_copying() || tenant.held_rows().0 > 0 {
+            return Err(ImportError::Incomplete(self.revision(tenant)).into());
+        }
+        // Keys come before their leases. A key without its lease would be attached to a later lease
+        // of that id, but only by members that restart.
+        self.write(tenant, |execution| {
+            let mut counts = HashMap::<i64, u64>::new();
+            let keys = execution.txn.view().range_at(KeySpan::ALL, i64::MAX);
+            for (key, version) in keys.filter(|(_, version)| version.lease != 0) {
+                let count = counts.entry(version.lease).or_default();
+                *count += 1;
+                if *count > lease_keys_max {
+                    let limit = lease_keys_max;
+                    return Err(Refusal::TooManyLeaseKeys { limit });
+                }
+                if !execution.leases.contains(version.lease) {
+                    return Err(ImportError::LeaseMissing(version.lease).into());
+                }
+                execution.leases.attach(version.lease, key);
+            }
+            Ok(nothing())
+        })?;
+        if tenant.counts_leases() {
+            tenant.leases.lock().promote(now, Millis(0));
+        }
+        *tenant.import.lock() = None;
+        self.record_import(tenant);
+        Ok(())
+    }
+}
+
+fn nothing() -> Answer {
+    Answer::Done {
+        alarms: Vec::new(),
+        revision: 0,
+    }
+}
+
+fn held_key(tenant: TenantId, part: u32) -> Bytes {
+    record_key(IMPORT, tenant, &part.to_be_bytes())
+}
+
+fn encode_progress(progress: &ImportProgress) -> Bytes {
+    let mut record = vec![u8::from(progress.is_following)];
+    let begin = ImportStep::Begin {
+        source: progress.source.clone(),
+        source_compacted: progress.source_compacted,
+    };
+    encode_import(&begin, &mut record);
+    record.into()
+}
+
+/// The import of a tenant among all state records, which are ordered by key.
+pub(super) fn restore_import(
+    records: &[(Bytes, Bytes)],
+    tenant: TenantId,
+) -> Result<Option<Import>, RestoreError> {
+    let prefix = record_key(IMPORT, tenant, &[]);
+    let Some(((key, value), parts)) = with_prefix(records, &prefix).split_first() else {
+        return Ok(None);
+    };
+    let mut rest = value.slice(value.len().min(1)..);
+    let progress = match (value.first(), decode_import(&mut rest)) {
+        (
+            Some(&phase @ (0 | 1)),
+            Ok(ImportStep::Begin {
+                source,
+                source_compacted,
+            }),
+        ) if *key == prefix && rest.is_empty() => ImportProgress {
+            source,
+            source_compacted,
+            is_following: phase == 1,
+        },
+        _ => return Err(damaged(key, "not the state of an import")),
+    };
+    let mut import = Import::new(progress);
+    for (key, value) in parts {
+        if *key != held_key(tenant, import.held_records) {
+            return Err(damaged(
+                key,
+                "an earlier part of the transaction is missing",
+            ));
+        }
+        import.hold(decode_rows(&mut value.clone()).map_err(|error| damaged(key, error))?);
+    }
+    Ok(Some(import))
+}
