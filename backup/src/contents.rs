@@ -5,14 +5,15 @@ use crate::import::Head;
 use crate::rows::{KeptRows, RowReader, kept_rows};
 use crate::{BackupError, Progress, buckets, stream_file};
 use holdfast_auth::bounds::STATE_BYTES;
-use holdfast_storage::mvcc::{self, KeySpan, Mvcc, Restore, RestoreError, RowHeader};
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::mvcc::{self, KeySpan, Mvcc, Restore, RestoreError};
 use holdfast_storage::snapshot::SnapshotItem;
 use holdfast_storage::{Row, TenantId, crc32c};
 use holdfast_tenant::TenantRecords;
+use std::collections::BTreeSet;
 
-/// The highest revision and version in a backup. The other half of what the store permits stays for
-/// later writes.
-pub const REVISION_MAX: i64 = mvcc::REVISION_MAX / 2;
+/// The highest revision and version in a backup.
+pub const REVISION_MAX: i64 = mvcc::IMPORTED_REVISION_MAX;
 
 /// Who wrote a backup, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,14 +54,65 @@ pub struct Contents {
     pub(crate) kept_rows: KeptRows,
 }
 
+/// Why the revision of a backup cannot be raised.
+#[derive(Debug, thiserror::Error)]
+pub enum BumpError {
+    /// The amount is out of range, or there is no compaction.
+    #[error("--bump-revision needs a number from 1 to {0}, and it needs --mark-compacted")]
+    Amount(i64),
+    /// There is no amount.
+    #[error("--mark-compacted needs --bump-revision")]
+    NoAmount,
+}
+
+impl BumpError {
+    /// Checks the flags, for a revision that may be raised by `most`.
+    ///
+    /// # Errors
+    /// Without the compaction, a watch from a lost revision would silently miss its changes.
+    pub fn check(amount: i64, marks_compacted: bool, most: i64) -> Result<(), BumpError> {
+        match (amount, marks_compacted) {
+            (0, false) => Ok(()),
+            (0, true) => Err(BumpError::NoAmount),
+            (1.., true) if amount <= most => Ok(()),
+            _ => Err(BumpError::Amount(most)),
+        }
+    }
+}
+
 impl Contents {
+    /// Raises the revision by `amount` and compacts there, unless it is 0.
+    ///
+    /// # Errors
+    /// [`BumpError`].
+    pub fn bump_revision(&mut self, amount: i64, marks_compacted: bool) -> Result<(), BumpError> {
+        BumpError::check(
+            amount,
+            marks_compacted,
+            REVISION_MAX - self.records.revision,
+        )?;
+        if amount > 0 {
+            self.records.revision += amount;
+            self.records.compacted = Some(self.records.revision);
+        }
+        Ok(())
+    }
+
     pub(crate) fn of_database(
         source: &dyn ReadAt,
         progress: &Progress,
     ) -> Result<Contents, BackupError> {
         let database = Database::open(source)?;
         let mut head = Head::read(&database)?;
-        let kept_rows = kept_rows(&database, &head)?;
+        if head.is_increment {
+            return Err(invalid(
+                "it is an increment, which only `holdfastctl backup restore` can use",
+            ));
+        }
+        let kept_rows = kept_rows(
+            &database,
+            head.records.compacted.filter(|_| head.is_compacting),
+        )?;
 
         // A further pass reads each bucket exactly once, which finds pages that two of them share.
         let all = Database::open(source)?;
@@ -93,7 +145,7 @@ impl Contents {
                 Format::Etcd
             },
             rows: check.rows,
-            keys: check.finish(&head.records)?,
+            keys: check.finish(&mut head.records, &mut head.notes)?,
             records: head.records,
             cluster_id: head.cluster_id,
             notes: head.notes,
@@ -118,7 +170,8 @@ impl Contents {
             SnapshotItem::Row(tenant, _) => Err(invalid(format!("it has rows of tenant {tenant}"))),
         })?;
         records.sort_unstable();
-        let records = TenantRecords::decode(&records, TenantId::DEFAULT).map_err(invalid)?;
+        let mut records = TenantRecords::decode(&records, TenantId::DEFAULT).map_err(invalid)?;
+        let mut notes = Vec::new();
         Ok(Contents {
             hash: 0,
             last_revision: check.last_revision,
@@ -126,10 +179,10 @@ impl Contents {
             version: String::new(),
             format: Format::Stream,
             rows: check.rows,
-            keys: check.finish(&records)?,
+            keys: check.finish(&mut records, &mut notes)?,
             records,
             cluster_id: info.cluster_id,
-            notes: Vec::new(),
+            notes,
             index: 0,
             members: 0,
             kept_rows: None,
@@ -159,18 +212,15 @@ impl RowCheck {
         if row.version > REVISION_MAX {
             return Err(RestoreError::Malformed(row.revision));
         }
-        self.index.row(RowHeader {
-            revision: row.revision,
-            key: &row.key,
-            create_revision: row.create_revision,
-            version: row.version,
-            lease: row.lease,
-            tombstone: row.tombstone,
-        })
+        self.index.row(row.into())
     }
 
     /// Returns the number of keys that exist.
-    fn finish(self, records: &TenantRecords) -> Result<u64, BackupError> {
+    fn finish(
+        self,
+        records: &mut TenantRecords,
+        notes: &mut Vec<String>,
+    ) -> Result<u64, BackupError> {
         let revision = records.revision;
         if !(self.last_revision..=REVISION_MAX).contains(&revision) {
             return Err(invalid(format!("its revision {revision} is impossible")));
@@ -183,8 +233,32 @@ impl RowCheck {
             ));
         }
         let index = self.index.finish().map_err(invalid)?;
+        add_missing_leases(&index, records, notes);
         Ok(index.view().count_at(KeySpan::ALL, REVISION_MAX))
     }
+}
+
+/// In etcd, a key whose lease does not exist never expires. Here, a later lease with that id would
+/// get the key, but only on members that restart.
+fn add_missing_leases(index: &Mvcc, records: &mut TenantRecords, notes: &mut Vec<String>) {
+    let keys = index.view().range_at(KeySpan::ALL, REVISION_MAX);
+    let mut missing: BTreeSet<i64> = keys
+        .map(|(_, version)| version.lease)
+        .filter(|id| *id != 0)
+        .collect();
+    for (id, _) in &records.leases {
+        missing.remove(id);
+    }
+    if !missing.is_empty() {
+        notes.push(format!(
+            "Keys name {} leases that the backup lacks. These get the longest TTL.",
+            missing.len()
+        ));
+    }
+    let endless = missing
+        .into_iter()
+        .map(|id| (id, LeaseRecord::nearest(i64::MAX, 0)));
+    records.leases.extend(endless);
 }
 
 fn invalid(error: impl ToString) -> BackupError {

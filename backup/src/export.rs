@@ -2,11 +2,11 @@
 
 use crate::bolt::{BucketWriter, FileWriter};
 use crate::buckets::{self, revision_key};
-use crate::users;
+use crate::{ChainPart, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::backend::{ReadError, StoreView};
-use holdfast_storage::{Revision, TenantId};
+use holdfast_storage::{Revision, Row, TenantId};
 use holdfast_tenant::{AlarmKind, RestoreError, TenantRecords};
 use holdfast_threads::CpuYielder;
 use prost::Message;
@@ -40,16 +40,42 @@ pub fn write(
     cluster_id: u64,
     out: impl Write + Seek,
 ) -> Result<u64, ExportError> {
-    let mut file = FileWriter::new(out);
     let records = TenantRecords::read(view, tenant)?;
+    write_database(records, cluster_id, ChainPart::default(), out, |add| {
+        (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?))
+    })
+}
+
+/// `rows` passes all rows to its argument, in the order of their revisions.
+pub(crate) fn write_database<E: From<io::Error>>(
+    records: TenantRecords,
+    cluster_id: u64,
+    part: ChainPart<'_>,
+    out: impl Write + Seek,
+    rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> Result<(), E>,
+) -> Result<u64, E> {
+    let mut file = FileWriter::new(out);
     let own = [
         (buckets::FORMAT, buckets::FORMAT_VERSION),
         (buckets::CLUSTER_ID, cluster_id),
         (buckets::OWNED_LEASES, records.has_owned_leases.into()),
+        (buckets::REVISION, records.revision.unsigned_abs()),
     ];
+    let after = part
+        .after
+        .map(|after| (buckets::AFTER, after.unsigned_abs()));
+    let own = own.into_iter().chain(after);
     file.add_all(buckets::OWN, own.map(|(key, n)| (key, n.to_be_bytes())))?;
+    let marks = part.marks.iter();
+    let marks = marks.map(|mark| (mark.second.to_be_bytes(), mark.revision.to_be_bytes()));
+    file.add_all(buckets::MARKS, marks)?;
+    let revision = records.revision;
+    let compacted = records.compacted.unwrap_or(1).max(1);
     write_records(&mut file, records)?;
-    write_rows(&mut file, view, tenant)?;
+    let mut writer = RowWriter::default();
+    rows(&mut |row| writer.add(&mut file, row))?;
+    let is_implied = revision == writer.last_revision.max(compacted) || part.after.is_some();
+    writer.finish(&mut file, (!is_implied).then_some(revision))?;
     // Without members and a consistent index, an etcd also starts directly on the file.
     for name in [buckets::MEMBERS, buckets::MEMBERS_REMOVED, buckets::CLUSTER] {
         file.add(name, BucketWriter::default())?;
@@ -104,19 +130,23 @@ fn write_records<W: Write + Seek>(
     users::write(file, &records.auth)
 }
 
-fn write_rows<W: Write + Seek>(
-    file: &mut FileWriter<W>,
-    view: &StoreView,
-    tenant: TenantId,
-) -> Result<(), ExportError> {
-    let (mut rows, mut writers) = (BucketWriter::default(), BucketWriter::default());
-    let (mut key, mut value, mut writer) = (Vec::new(), Vec::new(), 0);
-    let mut yielder = CpuYielder::default();
-    for row in view.scan(tenant, Revision::first(0), i64::MAX) {
-        let row = row?;
-        key.clear();
-        value.clear();
-        revision_key(row.revision, row.tombstone, &mut key);
+/// Fills the buckets of rows and of their writers.
+#[derive(Default)]
+struct RowWriter {
+    rows: BucketWriter,
+    writers: BucketWriter,
+    key: Vec<u8>,
+    value: Vec<u8>,
+    writer: u64,
+    last_revision: i64,
+    yielder: CpuYielder,
+}
+
+impl RowWriter {
+    fn add<W: Write + Seek>(&mut self, file: &mut FileWriter<W>, row: Row) -> io::Result<()> {
+        self.key.clear();
+        self.value.clear();
+        revision_key(row.revision, row.tombstone, &mut self.key);
         let message = KeyValue {
             key: row.key,
             create_revision: row.create_revision,
@@ -125,13 +155,30 @@ fn write_rows<W: Write + Seek>(
             value: row.value,
             lease: row.lease,
         };
-        message.encode(&mut value).map_err(io::Error::other)?;
-        rows.put(file, &key, &value)?;
-        if std::mem::replace(&mut writer, row.writer) != row.writer {
-            writers.put(file, &key, &writer.to_be_bytes())?;
+        message.encode(&mut self.value).map_err(io::Error::other)?;
+        self.rows.put(file, &self.key, &self.value)?;
+        if std::mem::replace(&mut self.writer, row.writer) != row.writer {
+            self.writers
+                .put(file, &self.key, &row.writer.to_be_bytes())?;
         }
-        yielder.tick();
+        self.last_revision = row.revision.main;
+        self.yielder.tick();
+        Ok(())
     }
-    file.add(buckets::KEY, rows)?;
-    Ok(file.add(buckets::WRITERS, writers)?)
+
+    /// etcd takes its revision from the last row. After the import of a prefix there may be none of
+    /// `revision`, so it gets an empty one, as from `etcdutl snapshot restore --bump-revision`.
+    fn finish<W: Write + Seek>(
+        mut self,
+        file: &mut FileWriter<W>,
+        revision: Option<i64>,
+    ) -> io::Result<()> {
+        if let Some(revision) = revision {
+            self.key.clear();
+            revision_key(Revision::first(revision), false, &mut self.key);
+            self.rows.put(file, &self.key, &[])?;
+        }
+        file.add(buckets::KEY, self.rows)?;
+        file.add(buckets::WRITERS, self.writers)
+    }
 }

@@ -1,7 +1,7 @@
 //! A backup in any format that can be restored.
 
 use crate::bolt::{Database, ReadAt};
-use crate::rows::RowReader;
+use crate::rows::{RowReader, kept_rows};
 use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory, stream_file};
 use holdfast_storage::snapshot::SnapshotItem;
 use holdfast_storage::{Row, TenantId};
@@ -89,6 +89,20 @@ impl Backup {
         Ok(backup)
     }
 
+    /// From now on, rows that the last compaction had yet to remove are not read.
+    ///
+    /// # Errors
+    /// [`BackupError`] if the file has changed.
+    pub fn leave_out_compacted_rows(&mut self) -> Result<(), BackupError> {
+        let contents = &mut self.contents;
+        // etcd records whether its compaction was finished.
+        if contents.format == Format::Holdfast {
+            let database = Database::open(&*self.source)?;
+            contents.kept_rows = kept_rows(&database, contents.records.compacted)?;
+        }
+        Ok(())
+    }
+
     /// Reads the rows again, in the order of their revisions.
     ///
     /// # Errors
@@ -118,17 +132,22 @@ impl Backup {
     }
 }
 
-/// Returns the first bytes of the SHA-256.
-fn check_hash(source: &dyn ReadAt, length: u64) -> Result<u32, BackupError> {
-    let (end, mut hash, mut buffer) = (length - HASH_BYTES, Sha256::new(), Vec::new());
+/// The SHA-256 of the first `end` bytes.
+pub(crate) fn sha256(source: &dyn ReadAt, end: u64) -> std::io::Result<[u8; HASH_BYTES as usize]> {
+    let (mut hash, mut buffer) = (Sha256::new(), Vec::new());
     for at in (0..end).step_by(HASH_STEP_BYTES as usize) {
         buffer.resize(HASH_STEP_BYTES.min(end - at) as usize, 0);
         source.fill(&mut buffer, at)?;
         hash.update(&buffer);
     }
-    let mut found = [0; HASH_BYTES as usize];
+    Ok(hash.finalize().into())
+}
+
+/// Returns the first bytes of the SHA-256.
+pub(crate) fn check_hash(source: &dyn ReadAt, length: u64) -> Result<u32, BackupError> {
+    let (end, mut found) = (length - HASH_BYTES, [0; HASH_BYTES as usize]);
     source.fill(&mut found, end)?;
-    match hash.finalize()[..] == found {
+    match sha256(source, end)? == found {
         true => Ok(u32::from_be_bytes([found[0], found[1], found[2], found[3]])),
         false => Err(BackupError::OtherHash),
     }

@@ -12,15 +12,25 @@ mod etcd_directory;
 mod export;
 mod fields;
 mod file;
+mod for_import;
 mod import;
+mod increment;
 mod progress;
 mod rows;
+mod spare_file;
 mod stream_file;
 mod users;
 pub mod wal;
 
-pub use contents::{Contents, Format, REVISION_MAX};
+pub use bolt::ReadAt;
+pub use contents::{BumpError, Contents, Format, REVISION_MAX};
 pub use error::BackupError;
 pub use export::{ExportError, write};
 pub use file::{Backup, HashCheck};
-pub use progress::Progress;
+pub use for_import::{LeaseTimes, Role, User, Users};
+pub use increment::{
+    ChainPart, Mark, MergeError, append_hash, merge, read_records, revision_at, verify_hash,
+    write_part, write_records,
+};
+pub use progress::{Progress, with_progress};
+pub use spare_file::SpareFile;

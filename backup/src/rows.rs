@@ -3,14 +3,14 @@
 use crate::BackupError;
 use crate::bolt::{Cursor, Database, Element};
 use crate::buckets::{KEY, WRITERS, parse_revision_key};
-use crate::import::{Head, decode};
+use crate::import::decode;
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};
 use std::collections::{HashMap, HashSet};
 use std::iter::Peekable;
 
-/// For an interrupted compaction: its revision, and the older rows that it would have kept.
+/// For an unfinished compaction: its revision, and the older rows that it keeps.
 pub(crate) type KeptRows = Option<(i64, HashSet<Revision>)>;
 
 /// Turns the elements of the bucket into rows, in their order.
@@ -92,10 +92,13 @@ fn parse(element: &Element, writer: u64) -> Result<(Revision, Option<Row>), Back
     Ok((revision, Some(row)))
 }
 
-/// Finds out what an interrupted compaction would have kept: the newest row of each key up to its
+/// Finds out what a compaction at `mark` keeps: the newest row of each key up to its
 /// revision, but no deletion before it. The other rows up to there may have gaps.
-pub(crate) fn kept_rows(database: &Database<'_>, head: &Head) -> Result<KeptRows, BackupError> {
-    let Some(mark) = head.records.compacted.filter(|_| head.is_compacting) else {
+pub(crate) fn kept_rows(
+    database: &Database<'_>,
+    mark: Option<i64>,
+) -> Result<KeptRows, BackupError> {
+    let Some(mark) = mark else {
         return Ok(None);
     };
     let mut newest = HashMap::new();

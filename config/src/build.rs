@@ -10,7 +10,7 @@ use crate::profile::{self, Profile};
 use crate::settings::{Origin, Settings};
 use crate::table::{Key, Standing};
 use crate::value::{parse_duration, parse_int};
-use crate::{audit, bootstrap, issuer, log, security, validate};
+use crate::{audit, backup, bootstrap, issuer, log, security, validate};
 
 /// The quota for `--quota-backend-bytes=0` (docs/etcd-behaviour.md §4.2).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -118,6 +118,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         login_memory_bytes: settings.number(Key::LoginMemoryBytes)?,
         external_issuer: issuer::external(settings)?,
         audit: audit::build(settings)?,
+        backup: backup::build(settings)?,
 
         log: log::build(settings)?,
         warning_apply_duration: settings.time(Key::WarningApplyDuration)?,

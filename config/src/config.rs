@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::audit::AuditConfig;
+use crate::backup::BackupConfig;
 use crate::bootstrap::{DiscoverySrv, InitialMember};
 use crate::feature::FeatureGates;
 use crate::issuer::ExternalIssuerConfig;
@@ -146,6 +147,8 @@ pub struct Config {
     pub external_issuer: Option<ExternalIssuerConfig>,
     /// The audit log. Its sinks are in [`Config::for_profile`].
     pub audit: AuditConfig,
+    /// The continuous backup, if there is one.
+    pub backup: Option<BackupConfig>,
 
     /// The server log.
     pub log: LogConfig,

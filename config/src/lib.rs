@@ -16,6 +16,7 @@
 //! [`Config::check_bootstrap`] check what applies only to a new data directory.
 
 mod audit;
+mod backup;
 mod bootstrap;
 mod build;
 mod command_line;
@@ -37,6 +38,7 @@ mod validate;
 mod value;
 
 pub use audit::{AuditConfig, AuditSink, AuditSync};
+pub use backup::BackupConfig;
 pub use bootstrap::{DiscoverySrv, InitialMember};
 pub use config::{Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
 pub use error::ConfigError;

@@ -86,6 +86,7 @@ pub(crate) enum Section {
     Holdfast,
     Users,
     Audit,
+    Backup,
     Member,
     Clustering,
     Security,
@@ -99,11 +100,12 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Command,
         Self::Holdfast,
         Self::Users,
         Self::Audit,
+        Self::Backup,
         Self::Member,
         Self::Clustering,
         Self::Security,
@@ -122,6 +124,7 @@ impl Section {
             Self::Holdfast => "Holdfast",
             Self::Users => "Holdfast: users",
             Self::Audit => "Holdfast: audit",
+            Self::Backup => "Holdfast: continuous backup",
             Self::Member => "Member",
             Self::Clustering => "Clustering",
             Self::Security => "Security",

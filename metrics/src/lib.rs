@@ -7,6 +7,7 @@
 
 mod accounts;
 mod applies;
+mod backups;
 mod calls;
 mod clients;
 mod process;
@@ -16,6 +17,7 @@ mod security;
 mod tenants;
 
 pub use accounts::AccountGauges;
+pub use backups::BackupMetrics;
 pub use calls::CODES;
 pub use clients::is_api_version;
 pub use process::fd_limit;

@@ -1,6 +1,7 @@
 //! Deletes compacted revisions in small batches between writes. Tenants take turns.
 
 use holdfast_accounts::{FairQueue, Flow};
+use holdfast_archive::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
 use holdfast_storage::TenantId;
@@ -88,12 +89,12 @@ impl Jobs {
 }
 
 /// Deletes compacted revisions until the node stops. Runs on a dedicated thread.
-pub(crate) fn remove_compacted(node: &Node) {
-    while node.compaction.next() && remove_requested(node) {}
+pub(crate) fn remove_compacted(node: &Node, uploader: Option<&Uploader>) {
+    while node.compaction.next() && remove_requested(node, uploader) {}
 }
 
 /// Runs jobs until none is left. Returns `false` at shutdown.
-fn remove_requested(node: &Node) -> bool {
+fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
     let mut jobs = Jobs::default();
     let mut cost_since_pause = 0;
     let mut reclaimed_at = Instant::now();
@@ -105,7 +106,7 @@ fn remove_requested(node: &Node) -> bool {
             1
         };
         let batch = match job.garbage {
-            Garbage::Compacted(tenant) => remove_revisions(node, tenant, &mut job, parts),
+            Garbage::Compacted(tenant) => remove_revisions(node, uploader, tenant, &mut job, parts),
             Garbage::Purged => remove_purged(node, &job),
         };
         job.batches += 1;
@@ -139,7 +140,13 @@ fn remove_requested(node: &Node) -> bool {
 }
 
 /// Deletes a batch of one tenant's compacted revisions, or one of `parts` parts of it.
-fn remove_revisions(node: &Node, id: TenantId, job: &mut Job, parts: u32) -> Batch {
+fn remove_revisions(
+    node: &Node,
+    uploader: Option<&Uploader>,
+    id: TenantId,
+    job: &mut Job,
+    parts: u32,
+) -> Batch {
     let Some(tenant) = node.tenants.get(id) else {
         // The tenant was removed. Its requests must not wait forever.
         node.compaction.removed(id, i64::MAX);
@@ -156,6 +163,9 @@ fn remove_revisions(node: &Node, id: TenantId, job: &mut Job, parts: u32) -> Bat
         &tenant,
         most.div_ceil(parts as usize),
         |rows, bytes| {
+            if let Some(uploader) = uploader {
+                uploader.before_drop(&tenant, &rows);
+            }
             node.group
                 .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
         },

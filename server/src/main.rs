@@ -60,6 +60,9 @@ fn main() -> ExitCode {
         Some((first, rest)) if first == "snapshot" => {
             Some(backup::run(program.as_ref(), rest).map_err(|error| error.to_string()))
         }
+        Some((first, rest)) if first == "backup" => {
+            Some(backup::run_on_archive(program.as_ref(), rest).map_err(|error| error.to_string()))
+        }
         Some((first, rest)) if first == "recover" => {
             Some(recover::run(rest).map_err(|error| error.to_string()))
         }

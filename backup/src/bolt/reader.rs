@@ -23,7 +23,7 @@ const BRANCH_BYTES_MAX: u64 = 16 << 20;
 const BUCKETS_MAX: usize = 1_024;
 
 /// A source of bytes with random access.
-pub trait ReadAt: Sync {
+pub trait ReadAt: Send + Sync {
     /// The length in bytes.
     ///
     /// # Errors

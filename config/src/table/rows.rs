@@ -6,8 +6,8 @@ use super::Kind::{
     Anything, Bool, Choice, DialUrls, Int, List, ListenUrls, PeerListenUrls, PeerUrls, Text, Time,
 };
 use super::Section::{
-    Audit, Auth, Clustering, Command, Holdfast, Logging, Maintenance, Member, Monitoring, Older,
-    Security, Tracing, Unsafe, Users,
+    Audit, Auth, Backup, Clustering, Command, Holdfast, Logging, Maintenance, Member, Monitoring,
+    Older, Security, Tracing, Unsafe, Users,
 };
 use super::Standing::{Fixed, Gate, Ignored, Refused};
 use super::{Row, Standing};
@@ -149,6 +149,20 @@ rows! {
         "When audit files are synced to disk: never, after each signed checkpoint, or after each block of records.");
     AuditDeadline = Row::new(Audit, "audit-deadline", Time(10, 60_000), "2s",
         "Maximum time to write a record to a destination.");
+
+    BackupUrl = Row::new(Backup, "backup-url", Text, "",
+        "Where the leader uploads backups of all tenants: file:///path or s3://bucket/prefix. Credentials, region and \
+         endpoint come from the variables AWS_*. Empty disables it.");
+    BackupKeyFile = Row::new(Backup, "backup-key-file", Text, "",
+        "File with 64 hexadecimal digits: the key that encrypts the backups. Must be the same on all members.");
+    BackupInterval = Row::new(Backup, "backup-interval", Time(100, DAY), "10s",
+        "Time between two increments of a tenant that changes.");
+    BackupFullInterval = Row::new(Backup, "backup-full-interval", Time(1_000, 366 * DAY), "24h",
+        "Time between two full backups of a tenant that changes.");
+    BackupRetentionAge = Row::new(Backup, "backup-retention-age", Time(0, EVER), "168h",
+        "How far back every second can be restored. Older backups are deleted.");
+    BackupRetentionCount = Row::new(Backup, "backup-retention-count", Int(1, 1_000_000), "2",
+        "Full backups of each tenant that are kept with their increments, however old they are.");
 
     Name = Row::new(Member, "name", Text, "default",
         "Name of this member, unique in its cluster.");

@@ -1,29 +1,47 @@
 //! `holdfast snapshot status|verify|restore`: inspects a backup, or creates a data directory from
 //! it. `holdfastctl snapshot` starts this program for the same commands.
 
-mod progress;
+mod continuous;
+mod recover;
 mod restore;
 
-use holdfast_backup::{Backup, BackupError, Contents, Format, HashCheck, Progress, REVISION_MAX};
-use holdfast_config::{ConfigError, Outcome};
+pub(crate) use continuous::{open_archive, start_uploads};
+pub(crate) use recover::run as run_on_archive;
+
+use holdfast_archive::ArchiveError;
+use holdfast_backup::{
+    Backup, BackupError, BumpError, Contents, Format, HashCheck, Progress, with_progress,
+};
+use holdfast_config::{Config, ConfigError, Outcome};
+use holdfast_storage::TenantId;
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
 use holdfast_tenant::RestoreError;
-use progress::with_progress;
+use restore::Restored;
 use std::path::{Path, PathBuf};
 
-/// Why `holdfast snapshot` failed.
+/// Why `holdfast snapshot` or `holdfast backup` failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     #[error(
         "usage: holdfast snapshot status|verify|restore FILE [flags]; see `holdfastctl snapshot --help`"
     )]
     Usage,
-    #[error("--bump-revision needs a number from 1 to {0}, and it needs --mark-compacted")]
-    Bump(i64),
-    #[error("--mark-compacted needs --bump-revision")]
-    MarkWithoutBump,
+    #[error("usage: holdfast backup list|verify|restore [flags]; see `holdfastctl backup --help`")]
+    ArchiveUsage,
+    #[error("{0}")]
+    Flag(&'static str),
+    #[error(transparent)]
+    Bump(#[from] BumpError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("tenant {name}: {source}")]
+    Tenant { name: String, source: ArchiveError },
+    #[error("tenant {0} has no backup, or none from that time: see `holdfastctl backup list`")]
+    NoBackup(String),
+    #[error("the backups are incomplete:\n{0}")]
+    Incomplete(String),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: BackupError },
     #[error("{} has a member's data: restore into another directory, or move it away", path.display())]
@@ -58,34 +76,46 @@ fn failed_at(path: &Path, source: impl Into<BackupError>) -> CommandError {
 /// The flags of the command itself, and those of the server.
 struct Flags {
     hash_check: HashCheck,
-    /// By how much the revision is raised, and compacted there.
-    bump: Option<i64>,
+    /// By how much the revision is raised; 0 for not at all.
+    bump: i64,
+    marks_compacted: bool,
     server: Vec<String>,
 }
 
 impl Flags {
     fn parse(arguments: &[String]) -> Result<Flags, CommandError> {
         let (mut hash_check, mut server) = (HashCheck::Required, Vec::new());
-        let (mut bump, mut marks_compacted) = (None, false);
+        let (mut bump, mut marks_compacted) = (0, false);
         for argument in arguments {
             match argument.split_once('=').unwrap_or((argument, "")) {
                 ("--skip-hash-check", "") => hash_check = HashCheck::Skipped,
                 ("--mark-compacted", "") => marks_compacted = true,
-                ("--bump-revision", amount) => bump = Some(amount.parse().unwrap_or(0)),
+                ("--bump-revision", amount) => {
+                    bump = amount.parse().ok().filter(|n| *n > 0).unwrap_or(-1)
+                }
                 _ => server.push(argument.clone()),
             }
         }
-        // Without the compaction, a watch from a lost revision would silently miss its changes.
-        match (bump, marks_compacted) {
-            (None, false) | (Some(1..=REVISION_MAX), true) => Ok(Flags {
-                hash_check,
-                bump,
-                server,
-            }),
-            (None, true) => Err(CommandError::MarkWithoutBump),
-            (Some(_), _) => Err(CommandError::Bump(REVISION_MAX)),
-        }
+        // The upper limit depends on the backup, whose verification takes long.
+        BumpError::check(bump, marks_compacted, holdfast_backup::REVISION_MAX)?;
+        Ok(Flags {
+            hash_check,
+            bump,
+            marks_compacted,
+            server,
+        })
     }
+}
+
+/// The settings of the member to restore, which must have no data yet.
+fn member_config(program: &Path, flags: Vec<String>) -> Result<Box<Config>, CommandError> {
+    let read = |path: &Path| std::fs::read(path);
+    // Ignore environment variables: they may configure a server that runs on this machine.
+    let Outcome::Serve(config) = holdfast_config::load(program, flags, [], read)? else {
+        return Err(CommandError::Usage);
+    };
+    restore::check_target(&config)?;
+    Ok(config)
 }
 
 /// Runs `holdfast snapshot …` and returns its output.
@@ -100,31 +130,24 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
     };
     match what.as_str() {
         "status" if arguments.len() == 2 => Ok(status(&open(HashCheck::IfPresent)?.contents)),
-        "verify" if flags.server.is_empty() && flags.bump.is_none() => {
+        "verify" if flags.server.is_empty() && flags.bump == 0 => {
             let contents = open(flags.hash_check)?.contents;
             Ok(description(path, &contents) + &notes(&contents))
         }
         "restore" => {
-            let read = |path: &Path| std::fs::read(path);
-            // Ignore environment variables: they may configure a server that runs on this machine.
-            let Outcome::Serve(config) = holdfast_config::load(program, flags.server, [], read)?
-            else {
-                return Err(CommandError::Usage);
-            };
-            restore::check_target(&config)?;
+            let config = member_config(program, flags.server)?;
             // Verify the whole backup before creating anything.
             let mut backup = open(flags.hash_check)?;
-            let records = &mut backup.contents.records;
-            if let Some(amount) = flags.bump {
-                let most = REVISION_MAX - records.revision;
-                if amount > most {
-                    return Err(CommandError::Bump(most));
-                }
-                records.revision += amount;
-                records.compacted = Some(records.revision);
-            }
-            let restore = |progress: &Progress| restore::restore(&config, &backup, progress);
-            Ok(with_progress("restoring", restore)? + &notes(&backup.contents))
+            backup
+                .contents
+                .bump_revision(flags.bump, flags.marks_compacted)?;
+            let notes = notes(&backup.contents);
+            let restored = Restored {
+                tenants: vec![(TenantId::DEFAULT, backup)],
+                registry: Vec::new(),
+            };
+            let restore = |progress: &Progress| restore::restore(&config, &restored, progress);
+            Ok(with_progress("restoring", restore)? + &notes)
         }
         _ => Err(CommandError::Usage),
     }

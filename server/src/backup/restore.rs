@@ -1,7 +1,8 @@
-//! Creates the data directory of a new member from a verified backup.
+//! Creates the data directory of a new member from verified backups.
 
 use super::{CommandError, failed_at};
 use crate::boot::{FOUNDING_INDEX, LEASE_CHECKPOINT_INTERVAL};
+use bytes::Bytes;
 use holdfast_backup::{Backup, BackupError, Progress};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
@@ -12,7 +13,7 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::snapshot::{InstallError, StoreBuilder};
 use holdfast_storage::{Change, LogPosition, TenantId, crc32c};
-use holdfast_tenant::{Machine, MachineOptions, Member, TenantRecords};
+use holdfast_tenant::{Machine, MachineOptions, Member};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use std::os::unix::fs::MetadataExt;
@@ -35,6 +36,23 @@ pub(crate) enum CopyError {
     Write(#[from] InstallError),
 }
 
+/// The contents of the new cluster.
+pub(super) struct Restored {
+    /// In the order of their numbers. The first is `default`.
+    pub(super) tenants: Vec<(TenantId, Backup)>,
+    /// The state records with their names, limits and CAs. `default` alone needs none.
+    pub(super) registry: Vec<(Bytes, Bytes)>,
+}
+
+impl Restored {
+    /// All state records.
+    fn records(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let all = self.tenants.iter();
+        let all = all.flat_map(|(id, backup)| backup.contents.records.encode(*id));
+        all.chain(self.registry.iter().cloned())
+    }
+}
+
 /// Checks what does not depend on the backup, whose verification takes long.
 pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
     if DataDir::is_founded(&config.data_dir) {
@@ -49,12 +67,13 @@ pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
 /// Returns the text for the operator. After an error, no new directory is left.
 pub(super) fn restore(
     config: &Config,
-    backup: &Backup,
+    restored: &Restored,
     progress: &Progress,
 ) -> Result<String, CommandError> {
     // A member or another restore may have filled the directory during the verification.
     check_target(config)?;
-    let contents = &backup.contents;
+    let (_, default) = restored.tenants.first().ok_or(CommandError::Usage)?;
+    let contents = &default.contents;
     // The restored cluster gets a new ID even if names, URLs and token are unchanged. Its members
     // must not connect to members of the old cluster. Nor must members form a cluster that have
     // different backups, or different profiles, with which they apply commands differently.
@@ -63,7 +82,7 @@ pub(super) fn restore(
         config.initial_cluster_token,
         contents.cluster_id,
         contents.keys,
-        checksum(&contents.records),
+        checksum(restored),
         config.profile == Profile::Strict
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
@@ -76,9 +95,15 @@ pub(super) fn restore(
     let existed: Vec<_> = new.iter().map(|path| path.exists()).collect();
     let opened = DataDir::open(&config.data_dir, config.wal_dir.as_deref());
     let is_in_use = matches!(opened, Err(DataDirError::InUse { .. }));
-    let created = opened
-        .map_err(CommandError::from)
-        .and_then(|data_dir| create(&data_dir, config, backup, progress, (&identity, &founding)));
+    let created = opened.map_err(CommandError::from).and_then(|data_dir| {
+        create(
+            &data_dir,
+            config,
+            restored,
+            progress,
+            (&identity, &founding),
+        )
+    });
     if created.is_err() && !is_in_use {
         for (path, existed) in new.into_iter().zip(existed) {
             clear(path, existed);
@@ -86,12 +111,15 @@ pub(super) fn restore(
     }
     created?;
 
+    let what = match restored.tenants.len() {
+        1 => format!("revision {}", contents.records.revision),
+        count => format!("{count} tenants"),
+    };
     let names: Vec<&str> = founding.iter().map(|member| member.name.as_str()).collect();
     Ok(format!(
-        "Restored revision {} into {}.\n\
+        "Restored {what} into {}.\n\
          It is for member {} ({:x}) of the new cluster {:x} of {}, with profile {}.\n\
          Start each member with the flags that it was restored with.\n",
-        contents.records.revision,
         config.data_dir.display(),
         config.name,
         identity.member_id,
@@ -103,25 +131,26 @@ pub(super) fn restore(
 
 /// Of revision, leases, users and the like. The file's own hash also differs between members of
 /// one cluster with the same state.
-fn checksum(records: &TenantRecords) -> u32 {
-    let all = records.encode(TenantId::DEFAULT);
+fn checksum(restored: &Restored) -> u32 {
+    let all = restored.records();
     all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, &key), &value))
 }
 
 fn create(
     data_dir: &DataDir,
     config: &Config,
-    backup: &Backup,
+    restored: &Restored,
     progress: &Progress,
     (identity, founding): (&Identity, &[Member]),
 ) -> Result<(), CommandError> {
     check_log(data_dir.log_dir())?;
-    fill_store(&data_dir.store_dir(), backup, progress)?;
+    fill_store(&data_dir.store_dir(), restored, progress)?;
     let (store, opened) = Store::open(&data_dir.store_dir(), StoreOptions::default())?;
     holdfast_tenant::found_anew(&store, opened.applied, founding)?;
     // These come last, because the previous step removes alarms.
-    let records = backup.contents.records.encode(TenantId::DEFAULT);
-    let records = records.map(|(key, value)| Change::PutMeta(key, value));
+    let records = restored
+        .records()
+        .map(|(key, value)| Change::PutMeta(key, value));
     store.stage(opened.applied, records.collect());
     store.persist()?;
     store.checkpoint()?;
@@ -138,11 +167,13 @@ fn create(
     Ok(data_dir.write_identity(identity)?)
 }
 
-fn fill_store(directory: &Path, backup: &Backup, progress: &Progress) -> Result<(), CopyError> {
+fn fill_store(directory: &Path, restored: &Restored, progress: &Progress) -> Result<(), CopyError> {
     let mut builder = StoreBuilder::begin(directory, StoreOptions::default(), POSITION)?;
-    backup.read_rows(progress, |row| {
-        builder.add(TenantId::DEFAULT, row).map_err(CopyError::from)
-    })?;
+    for (id, backup) in &restored.tenants {
+        backup.read_rows(progress, |row| {
+            builder.add(*id, row).map_err(CopyError::from)
+        })?;
+    }
     Ok(builder.finish()?)
 }
 
@@ -179,6 +210,21 @@ fn become_owner(folder: &Path) -> Result<(), CommandError> {
         .and_then(|()| set_thread_gid(group))
         .and_then(|()| set_thread_uid(user))
         .map_err(|error| failed_at(folder, std::io::Error::from(error)))
+}
+
+/// Lets the owner of the data directory read temporary files, since root becomes that user.
+pub(super) fn share_with_owner(
+    folder: &Path,
+    files: &[impl AsRef<Path>],
+) -> Result<(), CommandError> {
+    let (Ok(found), true) = (folder.metadata(), rustix::process::geteuid().is_root()) else {
+        return Ok(());
+    };
+    let share = |file| std::os::unix::fs::lchown(file, Some(found.uid()), None);
+    files
+        .iter()
+        .try_for_each(share)
+        .map_err(|error| failed_at(folder, error))
 }
 
 /// Rejects a folder that contains an old raft log: its entries belong to another cluster and would

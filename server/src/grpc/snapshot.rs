@@ -10,16 +10,15 @@ use holdfast_accounts::{Pool, Resource};
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
-use holdfast_backup::ExportError;
+use holdfast_backup::{ExportError, SpareFile};
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_storage::disk::{Purpose, is_disk_full, space_at};
+use holdfast_storage::disk::is_disk_full;
 use holdfast_tenant::give_way;
 use holdfast_threads::with_yield_points;
 use sha2::{Digest, Sha256};
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::Path;
+use std::io::{self, Read, Seek};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,8 +30,6 @@ use tonic::{Code, Status};
 const CHUNK_BYTES: usize = 32 << 10;
 /// Number of messages read from the file at once and queued for the client.
 const QUEUED_CHUNKS: usize = 8;
-/// Bytes written between two checks of the free disk space.
-const ROOM_CHECK_BYTES: usize = 8 << 20;
 /// A client that reads no message for this long is disconnected, because its file uses disk space
 /// and other clients wait for their snapshots.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -171,12 +168,7 @@ struct Body {
 impl Body {
     fn write(connection: &Connection) -> io::Result<Body> {
         let node = connection.node();
-        check_room(&node.snap_dir, connection.tenant.size_bytes())?;
-        let mut copy = CheckedFile {
-            file: tempfile::tempfile_in(&node.snap_dir)?,
-            directory: &node.snap_dir,
-            unchecked_bytes: 0,
-        };
+        let mut copy = SpareFile::create(&node.snap_dir, connection.tenant.size_bytes())?;
         let (view, tenant) = (node.tenants.store().view(), connection.tenant.id);
         let written = holdfast_backup::write(&view, tenant, node.identity.cluster, &mut copy);
         let length = written.map_err(|error| match error {
@@ -185,7 +177,7 @@ impl Body {
         })?;
         copy.rewind()?;
         Ok(Body {
-            file: copy.file,
+            file: copy.into_file(),
             index: view.position().index,
             remaining: length,
             hash: Some(Sha256::new()),
@@ -217,48 +209,5 @@ impl Body {
             messages.push(message(0, Bytes::copy_from_slice(&hash.finalize())));
         }
         Ok(messages)
-    }
-}
-
-/// Checks that the copy leaves enough disk space for the log and the store.
-fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
-    let space = space_at(dir)?;
-    if space.has_room(Purpose::Optional, bytes) {
-        return Ok(());
-    }
-    let text = format!(
-        "no space for a copy of {bytes} bytes in {}: {} bytes are free, of which {} are reserved for writes. Save it from another member, or free some disk space",
-        dir.display(),
-        space.free,
-        space.reserve(Purpose::Optional)
-    );
-    Err(io::Error::new(io::ErrorKind::StorageFull, text))
-}
-
-/// A file whose writes fail before the disk is full. Other writers use the disk, too.
-struct CheckedFile<'a> {
-    file: File,
-    directory: &'a Path,
-    unchecked_bytes: usize,
-}
-
-impl Write for CheckedFile<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.unchecked_bytes += bytes.len();
-        if self.unchecked_bytes > ROOM_CHECK_BYTES {
-            check_room(self.directory, 0)?;
-            self.unchecked_bytes = 0;
-        }
-        self.file.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
-}
-
-impl Seek for CheckedFile<'_> {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.file.seek(to)
     }
 }

@@ -6,6 +6,7 @@ use crate::compaction::remove_compacted;
 use crate::idle_tenants::unload_indexes;
 use crate::persister::Persister;
 use crate::spare_segments;
+use holdfast_archive::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;
 use holdfast_tenant::watch::{Hub, Message};
@@ -36,6 +37,7 @@ impl CoreThreads {
         node: &Arc<Node>,
         mut hub: Hub,
         checkpointer: Checkpointer,
+        uploader: Option<Arc<Uploader>>,
         failed: &UnboundedSender<String>,
     ) -> Result<CoreThreads, AnyError> {
         let (raft, applying) = (node.group.clone(), node.group.clone());
@@ -52,7 +54,7 @@ impl CoreThreads {
                 Ok(spare_segments::keep_ready(&spares)?)
             })?,
             spawn("compact", failed, move || {
-                remove_compacted(&compacting);
+                remove_compacted(&compacting, uploader.as_deref());
                 Ok(())
             })?,
             spawn("unload", failed, move || {

@@ -164,6 +164,7 @@ fn serve(config: Config, quick_start: Option<QuickStart>) -> Result<(), AnyError
     );
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
+    let archive = crate::backup::open_archive(&config)?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
     let Booted {
@@ -178,7 +179,8 @@ fn serve(config: Config, quick_start: Option<QuickStart>) -> Result<(), AnyError
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;
     let listeners = client_sockets.listeners(tls.as_ref())?;
     tell_when_certificates_expire(&node, tls.as_deref());
-    let core_threads = CoreThreads::start(&node, hub, checkpointer, &failed)?;
+    let uploader = crate::backup::start_uploads(&node, archive)?;
+    let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader, &failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -1,0 +1,64 @@
+//! Why the archive cannot be read or written.
+
+use holdfast_backup::{BackupError, ExportError, MergeError};
+use std::io;
+use std::path::PathBuf;
+
+/// Why the archive cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// The URL has another form.
+    #[error(
+        "--backup-url must be file:///absolute/path or s3://bucket/prefix, without credentials"
+    )]
+    Url,
+    /// The key file is unreadable or invalid.
+    #[error("--backup-key-file {}: {reason}", path.display())]
+    Key {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The object store failed.
+    #[error("{0}")]
+    Store(Box<object_store::Error>),
+    /// A temporary file failed.
+    #[error("temporary file: {0}")]
+    Io(#[from] io::Error),
+    /// A backup cannot be made.
+    #[error("cannot write a backup: {0}")]
+    Export(#[from] ExportError),
+    /// An object is not what was uploaded, or the key does not fit.
+    #[error("{name}: {reason}")]
+    Object {
+        /// Its name below the URL.
+        name: String,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The files of a chain do not fit together.
+    #[error("{0}")]
+    Merge(#[from] MergeError),
+    /// Their rows do not.
+    #[error("{0}")]
+    Contents(#[from] BackupError),
+    /// The archive has no such cluster, tenant, revision or time.
+    #[error("{0}")]
+    NotFound(String),
+}
+
+impl From<object_store::Error> for ArchiveError {
+    fn from(error: object_store::Error) -> ArchiveError {
+        ArchiveError::Store(Box::new(error))
+    }
+}
+
+impl ArchiveError {
+    pub(crate) fn object(name: &str, reason: impl ToString) -> ArchiveError {
+        ArchiveError::Object {
+            name: name.to_owned(),
+            reason: reason.to_string(),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Uploads the changes of all tenants, on the leader.
+//!
+//! No write waits for it. It reads rows from the store, where they are ordered by revision, and a new
+//! leader finds its place from the names in the archive.
+
+mod marks;
+mod spool;
+mod tenant;
+
+use crate::{Archive, ArchiveError, Retention, names};
+use holdfast_backup::SpareFile;
+use holdfast_storage::TenantId;
+use holdfast_tenant::Tenants;
+use marks::Marks;
+use parking_lot::Mutex;
+use spool::Spool;
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant, SystemTime};
+use tenant::TenantBackup;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+/// Tenants whose increments are uploaded at the same time. Each takes at most 6 MiB of memory.
+const UPLOADS_MAX: usize = 4;
+/// The same for full backups. With two, a large tenant does not block the first backup of others.
+const FULL_BACKUPS_MAX: usize = 2;
+/// Revisions are read this long before each second, so that a mark has no later writes.
+const MARK_LEAD_MS: u64 = 20;
+/// How often a member looks whether it is the leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often old backups are deleted, unless full backups are more frequent.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Minimum time between two log lines about failures.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What the uploader needs from its member, and tells it.
+pub trait Member: Send + Sync {
+    /// The term in which this member is the leader, if it is.
+    fn leading_term(&self) -> Option<u64>;
+    /// A file was uploaded.
+    fn uploaded(&self, is_full: bool, bytes: u64);
+    /// A backup failed, or the deletion of old ones.
+    fn failed(&self);
+    /// The archive has all changes that are older than this. Zero unless this member is the leader.
+    fn backup_age(&self, age: Duration);
+}
+
+/// The settings of an [`Uploader`].
+#[derive(Clone, Debug)]
+pub struct UploaderOptions {
+    /// The cluster.
+    pub cluster_id: u64,
+    /// For unlinked files that wait for their upload.
+    pub directory: PathBuf,
+    /// The time between two increments of a tenant that changes.
+    pub interval: Duration,
+    /// The same for full backups.
+    pub full_interval: Duration,
+    /// What is kept.
+    pub retention: Retention,
+}
+
+/// Keeps the archive up to date.
+pub struct Uploader {
+    archive: Archive,
+    tenants: Arc<Tenants>,
+    member: Box<dyn Member>,
+    options: UploaderOptions,
+    marks: Marks,
+    /// Empty unless this member is the leader.
+    spools: Mutex<HashMap<TenantId, Arc<Mutex<Spool>>>>,
+    spooled_bytes: Arc<AtomicU64>,
+    uploads: Semaphore,
+    full_backups: Semaphore,
+    logged_at: Mutex<Option<Instant>>,
+}
+
+/// A tenant, as the leader's loop sees it.
+struct Entry {
+    /// `None` while a task has it.
+    backup: Option<TenantBackup>,
+    /// When the archive was last known to have all changes.
+    complete_at: Instant,
+}
+
+impl Uploader {
+    /// An uploader that does nothing until [`Uploader::run`].
+    pub fn new(
+        archive: Archive,
+        tenants: Arc<Tenants>,
+        member: Box<dyn Member>,
+        options: UploaderOptions,
+    ) -> Arc<Uploader> {
+        Arc::new(Uploader {
+            archive,
+            tenants,
+            member,
+            options,
+            marks: Marks::default(),
+            spools: Mutex::default(),
+            spooled_bytes: Arc::default(),
+            uploads: Semaphore::new(UPLOADS_MAX),
+            full_backups: Semaphore::new(FULL_BACKUPS_MAX),
+            logged_at: Mutex::default(),
+        })
+    }
+
+    /// Never returns. Needs a runtime of its own, because it reads files and encrypts them.
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.record_marks(), self.upload_while_leader());
+    }
+
+    async fn record_marks(&self) {
+        loop {
+            sleep(Duration::from_millis(
+                1_000 - (now_ms() + MARK_LEAD_MS) % 1_000,
+            ))
+            .await;
+            self.marks
+                .record(&self.tenants.all(), || now_ms().div_ceil(1_000));
+        }
+    }
+
+    async fn upload_while_leader(self: &Arc<Self>) {
+        loop {
+            if let Some(term) = self.member.leading_term() {
+                let registry_complete_at = Mutex::new(Instant::now());
+                let deposed = async {
+                    while self.member.leading_term() == Some(term) {
+                        sleep(LEADER_POLL_INTERVAL).await;
+                    }
+                };
+                tokio::select! {
+                    () = deposed => {}
+                    () = self.upload_tenants(&registry_complete_at) => {}
+                    () = self.upload_registry(&registry_complete_at) => {}
+                    () = self.delete_old() => {}
+                }
+                self.spools.lock().clear();
+                self.member.backup_age(Duration::ZERO);
+            }
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn upload_tenants(self: &Arc<Self>, registry_complete_at: &Mutex<Instant>) {
+        let (mut entries, mut tasks) = (HashMap::<TenantId, Entry>::new(), JoinSet::new());
+        let mut ticks = interval(self.options.interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut reports = interval(self.options.interval.min(Duration::from_secs(1)));
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    self.update_entries(&mut entries);
+                    for entry in entries.values_mut() {
+                        let now = Instant::now();
+                        if entry.backup.as_ref().is_some_and(TenantBackup::is_current) {
+                            entry.complete_at = now;
+                        } else if let Some(mut backup) = entry.backup.take_if(|backup| backup.is_due()) {
+                            let uploader = self.clone();
+                            tasks.spawn(async move { (backup.run(&uploader).await.then_some(now), backup) });
+                        }
+                    }
+                }
+                Some(Ok((complete_at, backup))) = tasks.join_next() => {
+                    if let Some(entry) = entries.get_mut(&backup.tenant.id) {
+                        entry.complete_at = complete_at.unwrap_or(entry.complete_at);
+                        entry.backup = Some(backup);
+                    }
+                }
+                _ = reports.tick() => {
+                    let all = entries.values().map(|entry| entry.complete_at);
+                    let oldest = all.fold(*registry_complete_at.lock(), Instant::min);
+                    self.member.backup_age(oldest.elapsed());
+                }
+            }
+        }
+    }
+
+    /// Adds new tenants, and forgets removed ones.
+    fn update_entries(&self, entries: &mut HashMap<TenantId, Entry>) {
+        entries.retain(|id, _| self.tenants.get(*id).is_some());
+        let mut spools = self.spools.lock();
+        spools.retain(|id, _| entries.contains_key(id));
+        for tenant in self.tenants.all() {
+            entries.entry(tenant.id).or_insert_with(|| {
+                // No compaction can report its rows between this and the insertion.
+                let backup = TenantBackup::new(tenant.clone());
+                spools.insert(tenant.id, backup.spool.clone());
+                Entry {
+                    backup: Some(backup),
+                    complete_at: Instant::now(),
+                }
+            });
+        }
+    }
+
+    /// Uploads the names, limits and CAs of the tenants whenever they have changed.
+    async fn upload_registry(&self, complete_at: &Mutex<Instant>) {
+        let mut uploaded = None;
+        loop {
+            let (now, changes) = (Instant::now(), self.tenants.registry().changes());
+            if uploaded != Some(changes) {
+                match self.upload_registry_once().await {
+                    Ok(()) => uploaded = Some(changes),
+                    Err(error) => self.failed("all", &error),
+                }
+            }
+            if uploaded == Some(changes) {
+                *complete_at.lock() = now;
+            }
+            sleep(self.options.interval).await;
+        }
+    }
+
+    async fn upload_registry_once(&self) -> Result<(), ArchiveError> {
+        let cluster = self.options.cluster_id;
+        // The clock of the previous leader may have been ahead.
+        let newest = self.archive.registries(cluster).await?.pop();
+        let time_ms = newest
+            .map_or(0, |(time, _)| time.saturating_add(1))
+            .max(now_ms());
+        let records = self.tenants.registry().to_records();
+        let mut out = SpareFile::create(&self.options.directory, 0)?;
+        holdfast_backup::write_records(&records, &mut out)?;
+        let file = out.into_file();
+        holdfast_backup::append_hash(&file)?;
+        self.archive
+            .upload(&names::registry(cluster, time_ms), &file)
+            .await
+    }
+
+    async fn delete_old(&self) {
+        let period = RETENTION_INTERVAL.min(self.options.full_interval);
+        // Leaders may change more often than that.
+        sleep(period / 10).await;
+        loop {
+            if let Err(error) = self.delete_old_once().await {
+                self.failed("all", &error);
+            }
+            sleep(period).await;
+        }
+    }
+
+    async fn delete_old_once(&self) -> Result<(), ArchiveError> {
+        let (cluster, retention) = (self.options.cluster_id, self.options.retention);
+        for id in self.archive.tenants(cluster).await? {
+            let is_removed = self.tenants.registry().is_former(id);
+            self.archive
+                .expire_chains((cluster, id), is_removed, retention, now_ms())
+                .await?;
+        }
+        self.archive
+            .expire_registries(cluster, retention, now_ms())
+            .await
+    }
+
+    fn failed(&self, tenant: &str, error: &ArchiveError) {
+        self.member.failed();
+        let mut logged_at = self.logged_at.lock();
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            tracing::error!(tenant, %error, "cannot update the backups at --backup-url; trying again");
+        }
+    }
+}
+
+/// Milliseconds since the epoch.
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |time| time.as_millis() as u64)
+}

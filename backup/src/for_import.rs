@@ -1,0 +1,121 @@
+//! Leases, users and roles of a backup, for a client that imports them into a running cluster.
+
+use crate::Contents;
+use crate::users::to_message;
+use holdfast_auth::{PLATFORM_ADMIN, UserLimits};
+use holdfast_proto::authpb::Permission;
+
+/// A lease without its keys and its owner.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaseTimes {
+    /// Its id.
+    pub id: i64,
+    /// The granted TTL.
+    pub ttl_seconds: i64,
+    /// The remaining time; 0, or more than the TTL, for the whole TTL.
+    pub remaining_seconds: i64,
+}
+
+impl LeaseTimes {
+    /// A lease with the longest TTL.
+    pub fn endless(id: i64) -> LeaseTimes {
+        LeaseTimes {
+            id,
+            ttl_seconds: i64::MAX,
+            remaining_seconds: 0,
+        }
+    }
+}
+
+/// All users and roles.
+pub struct Users {
+    /// Whether authentication is enabled.
+    pub is_enabled: bool,
+    /// The auth revision.
+    pub revision: u64,
+    /// Ordered by name.
+    pub users: Vec<User>,
+    /// Ordered by name.
+    pub roles: Vec<Role>,
+    /// What differs from the backup, in whole sentences.
+    pub notes: Vec<String>,
+}
+
+/// A user.
+pub struct User {
+    /// Its name.
+    pub name: String,
+    /// In bcrypt's format or in that of PHC.
+    pub password_hash: Option<String>,
+    /// Its roles, without that of the platform's administrators.
+    pub roles: Vec<String>,
+    /// Its own limits, by name.
+    pub limits: Vec<(&'static str, i64)>,
+}
+
+/// A role.
+pub struct Role {
+    /// Its name.
+    pub name: String,
+    /// What it grants.
+    pub permissions: Vec<Permission>,
+    /// Its limits, by name.
+    pub limits: Vec<(&'static str, i64)>,
+}
+
+impl Contents {
+    /// The current revision, and the compacted one or 0.
+    pub fn revisions(&self) -> (i64, i64) {
+        (self.records.revision, self.records.compacted.unwrap_or(0))
+    }
+
+    /// All leases.
+    pub fn leases(&self) -> Vec<LeaseTimes> {
+        let all = self.records.leases.iter();
+        all.map(|(id, lease)| LeaseTimes {
+            id: *id,
+            ttl_seconds: lease.ttl_secs,
+            remaining_seconds: lease.checkpoint_secs,
+        })
+        .collect()
+    }
+
+    /// All users and roles.
+    pub fn users(&self) -> Users {
+        let (auth, mut notes) = (&self.records.auth, self.notes.clone());
+        let users = auth.users().map(|user| {
+            if user.roles.contains(PLATFORM_ADMIN) {
+                notes.push(format!(
+                    "User {:?} does not get the role {PLATFORM_ADMIN}.",
+                    user.name
+                ));
+            }
+            let roles = user.roles.iter().filter(|role| &***role != PLATFORM_ADMIN);
+            User {
+                name: user.name.to_string(),
+                password_hash: user.password.as_ref().map(|hash| hash.as_str().to_owned()),
+                roles: roles.map(ToString::to_string).collect(),
+                limits: by_name(user.limits),
+            }
+        });
+        let roles = auth.roles().filter(|(name, _)| *name != PLATFORM_ADMIN);
+        let roles = roles.map(|(name, role)| Role {
+            name: name.to_owned(),
+            permissions: role.permissions().map(to_message).collect(),
+            limits: by_name(role.limits()),
+        });
+        Users {
+            is_enabled: auth.is_enabled(),
+            revision: auth.revision(),
+            users: users.collect(),
+            roles: roles.collect(),
+            notes,
+        }
+    }
+}
+
+fn by_name(limits: UserLimits) -> Vec<(&'static str, i64)> {
+    let all = limits.values();
+    all.map(|(limit, value)| (limit.name(), i64::try_from(value).unwrap_or(i64::MAX)))
+        .collect()
+}

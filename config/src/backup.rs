@@ -1,0 +1,52 @@
+//! Settings of the continuous backup. The archive crate checks the URL and reads the key.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::error::ConfigError;
+use crate::settings::Settings;
+use crate::table::Key;
+
+/// Where and how often all tenants are backed up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupConfig {
+    /// `file:///path` or `s3://bucket/prefix`.
+    pub url: String,
+    /// File with the key that encrypts the backups.
+    pub key_file: Option<PathBuf>,
+    /// Time between two increments.
+    pub interval: Duration,
+    /// Time between two full backups.
+    pub full_interval: Duration,
+    /// How far back every second can be restored.
+    pub retention_age: Duration,
+    /// Full backups of each tenant that stay, however old they are; never zero.
+    pub retention_count: usize,
+}
+
+/// `None` without `--backup-url`.
+pub(crate) fn build(settings: &Settings) -> Result<Option<BackupConfig>, ConfigError> {
+    let url = settings.text(Key::BackupUrl);
+    let others = [
+        Key::BackupKeyFile,
+        Key::BackupInterval,
+        Key::BackupFullInterval,
+        Key::BackupRetentionAge,
+        Key::BackupRetentionCount,
+    ];
+    if url.is_empty() {
+        // Whoever sets one of these believes that backups are made.
+        return match others.into_iter().find(|key| settings.is_given(*key)) {
+            Some(key) => Err(settings.invalid(key, "it needs --backup-url".to_owned())),
+            None => Ok(None),
+        };
+    }
+    Ok(Some(BackupConfig {
+        url: url.to_owned(),
+        key_file: settings.path(Key::BackupKeyFile),
+        interval: settings.time(Key::BackupInterval)?,
+        full_interval: settings.time(Key::BackupFullInterval)?,
+        retention_age: settings.time(Key::BackupRetentionAge)?,
+        retention_count: settings.number(Key::BackupRetentionCount)?,
+    }))
+}
