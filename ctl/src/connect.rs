@@ -5,7 +5,9 @@ use std::{error::Error as StdError, future::Future, time::Duration};
 
 use holdfast_certs::{ClientTls, ClientTlsSettings, ConnectError, Target, TlsConnector};
 use holdfast_proto::{
-    admin::{admin_client::AdminClient, tenants_client::TenantsClient},
+    admin::{
+        admin_client::AdminClient, import_client::ImportClient, tenants_client::TenantsClient,
+    },
     etcdserverpb::{
         auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
         lease_client::LeaseClient, maintenance_client::MaintenanceClient,
@@ -334,6 +336,7 @@ impl Link {
         maintenance: MaintenanceClient,
         auth: AuthClient,
         admin: AdminClient,
+        import: ImportClient,
         tenants: TenantsClient
     );
 }

@@ -3,8 +3,8 @@
 //! Data flows in one direction: [`cli`] parses the command line and the environment into an
 //! invocation, `commands` turns it into requests, `connect` finds a reachable endpoint, and
 //! [`output`] prints the responses. This crate must not know the server: it uses the wire types of
-//! `holdfast-proto`, reads audit files with `holdfast-audit`, and starts the server binary
-//! (`server_program`) with flags only.
+//! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast-backup`,
+//! and starts the server binary (`server_program`) with flags only.
 
 pub mod cli;
 mod commands;
@@ -12,9 +12,11 @@ mod connect;
 mod dev_cluster;
 mod failure;
 mod go_syntax;
+mod import;
 mod login;
 mod new_files;
 pub mod output;
+mod part_file;
 mod server_program;
 mod shell;
 mod terminal;

@@ -114,6 +114,35 @@ impl Globals {
     }
 }
 
+impl Globals {
+    /// The same timeouts for other endpoints, with their own files and user. Those may be empty.
+    pub(crate) fn of_other_cluster(
+        &self,
+        endpoints: &str,
+        files: [&str; 3],
+        user: &str,
+    ) -> Globals {
+        let [ca, cert, key] = files.map(|path| (!path.is_empty()).then(|| path.to_owned()));
+        Globals {
+            endpoints: endpoints
+                .split(',')
+                .map(|one| one.trim().to_owned())
+                .collect(),
+            tls: TlsFiles {
+                ca,
+                cert,
+                key,
+                insecure_transport: true,
+                insecure_skip_verify: false,
+            },
+            credentials: with_password(user, ""),
+            write_out: self.write_out.clone(),
+            discovery_domain: String::new(),
+            ..*self
+        }
+    }
+}
+
 impl TlsFiles {
     fn from_line(line: &Read) -> Result<TlsFiles, Failure> {
         let file = |name: &str| match line.text(name) {
@@ -158,6 +187,10 @@ fn credentials(line: &Read) -> Option<Credentials> {
     if line.is_given("auth-jwt-token") && !line.text("auth-jwt-token").is_empty() {
         return Some(Credentials::Token(line.text("auth-jwt-token").to_owned()));
     }
+    with_password(user, password)
+}
+
+fn with_password(user: &str, password: &str) -> Option<Credentials> {
     if user.is_empty() {
         return None;
     }

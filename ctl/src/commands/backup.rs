@@ -1,5 +1,5 @@
-//! snapshot status, verify and restore, which run the server binary because it knows the file
-//! formats.
+//! snapshot status, verify and restore, and backup. They run the server binary, which can write a
+//! data directory.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -9,8 +9,9 @@ use std::{
 use super::bad_arguments;
 use crate::{
     Exit, Failure,
-    cli::Read,
-    output::{self, Answer, Backup, Style},
+    cli::{Globals, Read},
+    import,
+    output::{self, Answer, Backup, Format, Style},
     server_program,
 };
 
@@ -23,6 +24,17 @@ const SERVER_FLAGS: [&str; 7] = [
     "initial-cluster-token",
     "initial-advertise-peer-urls",
     "profile",
+];
+
+/// The same for `backup`.
+const ARCHIVE_FLAGS: [&str; 7] = [
+    "backup-url",
+    "backup-key-file",
+    "cluster-id",
+    "tenant",
+    "revision",
+    "at",
+    "output",
 ];
 
 pub(super) async fn status(line: &Read, style: Style) -> Result<(), Failure> {
@@ -43,14 +55,53 @@ pub(super) async fn verify(line: &Read) -> Result<(), Failure> {
     output::write_stdout(said.as_bytes())
 }
 
-pub(super) async fn restore(line: &Read) -> Result<(), Failure> {
+pub(super) async fn restore(globals: &Globals, line: &Read) -> Result<(), Failure> {
+    if let (true, [file]) = (line.is_given("to-tenant"), line.positional()) {
+        if let Some(name) = SERVER_FLAGS.iter().find(|name| line.is_given(name)) {
+            return bad_arguments(format!(
+                "--{name} is for a data directory, not for --to-tenant"
+            ));
+        }
+        if line.text("to-tenant").is_empty() {
+            return bad_arguments("--to-tenant needs the name of a tenant");
+        }
+        return Box::pin(import::restore(
+            globals,
+            line,
+            OsStr::from_bytes(file).as_ref(),
+        ))
+        .await;
+    }
+    let said = run(line, "restore", restore_flags(line)).await?;
+    output::write_stdout(said.as_bytes())
+}
+
+/// backup list, verify and restore.
+pub(super) async fn of_archive(line: &Read, what: &str, style: Style) -> Result<(), Failure> {
+    if !line.positional().is_empty() {
+        return bad_arguments(format!(
+            "backup {what} takes no arguments: give --backup-url"
+        ));
+    }
+    let mut arguments = vec!["backup".into(), what.into()];
+    arguments.extend(values(line, &ARCHIVE_FLAGS).chain(restore_flags(line)));
+    arguments.extend((style.format == Format::Json).then(|| "--json".into()));
+    let said = server_program::run(line.text("holdfast"), arguments).await?;
+    output::write_stdout(said.as_bytes())
+}
+
+fn restore_flags(line: &Read) -> Vec<OsString> {
     let mut flags = switches(line, &["skip-hash-check", "mark-compacted"]);
-    let given = SERVER_FLAGS.iter().filter(|name| line.is_given(name));
-    flags.extend(given.map(|name| format!("--{name}={}", line.text(name)).into()));
+    flags.extend(values(line, &SERVER_FLAGS));
     let bump = line.int("bump-revision");
     flags.extend((bump != 0).then(|| format!("--bump-revision={bump}").into()));
-    let said = run(line, "restore", flags).await?;
-    output::write_stdout(said.as_bytes())
+    flags
+}
+
+/// Those of the flags that are given, with their values.
+fn values(line: &Read, names: &[&str]) -> impl Iterator<Item = OsString> {
+    let given = names.iter().filter(|name| line.is_given(name));
+    given.map(|name| format!("--{name}={}", line.text(name)).into())
 }
 
 /// Those of the boolean flags that are set.

@@ -26,10 +26,11 @@ use holdfast_proto::etcdserverpb::{MemberListRequest, MemberListResponse, Respon
 
 use crate::{
     Exit, Failure,
-    cli::{Action, Invocation, Read},
+    cli::{Action, Globals, Invocation, MigrateStep, Read},
     connect::{Client, Retry},
     dev_cluster,
     go_syntax::quote,
+    import,
     output::{self, Answer, Format, Style},
 };
 
@@ -61,16 +62,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         hex: globals.hex,
         value_only: false,
     };
-    // etcdctl checks the format only after the request. Here, a put that is reported as failed must
-    // not have been executed.
-    let lacking = match style.format {
-        Format::Table => !has_table(*action),
-        Format::Fields => !has_fields(*action, line),
-        Format::Simple | Format::Json => false,
-    };
-    if lacking {
-        return Err(output::unsupported(style.format));
-    }
+    check_format(*action, line, style.format)?;
     // Commands that work on files or on a development cluster need neither TLS files nor a
     // password.
     match action {
@@ -84,7 +76,9 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::RecoverStatus => return recover::status(line).await,
         Action::SnapshotStatus => return backup::status(line, style).await,
         Action::SnapshotVerify => return backup::verify(line).await,
-        Action::SnapshotRestore => return backup::restore(line).await,
+        Action::SnapshotRestore => return backup::restore(globals, line).await,
+        Action::Backup(what) => return backup::of_archive(line, what, style).await,
+        Action::Migrate(step) => return Box::pin(migrate(*step, globals, line, style)).await,
         _ => {}
     }
     let context = Context {
@@ -146,10 +140,42 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         | Action::SnapshotStatus
         | Action::SnapshotVerify
         | Action::SnapshotRestore
+        | Action::Backup(_)
+        | Action::Migrate(_)
         | Action::Completion
         | Action::Version
         | Action::Options
         | Action::Help => Ok(()),
+    }
+}
+
+/// etcdctl checks the format only after the request. Here, a put that is reported as failed must not
+/// have been executed.
+fn check_format(action: Action, line: &Read, format: Format) -> Result<(), Failure> {
+    let is_supported = match format {
+        Format::Table => has_table(action),
+        Format::Fields => has_fields(action, line),
+        Format::Simple | Format::Json => true,
+    };
+    is_supported
+        .then_some(())
+        .ok_or_else(|| output::unsupported(format))
+}
+
+/// These connect to their two sides themselves.
+async fn migrate(
+    step: MigrateStep,
+    globals: &Globals,
+    line: &Read,
+    style: Style,
+) -> Result<(), Failure> {
+    match step {
+        _ if !line.positional().is_empty() => {
+            bad_arguments("migrate takes no arguments: name the source with --from")
+        }
+        MigrateStep::Start => import::start(globals, line).await,
+        MigrateStep::Status => import::status(globals, line, style.format).await,
+        MigrateStep::Finish => import::finish(globals, line).await,
     }
 }
 
@@ -159,7 +185,8 @@ fn has_fields(action: Action, line: &Read) -> bool {
         Action::AuthStatus | Action::UserList => false,
         Action::AuditVerify | Action::AuditTail | Action::AuditGrep => false,
         Action::DevCluster | Action::SnapshotVerify | Action::SnapshotRestore => false,
-        Action::RecoverRoot | Action::RecoverStatus => false,
+        Action::RecoverRoot | Action::RecoverStatus | Action::Backup(_) => false,
+        Action::Migrate(_) => false,
         Action::ProfileUpgrade | Action::Top => false,
         Action::UserGet => line.flag("detail"),
         _ => true,
@@ -225,7 +252,9 @@ fn has_table(action: Action) -> bool {
         | Action::RecoverRoot
         | Action::RecoverStatus
         | Action::SnapshotVerify
-        | Action::SnapshotRestore => false,
+        | Action::SnapshotRestore
+        | Action::Migrate(_) => false,
+        Action::Backup(what) => what == "list",
     }
 }
 

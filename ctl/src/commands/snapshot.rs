@@ -1,13 +1,6 @@
 //! snapshot save
 
-use std::{
-    ffi::OsStr,
-    fs::{self, File, OpenOptions},
-    hash::{BuildHasher, RandomState},
-    io::{self, Write},
-    os::unix::{ffi::OsStrExt, fs::OpenOptionsExt},
-    path::{Path, PathBuf},
-};
+use std::{ffi::OsStr, io::Write, os::unix::ffi::OsStrExt, path::Path};
 
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Status, Streaming};
@@ -18,6 +11,7 @@ use crate::{
     connect::Link,
     failure::{DEADLINE, status_text},
     output,
+    part_file::PartFile,
 };
 
 pub(super) async fn save(context: &Context<'_>) -> Result<(), Failure> {
@@ -66,7 +60,7 @@ async fn receive(context: &Context<'_>, part: &PartFile) -> Result<String, Failu
         Some(chunk) => Some(chunk),
         None => stream.message().await.map_err(|status| refused(&status))?,
     } {
-        (&part.file)
+        part.file()
             .write_all(&chunk.blob)
             .map_err(|error| interrupted(format!("could not write snapshot: {error}")))?;
         missing = Some(chunk.remaining_bytes);
@@ -92,59 +86,6 @@ async fn open(
     let request = SnapshotRequest {};
     let mut stream = link.maintenance().snapshot(request).await?.into_inner();
     Ok((stream.message().await?, stream))
-}
-
-/// A temporary file next to the target, deleted on drop. The target name never refers to an
-/// incomplete snapshot.
-struct PartFile {
-    path: PathBuf,
-    file: File,
-}
-
-impl PartFile {
-    fn create(target: &Path) -> Result<PartFile, Failure> {
-        // A random name: another command may save to the same target, and another user could guess
-        // a fixed name.
-        let number = RandomState::new().hash_one(std::process::id());
-        let mut path = target.as_os_str().to_owned();
-        path.push(format!(".{number:016x}.part"));
-        let path = PathBuf::from(path);
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            // A snapshot contains all data, including secrets.
-            .mode(0o600)
-            .open(&path)
-            .map_err(|error| interrupted(format!("could not open {} ({error})", path.display())))?;
-        Ok(PartFile { path, file })
-    }
-
-    fn finish(self, target: &Path) -> Result<(), Failure> {
-        let failed =
-            |what: &str, error: io::Error| interrupted(format!("could not {what} ({error})"));
-        self.file
-            .sync_all()
-            .map_err(|error| failed("fsync snapshot", error))?;
-        fs::rename(&self.path, target).map_err(|error| {
-            let (from, to) = (self.path.display(), target.display());
-            failed(&format!("rename {from} to {to}"), error)
-        })?;
-        // The rename is durable only after the directory is synced.
-        let directory = match target.parent() {
-            Some(parent) if parent != Path::new("") => parent,
-            _ => Path::new("."),
-        };
-        File::open(directory)
-            .and_then(|directory| directory.sync_all())
-            .map_err(|error| failed("fsync the directory", error))
-    }
-}
-
-impl Drop for PartFile {
-    fn drop(&mut self) {
-        // After `finish` there is no file with this name.
-        let _ = fs::remove_file(&self.path);
-    }
 }
 
 fn interrupted(text: impl Into<String>) -> Failure {

@@ -5,6 +5,7 @@ mod audit;
 mod fields;
 mod go_json;
 mod json;
+mod migration;
 mod rows;
 mod simple;
 mod table;
@@ -26,6 +27,7 @@ use holdfast_proto::{
 };
 
 pub use audit::Verified;
+pub(crate) use migration::MigrationStatus;
 pub(crate) use utc::text as utc_text;
 
 use crate::{Exit, Failure};

@@ -2,9 +2,11 @@
 
 mod access;
 mod audit;
+mod backup;
 mod dev_cluster;
 mod globals;
 mod keys;
+mod migrate;
 mod recover;
 mod snapshot;
 mod tenant;
@@ -72,6 +74,9 @@ pub(crate) enum Action {
     SnapshotStatus,
     SnapshotVerify,
     SnapshotRestore,
+    /// With the name of the subcommand, which is also the server binary's.
+    Backup(&'static str),
+    Migrate(MigrateStep),
     MemberList,
     AuthEnable,
     AuthDisable,
@@ -108,6 +113,14 @@ pub(crate) enum Action {
     Version,
     Options,
     Help,
+}
+
+/// The subcommands of `migrate`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MigrateStep {
+    Start,
+    Status,
+    Finish,
 }
 
 /// What a command does with tenants.
@@ -287,6 +300,8 @@ pub(crate) static ROOT: Command = group(
             &[CLUSTER],
         ),
         snapshot::SNAPSHOT,
+        backup::BACKUP,
+        migrate::MIGRATE,
         group(
             "member",
             "Show the members of the cluster.",

@@ -1,5 +1,6 @@
 //! Commands to save, verify and restore snapshots.
 
+use super::migrate::RETRY_TIMEOUT;
 use super::{Action, Command, Flag, Kind, SERVER_PROGRAM, flag, group, leaf};
 
 const SKIP_HASH_CHECK: Flag = flag(
@@ -7,6 +8,56 @@ const SKIP_HASH_CHECK: Flag = flag(
     Kind::Bool,
     "false",
     "accept a file without the right SHA-256 at its end",
+);
+
+pub(super) const DATA_DIR: Flag = flag(
+    "data-dir",
+    Kind::Text,
+    "",
+    "data directory to create; default: <name>.etcd",
+);
+pub(super) const WAL_DIR: Flag = flag(
+    "wal-dir",
+    Kind::Text,
+    "",
+    "directory of the Raft log; default: in the data directory",
+);
+pub(super) const NAME: Flag = flag("name", Kind::Text, "default", "name of this member");
+pub(super) const INITIAL_CLUSTER: Flag = flag(
+    "initial-cluster",
+    Kind::Text,
+    "",
+    "all members, as name=url,...; default: only this member",
+);
+pub(super) const INITIAL_CLUSTER_TOKEN: Flag = flag(
+    "initial-cluster-token",
+    Kind::Text,
+    "etcd-cluster",
+    "token that distinguishes clusters with the same members",
+);
+pub(super) const INITIAL_ADVERTISE_PEER_URLS: Flag = flag(
+    "initial-advertise-peer-urls",
+    Kind::Text,
+    "http://localhost:2380",
+    "this member's URLs for other members",
+);
+pub(super) const PROFILE: Flag = flag(
+    "profile",
+    Kind::Text,
+    "strict",
+    "profile of the new cluster: strict or etcd",
+);
+pub(super) const BUMP_REVISION: Flag = flag(
+    "bump-revision",
+    Kind::Int,
+    "0",
+    "raise the revision by this much, beyond what clients have seen",
+);
+pub(super) const MARK_COMPACTED: Flag = flag(
+    "mark-compacted",
+    Kind::Bool,
+    "false",
+    "compact at the raised revision; --bump-revision needs it",
 );
 
 pub(super) const SNAPSHOT: Command = group(
@@ -43,57 +94,25 @@ pub(super) const SNAPSHOT: Command = group(
             "Create a member's data directory from a snapshot file: keys with their history, leases, users and roles.\n\
              The restored members form a new cluster. Run this once for each member, with the same file, --initial-cluster and\n\
              --initial-cluster-token. Then start each member with the same flags. The file is verified first.\n\
-             It can be of Holdfast or of etcd 3.4 and later, or be the data directory of an etcd that has shut down.",
+             It can be of Holdfast or of etcd 3.4 and later, or be the data directory of an etcd that has shut down.\n\
+             With --to-tenant, it fills a new tenant of a running cluster instead.",
             &[
+                DATA_DIR,
+                WAL_DIR,
+                NAME,
+                INITIAL_CLUSTER,
+                INITIAL_CLUSTER_TOKEN,
+                INITIAL_ADVERTISE_PEER_URLS,
+                PROFILE,
+                BUMP_REVISION,
+                MARK_COMPACTED,
                 flag(
-                    "data-dir",
+                    "to-tenant",
                     Kind::Text,
                     "",
-                    "data directory to create; default: <name>.etcd",
+                    "restore into this new tenant of the running cluster, with its root's credentials",
                 ),
-                flag(
-                    "wal-dir",
-                    Kind::Text,
-                    "",
-                    "directory of the Raft log; default: in the data directory",
-                ),
-                flag("name", Kind::Text, "default", "name of this member"),
-                flag(
-                    "initial-cluster",
-                    Kind::Text,
-                    "",
-                    "all members, as name=url,...; default: only this member",
-                ),
-                flag(
-                    "initial-cluster-token",
-                    Kind::Text,
-                    "etcd-cluster",
-                    "token that distinguishes clusters with the same members",
-                ),
-                flag(
-                    "initial-advertise-peer-urls",
-                    Kind::Text,
-                    "http://localhost:2380",
-                    "this member's URLs for other members",
-                ),
-                flag(
-                    "profile",
-                    Kind::Text,
-                    "strict",
-                    "profile of the new cluster: strict or etcd",
-                ),
-                flag(
-                    "bump-revision",
-                    Kind::Int,
-                    "0",
-                    "raise the revision by this much, beyond what clients have seen",
-                ),
-                flag(
-                    "mark-compacted",
-                    Kind::Bool,
-                    "false",
-                    "compact at the raised revision; --bump-revision needs it",
-                ),
+                RETRY_TIMEOUT,
                 SKIP_HASH_CHECK,
                 SERVER_PROGRAM,
             ],

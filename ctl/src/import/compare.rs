@@ -1,0 +1,107 @@
+//! Compares source and target, key by key.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use holdfast_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
+use tonic::Code;
+
+use super::{failed, keys::KeyMap, must_begin_again, side::Side};
+use crate::{Failure, go_syntax::quote};
+
+/// The intended size of a page. etcd counts all later keys for each, so small pages are slow.
+const PAGE_BYTES: usize = 8 << 20;
+const FIRST_PAGE_KEYS: i64 = 32;
+const PAGE_KEYS_MAX: i64 = 16_384;
+
+#[derive(Default)]
+pub(super) struct Compared {
+    pub(super) keys: usize,
+    /// The keys of the target that have a lease.
+    pub(super) leases: HashMap<Bytes, i64>,
+}
+
+/// Fails unless both sides have the same keys at `revision`, with equal values, revisions, versions
+/// and leases.
+pub(super) async fn compare(
+    (source, target): (&Side<'_>, &Side<'_>),
+    map: &KeyMap,
+    revision: i64,
+) -> Result<Compared, Failure> {
+    let (mut source_start, source_end) = map.source_range();
+    let (mut target_start, target_end) = KeyMap::default().source_range();
+    let (mut compared, mut limit) = (Compared::default(), FIRST_PAGE_KEYS);
+    loop {
+        let pages = tokio::try_join!(
+            page(source, (&source_start, &source_end), revision, limit),
+            page(target, (&target_start, &target_end), revision, limit),
+        )?;
+        let (Some(expected), Some(found)) = pages else {
+            limit = (limit / 4).max(1);
+            continue;
+        };
+        check_equal(&expected, &found, map, revision)?;
+        let (Some(source_last), Some(target_last)) = (expected.last(), found.last()) else {
+            return Ok(compared);
+        };
+        let after = |last: &KeyValue| Bytes::from([&last.key[..], &[0]].concat());
+        (source_start, target_start) = (after(source_last), after(target_last));
+        compared.keys += found.len();
+        // Copies, which do not keep the page in memory.
+        let leased = found.iter().filter(|kv| kv.lease != 0);
+        let leased = leased.map(|kv| (Bytes::copy_from_slice(&kv.key), kv.lease));
+        compared.leases.extend(leased);
+        let bytes: usize = found.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let fitting = (PAGE_BYTES * found.len() / bytes.max(1)) as i64;
+        limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * limit));
+    }
+}
+
+/// `None` if the page is too large.
+async fn page(
+    side: &Side<'_>,
+    (key, range_end): (&Bytes, &Bytes),
+    revision: i64,
+    limit: i64,
+) -> Result<Option<Vec<KeyValue>>, Failure> {
+    let request = RangeRequest {
+        key: key.clone(),
+        range_end: range_end.clone(),
+        revision,
+        limit,
+        ..RangeRequest::default()
+    };
+    let request = &request;
+    let read = side.try_call(|link| async move { link.kv().range(request.clone()).await });
+    match read.await? {
+        Ok(response) => Ok(Some(response.kvs)),
+        Err(status) if status.code() == Code::ResourceExhausted && limit > 1 => Ok(None),
+        Err(status) if status.code() == Code::OutOfRange => Err(failed(format!(
+            "{}, during the comparison. Run the same command again",
+            side.refused(&status)
+        ))),
+        Err(status) => Err(side.refused(&status)),
+    }
+}
+
+fn check_equal(
+    expected: &[KeyValue],
+    found: &[KeyValue],
+    map: &KeyMap,
+    revision: i64,
+) -> Result<(), Failure> {
+    for at in 0..expected.len().max(found.len()) {
+        let expected = expected.get(at).map(|kv| KeyValue {
+            key: map.target_key(&kv.key).unwrap_or_default(),
+            ..kv.clone()
+        });
+        if expected.as_ref() != found.get(at) {
+            let keys = expected.iter().chain(found.get(at)).map(|kv| &kv.key[..]);
+            let key = quote(keys.min().unwrap_or_default());
+            return Err(must_begin_again(&format!(
+                "source and target differ at revision {revision}, first in key {key}"
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! migrate finish
+
+use std::{collections::HashMap, time::Duration};
+
+use bytes::Bytes;
+use holdfast_backup::LeaseTimes;
+use holdfast_proto::{admin::ImportPhase, etcdserverpb::AuthStatusRequest};
+use tokio::time::Instant;
+
+use super::{
+    compare::compare, copy, failed, follow::Follower, leases, migrate::Migration, rows::RowSender,
+    say, side::Side, state::State, users,
+};
+use crate::{
+    Failure,
+    cli::{Globals, Read},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Sends the last changes of the source.
+struct LastChanges<'a> {
+    source: &'a Side<'a>,
+    follower: Follower<'a>,
+    sender: RowSender<'a>,
+    /// The keys that have a lease.
+    leased: HashMap<Bytes, i64>,
+    /// The revision of the last change of an imported key, and when it arrived.
+    last_change: (i64, Instant),
+}
+
+impl LastChanges<'_> {
+    /// Returns when the target has all that the source had at the call.
+    async fn catch_up(&mut self) -> Result<(), Failure> {
+        let revision = self.source.header().await?.revision;
+        if revision < self.follower.revision {
+            return Err(super::must_begin_again(&format!(
+                "the source has gone back to revision {revision}, behind the target"
+            )));
+        }
+        while self.follower.revision < revision {
+            for row in self.follower.next(POLL_INTERVAL).await? {
+                self.sender.push(&row).await?;
+                self.last_change = (row.revision, Instant::now());
+                match row.lease {
+                    0 => self.leased.remove(&row.key),
+                    lease => self.leased.insert(Bytes::copy_from_slice(&row.key), lease),
+                };
+            }
+            self.sender.complete(self.follower.revision).await?;
+            self.sender.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until no imported key has changed for `--quiet-period`. Returns the leases as of then.
+    async fn wait_for_quiet(
+        &mut self,
+        migration: &Migration<'_>,
+        line: &Read,
+    ) -> Result<Vec<LeaseTimes>, Failure> {
+        let begun = Instant::now();
+        loop {
+            self.catch_up().await?;
+            let (revision, at) = self.last_change;
+            if at.elapsed() >= line.duration("quiet-period") {
+                let used = self.leased.values().copied().collect();
+                let leases = leases::read(self.source, &migration.map, &used).await?;
+                self.catch_up().await?;
+                if self.last_change.0 == revision {
+                    return Ok(leases);
+                }
+            }
+            if self.last_change.1.duration_since(begun) >= line.duration("wait") {
+                return Err(failed(format!(
+                    "the source is still being written, last at revision {}. Stop its clients, or point them to the target, and run this command again",
+                    self.last_change.0
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Compares both sides, takes the last changes, and opens the target for writes.
+pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, line).await?;
+    let status = target.checked_status(line).await?;
+    match status.phase() {
+        ImportPhase::Following => {}
+        ImportPhase::Copying => {
+            return Err(failed(
+                "the history is not copied yet: wait for `migrate start`, or run it again",
+            ));
+        }
+        ImportPhase::None => {
+            return Err(failed(format!(
+                "tenant {:?} is open for writes: no import is in progress",
+                status.tenant
+            )));
+        }
+    }
+    let mut state = State::load(line, &status.tenant)?;
+    let source = state.source(globals);
+    let migration = Migration::connect(target, &source, &state, line).await?;
+    copy::check_target(&status, &migration.source_id)?;
+    let Migration {
+        source,
+        target,
+        map,
+        ..
+    } = &migration;
+
+    let mut changes = LastChanges {
+        source,
+        follower: Follower::after(source, map, status.revision),
+        sender: RowSender::new(target, &status, status.revision),
+        leased: HashMap::new(),
+        last_change: (0, Instant::now()),
+    };
+    changes.catch_up().await?;
+    let revision = changes.follower.revision;
+    let compared = compare((source, target), map, revision).await?;
+    say(format!(
+        "All {} keys are equal at revision {revision}.",
+        compared.keys
+    ))?;
+    changes.leased = compared.leases;
+    if !map.is_partial() && have_users_changed(&migration, &state).await? {
+        say("Saving another snapshot, because users or roles may have changed.")?;
+        state.save()?;
+        let backup = migration.download(&state).await?;
+        users::check_protection(target, backup.contents.users().is_enabled).await?;
+        migration.copy_users(&backup, &mut state).await?;
+    }
+    say("Waiting until nobody writes to the source.")?;
+    let leases = changes.wait_for_quiet(&migration, line).await?;
+    let revision = leases::finish_with(target, &leases).await?;
+    let revision = revision.unwrap_or(changes.follower.revision);
+    say(format!(
+        "Tenant {:?} is open for writes, at revision {revision} with {} leases.",
+        status.tenant,
+        leases.len()
+    ))?;
+    state.remove()?;
+    check_nothing_lost(&migration, revision).await
+}
+
+/// Changes of users and roles have no events. etcd 3.4 does not tell their revision either.
+async fn have_users_changed(migration: &Migration<'_>, state: &State) -> Result<bool, Failure> {
+    let source = &migration.source;
+    let status =
+        source.try_call(|link| async move { link.auth().auth_status(AuthStatusRequest {}).await });
+    if let Ok(status) = status.await? {
+        // Enabling authentication does not count as a change.
+        users::check_protection(&migration.target, status.enabled).await?;
+        return Ok(status.auth_revision != state.auth_revision);
+    }
+    let all = [&users::names(source).await?, &state.imported];
+    Ok(all
+        .iter()
+        .any(|names| !names.users.is_empty() || !names.roles.is_empty()))
+}
+
+/// Reports a write that reached the source after the target's last revision.
+async fn check_nothing_lost(migration: &Migration<'_>, revision: i64) -> Result<(), Failure> {
+    let now = migration.source.header().await?.revision;
+    let mut follower = Follower::after(&migration.source, &migration.map, revision);
+    while follower.revision < now {
+        if let Some(row) = follower.next(POLL_INTERVAL).await?.first() {
+            return Err(failed(format!(
+                "a client or the end of a lease has changed the source at revision {}, which the target lacks. See the changes with `watch --prefix '' --rev {0}` on the source",
+                row.revision
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,193 @@
+//! Reads the changes of the source from a watch.
+//!
+//! The watch is of all keys, even if only some are imported. So it shows every revision, and needs
+//! no progress notifications, which etcd 3.4 may send ahead of events.
+
+use std::time::Duration;
+
+use futures::{FutureExt, StreamExt, stream};
+use holdfast_proto::{
+    admin::ImportRow,
+    etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
+    mvccpb::{Event, event::EventType},
+};
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status, Streaming, metadata::MetadataValue};
+
+use super::{
+    failed,
+    keys::KeyMap,
+    must_begin_again,
+    side::{Retries, Side, count_at, is_temporary},
+};
+use crate::{Failure, connect::Link, failure::status_text, login::is_stale_reason};
+
+/// Responses that have arrived are taken together, up to this many.
+const RESPONSES_AT_ONCE: usize = 1_000;
+
+pub(super) struct Follower<'a> {
+    source: &'a Side<'a>,
+    map: &'a KeyMap,
+    stream: Option<Streaming<WatchResponse>>,
+    retries: Retries,
+    /// The last revision that was returned.
+    pub(super) revision: i64,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn after(source: &'a Side<'a>, map: &'a KeyMap, revision: i64) -> Follower<'a> {
+        Follower {
+            source,
+            map,
+            stream: None,
+            retries: Retries::default(),
+            revision,
+        }
+    }
+
+    /// The imported rows of the next revisions. Waits at most `wait` for them.
+    pub(super) async fn next(&mut self, wait: Duration) -> Result<Vec<ImportRow>, Failure> {
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
+            None => {
+                let from = self.revision + 1;
+                self.source.call(|link| watch(link, &[0], from)).await?
+            }
+        };
+        let mut rows = Vec::new();
+        let mut next = timeout(wait, stream.message()).await.ok();
+        let mut count = 0;
+        while let Some(message) = next {
+            if let Some(reason) = self.take(message, &mut rows)? {
+                self.source.retry(&mut self.retries, &reason).await?;
+                return Ok(rows);
+            }
+            count += 1;
+            next = (count < RESPONSES_AT_ONCE)
+                .then(|| stream.message().now_or_never())
+                .flatten();
+        }
+        self.retries = Retries::default();
+        self.stream = Some(stream);
+        Ok(rows)
+    }
+
+    /// Adds the rows of a response. Returns a reason if the watch must be opened again.
+    fn take(
+        &mut self,
+        message: Result<Option<WatchResponse>, Status>,
+        rows: &mut Vec<ImportRow>,
+    ) -> Result<Option<String>, Failure> {
+        let response = match message {
+            Ok(Some(response)) => response,
+            Ok(None) => return Ok(Some("the watch has ended".to_owned())),
+            Err(status) if is_temporary(&status) => return Ok(Some(status_text(&status))),
+            Err(status) => return Err(self.source.refused(&status)),
+        };
+        if response.compact_revision != 0 {
+            return Err(self.lost_revisions());
+        }
+        if response.canceled {
+            let reason = response.cancel_reason.escape_debug();
+            return Err(failed(format!("source: the watch was canceled: {reason}")));
+        }
+        let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        for events in response
+            .events
+            .chunk_by(|a, b| revision_of(a) == revision_of(b))
+        {
+            // Older etcds skip a revision with only deletions if they are compacted at it.
+            if revision_of(&events[0]) != self.revision + 1 {
+                return Err(self.lost_revisions());
+            }
+            self.revision += 1;
+            rows.extend(
+                (0..)
+                    .zip(events)
+                    .filter_map(|(sub, event)| self.row(sub, event)),
+            );
+        }
+        Ok(None)
+    }
+
+    fn row(&self, sub: u32, event: &Event) -> Option<ImportRow> {
+        let kv = event.kv.as_ref()?;
+        let deletion = ImportRow {
+            revision: kv.mod_revision,
+            sub,
+            key: self.map.target_key(&kv.key)?,
+            is_deletion: true,
+            ..ImportRow::default()
+        };
+        Some(match event.r#type() {
+            EventType::Delete => deletion,
+            EventType::Put => ImportRow {
+                is_deletion: false,
+                value: kv.value.clone(),
+                create_revision: kv.create_revision,
+                version: kv.version,
+                lease: kv.lease,
+                ..deletion
+            },
+        })
+    }
+
+    fn lost_revisions(&self) -> Failure {
+        must_begin_again(&format!(
+            "the source has compacted revision {}, which the target still needs",
+            self.revision + 1
+        ))
+    }
+}
+
+/// The compacted revision of the source, if it is above `known`.
+pub(super) async fn compaction_after(
+    source: &Side<'_>,
+    known: i64,
+) -> Result<Option<i64>, Failure> {
+    // The read is cheap. A watch of a revision that still exists would read all later rows.
+    let known = known.max(1);
+    let read = source.try_call(|link| async move { link.kv().range(count_at(known)).await });
+    match read.await? {
+        Err(status) if status.code() == Code::OutOfRange => {}
+        _ => return Ok(None),
+    }
+    let compacted = source.call(|link| async move {
+        let mut stream = watch(link, &[], known).await?.into_inner();
+        let second = timeout(Duration::from_secs(1), stream.message()).await;
+        let second = second.ok().transpose()?.flatten();
+        Ok(Response::new(
+            second.map(|response| response.compact_revision),
+        ))
+    });
+    Ok(compacted.await?.filter(|compacted| *compacted > known))
+}
+
+/// Opens a watch from the first key to `range_end`, and reads the response to its creation.
+async fn watch(
+    link: Link,
+    range_end: &'static [u8],
+    start_revision: i64,
+) -> Result<Response<Streaming<WatchResponse>>, Status> {
+    let create = WatchCreateRequest {
+        key: vec![0].into(),
+        range_end: range_end.into(),
+        start_revision,
+        ..WatchCreateRequest::default()
+    };
+    let request_union = Some(RequestUnion::CreateRequest(create));
+    let requests = stream::iter([WatchRequest { request_union }]).chain(stream::pending());
+    let mut request = Request::new(requests);
+    // Otherwise a member that is cut off from the others would just be silent.
+    let required = MetadataValue::from_static("true");
+    request.metadata_mut().insert("hasleader", required);
+    let mut stream = link.watch().watch(request).await?.into_inner();
+    match stream.message().await? {
+        Some(created) if !created.canceled => Ok(Response::new(stream)),
+        Some(refused) if is_stale_reason(&refused.cancel_reason) => {
+            Err(Status::unauthenticated("etcdserver: invalid auth token"))
+        }
+        Some(refused) => Err(Status::permission_denied(refused.cancel_reason)),
+        None => Err(Status::unavailable("the watch has ended")),
+    }
+}

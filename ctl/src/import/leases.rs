@@ -1,0 +1,77 @@
+//! Copies leases, and ends an import.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_backup::LeaseTimes;
+use holdfast_proto::{
+    admin::{ImportFinishRequest, ImportLeasesRequest},
+    etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest},
+};
+
+use super::{keys::KeyMap, rows::NOT_IMPORTING, side::Side};
+use crate::Failure;
+
+const REQUESTS_IN_FLIGHT: usize = 64;
+/// A lease takes 24 bytes of a request.
+const LEASES_IN_REQUEST: usize = 512;
+/// Seconds that are added to the remaining time, up to the TTL. Its holder must reconnect first.
+const GRACE_SECONDS: i64 = 10;
+
+/// The source's leases with the ids `used`. If all keys are imported, also those without keys.
+pub(super) async fn read(
+    source: &Side<'_>,
+    map: &KeyMap,
+    used: &BTreeSet<i64>,
+) -> Result<Vec<LeaseTimes>, Failure> {
+    let mut ids = used.clone();
+    if !map.is_partial() {
+        let request = LeaseLeasesRequest {};
+        let all = source.call(|link| async move { link.lease().lease_leases(request).await });
+        ids.extend(all.await?.leases.iter().map(|lease| lease.id));
+    }
+    let read = |id| async move {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let life =
+            source.call(|link| async move { link.lease().lease_time_to_live(request).await });
+        let life = life.await?;
+        Ok::<_, Failure>(match life.granted_ttl {
+            // A key whose lease does not exist never expires in etcd.
+            0 => used.contains(&id).then(|| LeaseTimes::endless(id)),
+            ttl_seconds => Some(LeaseTimes {
+                id,
+                ttl_seconds,
+                remaining_seconds: life.ttl.max(0).saturating_add(GRACE_SECONDS),
+            }),
+        })
+    };
+    let all = stream::iter(ids).map(read).buffered(REQUESTS_IN_FLIGHT);
+    let all: Vec<_> = all.try_collect().await?;
+    Ok(all.into_iter().flatten().collect())
+}
+
+/// Creates the leases, and opens the target for writes. Returns its last imported revision, unless
+/// an earlier attempt had ended the import.
+pub(super) async fn finish_with(
+    target: &Side<'_>,
+    leases: &[LeaseTimes],
+) -> Result<Option<i64>, Failure> {
+    for some in leases.chunks(LEASES_IN_REQUEST) {
+        let request = ImportLeasesRequest {
+            ids: some.iter().map(|lease| lease.id).collect(),
+            ttl_seconds: some.iter().map(|lease| lease.ttl_seconds).collect(),
+            remaining_seconds: some.iter().map(|lease| lease.remaining_seconds).collect(),
+        };
+        let request = &request;
+        target
+            .call(|link| async move { link.import().import_leases(request.clone()).await })
+            .await?;
+    }
+    let request = ImportFinishRequest {};
+    let finish = target.try_call(|link| async move { link.import().import_finish(request).await });
+    match finish.await? {
+        Ok(response) => Ok(Some(response.revision)),
+        Err(status) if status.message() == NOT_IMPORTING => Ok(None),
+        Err(status) => Err(target.refused(&status)),
+    }
+}

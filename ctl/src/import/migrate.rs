@@ -1,0 +1,197 @@
+//! migrate start
+
+use std::{io::Write, sync::Arc, time::Duration};
+
+use holdfast_backup::{Backup, HashCheck};
+use holdfast_proto::{
+    admin::{ImportPhase, ImportStatusResponse},
+    etcdserverpb::SnapshotRequest,
+};
+use tokio::time::Instant;
+
+use super::{
+    copy, failed,
+    follow::{Follower, compaction_after},
+    keys::KeyMap,
+    rows::RowSender,
+    say,
+    side::{Retries, Side, is_temporary},
+    state::State,
+    users::{self, Imported},
+};
+use crate::{
+    Failure,
+    cli::{Globals, Read},
+    failure::status_text,
+    part_file::PartFile,
+};
+
+/// How often `migrate start` looks for the end of the import, and for compactions of the source.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Both sides of a migration.
+pub(super) struct Migration<'a> {
+    pub(super) source: Side<'a>,
+    pub(super) target: Side<'a>,
+    pub(super) map: KeyMap,
+    /// How the target identifies the source.
+    pub(super) source_id: String,
+}
+
+impl<'a> Migration<'a> {
+    pub(super) async fn connect(
+        target: Side<'a>,
+        source: &'a Globals,
+        state: &State,
+        line: &Read,
+    ) -> Result<Migration<'a>, Failure> {
+        let (source, map) = (
+            Side::connect("source", source, line).await?,
+            state.key_map(),
+        );
+        let mut source_id = format!("cluster {:x}", source.header().await?.cluster_id);
+        if map.is_partial() || !map.target_prefix.is_empty() {
+            source_id += &format!(
+                ", prefix '{}' as '{}'",
+                map.source_prefix, map.target_prefix
+            );
+        }
+        Ok(Migration {
+            source,
+            target,
+            map,
+            source_id,
+        })
+    }
+
+    /// Saves a new snapshot of the source, and verifies it.
+    pub(super) async fn download(&self, state: &State) -> Result<Backup, Failure> {
+        state.remove_snapshot()?;
+        let (path, mut retries) = (state.snapshot_path(), Retries::default());
+        loop {
+            let part = PartFile::create(&path)?;
+            let opened = self.source.call(|link| async move {
+                let mut stream = link
+                    .maintenance()
+                    .snapshot(SnapshotRequest {})
+                    .await?
+                    .into_inner();
+                // Only now is the token checked.
+                Ok(tonic::Response::new((stream.message().await?, stream)))
+            });
+            let (first, mut stream) = opened.await?;
+            let mut next = Ok(first);
+            while let Ok(Some(chunk)) = &next {
+                let written = part.file().write_all(&chunk.blob);
+                written.map_err(|error| failed(format!("{}: {error}", path.display())))?;
+                next = stream.message().await;
+            }
+            match next {
+                Ok(_) => break part.finish(&path)?,
+                Err(status) if is_temporary(&status) => {
+                    self.source
+                        .retry(&mut retries, &status_text(&status))
+                        .await?;
+                }
+                Err(status) => return Err(self.source.refused(&status)),
+            }
+        }
+        copy::open(&path, HashCheck::Required).await
+    }
+
+    /// Makes users and roles those of a snapshot. Those of a shared etcd are not the tenant's.
+    pub(super) async fn copy_users(
+        &self,
+        backup: &Backup,
+        state: &mut State,
+    ) -> Result<(), Failure> {
+        if self.map.is_partial() {
+            return say("Note: With --strip-prefix, users and roles are not copied.");
+        }
+        let source = backup.contents.users();
+        for note in &source.notes {
+            say(format!("Note: {note}"))?;
+        }
+        state
+            .imported
+            .extend(&source, &users::names(&self.target).await?)?;
+        // Recorded first, so that they do not count as somebody else's after an interruption.
+        state.auth_revision = 0;
+        state.save()?;
+        users::copy(&self.target, &source, &state.imported).await?;
+        state.auth_revision = source.revision;
+        state.save()
+    }
+
+    async fn copy(&self, status: &ImportStatusResponse, state: &mut State) -> Result<(), Failure> {
+        let path = state.snapshot_path();
+        // The source may have compacted since, so only the same snapshot is sure to fit.
+        let backup = if status.phase() == ImportPhase::Copying && path.exists() {
+            copy::open(&path, HashCheck::Required).await?
+        } else {
+            say(format!(
+                "Saving a snapshot of the source to {}.",
+                path.display()
+            ))?;
+            self.download(state).await?
+        };
+        users::check_protection(&self.target, backup.contents.users().is_enabled).await?;
+        let (backup, begun) = (Arc::new(backup), Instant::now());
+        let (revision, compacted) = backup.contents.revisions();
+        say(format!("Copying the history up to revision {revision}."))?;
+        copy::copy(&self.target, &self.source_id, &backup, &self.map).await?;
+        self.copy_users(&backup, state).await?;
+        copy::follow(&self.target, compacted).await?;
+        say(format!("Copied in {:.1} s.", begun.elapsed().as_secs_f64()))
+    }
+
+    /// Sends the changes of the source, until another process has finished the import.
+    async fn follow(&self) -> Result<(), Failure> {
+        let mut status = self.target.status().await?;
+        let mut follower = Follower::after(&self.source, &self.map, status.revision);
+        let mut sender = RowSender::new(&self.target, &status, status.revision);
+        let mut checked_at = Instant::now();
+        while !sender.has_ended() && status.phase() != ImportPhase::None {
+            for row in follower.next(CHECK_INTERVAL).await? {
+                sender.push(&row).await?;
+            }
+            sender.complete(follower.revision).await?;
+            sender.flush().await?;
+            if checked_at.elapsed() >= CHECK_INTERVAL {
+                status = self.target.status().await?;
+                // Otherwise the target's history would grow until its quota is used up.
+                if let Some(compacted) = compaction_after(&self.source, status.compacted).await? {
+                    copy::follow(&self.target, compacted.min(status.revision)).await?;
+                }
+                checked_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Copies the source, or continues that, and then follows it.
+pub(crate) async fn start(globals: &Globals, line: &Read) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, line).await?;
+    let status = target.checked_status(line).await?;
+    let mut state = State::load(line, &status.tenant)?;
+    let source = state.source(globals);
+    let migration = Migration::connect(target, &source, &state, line).await?;
+    copy::check_target(&status, &migration.source_id)?;
+    if status.phase() == ImportPhase::None {
+        // They are of an earlier target.
+        (state.imported, state.auth_revision) = (Imported::default(), 0);
+    }
+    state.save()?;
+    if status.phase() != ImportPhase::Following {
+        migration.copy(&status, &mut state).await?;
+    }
+    state.remove_snapshot()?;
+    say(format!(
+        "Following the source. Clients of tenant {:?} can read, but not write.\n\
+         Leave this running. See `holdfastctl migrate status`, and end it with `holdfastctl migrate finish`.",
+        status.tenant
+    ))?;
+    migration.follow().await?;
+    say("The migration is finished.")
+}

@@ -1,0 +1,52 @@
+//! snapshot restore --to-tenant
+
+use std::{path::Path, sync::Arc};
+
+use holdfast_backup::HashCheck;
+
+use super::{
+    copy, failed,
+    keys::KeyMap,
+    leases, say,
+    side::Side,
+    users::{self, Imported},
+};
+use crate::{
+    Failure,
+    cli::{Globals, Read},
+};
+
+/// Imports a snapshot into a new tenant of a running cluster.
+pub(crate) async fn restore(globals: &Globals, line: &Read, path: &Path) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, line).await?;
+    let status = target.checked_status(line).await?;
+    let check = match line.flag("skip-hash-check") {
+        true => HashCheck::Skipped,
+        false => HashCheck::Required,
+    };
+    let mut backup = copy::open(path, check).await?;
+    let (hash, before) = (backup.contents.hash, backup.contents.revisions());
+    let source = format!("snapshot {hash:x} at revision {}", before.0);
+    copy::check_target(&status, &source)?;
+    let bump = backup
+        .contents
+        .bump_revision(line.int("bump-revision"), line.flag("mark-compacted"));
+    bump.map_err(|error| failed(error.to_string()))?;
+    let (backup, all) = (Arc::new(backup), Imported::default());
+    let (source_users, mut own) = (backup.contents.users(), all.clone());
+    users::check_protection(&target, source_users.is_enabled).await?;
+
+    copy::copy(&target, &source, &backup, &KeyMap::default()).await?;
+    own.extend(&source_users, &all)?;
+    users::copy(&target, &source_users, &own).await?;
+    let (revision, compacted) = backup.contents.revisions();
+    copy::follow(&target, compacted).await?;
+    leases::finish_with(&target, &backup.contents.leases()).await?;
+    for note in &source_users.notes {
+        say(format!("Note: {note}"))?;
+    }
+    say(format!(
+        "Restored revision {revision} with {} keys into tenant {:?}.",
+        backup.contents.keys, status.tenant
+    ))
+}

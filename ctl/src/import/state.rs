@@ -1,0 +1,206 @@
+//! The directory of a migration, with what `migrate start` leaves for later commands.
+//!
+//! The target does not store these. A hostile one could otherwise name another source, which the
+//! operator's credentials would then copy to it.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+
+use super::{failed, keys::KeyMap, users::Imported};
+use crate::{
+    Exit, Failure,
+    cli::{Globals, Read},
+};
+
+/// The flags that are remembered. Of `from-user`, only the name is.
+const FLAGS: [&str; 7] = [
+    "from",
+    "from-cacert",
+    "from-cert",
+    "from-key",
+    "from-user",
+    "strip-prefix",
+    "dest-prefix",
+];
+const STATE_FILE: &str = "state";
+const SNAPSHOT_FILE: &str = "snapshot.db";
+
+pub(super) struct State {
+    directory: PathBuf,
+    flags: BTreeMap<&'static str, String>,
+    pub(super) imported: Imported,
+    /// The source's auth revision at which they were copied; 0 until that is complete.
+    pub(super) auth_revision: u64,
+}
+
+impl State {
+    /// Reads the state, if there is one. Flags on the command line replace remembered ones.
+    pub(super) fn load(line: &Read, tenant: &str) -> Result<State, Failure> {
+        let directory = match line.text("state-dir") {
+            // The name comes from the server.
+            "" => format!(
+                "holdfast-migrate-{}",
+                tenant.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
+            ),
+            named => named.to_owned(),
+        };
+        let mut state = State {
+            directory: directory.into(),
+            flags: BTreeMap::new(),
+            imported: Imported::default(),
+            auth_revision: 0,
+        };
+        state.read().map_err(|error| state.failed(&error))?;
+        for name in FLAGS.into_iter().filter(|name| line.is_given(name)) {
+            let value = match (name, line.text(name)) {
+                ("from-cacert" | "from-cert" | "from-key", path) => {
+                    let path = std::path::absolute(path)
+                        .map_err(|error| failed(format!("--{name}: {error}")))?;
+                    path.to_string_lossy().into_owned()
+                }
+                (_, value) => value.to_owned(),
+            };
+            state.flags.insert(name, value);
+        }
+        if state.flag("from").is_empty() {
+            let directory = state.directory.display();
+            let text = format!(
+                "name the source with --from, or run this where `migrate start` has created {directory}"
+            );
+            return Err(Failure::new(Exit::BadArguments, text));
+        }
+        Ok(state)
+    }
+
+    fn flag(&self, name: &str) -> &str {
+        self.flags.get(name).map_or("", String::as_str)
+    }
+
+    /// How to connect to the source. The credentials of the target are never sent there.
+    pub(super) fn source(&self, target: &Globals) -> Globals {
+        let [ca, cert, key] = ["from-cacert", "from-cert", "from-key"].map(|name| self.flag(name));
+        target.of_other_cluster(self.flag("from"), [ca, cert, key], self.flag("from-user"))
+    }
+
+    pub(super) fn key_map(&self) -> KeyMap {
+        KeyMap {
+            source_prefix: self.flag("strip-prefix").to_owned(),
+            target_prefix: self.flag("dest-prefix").to_owned(),
+        }
+    }
+
+    pub(super) fn snapshot_path(&self) -> PathBuf {
+        self.directory.join(SNAPSHOT_FILE)
+    }
+
+    pub(super) fn remove_snapshot(&self) -> Result<(), Failure> {
+        self.remove_files(|name| name.starts_with(SNAPSHOT_FILE))
+    }
+
+    /// Removes the files of the migration, and the directory if nothing else is in it.
+    pub(super) fn remove(&self) -> Result<(), Failure> {
+        self.remove_files(|name| name.starts_with(SNAPSHOT_FILE) || name.starts_with(STATE_FILE))?;
+        let _ = fs::remove_dir(&self.directory);
+        Ok(())
+    }
+
+    fn remove_files(&self, is_removed: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        for entry in self.directory.read_dir().into_iter().flatten().flatten() {
+            if entry.file_name().to_str().is_some_and(&is_removed) {
+                fs::remove_file(entry.path()).map_err(|error| self.failed(&error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes lines of a name and a value in base64, because prefixes and names may have any text.
+    pub(super) fn save(&self) -> Result<(), Failure> {
+        let revision = self.auth_revision.to_string();
+        let flags = self.flags.iter().map(|(name, value)| match *name {
+            "from-user" => (*name, value.split(':').next().unwrap_or_default()),
+            _ => (*name, value.as_str()),
+        });
+        let users = self
+            .imported
+            .users
+            .iter()
+            .map(|name| ("user", name.as_str()));
+        let roles = self
+            .imported
+            .roles
+            .iter()
+            .map(|name| ("role", name.as_str()));
+        let all = flags
+            .chain(users)
+            .chain(roles)
+            .chain([("auth-revision", &*revision)]);
+        let lines = all.map(|(name, value)| format!("{name} {}\n", STANDARD.encode(value)));
+        self.write(&lines.collect::<String>())
+            .map_err(|error| self.failed(&error))
+    }
+
+    fn write(&self, text: &str) -> io::Result<()> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)?;
+        check_private(&self.directory)?;
+        let next = self
+            .directory
+            .join(format!("{STATE_FILE}.{}", std::process::id()));
+        let mut file = fs::File::create(&next)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(next, self.directory.join(STATE_FILE))
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        let read = check_private(&self.directory)
+            .and_then(|()| fs::read_to_string(self.directory.join(STATE_FILE)));
+        let text = match read {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            read => read?,
+        };
+        let damaged = || io::Error::other(format!("the file {STATE_FILE} is damaged"));
+        for line in text.lines() {
+            let (name, value) = line.split_once(' ').ok_or_else(damaged)?;
+            let value = STANDARD
+                .decode(value)
+                .ok()
+                .and_then(|value| String::from_utf8(value).ok());
+            let value = value.ok_or_else(damaged)?;
+            match name {
+                "user" => drop(self.imported.users.insert(value)),
+                "role" => drop(self.imported.roles.insert(value)),
+                "auth-revision" => self.auth_revision = value.parse().map_err(|_| damaged())?,
+                _ => {
+                    let flag = FLAGS.into_iter().find(|flag| *flag == name);
+                    self.flags.insert(flag.ok_or_else(damaged)?, value);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn failed(&self, error: &io::Error) -> Failure {
+        failed(format!("{}: {error}", self.directory.display()))
+    }
+}
+
+/// Whoever can write to the directory chooses the source.
+fn check_private(directory: &Path) -> io::Result<()> {
+    let found = fs::metadata(directory)?;
+    match found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o022 == 0 {
+        true => Ok(()),
+        false => Err(io::Error::other(
+            "another user owns the directory or can write to it; name another with --state-dir",
+        )),
+    }
+}
