@@ -2,7 +2,8 @@
 // same names, and checks that neither tenant notices the other.
 //
 // tests/tests/kubernetes.rs starts the servers. The API server of the first tenant compacts every
-// few seconds; that of the second one does not compact before the test has ended.
+// few seconds; that of the second one does not compact before the test has ended. With one tenant,
+// it checks that an informer does not notice a migration of the store.
 package main
 
 import (
@@ -25,21 +26,25 @@ func main() {
 	flag.StringVar(&access.CertFile, "cert", "", "file of an administrator's client certificate")
 	flag.StringVar(&access.KeyFile, "key", "", "file of its key")
 	flag.Parse()
-	if flag.NArg() != 4 {
-		fmt.Fprintln(os.Stderr, "expected for each of two tenants: the directory of its files "+
+	if flag.NArg() != 2 && flag.NArg() != 4 {
+		fmt.Fprintln(os.Stderr, "expected for one or two tenants: the directory of its files "+
 			"(tenant create --out), and the URL of its API server")
 		os.Exit(2)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	busy := newTenant(ctx, flag.Arg(0), flag.Arg(1), access)
-	quiet := newTenant(ctx, flag.Arg(2), flag.Arg(3), access)
-	run(ctx, busy, quiet)
+	first := newTenant(flag.Arg(0), flag.Arg(1), access)
+	if flag.NArg() == 2 {
+		migrate(ctx, first)
+	} else {
+		run(ctx, first, newTenant(flag.Arg(2), flag.Arg(3), access))
+	}
 	fmt.Println("passed")
 }
 
 func run(ctx context.Context, busy, quiet *tenant) {
 	for _, tenant := range []*tenant{busy, quiet} {
+		tenant.store = newStore(ctx, tenant.dir)
 		tenant.defineWidgets(ctx)
 		tenant.createWidgets(ctx)
 	}

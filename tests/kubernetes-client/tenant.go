@@ -34,8 +34,8 @@ type tenant struct {
 	store       *clientv3.Client
 }
 
-// newTenant connects with the files that `holdfastctl tenant create NAME --out dir` has written.
-func newTenant(ctx context.Context, dir, server string, access rest.TLSClientConfig) *tenant {
+// newTenant is for the files that `holdfastctl tenant create NAME --out dir` has written.
+func newTenant(dir, server string, access rest.TLSClientConfig) *tenant {
 	// A negative QPS switches off the client's own rate limit of 5 requests per second.
 	client, err := dynamic.NewForConfig(&rest.Config{Host: server, TLSClientConfig: access, QPS: -1})
 	must(err, "client of %s", server)
@@ -47,7 +47,6 @@ func newTenant(ctx context.Context, dir, server string, access rest.TLSClientCon
 		dir:         dir,
 		definitions: resource("apiextensions.k8s.io", "customresourcedefinitions"),
 		widgets:     resource("example.com", "widgets"),
-		store:       newStore(ctx, dir),
 	}
 }
 

@@ -1,6 +1,7 @@
 //! Kubernetes API servers in two tenants, connected with nothing but the files that `holdfastctl
 //! tenant create --out` has written. `tests/kubernetes-client` uses both of them, and checks that
-//! neither notices the other, even while one compacts and while Holdfast restarts.
+//! neither notices the other, even while one compacts and while Holdfast restarts. A further
+//! API server moves from a real etcd to Holdfast, and its informer notices nothing.
 //!
 //! The test takes minutes, because it compiles a Kubernetes API server: the one for custom
 //! resources, which is a Go module that can be built on its own. It runs with `HOLDFAST_FULL=1`.
@@ -8,13 +9,13 @@
 
 #![expect(
     clippy::unwrap_used,
-    clippy::expect_used,
     reason = "test code: a panic is the report of a failure"
 )]
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
-    Log, free_port, full_size, go_build, holdfast_only,
+    Proxy, Route, Running, Server, ServerOptions, free_port, full_size, go_build, holdfast_only,
+    on_path, outcome, reference_etcd,
     security::{Secured, Site, holdfastctl},
     skip_without,
 };
@@ -22,16 +23,13 @@ use std::{
     env, fs,
     io::Write,
     path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
-    time::Duration,
+    process::Command,
 };
 
 /// The API server that is built here. Its module has the same version as Kubernetes.
 const API_SERVER: &str = "k8s.io/apiextensions-apiserver";
 /// Without optimisation and debug information, Go needs two thirds of the time.
 const BUILD_FLAGS: [&str; 2] = ["-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"];
-/// Timeout of the steps before and after Holdfast restarts. They take about 20 seconds.
-const STEPS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// `API_SERVER` is an extension of a `kube-apiserver`, and needs credentials for one. It does not
 /// use them, because its flags switch off everything that would.
@@ -43,48 +41,6 @@ const UNUSED_CREDENTIALS: &str = r#"{
     "contexts": [{"name": "none", "context": {"cluster": "none", "user": "none"}}],
     "current-context": "none"
 }"#;
-
-/// A child process with its output. It is killed on drop.
-struct Running {
-    process: Child,
-    output: Log,
-    errors: Log,
-}
-
-impl Running {
-    fn start(command: &mut Command) -> Self {
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let (output, errors) = (Log::default(), Log::default());
-        output.follow(process.stdout.take().expect("piped"));
-        errors.follow(process.stderr.take().expect("piped"));
-        Self {
-            process,
-            output,
-            errors,
-        }
-    }
-
-    fn wait_says(&self, text: &str) {
-        let line = self.output.wait_after(0, text, STEPS_TIMEOUT);
-        assert!(line.is_some(), "{text}: not said\n{}", self.errors.tail(5));
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Errors only mean that the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            eprintln!("--- end of a log ---\n{}", self.errors.tail(20));
-        }
-    }
-}
 
 /// The programs, and the certificates of the API servers and their administrator.
 struct Kubernetes {
@@ -163,7 +119,7 @@ impl Kubernetes {
     }
 
     /// Starts the client, which expects a directory and a URL for each tenant.
-    fn client(&self, tenants: [(&Path, &str); 2]) -> Running {
+    fn client(&self, tenants: &[(&Path, &str)]) -> Running {
         let mut command = Command::new(self.folder.path().join("kubernetes-client"));
         command
             .current_dir(self.folder.path())
@@ -177,14 +133,7 @@ impl Kubernetes {
 }
 
 fn succeed(command: &mut Command) -> String {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command.output().unwrap();
-    let errors = String::from_utf8_lossy(&stderr);
-    assert!(status.success(), "{command:?}: {errors}");
-    String::from_utf8_lossy(&stdout).into_owned()
+    outcome(command).unwrap()
 }
 
 /// Creates a tenant as the platform's administrator, and returns the directory of its files.
@@ -240,18 +189,77 @@ fn kubernetes_api_servers_in_two_tenants_do_not_notice_each_other() {
     let (_first, acme_url) = kubernetes.serve(&acme, &["--etcd-compaction-interval=2s"]);
     // With the default, an API server compacts for the first time after 10 minutes.
     let (_second, umbrella_url) = kubernetes.serve(&umbrella, &[]);
-    let mut client = kubernetes.client([(&acme, &acme_url), (&umbrella, &umbrella_url)]);
+    let mut client = kubernetes.client(&[(&acme, &acme_url), (&umbrella, &umbrella_url)]);
 
     client.wait_says("the store may restart");
-    let path = env::var_os("PATH").unwrap_or_default();
-    if env::split_paths(&path).any(|folder| folder.join("etcdctl").is_file()) {
+    if on_path("etcdctl").is_some() {
         check_etcdctl([&acme, &umbrella]);
     } else {
         skip_without("etcdctl on PATH");
     }
     server.server.kill();
     server.server.restart();
-    let input = client.process.stdin.as_mut().expect("piped");
-    input.write_all(b"it has restarted\n").unwrap();
+    resume(&mut client);
     client.wait_says("passed");
+}
+
+fn resume(client: &mut Running) {
+    client
+        .process
+        .stdin
+        .as_mut()
+        .unwrap()
+        .write_all(b"\n")
+        .unwrap();
+}
+
+#[test]
+fn an_api_server_moves_from_etcd_without_a_relist() {
+    holdfast_only!();
+    if !full_size() {
+        eprintln!("skipped: it runs with HOLDFAST_FULL=1");
+        return;
+    }
+    let Some(etcd) = reference_etcd() else {
+        return skip_without("etcd to migrate from (ETCD_BIN, or `etcd` on PATH)");
+    };
+    let Some(kubernetes) = Kubernetes::build() else {
+        return;
+    };
+    let mut source = Server::start_with(ServerOptions::new().binary(etcd));
+    let target = Server::start();
+    // Like a Service or a load balancer, whose address the API server keeps.
+    let store = Proxy::start(Route::To(source.port()));
+    let folder = target.folder();
+    let flags = format!("--etcd-servers=http://127.0.0.1:{}", store.port);
+    fs::write(folder.join("kube-apiserver.flags"), flags).unwrap();
+    let (api_server, url) = kubernetes.serve(folder, &[]);
+    let mut client = kubernetes.client(&[(folder, &url)]);
+    let migrate = |arguments: &[&str]| {
+        let mut command = Command::new(holdfastctl());
+        command
+            .current_dir(folder)
+            .args(["--endpoints", &target.endpoint(), "migrate"])
+            .args(arguments);
+        command
+    };
+
+    client.wait_says("the migration may start");
+    let running = Running::start(&mut migrate(&["start", "--from", &source.endpoint()]));
+    resume(&mut client);
+    running.wait_says("Following the source");
+    client.wait_says("the store may move");
+    resume(&mut client);
+    store.set(Route::To(target.port()));
+    succeed(&mut migrate(&["finish"]));
+    source.kill();
+    client.wait_says("passed");
+    for text in [
+        "will reinitialize",
+        "reinitializing",
+        "too old resource version",
+        "Too large resource version",
+    ] {
+        assert!(!api_server.errors.contains(text), "{text}");
+    }
 }

@@ -33,6 +33,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-tenant",
         ],
     ),
+    (
+        "holdfast-archive",
+        &["holdfast-backup", "holdfast-storage", "holdfast-tenant"],
+    ),
     ("holdfast-audit", &["holdfast-accounts"]),
     ("holdfast-auth", &[]),
     (
@@ -87,7 +91,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("holdfast-consensus", &["holdfast-storage"]),
     (
         "holdfast-ctl",
-        &["holdfast-audit", "holdfast-certs", "holdfast-proto"],
+        &[
+            "holdfast-audit",
+            "holdfast-backup",
+            "holdfast-certs",
+            "holdfast-proto",
+        ],
     ),
     (
         "holdfast-fuzz",
@@ -169,6 +178,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "holdfast-accounts",
             "holdfast-api",
+            "holdfast-archive",
             "holdfast-audit",
             "holdfast-auth",
             "holdfast-authn",
@@ -229,11 +239,13 @@ const OWNERS: &[(&str, &[&str])] = &[
     // The storage engine and the Raft implementation can be replaced in one place.
     ("fjall", &["holdfast-storage"]),
     ("raft", &["holdfast-consensus"]),
+    ("object_store", &["holdfast-archive"]),
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
     (
         "tokio",
         &[
+            "holdfast-archive",
             "holdfast-authn",
             "holdfast-bench",
             "holdfast-bootstrap",
@@ -271,6 +283,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "holdfast-backup",
             "holdfast-bench",
             "holdfast-connections",
+            "holdfast-ctl",
             "holdfast-fuzz",
             "holdfast-peer",
             "holdfast-proto",

@@ -1,0 +1,224 @@
+//! The continuous backup into a directory.
+
+use super::{all_keys, ctl};
+use holdfast_tests::{
+    PATIENCE, Server, ServerOptions, default_tenant_only, eventually, free_port, holdfast_only,
+    http_get, outcome,
+    security::holdfastctl,
+    server_binary,
+    wire::{del, put, revision},
+};
+use serde_json::Value;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// The chains of `backup list`, once the newest has reached `revision`.
+pub(super) async fn wait_for_revision(list: impl Fn() -> Command, revision: i64) -> Vec<Value> {
+    let listed = || async {
+        let said = outcome(list().args(["-w", "json"])).ok()?;
+        let chains = serde_json::from_str::<Value>(&said).unwrap()["chains"]
+            .as_array()?
+            .clone();
+        (chains.last()?["last_revision"].as_i64()? >= revision).then_some(chains)
+    };
+    eventually(3 * PATIENCE, "the backup has the revision", listed).await
+}
+
+pub(super) fn list(folder: &Path, flags: &str) -> impl Fn() -> Command {
+    move || ctl(folder, &format!("backup list {flags}"))
+}
+
+/// Starts a server on what `backup restore` makes with these flags.
+pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, String> {
+    let data = folder.join("restored");
+    let _ = fs::remove_dir_all(&data);
+    outcome(restore.arg("--profile=etcd").arg("--data-dir").arg(&data))?;
+    Ok(Server::start_with(ServerOptions::new().data(data)))
+}
+
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in folder
+        .read_dir()
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
+        match path.is_dir() {
+            true => found.extend(files(&path, extension)),
+            false => found.extend(
+                path.extension()
+                    .is_some_and(|one| one == extension)
+                    .then_some(path),
+            ),
+        }
+    }
+    found.sort();
+    found
+}
+
+fn backed_up(folder: &Path, more: &[&str]) -> (ServerOptions, String) {
+    let url = format!("--backup-url=file://{}/backups", folder.display());
+    let options = ServerOptions::new()
+        .flag(&url)
+        .flag("--backup-interval=200ms");
+    (
+        more.iter()
+            .fold(options, |options, flag| options.flag(*flag)),
+        url,
+    )
+}
+
+#[tokio::test]
+async fn compactions_and_restarts_leave_no_gap() {
+    holdfast_only!();
+    default_tenant_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    let mut server = Server::start_with(options);
+    wait_for_revision(list(folder, &url), 1).await;
+    let mut states = Vec::new();
+    for round in 0..3 {
+        let raw = server.raw().await;
+        // Once this has arrived, the member has found its chain.
+        raw.put(put("round", &round.to_string())).await.unwrap();
+        wait_for_revision(list(folder, &url), raw.revision().await).await;
+        for _ in 0..2 {
+            let written = raw.put(put("short", "")).await.unwrap();
+            states.push((revision(&written.header), all_keys(&raw).await));
+            raw.delete(del("short")).await.unwrap();
+            let last = raw.put(put("k", "")).await.unwrap();
+            raw.compact(revision(&last.header)).await.unwrap();
+        }
+        let chains = wait_for_revision(list(folder, &url), raw.revision().await).await;
+        assert_eq!(chains.len(), 1, "{chains:?}");
+        server.kill();
+        server.restart();
+    }
+    for (revision, keys) in states {
+        let restored = restored(
+            folder,
+            &mut ctl(
+                folder,
+                &format!("backup restore {url} --revision={revision}"),
+            ),
+        )
+        .unwrap();
+        assert_eq!(all_keys(&restored.raw().await).await, keys);
+    }
+
+    let verify = || outcome(&mut ctl(folder, &format!("backup verify {url}")));
+    verify().unwrap();
+    let (full, increment) = (&files(folder, "db")[0], &files(folder, "increment")[1]);
+    let snapshot = |path: &Path| outcome(ctl(folder, "snapshot verify").arg(path));
+    snapshot(full).unwrap();
+    assert!(snapshot(increment).unwrap_err().contains("is an increment"));
+    let mut bytes = fs::read(increment).unwrap();
+    bytes[9_000] ^= 1;
+    fs::write(increment, bytes).unwrap();
+    let damaged = verify().unwrap_err();
+    assert!(
+        damaged.contains(increment.file_name().unwrap().to_str().unwrap()),
+        "{damaged}"
+    );
+    for path in &files(folder, "increment")[..4] {
+        fs::remove_file(path).unwrap();
+    }
+    assert!(verify().unwrap_err().contains("is missing"));
+}
+
+#[tokio::test]
+async fn another_history_or_key_begins_another_chain_and_old_ones_are_deleted() {
+    holdfast_only!();
+    default_tenant_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    let mut server = Server::start_with(options.clone());
+    server.raw().await.put(put("k", "first")).await.unwrap();
+    wait_for_revision(list(folder, &url), 2).await;
+    // The same names and URLs give the same cluster id.
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    server.restart_with(ServerOptions::new());
+    for value in ["second", "a secret"] {
+        server.raw().await.put(put("k", value)).await.unwrap();
+    }
+    server.kill();
+    server.restart_with(options);
+    assert_eq!(wait_for_revision(list(folder, &url), 3).await.len(), 2);
+
+    fs::write(folder.join("key"), "0f".repeat(32)).unwrap();
+    let key = format!("--backup-key-file={}/key", folder.display());
+    let flags = [
+        &key,
+        "--backup-full-interval=1s",
+        "--backup-retention-age=0s",
+        "--backup-retention-count=1",
+    ];
+    server.kill();
+    server.restart_with(backed_up(folder, &flags).0);
+    let is_secret =
+        |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"HFCRYPT1"));
+    let only_encrypted =
+        || async { matches!(&files(folder, "db")[..], [only] if is_secret(only)).then_some(()) };
+    eventually(PATIENCE, "only the encrypted chain is left", only_encrypted).await;
+    let restore = |flags: &str| {
+        restored(
+            folder,
+            &mut ctl(folder, &format!("backup restore {url} {flags}")),
+        )
+    };
+    assert!(restore("").is_err_and(|error| error.contains("give --backup-key-file")));
+    assert_eq!(
+        all_keys(&restore(&key).unwrap().raw().await).await[0].value,
+        "a secret"
+    );
+}
+
+#[tokio::test]
+async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
+    holdfast_only!();
+    default_tenant_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    fs::write(folder.join("backups"), "not a directory").unwrap();
+    let server = Server::start_with(options);
+    server.raw().await.put(put("k", "")).await.unwrap();
+    let metric = async |name: &str| -> f64 {
+        let page = http_get(server.port(), "/metrics").await.body;
+        page.lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+            .unwrap()
+    };
+    let is_late = || async { (metric("holdfast_backup_age_seconds").await > 1.0).then_some(()) };
+    eventually(PATIENCE, "the age grows", is_late).await;
+    assert!(metric("holdfast_backup_failures_total").await > 0.0);
+    fs::remove_file(folder.join("backups")).unwrap();
+    wait_for_revision(list(folder, &url), 2).await;
+    let is_current = || async { (metric("holdfast_backup_age_seconds").await < 1.0).then_some(()) };
+    eventually(PATIENCE, "the age falls", is_current).await;
+
+    for (flag, reason) in [
+        ("--backup-url=s4://b", "must be file://"),
+        ("--backup-interval=1s", "needs --backup-url"),
+    ] {
+        assert!(
+            Server::refusal(ServerOptions::new().flag(flag)).says(reason),
+            "{flag}"
+        );
+    }
+}
+
+#[test]
+fn the_restore_drill_passes() {
+    holdfast_only!();
+    let ports: Vec<String> = (0..6).map(|_| free_port().to_string()).collect();
+    let mut drill = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/drill"));
+    drill
+        .env("HOLDFAST", server_binary())
+        .env("HOLDFASTCTL", holdfastctl());
+    let said = outcome(drill.args(["--seconds", "3", "--ports", &ports.join(",")])).unwrap();
+    assert!(said.contains("The drill has passed"), "{said}");
+}

@@ -1,0 +1,232 @@
+//! The service `Import`, called by a root that does not keep to its rules.
+
+use super::all_keys;
+use holdfast_proto::{
+    admin::{self as pb, ImportRow, import_client::ImportClient},
+    etcdserverpb::LeaseGrantRequest,
+};
+use holdfast_tests::{
+    Carrier, PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only,
+    watch_prefix,
+    wire::{get, put},
+};
+use prost::Message;
+use tonic::Code;
+
+struct Importer(ImportClient<Carrier>);
+
+impl Importer {
+    async fn begin(raw: &Raw) -> Result<Importer, String> {
+        let mut client = ImportClient::new(raw.carrier.clone());
+        let begun = client.import_begin(pb::ImportBeginRequest::default()).await;
+        begun
+            .map(|_| Importer(client))
+            .map_err(|status| status.message().to_owned())
+    }
+
+    async fn rows(&mut self, after: i64, rows: &[ImportRow], through: i64) -> Result<i64, String> {
+        let encoded: Vec<u8> = rows
+            .iter()
+            .flat_map(Message::encode_length_delimited_to_vec)
+            .collect();
+        let request = pb::ImportRowsRequest {
+            after_revision: after,
+            after_sub: u32::MAX,
+            rows: encoded.into(),
+            through,
+        };
+        let sent = self.0.import_rows(request).await;
+        sent.map(|done| done.get_ref().revision)
+            .map_err(|status| status.message().to_owned())
+    }
+
+    async fn follow(&mut self, compacted: i64) {
+        self.0
+            .import_follow(pb::ImportFollowRequest { compacted })
+            .await
+            .unwrap();
+    }
+
+    async fn finish(&mut self) -> Result<(), String> {
+        let finished = self.0.import_finish(pb::ImportFinishRequest {}).await;
+        finished
+            .map(drop)
+            .map_err(|status| status.message().to_owned())
+    }
+}
+
+fn row(key: &str, (revision, sub): (i64, u32), create_revision: i64, version: i64) -> ImportRow {
+    let key = key.to_owned().into();
+    ImportRow {
+        revision,
+        sub,
+        key,
+        create_revision,
+        version,
+        is_deletion: version == 0,
+        ..ImportRow::default()
+    }
+}
+
+#[tokio::test]
+async fn rows_that_no_restart_could_read_are_refused() {
+    holdfast_only!();
+    let mut server = Server::start();
+    let raw = server.raw().await;
+    let mut import = Importer::begin(&raw).await.unwrap();
+    // After a compaction at 9: a key without its earlier versions, and a deletion without any.
+    assert_eq!(
+        import
+            .rows(1, &[row("a", (5, 3), 2, 3), row("gone", (9, 0), 0, 0)], 9)
+            .await,
+        Ok(9)
+    );
+    assert_eq!(
+        raw.range(get("a")).await.unwrap_err().code(),
+        Code::Unavailable
+    );
+    assert!(raw.compact(9).await.is_err());
+    import.follow(9).await;
+    let leased_deletion = ImportRow {
+        lease: 1,
+        ..row("a", (10, 0), 0, 0)
+    };
+    for (after, rows, through) in [
+        (10, vec![], 11),
+        (9, vec![], i64::MAX),
+        (9, vec![row("a", (10, 0), 2, 5)], 10),
+        (9, vec![row("a", (10, 0), 10, 1)], 10),
+        (9, vec![row("b", (10, 0), 2, 2)], 10),
+        (9, vec![row("b", (10, 0), 0, 0)], 10),
+        (9, vec![row("", (10, 0), 10, 1)], 10),
+        (9, vec![row("b", (11, 0), 11, 1)], 10),
+        (
+            9,
+            vec![row("b", (11, 0), 11, 1), row("c", (10, 0), 10, 1)],
+            11,
+        ),
+        (
+            9,
+            vec![row("b", (10, 0), 10, 1), row("c", (10, 0), 10, 1)],
+            10,
+        ),
+        (
+            9,
+            vec![row("b", (10, 0), 10, 1), row("c", (11, 0), 11, 1)],
+            0,
+        ),
+        (9, vec![leased_deletion], 10),
+        (
+            9,
+            (0..5_000)
+                .map(|sub| row("b", (10, sub), 10, i64::from(sub) + 1))
+                .collect(),
+            10,
+        ),
+    ] {
+        assert!(
+            import.rows(after, &rows, through).await.is_err(),
+            "{:?}",
+            rows.first()
+        );
+        assert_eq!(raw.revision().await, 9);
+    }
+    server.kill();
+    server.restart();
+    let raw = server.raw().await;
+    assert_eq!(
+        all_keys(&raw)
+            .await
+            .iter()
+            .map(|kv| kv.version)
+            .collect::<Vec<_>>(),
+        [3]
+    );
+    assert!(
+        raw.put(put("a", "")).await.is_err(),
+        "the import goes on after a restart"
+    );
+    let request = holdfast_proto::etcdserverpb::WatchCreateRequest {
+        start_revision: 9,
+        ..watch_prefix("g")
+    };
+    assert_eq!(RawWatch::on(&raw, request).await.0.events(1).await.len(), 1);
+    Importer::begin(&raw).await.unwrap().finish().await.unwrap();
+    assert!(
+        Importer::begin(&raw)
+            .await
+            .is_err_and(|error| error.contains("must be new"))
+    );
+}
+
+#[tokio::test]
+async fn a_transaction_in_parts_appears_at_once_and_outlasts_a_restart() {
+    holdfast_only!();
+    let mut server = Server::start_with(ServerOptions::new().flag("--max-deleted-keys=3"));
+    let mut import = Importer::begin(&server.raw().await).await.unwrap();
+    import.follow(0).await;
+    let rows: Vec<_> = (0..5)
+        .map(|sub| row(&format!("k{sub}"), (2, sub), 2, 1))
+        .collect();
+    assert_eq!(import.rows(1, &rows[..1], 0).await, Ok(1));
+    assert_eq!(import.rows(1, &rows[..3], 0).await, Ok(1));
+    assert!(
+        import
+            .rows(1, &rows[..4], 0)
+            .await
+            .unwrap_err()
+            .contains("--max-deleted-keys")
+    );
+    assert!(import.finish().await.is_err());
+    // Without the log, the parts must come from the store.
+    server.terminate();
+    server.restart();
+    let raw = server.raw().await;
+    let (mut watch, _) = RawWatch::on(&raw, watch_prefix("k")).await;
+    assert_eq!(all_keys(&raw).await, []);
+    let mut import = Importer::begin(&raw).await.unwrap();
+    assert_eq!(import.rows(1, &rows[3..], 2).await, Ok(2));
+    assert_eq!(watch.next().await.events.len(), 5);
+    assert_eq!(
+        import.rows(1, &rows, 2).await,
+        Ok(2),
+        "a repetition has no effect"
+    );
+    import.finish().await.unwrap();
+}
+
+#[tokio::test]
+async fn leases_begin_to_expire_when_the_import_ends() {
+    holdfast_only!();
+    let server = Server::start();
+    let raw = server.raw().await;
+    let mut import = Importer::begin(&raw).await.unwrap();
+    import
+        .rows(
+            1,
+            &[ImportRow {
+                lease: 7,
+                ..row("k", (2, 0), 2, 1)
+            }],
+            2,
+        )
+        .await
+        .unwrap();
+    import.follow(0).await;
+    assert!(import.finish().await.unwrap_err().contains("lease 7"));
+    assert!(
+        raw.grant(LeaseGrantRequest { id: 7, ttl: 1 })
+            .await
+            .is_err()
+    );
+    let leases = pb::ImportLeasesRequest {
+        ids: vec![7],
+        ttl_seconds: vec![900],
+        remaining_seconds: vec![1],
+    };
+    import.0.import_leases(leases).await.unwrap();
+    assert!(raw.revoke(7).await.is_err());
+    import.finish().await.unwrap();
+    let expired = || async { all_keys(&raw).await.is_empty().then_some(()) };
+    eventually(PATIENCE, "the lease ends after its remaining time", expired).await;
+}

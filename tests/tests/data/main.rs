@@ -1,0 +1,74 @@
+//! Data in and out of a running cluster: migration, restore into a tenant, and continuous backup.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+mod archive;
+mod history;
+mod import;
+mod migrate;
+mod point_in_time;
+mod tenants;
+
+use holdfast_proto::mvccpb::KeyValue;
+use holdfast_tests::{
+    Raw, ServerOptions, outcome, reference_etcd,
+    security::{Secured, Site, holdfastctl},
+    skip_without,
+    wire::everything,
+};
+use std::{path::Path, process::Command};
+
+/// `holdfastctl` with these arguments, which are separated by spaces, in `directory`.
+fn ctl(directory: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(holdfastctl());
+    command
+        .current_dir(directory)
+        .args(arguments.split_whitespace());
+    command
+}
+
+/// The same with the credentials of a tenant's root, in the directory of a site.
+fn ctl_of(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> Command {
+    let files = match tenant {
+        "default" => "root".to_owned(),
+        tenant => format!("{tenant}/client"),
+    };
+    if !site.path("root.crt").exists() {
+        site.client("root").write(&site.path(""), "root").unwrap();
+    }
+    let access = format!(
+        "--endpoints=127.0.0.1:{} --cacert=ca.crt --cert={files}.crt --key={files}.key",
+        server.port
+    );
+    ctl(&site.path(""), &format!("{access} {arguments}"))
+}
+
+/// Runs [`ctl_of`], which must succeed.
+#[track_caller]
+fn run(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> String {
+    outcome(&mut ctl_of(site, server, tenant, arguments)).unwrap()
+}
+
+/// The options that start a real etcd.
+fn etcd() -> Option<ServerOptions> {
+    let found = reference_etcd().map(|path| ServerOptions::new().binary(path));
+    if found.is_none() {
+        skip_without("etcd to migrate from (ETCD_BIN, or `etcd` on PATH)");
+    }
+    found
+}
+
+async fn all_keys(raw: &Raw) -> Vec<KeyValue> {
+    raw.range(everything()).await.unwrap().kvs
+}
+
+/// `HOLDFAST_SEED`, or a random one.
+fn random() -> rand::rngs::StdRng {
+    let seed = std::env::var("HOLDFAST_SEED")
+        .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
+    eprintln!("HOLDFAST_SEED={seed}");
+    rand::SeedableRng::seed_from_u64(seed)
+}

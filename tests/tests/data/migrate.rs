@@ -1,0 +1,373 @@
+//! `holdfastctl migrate` from a real etcd.
+
+use super::{
+    all_keys, ctl, ctl_of, etcd,
+    history::{Load, Watcher},
+    random, run,
+};
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_tests::{
+    Kind, PATIENCE, Raw, Running, Server,
+    cluster::{Cluster, ClusterOptions},
+    default_tenant_only, eventually, holdfast_only, outcome,
+    security::Site,
+    wire::{IntoOp, always, del_range, get, put, put_leased},
+};
+use rand::RngExt;
+use serde_json::Value;
+use std::time::Duration;
+
+const KILLS: usize = 20;
+const PASSWORD: &str = "long-enough-password";
+
+/// Enough keys that deleting them takes several requests to import.
+async fn fill(raw: &Raw, prefix: &str) {
+    for first in (0..10_000).step_by(100) {
+        let puts =
+            (first..first + 100).map(|n| put(&format!("{prefix}{n}"), &"v".repeat(n % 500)).op());
+        raw.txn(always(puts.collect())).await.unwrap();
+    }
+}
+
+async fn add_history(old: &Raw) {
+    for prefix in ["a", "a", "b", "c"] {
+        fill(old, prefix).await;
+    }
+    old.compact(150).await.unwrap();
+    old.delete(del_range("b", "c")).await.unwrap();
+    // The largest put that etcd accepts.
+    old.put(put("long", &"v".repeat((3 << 19) - 64)))
+        .await
+        .unwrap();
+}
+
+async fn check_following(old: &Raw, new: &Raw, compacted: i64) {
+    let is_refused = || async {
+        let status = new.put(put("k", "")).await.unwrap_err();
+        status.message().contains("being imported").then_some(())
+    };
+    eventually(PATIENCE, "the target refuses writes", is_refused).await;
+    let compacted = compacted.min(new.revision().await) - 1;
+    old.compact(compacted).await.unwrap();
+    let is_compacted =
+        || async { (new.hash_kv(0).await.ok()?.compact_revision == compacted).then_some(()) };
+    eventually(PATIENCE, "the target is compacted, too", is_compacted).await;
+}
+
+async fn leases(raw: &Raw) -> Vec<(i64, i64, Vec<bytes::Bytes>)> {
+    let mut all = Vec::new();
+    for id in raw.leases().await.unwrap() {
+        let mut lease = raw
+            .time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true })
+            .await
+            .unwrap();
+        lease.keys.sort();
+        all.push((id, lease.granted_ttl, lease.keys));
+    }
+    all.sort();
+    all
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
+    holdfast_only!();
+    default_tenant_only!();
+    let Some(options) = etcd() else { return };
+    let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
+    let mut source = Server::start_with(options.flag("--election-timeout=500"));
+    let mut target = Cluster::start(3, ClusterOptions::new());
+    let (old, new) = (source.raw().await, [0, 1, 2].map(|index| target.raw(index)));
+    add_history(&old).await;
+    let from = old.revision().await + 1;
+    let [reference, mut watcher] =
+        [(); 2].map(|()| Watcher::start(std::slice::from_ref(&old), from));
+    let load = Load::start(std::slice::from_ref(&old), 1_000);
+    let endpoints = [0, 1, 2]
+        .map(|index| target.member(index).endpoint())
+        .join(",");
+    let migrate = |arguments: &str| {
+        ctl(
+            folder.path(),
+            &format!("--endpoints={endpoints} --dial-timeout=30s migrate {arguments}"),
+        )
+    };
+    let start = format!("start --from={}", source.endpoint());
+    let mut running = Running::start(&mut migrate(&start));
+    for kill in 0..KILLS {
+        tokio::time::sleep(Duration::from_millis(random.random_range(0..600))).await;
+        assert!(
+            running.process.try_wait().unwrap().is_none(),
+            "{}",
+            running.errors.tail(5)
+        );
+        match random.random_range(0..4) {
+            0 => {
+                source.kill();
+                source.restart();
+            }
+            1 => {
+                let member = random.random_range(0..3);
+                target.kill(member);
+                target.restart(member);
+            }
+            _ => {
+                drop(running);
+                running = Running::start(&mut migrate(&start));
+            }
+        }
+        if kill == KILLS / 2 {
+            running.wait_says("Following the source");
+            watcher.switch_to(&new).await;
+            let delete = || async { old.delete(del_range("c", "d")).await.ok() };
+            eventually(PATIENCE, "the source deletes", delete).await;
+        }
+    }
+    running.wait_says("Following the source");
+    target.wait_healthy().await;
+    check_following(&old, &new[0], watcher.revision().min(reference.revision())).await;
+    let status: Value =
+        serde_json::from_str(&outcome(&mut migrate("status -w json")).unwrap()).unwrap();
+    assert_eq!(status["phase"], "following", "{status}");
+    let busy = outcome(&mut migrate("finish --wait=1s --quiet-period=5s")).unwrap_err();
+    assert!(busy.contains("still being written"), "{busy}");
+
+    let writes = load.stop().await;
+    let seconds = writes[writes.len() - 1]
+        .sent
+        .duration_since(writes[0].sent)
+        .unwrap();
+    eprintln!("{} writes in {seconds:.1?}; {status}", writes.len());
+    let finished = outcome(&mut migrate("finish")).unwrap();
+    running.wait_says("The migration is finished");
+    let last = old.revision().await;
+    assert!(
+        finished.contains(&format!("open for writes, at revision {last} ")),
+        "{finished}"
+    );
+    assert!(all_keys(&new[1]).await == all_keys(&old).await);
+    assert_eq!(leases(&new[1]).await, leases(&old).await);
+    assert_eq!(
+        folder.path().read_dir().unwrap().count(),
+        0,
+        "the state is removed"
+    );
+
+    new[2].put(put("first", "")).await.unwrap();
+    let mut seen = watcher.through(last + 1).await;
+    assert_eq!(seen.pop().unwrap().kv.unwrap().key, "first");
+    assert!(
+        seen == reference.through(last).await,
+        "the watcher saw other events than the source had"
+    );
+    target.kill(0);
+    target.restart(0);
+    target.same_hash().await;
+    assert_eq!(leases(&new[0]).await, leases(&old).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_move_with_the_changes_made_during_the_migration() {
+    holdfast_only!();
+    default_tenant_only!();
+    let Some(options) = etcd() else { return };
+    let (source, site) = (Server::start_with(options), Site::new());
+    let raw = source.raw().await;
+    raw.role_add("app").await.unwrap();
+    raw.role_set("app", &[(Kind::Read, "a", ""), (Kind::Read, "b", "")])
+        .await;
+    for (user, role) in [("root", "root"), ("alice", "app"), ("bob", "app")] {
+        raw.user_add(user, PASSWORD).await.unwrap();
+        raw.user_grant_role(user, role).await.unwrap();
+    }
+    raw.put(put("a", "1")).await.unwrap();
+    raw.enable_auth().await.unwrap();
+    let root = raw.login("root", PASSWORD).await.unwrap();
+    let user = format!("--from-user=root:{PASSWORD}");
+    let start = format!(
+        "migrate start --from={} {user} --to-tenant=acme",
+        source.endpoint()
+    );
+
+    let open = Server::start();
+    let unprotected = format!(
+        "--endpoints={} {}",
+        open.endpoint(),
+        start.replace("acme", "default")
+    );
+    let refused = outcome(&mut ctl(open.folder(), &unprotected)).unwrap_err();
+    assert!(refused.contains("but off in the target"), "{refused}");
+
+    let target = site.strict(&[]);
+    run(&site, &target, "default", "tenant create acme --out=acme");
+    let refused = outcome(&mut ctl_of(&site, &target, "default", &start)).unwrap_err();
+    assert!(refused.contains("are of tenant \"default\""), "{refused}");
+    let running = Running::start(&mut ctl_of(&site, &target, "acme", &start));
+    running.wait_says("Following the source");
+    run(&site, &target, "acme", "user add operator --no-password");
+    assert_eq!(
+        run(&site, &target, "acme", "user list"),
+        "alice\nbob\noperator\nroot\n"
+    );
+    let state = std::fs::read_to_string(site.path("holdfast-migrate-acme/state")).unwrap();
+    assert!(
+        state.contains("from-user cm9vdA==\n"),
+        "only the name is kept: {state}"
+    );
+
+    root.user_delete("bob").await.unwrap();
+    let root = raw.login("root", PASSWORD).await.unwrap();
+    root.role_set("app", &[(Kind::Read, "a", "")]).await;
+    run(&site, &target, "acme", &format!("migrate finish {user}"));
+    assert_eq!(
+        run(&site, &target, "acme", "user list"),
+        "alice\noperator\nroot\n"
+    );
+    run(
+        &site,
+        &target,
+        "default",
+        "cert create-client --tenant=acme --user=alice --ca-dir=acme --out=alice",
+    );
+    for kind in ["crt", "key"] {
+        let [from, to] =
+            ["client-alice", "client"].map(|name| site.path(&format!("alice/{name}.{kind}")));
+        std::fs::rename(from, to).unwrap();
+    }
+    let read = |key| {
+        outcome(&mut ctl_of(
+            &site,
+            &target,
+            "alice",
+            &format!("--user=alice:{PASSWORD} get {key}"),
+        ))
+    };
+    assert_eq!(read("a").unwrap(), "a\n1\n");
+    assert!(read("b").unwrap_err().contains("permission denied"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others() {
+    holdfast_only!();
+    default_tenant_only!();
+    let Some(options) = etcd() else { return };
+    let (source, mut target) = (Server::start_with(options), Server::start());
+    let (old, new) = (source.raw().await, target.raw().await);
+    for (id, key) in [(11, "/acme/leased"), (12, "/acme2/leased")] {
+        old.grant(pb::LeaseGrantRequest { id, ttl: 900 })
+            .await
+            .unwrap();
+        old.put(put_leased(key, "", id)).await.unwrap();
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let endpoint = target.endpoint();
+    let migrate = |arguments: &str| {
+        ctl(
+            folder.path(),
+            &format!("--endpoints={endpoint} migrate {arguments}"),
+        )
+    };
+    let start = format!(
+        "start --from={} --strip-prefix=/acme/ --dest-prefix=/registry/",
+        source.endpoint()
+    );
+    let running = Running::start(&mut migrate(&start));
+    running.wait_says("Following the source");
+    let other = outcome(&mut migrate("finish --strip-prefix=/acme2/")).unwrap_err();
+    assert!(other.contains("is importing"), "{other}");
+    // The others go on writing.
+    let _load = Load::start(std::slice::from_ref(&old), 100);
+    let written = old
+        .txn(always(vec![
+            put("/acme2/a", "").op(),
+            put("/acme/a", "1").op(),
+        ]))
+        .await
+        .unwrap();
+    outcome(&mut migrate("finish")).unwrap();
+
+    let (revision, moved) = (new.revision().await, all_keys(&new).await);
+    let keys: Vec<_> = moved
+        .iter()
+        .map(|kv| (&kv.key[..], kv.mod_revision, kv.lease))
+        .collect();
+    let at = written.header.unwrap().revision;
+    assert_eq!(
+        keys,
+        [(&b"/registry/a"[..], at, 0), (b"/registry/leased", 2, 11)]
+    );
+    assert_eq!(new.leases().await.unwrap(), [11]);
+    assert!(revision > at, "no row has the last revision");
+    target.kill();
+    target.restart();
+    let new = target.raw().await;
+    assert_eq!(new.revision().await, revision);
+    outcome(&mut ctl(
+        folder.path(),
+        &format!("--endpoints={endpoint} snapshot save moved.db"),
+    ))
+    .unwrap();
+    let verified = outcome(&mut ctl(folder.path(), "snapshot verify moved.db")).unwrap();
+    assert!(
+        verified.contains(&format!("revision: {revision}\n")),
+        "{verified}"
+    );
+    new.revoke(11).await.unwrap();
+    assert_eq!(new.range(get("/registry/leased")).await.unwrap().count, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_of_revisions_that_the_target_lacks_ends_the_migration() {
+    holdfast_only!();
+    default_tenant_only!();
+    let Some(options) = etcd() else { return };
+    let (source, target) = (Server::start_with(options), Server::start());
+    let migrate = |arguments: &str| {
+        ctl(
+            target.folder(),
+            &format!("--endpoints={} migrate {arguments}", target.endpoint()),
+        )
+    };
+    let start = format!("start --from={}", source.endpoint());
+    Running::start(&mut migrate(&start)).wait_says("Following the source");
+    let old = source.raw().await;
+    for _ in 0..3 {
+        old.put(put("k", "")).await.unwrap();
+    }
+    old.compact(4).await.unwrap();
+    for arguments in [&start, "finish"] {
+        let refused = outcome(&mut migrate(arguments)).unwrap_err();
+        assert!(
+            refused.contains("has compacted revision 2") && refused.contains("begin again"),
+            "{refused}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn make_mirror_of_etcdctl_is_a_way_back() {
+    holdfast_only!();
+    default_tenant_only!();
+    let Some(options) = etcd() else { return };
+    let (source, target) = (Server::start(), Server::start_with(options));
+    let (old, new) = (source.raw().await, target.raw().await);
+    old.put(put("/a", "1")).await.unwrap();
+    let mut mirror = std::process::Command::new("etcdctl");
+    let _running = Running::start(mirror.args([
+        "--endpoints",
+        &source.endpoint(),
+        "make-mirror",
+        &target.endpoint(),
+    ]));
+    for expected in ["/a", "/b"] {
+        let arrived = || async {
+            (all_keys(&new).await.iter().map(|kv| &kv.key).eq([expected])).then_some(())
+        };
+        eventually(PATIENCE, "the mirror has the keys", arrived).await;
+        old.txn(always(vec![
+            del_range("/a", "/b").op(),
+            put("/b", "2").op(),
+        ]))
+        .await
+        .unwrap();
+    }
+}

@@ -1,0 +1,201 @@
+//! A tenant moves to another cluster, by a snapshot and while it runs.
+
+use super::{
+    archive::{list, wait_for_revision},
+    ctl_of, run,
+};
+use holdfast_tests::{
+    Running, default_tenant_only, holdfast_only, outcome,
+    security::{Secured, Site},
+};
+
+/// What a tenant's root can find out, without the ids of cluster and member.
+fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String {
+    let all = [
+        "get \u{1} --from-key -w fields",
+        "endpoint hashkv -w fields",
+        "lease list",
+        "user list",
+        "role list",
+    ];
+    let said = all
+        .map(|arguments| run(site, server, tenant, arguments))
+        .concat();
+    let is_of_server = |line: &&str| {
+        ["ClusterID", "MemberID", "RaftTerm", "Endpoint"]
+            .iter()
+            .any(|word| line.contains(word))
+    };
+    said.lines()
+        .filter(|line| !is_of_server(line))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+fn fill(site: &Site, server: &Secured<'_>, tenant: &str) {
+    let run = |arguments: &str| run(site, server, tenant, arguments);
+    let lease = run("lease grant 900");
+    run(&format!(
+        "put leased {tenant} --lease={}",
+        lease.split(' ').nth(1).unwrap()
+    ));
+    for arguments in [
+        "put a 1",
+        "put a 2",
+        "put b 1",
+        "del b",
+        "compaction 5",
+        "role add app",
+        "role grant-permission app read a",
+        "user add alice:long-enough-password",
+        "user grant-role alice app",
+        "user limit alice weight=7",
+    ] {
+        run(arguments);
+    }
+}
+
+#[test]
+fn a_tenant_arrives_under_another_name_and_touches_no_other() {
+    holdfast_only!();
+    default_tenant_only!();
+    let (first, second) = (Site::new(), Site::new());
+    let (old, mut new) = (first.strict(&[]), second.strict(&[]));
+    run(&first, &old, "default", "tenant create acme --out=acme");
+    fill(&first, &old, "acme");
+    run(&first, &old, "acme", "snapshot save acme.db");
+    for tenant in ["neighbour", "restored", "migrated"] {
+        run(
+            &second,
+            &new,
+            "default",
+            &format!("tenant create {tenant} --out={tenant}"),
+        );
+    }
+    run(
+        &second,
+        &new,
+        "default",
+        "tenant create small --limit=bytes=100 --out=small",
+    );
+    run(&second, &new, "neighbour", "put a other");
+    let untouched = ["default", "neighbour"].map(|tenant| observe(&second, &new, tenant));
+
+    let restore = |tenant| {
+        format!(
+            "snapshot restore {} --to-tenant={tenant}",
+            first.path("acme.db").display()
+        )
+    };
+    for (caller, tenant, reason) in [
+        ("default", "restored", "are of tenant \"default\""),
+        ("neighbour", "neighbour", "only be kept in a new tenant"),
+        ("small", "small", "database space exceeded"),
+    ] {
+        let refused = outcome(&mut ctl_of(&second, &new, caller, &restore(tenant))).unwrap_err();
+        assert!(refused.contains(reason), "{refused}");
+    }
+    run(&second, &new, "restored", &restore("restored"));
+    let files = [
+        ("cacert", "ca.crt"),
+        ("cert", "acme/client.crt"),
+        ("key", "acme/client.key"),
+    ];
+    let files = files.map(|(flag, name)| format!("--from-{flag}={}", first.path(name).display()));
+    let start = format!(
+        "migrate start --from=127.0.0.1:{} {}",
+        old.port,
+        files.join(" ")
+    );
+    let running = Running::start(&mut ctl_of(&second, &new, "migrated", &start));
+    running.wait_says("Following the source");
+    run(
+        &second,
+        &new,
+        "migrated",
+        "migrate finish --quiet-period=0s",
+    );
+    running.wait_says("The migration is finished");
+
+    new.server.kill();
+    new.server.restart();
+    for tenant in ["restored", "migrated"] {
+        assert_eq!(
+            observe(&second, &new, tenant),
+            observe(&first, &old, "acme")
+        );
+        for arguments in ["user limit alice", "user get alice --detail"] {
+            assert_eq!(
+                run(&second, &new, tenant, arguments),
+                run(&first, &old, "acme", arguments)
+            );
+        }
+        run(&second, &new, tenant, "put a 3");
+    }
+    assert_eq!(
+        ["default", "neighbour"].map(|tenant| observe(&second, &new, tenant)),
+        untouched
+    );
+}
+
+#[tokio::test]
+async fn all_tenants_come_back_from_the_continuous_backup() {
+    holdfast_only!();
+    default_tenant_only!();
+    let site = Site::new();
+    let url = format!("--backup-url=file://{}", site.path("backups").display());
+    let mut server = site.strict(&[&url, "--backup-interval=100ms"]);
+    for tenant in ["acme", "umbrella"] {
+        run(
+            &site,
+            &server,
+            "default",
+            &format!("tenant create {tenant} --limit=keys=99 --out={tenant}"),
+        );
+        fill(&site, &server, tenant);
+        run(&site, &server, tenant, "put last write");
+        wait_for_revision(list(&site.path(""), &format!("{url} --tenant={tenant}")), 7).await;
+    }
+    let tenants = ["default", "acme", "umbrella"];
+    let before = tenants.map(|tenant| observe(&site, &server, tenant));
+    server.server.kill();
+    let data = server.server.data_dir();
+    std::fs::remove_dir_all(&data).unwrap();
+
+    let restore = |arguments: &str| {
+        outcome(&mut super::ctl(
+            &site.path(""),
+            &format!("backup restore {url} {arguments}"),
+        ))
+    };
+    assert!(
+        restore("--revision=3 --output=acme.db")
+            .unwrap_err()
+            .contains("need --tenant")
+    );
+    restore("--tenant=acme --revision=6 --output=acme.db").unwrap();
+    let said = restore(&format!("--data-dir={}", data.display())).unwrap();
+    assert!(said.contains("Restored 3 tenants"), "{said}");
+    server.server.restart();
+    assert_eq!(
+        tenants.map(|tenant| observe(&site, &server, tenant)),
+        before
+    );
+    assert!(run(&site, &server, "default", "tenant get acme -w json").contains("99"));
+    run(
+        &site,
+        &server,
+        "default",
+        "tenant create earlier --out=earlier",
+    );
+    run(
+        &site,
+        &server,
+        "earlier",
+        "snapshot restore acme.db --to-tenant=earlier",
+    );
+    assert_eq!(
+        run(&site, &server, "earlier", "get a z"),
+        "a\n2\nleased\nacme\n"
+    );
+}
