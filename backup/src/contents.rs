@@ -12,8 +12,9 @@ use holdfast_storage::{Row, TenantId, crc32c};
 use holdfast_tenant::TenantRecords;
 use std::collections::BTreeSet;
 
-/// The highest revision and version in a backup.
-pub const REVISION_MAX: i64 = mvcc::IMPORTED_REVISION_MAX;
+/// The highest revision and version in a backup. The other half of what the store permits stays for
+/// later writes.
+pub const REVISION_MAX: i64 = mvcc::REVISION_MAX / 2;
 
 /// Who wrote a backup, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,11 +67,13 @@ pub enum BumpError {
 }
 
 impl BumpError {
-    /// Checks the flags, for a revision that may be raised by `most`.
+    /// Checks the flags, for a backup at `revision`.
     ///
     /// # Errors
     /// Without the compaction, a watch from a lost revision would silently miss its changes.
-    pub fn check(amount: i64, marks_compacted: bool, most: i64) -> Result<(), BumpError> {
+    pub fn check(amount: i64, marks_compacted: bool, revision: i64) -> Result<(), BumpError> {
+        // Backups of the restored cluster must be readable, too.
+        let most = (mvcc::IMPORTED_REVISION_MAX - revision).max(0);
         match (amount, marks_compacted) {
             (0, false) => Ok(()),
             (0, true) => Err(BumpError::NoAmount),
@@ -86,11 +89,7 @@ impl Contents {
     /// # Errors
     /// [`BumpError`].
     pub fn bump_revision(&mut self, amount: i64, marks_compacted: bool) -> Result<(), BumpError> {
-        BumpError::check(
-            amount,
-            marks_compacted,
-            REVISION_MAX - self.records.revision,
-        )?;
+        BumpError::check(amount, marks_compacted, self.records.revision)?;
         if amount > 0 {
             self.records.revision += amount;
             self.records.compacted = Some(self.records.revision);

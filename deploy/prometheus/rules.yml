@@ -278,6 +278,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refused {{ $value | humanize }} requests because no audit sink stored their record"
           description: "A strict audit rule covers these requests. Repair the sink, or change the rules and send SIGHUP."
+      # The rules about backups never fire without --backup-url.
+      - alert: HoldfastBackupOld
+        expr: holdfast_backup_age_seconds{job="holdfast"} > 900
+        labels: {severity: critical}
+        annotations:
+          summary: "The backups of {{ $labels.instance }} lack the changes of the last {{ $value | humanizeDuration }}"
+          description: "The loss of all members would lose these changes. The leader's log says why uploads fail. Raise the threshold if --backup-interval is longer than some minutes."
+      - alert: HoldfastBackupFails
+        expr: increase(holdfast_backup_failures_total{job="holdfast"}[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails to upload backups, or to delete old ones"
+          description: "Check the store behind --backup-url, its credentials and its free space, and the free space of the data directory."
       - alert: HoldfastDescriptorsNearlyUsed
         expr: process_open_fds{job="holdfast"} / process_max_fds{job="holdfast"} > 0.8
         for: 10m

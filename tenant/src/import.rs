@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
 /// Maximum rows or leases of one step: some milliseconds of work.
 pub const IMPORT_ITEMS_MAX: usize = 4_096;
-/// Maximum logical size of the rows of an incomplete transaction, which stay in memory.
+/// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
 pub(crate) const HELD_BYTES_MAX: u64 = 64 << 20;
 
 /// One step of an import. Each but the last can be repeated without a further effect.
@@ -60,10 +60,8 @@ pub enum ImportError {
     /// A client reads while the history is copied.
     #[error("etcdserver: the keys are being imported, and cannot be read yet")]
     Copying,
-    /// A client writes during the import.
-    #[error(
-        "etcdserver: the keys are being imported, and cannot be changed until that is finished"
-    )]
+    /// A client writes during the import, uses a lease, or saves a snapshot.
+    #[error("etcdserver: the keys are being imported, and can only be read until that is finished")]
     Importing,
     /// The tenant has data of its own.
     #[error("etcdserver: import: the tenant must be new, but it has leases or was written")]
@@ -104,27 +102,32 @@ pub struct ImportProgress {
 /// The replicated state of an import.
 pub(crate) struct Import {
     pub(crate) progress: ImportProgress,
-    /// The first rows of a transaction that does not fit into one command.
-    pub(crate) held: Vec<Row>,
-    pub(crate) held_bytes: u64,
-    /// The number of state records that have them.
-    pub(crate) held_records: u32,
+    pub(crate) held: HeldRows,
 }
 
-impl Import {
-    pub(crate) fn new(progress: ImportProgress) -> Import {
-        Import {
-            progress,
-            held: Vec::new(),
-            held_bytes: 0,
-            held_records: 0,
-        }
-    }
+/// The first rows of a transaction that does not fit into one command. They wait in the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HeldRows {
+    /// Their logical size.
+    pub bytes: u64,
+    pub(crate) rows: u64,
+    /// Those that are no deletions.
+    pub(crate) puts: u64,
+    /// The number of state records that have them.
+    pub(crate) records: u32,
+    pub(crate) last: Option<Revision>,
+}
 
-    pub(crate) fn hold(&mut self, rows: Vec<Row>) {
-        self.held_bytes += rows.iter().map(row_bytes).sum::<u64>();
-        self.held.extend(rows);
-        self.held_records += 1;
+impl HeldRows {
+    /// The same with a further record.
+    pub(crate) fn with(self, rows: &[Row]) -> HeldRows {
+        HeldRows {
+            bytes: self.bytes + rows.iter().map(row_bytes).sum::<u64>(),
+            rows: self.rows + rows.len() as u64,
+            puts: self.puts + rows.iter().filter(|row| !row.tombstone).count() as u64,
+            records: self.records + 1,
+            last: rows.last().map(|row| row.revision).or(self.last),
+        }
     }
 }
 
@@ -158,10 +161,12 @@ impl Tenant {
         import.as_ref().map(|import| import.progress.clone())
     }
 
-    /// The number and the logical size of the rows that wait for the rest of their transaction.
-    pub fn held_rows(&self) -> (u64, u64) {
+    /// The rows that wait for the rest of their transaction.
+    pub fn held_rows(&self) -> HeldRows {
         let import = self.import.lock();
-        let held = |import: &Import| (import.held.len() as u64, import.held_bytes);
-        import.as_ref().map_or((0, 0), held)
+        import
+            .as_ref()
+            .map(|import| import.held)
+            .unwrap_or_default()
     }
 }

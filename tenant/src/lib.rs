@@ -38,7 +38,7 @@ pub use command::{
 pub use give_way::give_way;
 pub use hash::KvHash;
 pub use import::{
-    IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError, ImportProgress, ImportStep,
+    HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError, ImportProgress, ImportStep,
 };
 pub use index::IndexPin;
 pub use lease_reservation::LeaseReservation;

@@ -25,14 +25,14 @@ impl Tenant {
         match command {
             Command::Put(put) => {
                 self.check_value(&put.value)?;
-                self.reserve_keys(|new| {
+                self.reserve_keys(0, |new| {
                     new.insert(&put.key);
                 })
             }
             Command::Txn(txn) => {
                 self.check_operations(txn)?;
                 visit_puts(txn, &mut |put| self.check_value(&put.value))?;
-                self.reserve_keys(|new| {
+                self.reserve_keys(0, |new| {
                     // The visitor returns no error.
                     let _ = visit_puts(txn, &mut |put| {
                         new.insert(&put.key);
@@ -43,20 +43,14 @@ impl Tenant {
             Command::Import(ImportStep::Rows { rows, through, .. }) => {
                 rows.iter()
                     .try_for_each(|row| self.check_value(&row.value))?;
-                let held = match &*self.import.lock() {
-                    Some(import) if *through != 0 && self.limit(TenantLimit::Keys).is_some() => {
-                        import.held.clone()
-                    }
-                    _ => Vec::new(),
+                // Held puts count as new keys, and deletions make no room: they may be skipped.
+                let held = if *through == 0 {
+                    0
+                } else {
+                    self.held_rows().puts
                 };
-                self.reserve_keys(|new| {
-                    for row in held.iter().chain(rows) {
-                        match row.tombstone {
-                            true => new.remove(&row.key),
-                            false => new.insert(&row.key),
-                        };
-                    }
-                })
+                let puts = rows.iter().filter(|row| !row.tombstone);
+                self.reserve_keys(held, |new| new.extend(puts.map(|row| &row.key)))
             }
             _ => Ok(None),
         }
@@ -80,9 +74,10 @@ impl Tenant {
         }
     }
 
-    /// Reserves the keys of a command that do not exist yet. `collect` adds its keys.
+    /// Reserves the keys of a command that do not exist yet, and `more`. `collect` adds its keys.
     fn reserve_keys<'a>(
         self: &Arc<Self>,
+        more: u64,
         collect: impl FnOnce(&mut HashSet<&'a Bytes>),
     ) -> Result<Option<KeyReservation>, Refusal> {
         let Some(limit) = self.limit(TenantLimit::Keys) else {
@@ -92,7 +87,7 @@ impl Tenant {
         collect(&mut written);
         let mvcc = self.index()?;
         let new = written.iter().filter(|key| mvcc.view().get(key).is_none());
-        let new = new.count() as u64;
+        let new = new.count() as u64 + more;
         let free = limit.saturating_sub(mvcc.keys() as u64);
         if new == 0 {
             return Ok(None);

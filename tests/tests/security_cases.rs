@@ -105,6 +105,8 @@ const CASES: &[&str] = &[
     "Tenants: credentials that outlive theirs",
     "Tenants: limits that are used up",
     "Backups: damaged or hostile files",
+    "Imports: a root that sends impossible rows",
+    "Backups: whoever can write to the archive",
     "A user who fills the space",
     "A user who takes all watches, connections or request units",
     "A user with very many watches of one key, or huge events",

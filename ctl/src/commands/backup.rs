@@ -27,8 +27,9 @@ const SERVER_FLAGS: [&str; 7] = [
 ];
 
 /// The same for `backup`.
-const ARCHIVE_FLAGS: [&str; 7] = [
+const ARCHIVE_FLAGS: [&str; 8] = [
     "backup-url",
+    "exclude",
     "backup-key-file",
     "cluster-id",
     "tenant",

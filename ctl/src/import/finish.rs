@@ -100,10 +100,11 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
             )));
         }
     }
-    let mut state = State::load(line, &status.tenant)?;
+    let mut state = State::load(line, &status)?;
     let source = state.source(globals);
     let migration = Migration::connect(target, &source, &state, line).await?;
     copy::check_target(&status, &migration.source_id)?;
+    migration.adopt(&status, &mut state).await?;
     let Migration {
         source,
         target,
@@ -126,15 +127,15 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
         compared.keys
     ))?;
     changes.leased = compared.leases;
+    say("Waiting until nobody writes to the source.")?;
+    let mut leases = changes.wait_for_quiet(&migration, line).await?;
     if !map.is_partial() && have_users_changed(&migration, &state).await? {
         say("Saving another snapshot, because users or roles may have changed.")?;
-        state.save()?;
         let backup = migration.download(&state).await?;
         users::check_protection(target, backup.contents.users().is_enabled).await?;
         migration.copy_users(&backup, &mut state).await?;
+        leases = changes.wait_for_quiet(&migration, line).await?;
     }
-    say("Waiting until nobody writes to the source.")?;
-    let leases = changes.wait_for_quiet(&migration, line).await?;
     let revision = leases::finish_with(target, &leases).await?;
     let revision = revision.unwrap_or(changes.follower.revision);
     say(format!(

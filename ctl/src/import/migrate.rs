@@ -17,7 +17,7 @@ use super::{
     say,
     side::{Retries, Side, is_temporary},
     state::State,
-    users::{self, Imported},
+    users,
 };
 use crate::{
     Failure,
@@ -62,6 +62,28 @@ impl<'a> Migration<'a> {
             map,
             source_id,
         })
+    }
+
+    /// Saves the state. If it is new, nothing says which users of the target an earlier run copied.
+    pub(super) async fn adopt(
+        &self,
+        status: &ImportStatusResponse,
+        state: &mut State,
+    ) -> Result<(), Failure> {
+        if state.source_id.is_empty() {
+            if status.phase() != ImportPhase::None
+                && !self.map.is_partial()
+                && users::names(&self.target).await?.has_others_than_root()
+            {
+                return Err(failed(
+                    "the directory of `migrate start` is needed to update users and roles: name it with --state-dir. \
+                     If it is lost, delete all users and roles but root from the target; they are copied again",
+                ));
+            }
+            state.remove_snapshot()?;
+            state.source_id.clone_from(&self.source_id);
+        }
+        state.save()
     }
 
     /// Saves a new snapshot of the source, and verifies it.
@@ -174,15 +196,11 @@ impl<'a> Migration<'a> {
 pub(crate) async fn start(globals: &Globals, line: &Read) -> Result<(), Failure> {
     let target = Side::connect("target", globals, line).await?;
     let status = target.checked_status(line).await?;
-    let mut state = State::load(line, &status.tenant)?;
+    let mut state = State::load(line, &status)?;
     let source = state.source(globals);
     let migration = Migration::connect(target, &source, &state, line).await?;
     copy::check_target(&status, &migration.source_id)?;
-    if status.phase() == ImportPhase::None {
-        // They are of an earlier target.
-        (state.imported, state.auth_revision) = (Imported::default(), 0);
-    }
-    state.save()?;
+    migration.adopt(&status, &mut state).await?;
     if status.phase() != ImportPhase::Following {
         migration.copy(&status, &mut state).await?;
     }

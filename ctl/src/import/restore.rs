@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use holdfast_backup::HashCheck;
+use holdfast_proto::admin::ImportPhase;
 
 use super::{
     copy, failed,
@@ -32,12 +33,17 @@ pub(crate) async fn restore(globals: &Globals, line: &Read, path: &Path) -> Resu
         .contents
         .bump_revision(line.int("bump-revision"), line.flag("mark-compacted"));
     bump.map_err(|error| failed(error.to_string()))?;
-    let (backup, all) = (Arc::new(backup), Imported::default());
-    let (source_users, mut own) = (backup.contents.users(), all.clone());
+    let (source_users, mut own) = (backup.contents.users(), Imported::default());
+    let foreign = match status.phase() {
+        ImportPhase::None => users::names(&target).await?,
+        // The interrupted run may have left the others incomplete.
+        _ => users::administrators(&target).await?,
+    };
+    let backup = Arc::new(backup);
     users::check_protection(&target, source_users.is_enabled).await?;
 
     copy::copy(&target, &source, &backup, &KeyMap::default()).await?;
-    own.extend(&source_users, &all)?;
+    own.extend(&source_users, &foreign)?;
     users::copy(&target, &source_users, &own).await?;
     let (revision, compacted) = backup.contents.revisions();
     copy::follow(&target, compacted).await?;

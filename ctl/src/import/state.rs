@@ -12,6 +12,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use holdfast_proto::admin::{ImportPhase, ImportStatusResponse};
 
 use super::{failed, keys::KeyMap, users::Imported};
 use crate::{
@@ -38,11 +39,15 @@ pub(super) struct State {
     pub(super) imported: Imported,
     /// The source's auth revision at which they were copied; 0 until that is complete.
     pub(super) auth_revision: u64,
+    /// How the target identifies the source. Empty if there was no state.
+    pub(super) source_id: String,
 }
 
 impl State {
-    /// Reads the state, if there is one. Flags on the command line replace remembered ones.
-    pub(super) fn load(line: &Read, tenant: &str) -> Result<State, Failure> {
+    /// Reads the state of the target's import, if there is one.
+    /// Flags on the command line replace remembered ones.
+    pub(super) fn load(line: &Read, target: &ImportStatusResponse) -> Result<State, Failure> {
+        let tenant = &target.tenant;
         let directory = match line.text("state-dir") {
             // The name comes from the server.
             "" => format!(
@@ -56,8 +61,16 @@ impl State {
             flags: BTreeMap::new(),
             imported: Imported::default(),
             auth_revision: 0,
+            source_id: String::new(),
         };
-        state.read().map_err(|error| state.failed(&error))?;
+        // A state without an import is of an earlier attempt, perhaps with another source or prefix.
+        if target.phase() != ImportPhase::None {
+            state.read().map_err(|error| state.failed(&error))?;
+        }
+        if !state.source_id.is_empty() && state.source_id != target.source {
+            let text = "it is the state of another migration; name the right one with --state-dir";
+            return Err(state.failed(&io::Error::other(text)));
+        }
         for name in FLAGS.into_iter().filter(|name| line.is_given(name)) {
             let value = match (name, line.text(name)) {
                 ("from-cacert" | "from-cert" | "from-key", path) => {
@@ -140,7 +153,7 @@ impl State {
         let all = flags
             .chain(users)
             .chain(roles)
-            .chain([("auth-revision", &*revision)]);
+            .chain([("auth-revision", &*revision), ("source", &self.source_id)]);
         let lines = all.map(|(name, value)| format!("{name} {}\n", STANDARD.encode(value)));
         self.write(&lines.collect::<String>())
             .map_err(|error| self.failed(&error))
@@ -179,6 +192,7 @@ impl State {
             match name {
                 "user" => drop(self.imported.users.insert(value)),
                 "role" => drop(self.imported.roles.insert(value)),
+                "source" => self.source_id = value,
                 "auth-revision" => self.auth_revision = value.parse().map_err(|_| damaged())?,
                 _ => {
                     let flag = FLAGS.into_iter().find(|flag| *flag == name);

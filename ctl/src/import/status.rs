@@ -26,7 +26,7 @@ pub(crate) async fn status(globals: &Globals, line: &Read, format: Format) -> Re
     let report = if status.phase() == ImportPhase::None {
         of_target(&status)
     } else {
-        let state = State::load(line, &status.tenant)?;
+        let state = State::load(line, &status)?;
         let source = state.source(globals);
         let migration = Migration::connect(target, &source, &state, line).await?;
         copy::check_target(&status, &migration.source_id)?;

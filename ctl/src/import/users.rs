@@ -38,6 +38,13 @@ pub(super) struct Imported {
 }
 
 impl Imported {
+    pub(super) fn has_others_than_root(&self) -> bool {
+        self.users
+            .iter()
+            .chain(&self.roles)
+            .any(|name| name != ROOT)
+    }
+
     /// Adds those of `source`, except `root` and those that somebody else created in the target.
     pub(super) fn extend(&mut self, source: &Users, foreign: &Imported) -> Result<(), Failure> {
         let users = source.users.iter().map(|user| &user.name).collect();
@@ -78,6 +85,19 @@ pub(super) async fn names(side: &Side<'_>) -> Result<Imported, Failure> {
         users: users.await?.users.into_iter().collect(),
         roles: roles.await?.roles.into_iter().collect(),
     })
+}
+
+/// The users with the role root.
+pub(super) async fn administrators(side: &Side<'_>) -> Result<Imported, Failure> {
+    let mut found = Imported::default();
+    for name in names(side).await?.users {
+        let request = &pb::AuthUserGetRequest { name: name.clone() };
+        let user = side.call(|link| async move { link.auth().user_get(request.clone()).await });
+        if user.await?.roles.iter().any(|role| role == ROOT) {
+            found.users.insert(name);
+        }
+    }
+    Ok(found)
 }
 
 /// Refuses to copy protected keys to where everybody can read them.

@@ -36,7 +36,9 @@ pub(crate) enum CommandError {
     Bump(#[from] BumpError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    #[error("tenant {name}: {source}")]
+    #[error(
+        "tenant {name}: {source}. Try an earlier state with --at, or leave the tenant out with --exclude"
+    )]
     Tenant { name: String, source: ArchiveError },
     #[error("tenant {0} has no backup, or none from that time: see `holdfastctl backup list`")]
     NoBackup(String),
@@ -97,7 +99,7 @@ impl Flags {
             }
         }
         // The upper limit depends on the backup, whose verification takes long.
-        BumpError::check(bump, marks_compacted, holdfast_backup::REVISION_MAX)?;
+        BumpError::check(bump, marks_compacted, 0)?;
         Ok(Flags {
             hash_check,
             bump,

@@ -19,6 +19,8 @@ struct Selection {
     key_file: Option<PathBuf>,
     cluster: Option<u64>,
     tenant: Option<String>,
+    /// Tenants that are left out.
+    excluded: Vec<String>,
     target: Target,
     output: Option<PathBuf>,
     is_json: bool,
@@ -67,6 +69,11 @@ impl Selection {
             key_file: take("--backup-key-file").map(PathBuf::from),
             cluster: cluster.map_err(|_| invalid("--cluster-id needs a hexadecimal number"))?,
             tenant,
+            excluded: take("--exclude")
+                .iter()
+                .flat_map(|list| list.split(','))
+                .map(str::to_owned)
+                .collect(),
             target,
             output: take("--output").map(PathBuf::from),
             is_json: take("--json").is_some(),
@@ -85,10 +92,16 @@ impl Selection {
         recovery: &Recovery,
         registry: &Registry,
     ) -> Result<Vec<TenantId>, CommandError> {
-        let all: Vec<TenantId> = match &self.tenant {
+        let mut all: Vec<TenantId> = match &self.tenant {
             Some(name) => vec![recovery.find(name, self.target).await?],
             None => registry.iter().map(|(id, _)| id).collect(),
         };
+        for name in &self.excluded {
+            match recovery.find(name, self.target).await? {
+                TenantId::DEFAULT => return Err(invalid("tenant default cannot be excluded")),
+                excluded => all.retain(|id| *id != excluded),
+            }
+        }
         let needs_one = self.output.is_some() || matches!(self.target, Target::Revision(_));
         if needs_one && all.len() > 1 {
             return Err(invalid(

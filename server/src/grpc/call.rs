@@ -264,15 +264,16 @@ impl Call<'_> {
     /// Refuses reads of a state that the source of an import never had. A snapshot would lack leases.
     fn check_import(&self) -> Result<(), Status> {
         let tenant = &self.connection.tenant;
-        let is_early = match self.rpc {
-            Rpc::Range | Rpc::RangeStream | Rpc::Txn | Rpc::Watch => tenant.is_copying(),
-            Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive => tenant.is_importing(),
-            _ => false,
+        let refusal = match self.rpc {
+            Rpc::Range | Rpc::RangeStream | Rpc::Txn | Rpc::Watch if tenant.is_copying() => {
+                ImportError::Copying
+            }
+            Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive if tenant.is_importing() => {
+                ImportError::Importing
+            }
+            _ => return Ok(()),
         };
-        match is_early {
-            true => Err(status::refused(&ImportError::Copying.into())),
-            false => Ok(()),
-        }
+        Err(status::refused(&refusal.into()))
     }
 
     /// Charges for the call, unless the account has used too many units. Even then its leases must

@@ -138,7 +138,9 @@ impl Connection {
             match command.request() {
                 Command::Import(ImportStep::Rows { rows, .. }) => {
                     let overhead = rows.len() as u64 * ROW_OVERHEAD_BYTES;
-                    cost = command.request().payload_bytes() + overhead + self.tenant.held_rows().1;
+                    cost = command.request().payload_bytes()
+                        + overhead
+                        + self.tenant.held_rows().bytes;
                 }
                 Command::Import(ImportStep::Leases(all)) => {
                     cost = LEASE_COST_BYTES;

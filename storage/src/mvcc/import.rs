@@ -5,9 +5,9 @@ use super::{Mvcc, REVISION_MAX, Version, View};
 use crate::Revision;
 use std::collections::HashMap;
 
-/// The highest revision and version that may be imported. The other half of what the store permits
-/// stays for later writes.
-pub const IMPORTED_REVISION_MAX: i64 = REVISION_MAX / 2;
+/// The highest revision and version that may be imported. Backups may have twice as much, and the
+/// store twice that, so that later writes exceed neither.
+pub const IMPORTED_REVISION_MAX: i64 = REVISION_MAX / 4;
 
 /// Checks that rows continue the history of an index, before any of them is added.
 pub struct ImportCheck<'a> {

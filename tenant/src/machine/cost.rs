@@ -205,7 +205,11 @@ impl Tenant {
             Command::Txn(txn) => self.index().map_or(1, |mvcc| of_txn(mvcc.view(), txn)),
             Command::LeaseRevoke { id } => 1 + self.leases.lock().key_count(*id) as u64,
             Command::Import(ImportStep::Rows { rows, through, .. }) => {
-                let held = if *through == 0 { 0 } else { self.held_rows().0 };
+                let held = if *through == 0 {
+                    0
+                } else {
+                    self.held_rows().rows
+                };
                 // Each row is checked, and then written.
                 1 + 2 * (rows.len() as u64 + held)
             }

@@ -2,10 +2,12 @@
 
 use super::records::{IMPORT, REVISION, lease_key, record_key};
 use super::restore::{RestoreError, damaged, with_prefix};
-use super::{Machine, Outcome, row_bytes};
+use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
-use crate::import::{HELD_BYTES_MAX, Import, ImportError, ImportProgress, ImportStep, phase_of};
+use crate::import::{
+    HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep, phase_of,
+};
 use crate::state::Tenant;
 use crate::watch::Transaction;
 use bytes::Bytes;
@@ -76,11 +78,13 @@ impl Machine {
             }
             None => {}
         }
-        *tenant.import.lock() = Some(Import::new(ImportProgress {
+        let progress = ImportProgress {
             source: source.to_owned(),
             source_compacted,
             is_following: false,
-        }));
+        };
+        let held = HeldRows::default();
+        *tenant.import.lock() = Some(Import { progress, held });
         self.record_import(tenant);
         Ok(())
     }
@@ -104,18 +108,15 @@ impl Machine {
         through: i64,
         held_max: u64,
     ) -> Step {
-        let revision = self.revision(tenant);
-        let mut import = tenant.import.lock();
-        let state = import.as_mut().ok_or(ImportError::NotImporting)?;
-        let held = state.held.last().map(|row| row.revision);
-        let last = held.unwrap_or(Revision::last(revision));
+        let (revision, held) = (self.revision(tenant), tenant.held_rows());
+        let last = held.last.unwrap_or(Revision::last(revision));
         if after > last {
             return Err(ImportError::Incomplete(revision).into());
         }
         let known = rows.iter().take_while(|row| row.revision <= last).count();
         let rows = &rows[known..];
         if through == 0 {
-            return self.hold(tenant, state, rows, held_max);
+            return self.hold(tenant, held, rows, held_max);
         }
         if through > IMPORTED_REVISION_MAX || rows.iter().any(|row| row.revision.main > through) {
             return Err(Refusal::Malformed("revision of imported rows"));
@@ -124,43 +125,62 @@ impl Machine {
             return Ok(());
         }
         // Invalid rows are dropped, too. Otherwise the import could never continue.
-        let taken = std::mem::replace(state, Import::new(state.progress.clone()));
-        drop(import);
-        let parts = (0..taken.held_records).map(|part| held_key(tenant.id, part));
-        self.changes.extend(parts.map(Change::DropMeta));
-        let mut all = taken.held;
+        let mut all = self.take_held(tenant, held)?;
         all.extend_from_slice(rows);
         self.write_rows(tenant, &all, through)
     }
 
     /// Keeps a part of a transaction, since readers and watches must see all of it at once.
-    fn hold(&mut self, tenant: &Tenant, import: &mut Import, rows: &[Row], most: u64) -> Step {
-        let Some(main) = import
-            .held
-            .first()
-            .or(rows.first())
-            .map(|row| row.revision.main)
-        else {
+    fn hold(&mut self, tenant: &Tenant, before: HeldRows, rows: &[Row], most: u64) -> Step {
+        let Some(first) = rows.first() else {
             return Ok(());
         };
+        let (main, held) = (
+            before.last.unwrap_or(first.revision).main,
+            before.with(rows),
+        );
         if rows.iter().any(|row| row.revision.main != main) {
             return Err(Refusal::Malformed("part of an imported transaction"));
         }
-        let bytes = import.held_bytes + rows.iter().map(row_bytes).sum::<u64>();
-        if bytes > HELD_BYTES_MAX || (import.held.len() + rows.len()) as u64 > most {
+        if held.bytes > HELD_BYTES_MAX || held.rows > most {
             return Err(ImportError::TransactionTooLarge(main).into());
         }
-        if !rows.is_empty() {
-            let mut record = Vec::new();
-            encode_rows(rows, &mut record);
-            let record = Bytes::copy_from_slice(&record);
-            // These are slices of the record, and do not keep the whole entry in memory.
-            let rows = decode_rows(&mut record.clone()).map_err(|_| Refusal::Malformed("rows"))?;
-            let key = held_key(tenant.id, import.held_records);
-            self.changes.push(Change::PutMeta(key, record));
-            import.hold(rows);
-        }
+        let (key, mut record) = (held_key(tenant.id, before.records), Vec::new());
+        encode_rows(rows, &mut record);
+        self.changes.push(Change::PutMeta(key, record.into()));
+        set_held(tenant, held);
         Ok(())
+    }
+
+    /// Removes the held rows from the store, and returns them.
+    fn take_held(&mut self, tenant: &Tenant, held: HeldRows) -> Result<Vec<Row>, Refusal> {
+        let mut rows = Vec::new();
+        if held.records == 0 {
+            return Ok(rows);
+        }
+        let prefix = record_key(IMPORT, tenant.id, &[]);
+        let stored = self.tenants.store.view().meta(&prefix);
+        let stored = stored.map_err(|error| Refusal::Storage(error.to_string()))?;
+        let mut records = HashMap::<Bytes, Bytes>::from_iter(stored);
+        // Those of the current entry are not in the store yet.
+        for change in &self.changes {
+            if let Change::PutMeta(key, value) = change
+                && key.starts_with(&prefix)
+            {
+                records.insert(key.clone(), value.clone());
+            }
+        }
+        for key in (0..held.records).map(|part| held_key(tenant.id, part)) {
+            let part = records
+                .get_mut(&key)
+                .and_then(|part| decode_rows(part).ok());
+            let missing =
+                || Refusal::Storage("a part of an imported transaction is missing".into());
+            rows.extend(part.ok_or_else(missing)?);
+            self.changes.push(Change::DropMeta(key));
+        }
+        set_held(tenant, HeldRows::default());
+        Ok(rows)
     }
 
     fn write_rows(&mut self, tenant: &Tenant, rows: &[Row], through: i64) -> Step {
@@ -239,7 +259,7 @@ impl Machine {
     }
 
     fn finish_import(&mut self, tenant: &Tenant, lease_keys_max: u64, now: Millis) -> Step {
-        if tenant.is_copying() || tenant.held_rows().0 > 0 {
+        if tenant.is_copying() || tenant.held_rows().rows > 0 {
             return Err(ImportError::Incomplete(self.revision(tenant)).into());
         }
         // Keys come before their leases. A key without its lease would be attached to a later lease
@@ -267,6 +287,12 @@ impl Machine {
         *tenant.import.lock() = None;
         self.record_import(tenant);
         Ok(())
+    }
+}
+
+fn set_held(tenant: &Tenant, held: HeldRows) {
+    if let Some(import) = &mut *tenant.import.lock() {
+        import.held = held;
     }
 }
 
@@ -315,15 +341,15 @@ pub(super) fn restore_import(
         },
         _ => return Err(damaged(key, "not the state of an import")),
     };
-    let mut import = Import::new(progress);
+    let mut held = HeldRows::default();
     for (key, value) in parts {
-        if *key != held_key(tenant, import.held_records) {
+        if *key != held_key(tenant, held.records) {
             return Err(damaged(
                 key,
                 "an earlier part of the transaction is missing",
             ));
         }
-        import.hold(decode_rows(&mut value.clone()).map_err(|error| damaged(key, error))?);
+        held = held.with(&decode_rows(&mut value.clone()).map_err(|error| damaged(key, error))?);
     }
-    Ok(Some(import))
+    Ok(Some(Import { progress, held }))
 }

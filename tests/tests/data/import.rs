@@ -93,7 +93,8 @@ async fn rows_that_no_restart_could_read_are_refused() {
     };
     for (after, rows, through) in [
         (10, vec![], 11),
-        (9, vec![], i64::MAX),
+        // After one more write, no backup could be read.
+        (9, vec![], i64::MAX / 4),
         (9, vec![row("a", (10, 0), 2, 5)], 10),
         (9, vec![row("a", (10, 0), 10, 1)], 10),
         (9, vec![row("b", (10, 0), 2, 2)], 10),
@@ -193,6 +194,35 @@ async fn a_transaction_in_parts_appears_at_once_and_outlasts_a_restart() {
         "a repetition has no effect"
     );
     import.finish().await.unwrap();
+}
+
+#[tokio::test]
+async fn held_rows_count_for_the_limit_of_keys() {
+    holdfast_only!();
+    holdfast_tests::default_tenant_only!();
+    let server = Server::start();
+    let limit = format!(
+        "--endpoints={} tenant update default --limit=keys=3",
+        server.endpoint()
+    );
+    holdfast_tests::outcome(&mut super::ctl(server.folder(), &limit)).unwrap();
+    let mut import = Importer::begin(&server.raw().await).await.unwrap();
+    let mut skipped = Vec::new();
+    for sub in 0..4 {
+        let key = format!("k{sub}");
+        import
+            .rows(1, &[row(&key, (2, sub), 2, 1)], 0)
+            .await
+            .unwrap();
+        skipped.push(row(&key, (1, sub), 0, 0));
+    }
+    assert!(
+        import
+            .rows(1, &skipped, 2)
+            .await
+            .unwrap_err()
+            .contains("space exceeded")
+    );
 }
 
 #[tokio::test]

@@ -214,6 +214,12 @@ async fn users_move_with_the_changes_made_during_the_migration() {
         "only the name is kept: {state}"
     );
 
+    let elsewhere = format!(
+        "migrate finish --from={} {user} --state-dir=none",
+        source.endpoint()
+    );
+    let refused = outcome(&mut ctl_of(&site, &target, "acme", &elsewhere)).unwrap_err();
+    assert!(refused.contains("needed to update users"), "{refused}");
     root.user_delete("bob").await.unwrap();
     let root = raw.login("root", PASSWORD).await.unwrap();
     root.role_set("app", &[(Kind::Read, "a", "")]).await;
@@ -269,6 +275,15 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
     let start = format!(
         "start --from={} --strip-prefix=/acme/ --dest-prefix=/registry/",
         source.endpoint()
+    );
+    // An earlier attempt, with another target, leaves its flags in the directory.
+    let abandoned = Server::start();
+    let attempt = format!("--endpoints={} migrate {start}", abandoned.endpoint());
+    Running::start(&mut ctl(folder.path(), &attempt)).wait_says("Following the source");
+    assert!(
+        outcome(&mut migrate("start"))
+            .unwrap_err()
+            .contains("name the source")
     );
     let running = Running::start(&mut migrate(&start));
     running.wait_says("Following the source");

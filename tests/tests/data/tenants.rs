@@ -96,6 +96,18 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
         assert!(refused.contains(reason), "{refused}");
     }
     run(&second, &new, "restored", &restore("restored"));
+    run(
+        &second,
+        &new,
+        "default",
+        "tenant create prepared --out=prepared",
+    );
+    run(&second, &new, "prepared", "user add alice --no-password");
+    let said = run(&second, &new, "prepared", &restore("prepared"));
+    assert!(
+        said.contains("\"alice\" exists in the target, and stays"),
+        "{said}"
+    );
     let files = [
         ("cacert", "ca.crt"),
         ("cert", "acme/client.crt"),

@@ -7,6 +7,7 @@ use super::snapshot::{
 use super::{Action, Command, Flag, Kind, SERVER_PROGRAM, flag, group, leaf, number};
 
 const REVISION: Flag = number("revision", "this revision of --tenant; default: the newest");
+const EXCLUDE: Flag = flag("exclude", Kind::List, "", "leave out these tenants");
 const AT: Flag = flag(
     "at",
     Kind::Text,
@@ -59,7 +60,7 @@ pub(super) const BACKUP: Command = Command {
                 "",
                 Action::Backup("verify"),
                 "Download and check all that a restore with the same flags would need.",
-                &[REVISION, AT],
+                &[REVISION, AT, EXCLUDE],
             ),
             leaf(
                 "restore",
@@ -71,6 +72,7 @@ pub(super) const BACKUP: Command = Command {
                 &[
                     REVISION,
                     AT,
+                    EXCLUDE,
                     flag(
                         "output",
                         Kind::Text,
