@@ -1,7 +1,10 @@
 //! Finds out what the archive has, from the names of its objects. Foreign names are ignored.
 
 use crate::{Archive, ArchiveError, Part, names};
+use bytes::Bytes;
 use holdfast_storage::TenantId;
+use holdfast_tenant::Registry;
+use std::fs::File;
 
 /// A full backup of a tenant, and the increments that follow it without a gap.
 #[derive(Clone, Debug)]
@@ -110,6 +113,22 @@ impl Archive {
         let directory = names::chain(cluster, tenant, id);
         let parts = self.parts(&directory).await?;
         Ok(Chain::of(directory, parts))
+    }
+
+    /// Downloads one of [`Archive::registries`] into `file`. Returns it, and its state records.
+    pub(crate) async fn read_registry(
+        &self,
+        cluster: u64,
+        (time, bytes): (u64, u64),
+        file: &mut File,
+    ) -> Result<(Registry, Vec<(Bytes, Bytes)>), ArchiveError> {
+        let name = names::registry(cluster, time);
+        self.download(&name, bytes, file).await?;
+        let records = holdfast_backup::read_records(file)
+            .map_err(|error| ArchiveError::object(&name, error))?;
+        let registry =
+            Registry::from_records(&records).map_err(|error| ArchiveError::object(&name, error))?;
+        Ok((registry, records))
     }
 
     /// The times and sizes of the lists of tenants, the oldest first.

@@ -43,6 +43,14 @@ pub enum ArchiveError {
     /// Their rows do not.
     #[error("{0}")]
     Contents(#[from] BackupError),
+    /// The archive has a later state than this cluster.
+    #[error(
+        "the backups have {0} than this cluster, which may have lost its data. Restore it, or give it another --backup-url"
+    )]
+    Ahead(&'static str),
+    /// Files that were uploaded are gone.
+    #[error("files of the newest backup have disappeared, so another one is made")]
+    Disappeared,
     /// The archive has no such cluster, tenant, revision or time.
     #[error("{0}")]
     NotFound(String),

@@ -136,15 +136,12 @@ impl Recovery {
 
     async fn read_registry(
         &self,
-        (time, bytes): (u64, u64),
+        listed: (u64, u64),
     ) -> Result<(Registry, Vec<(Bytes, Bytes)>), ArchiveError> {
-        let name = names::registry(self.cluster, time);
-        let file = self.download(&name, bytes).await?;
-        let records = holdfast_backup::read_records(&file)
-            .map_err(|error| ArchiveError::object(&name, error))?;
-        let registry =
-            Registry::from_records(&records).map_err(|error| ArchiveError::object(&name, error))?;
-        Ok((registry, records))
+        let mut file = tempfile::tempfile_in(&self.directory)?;
+        self.archive
+            .read_registry(self.cluster, listed, &mut file)
+            .await
     }
 
     /// The tenant with this number, or that had this name at `target`. Otherwise the last one that
@@ -262,6 +259,9 @@ impl Recovery {
         let Some((chain, next)) = later.next() else {
             return Ok(Some(end_of(earlier, until_ms)));
         };
+        if !std::ptr::eq(chain, earlier) {
+            plan.warning = end_of(earlier, until_ms).warning;
+        }
         let file = self
             .download(&next.name(&chain.directory), next.bytes)
             .await?;

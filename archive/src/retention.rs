@@ -14,7 +14,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    fn horizon_ms(self, now_ms: u64) -> u64 {
+    pub(crate) fn horizon_ms(self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.age.as_millis() as u64)
     }
 
@@ -28,7 +28,7 @@ impl Retention {
 }
 
 impl Archive {
-    /// `is_removed`: the tenant no longer exists.
+    /// `is_removed`: the tenant was removed before the period of the retention.
     pub(crate) async fn expire_chains(
         &self,
         (cluster, tenant): (u64, TenantId),
@@ -51,13 +51,6 @@ impl Archive {
         } {
             let directory = names::chain(cluster, tenant, *id);
             let mut parts = self.parts(&directory).await?;
-            if is_removed
-                && parts
-                    .iter()
-                    .any(|part| part.time_ms > retention.horizon_ms(now_ms))
-            {
-                break;
-            }
             // The full backup is last, so that an interrupted deletion is found again.
             parts.sort_by_key(|part| (part.is_full, std::cmp::Reverse(part.revision)));
             for part in parts {

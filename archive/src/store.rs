@@ -69,13 +69,16 @@ impl Archive {
         })
     }
 
-    /// Creates the directory of a `file` URL, if it is missing, so that only its owner can enter it.
+    /// For a `file` URL, creates a cluster's directory so that only its owner can enter it.
     ///
     /// # Errors
     /// Those of the file system.
-    pub fn create_directory(url: &str) -> io::Result<()> {
-        let create = |path| DirBuilder::new().recursive(true).mode(0o700).create(path);
-        url.strip_prefix("file://").map_or(Ok(()), create)
+    pub fn create_directory(url: &str, cluster: u64) -> io::Result<()> {
+        let Some(path) = url.strip_prefix("file://") else {
+            return Ok(());
+        };
+        let path = Path::new(path).join(crate::names::cluster(cluster));
+        DirBuilder::new().recursive(true).mode(0o700).create(path)
     }
 
     /// `""` lists the top.

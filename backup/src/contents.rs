@@ -72,8 +72,8 @@ impl BumpError {
     /// # Errors
     /// Without the compaction, a watch from a lost revision would silently miss its changes.
     pub fn check(amount: i64, marks_compacted: bool, revision: i64) -> Result<(), BumpError> {
-        // Backups of the restored cluster must be readable, too.
-        let most = (mvcc::IMPORTED_REVISION_MAX - revision).max(0);
+        // Above what a tenant can import, and with room for the writes before later backups.
+        let most = (REVISION_MAX / 4 * 3 - revision).max(0);
         match (amount, marks_compacted) {
             (0, false) => Ok(()),
             (0, true) => Err(BumpError::NoAmount),

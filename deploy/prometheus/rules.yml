@@ -286,11 +286,11 @@ groups:
           summary: "The backups of {{ $labels.instance }} lack the changes of the last {{ $value | humanizeDuration }}"
           description: "The loss of all members would lose these changes. The leader's log says why uploads fail. Raise the threshold if --backup-interval is longer than some minutes."
       - alert: HoldfastBackupFails
-        expr: increase(holdfast_backup_failures_total{job="holdfast"}[10m]) > 0
+        expr: sum by (job) (increase(holdfast_backup_failures_total{job="holdfast"}[10m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} fails to upload backups, or to delete old ones"
+          summary: "The leader of {{ $labels.job }} fails to upload backups, or to delete old ones"
           description: "Check the store behind --backup-url, its credentials and its free space, and the free space of the data directory."
       - alert: HoldfastDescriptorsNearlyUsed
         expr: process_open_fds{job="holdfast"} / process_max_fds{job="holdfast"} > 0.8

@@ -10,14 +10,14 @@ mod tenant;
 use crate::{Archive, ArchiveError, Retention, names};
 use holdfast_backup::SpareFile;
 use holdfast_storage::TenantId;
-use holdfast_tenant::Tenants;
+use holdfast_tenant::{Registry, Tenants};
 use marks::Marks;
 use parking_lot::Mutex;
 use spool::Spool;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 use tenant::TenantBackup;
 use tokio::sync::Semaphore;
@@ -32,8 +32,10 @@ const FULL_BACKUPS_MAX: usize = 2;
 const MARK_LEAD_MS: u64 = 20;
 /// How often a member looks whether it is the leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often old backups are deleted, unless full backups are more frequent.
-const RETENTION_INTERVAL: Duration = Duration::from_secs(3_600);
+/// How often old backups are deleted, and the newest ones looked for, unless full backups are more frequent.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// A list of tenants is read into memory. That of 100,000 with a CA each has a third of this.
+const REGISTRY_BYTES_MAX: u64 = 256 << 20;
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -77,6 +79,14 @@ pub struct Uploader {
     uploads: Semaphore,
     full_backups: Semaphore,
     logged_at: Mutex<Option<Instant>>,
+}
+
+/// What the parts of a leader's work share.
+struct Term {
+    /// When the archive was last known to have the list of tenants.
+    registry_complete_at: Mutex<Instant>,
+    /// Whether the archive was found to be this cluster's. Until then nothing is written or deleted.
+    is_confirmed: AtomicBool,
 }
 
 /// A tenant, as the leader's loop sees it.
@@ -128,7 +138,10 @@ impl Uploader {
     async fn upload_while_leader(self: &Arc<Self>) {
         loop {
             if let Some(term) = self.member.leading_term() {
-                let registry_complete_at = Mutex::new(Instant::now());
+                let shared = Term {
+                    registry_complete_at: Mutex::new(Instant::now()),
+                    is_confirmed: AtomicBool::new(false),
+                };
                 let deposed = async {
                     while self.member.leading_term() == Some(term) {
                         sleep(LEADER_POLL_INTERVAL).await;
@@ -136,9 +149,9 @@ impl Uploader {
                 };
                 tokio::select! {
                     () = deposed => {}
-                    () = self.upload_tenants(&registry_complete_at) => {}
-                    () = self.upload_registry(&registry_complete_at) => {}
-                    () = self.delete_old() => {}
+                    () = self.upload_tenants(&shared) => {}
+                    () = self.upload_registry(&shared) => {}
+                    () = self.delete_old(&shared) => {}
                 }
                 self.spools.lock().clear();
                 self.member.backup_age(Duration::ZERO);
@@ -147,14 +160,14 @@ impl Uploader {
         }
     }
 
-    async fn upload_tenants(self: &Arc<Self>, registry_complete_at: &Mutex<Instant>) {
+    async fn upload_tenants(self: &Arc<Self>, term: &Term) {
         let (mut entries, mut tasks) = (HashMap::<TenantId, Entry>::new(), JoinSet::new());
         let mut ticks = interval(self.options.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut reports = interval(self.options.interval.min(Duration::from_secs(1)));
         loop {
             tokio::select! {
-                _ = ticks.tick() => {
+                _ = ticks.tick(), if term.is_confirmed.load(Relaxed) => {
                     self.update_entries(&mut entries);
                     for entry in entries.values_mut() {
                         let now = Instant::now();
@@ -174,7 +187,7 @@ impl Uploader {
                 }
                 _ = reports.tick() => {
                     let all = entries.values().map(|entry| entry.complete_at);
-                    let oldest = all.fold(*registry_complete_at.lock(), Instant::min);
+                    let oldest = all.fold(*term.registry_complete_at.lock(), Instant::min);
                     self.member.backup_age(oldest.elapsed());
                 }
             }
@@ -200,27 +213,50 @@ impl Uploader {
     }
 
     /// Uploads the names, limits and CAs of the tenants whenever they have changed.
-    async fn upload_registry(&self, complete_at: &Mutex<Instant>) {
-        let mut uploaded = None;
+    async fn upload_registry(&self, term: &Term) {
+        let mut uploaded: Option<(u64, Instant)> = None;
         loop {
             let (now, changes) = (Instant::now(), self.tenants.registry().changes());
-            if uploaded != Some(changes) {
-                match self.upload_registry_once().await {
-                    Ok(()) => uploaded = Some(changes),
-                    Err(error) => self.failed("all", &error),
-                }
+            let is_unchanged = uploaded.filter(|(uploaded, _)| *uploaded == changes);
+            if is_unchanged.is_none_or(|(_, at)| at.elapsed() >= self.check_interval()) {
+                let result = self
+                    .upload_registry_once(term, is_unchanged.is_some())
+                    .await;
+                uploaded = result
+                    .inspect_err(|error| self.failed("all", error))
+                    .ok()
+                    .map(|()| (changes, now));
             }
-            if uploaded == Some(changes) {
-                *complete_at.lock() = now;
+            if uploaded.is_some() {
+                *term.registry_complete_at.lock() = now;
             }
             sleep(self.options.interval).await;
         }
     }
 
-    async fn upload_registry_once(&self) -> Result<(), ArchiveError> {
+    async fn upload_registry_once(
+        &self,
+        term: &Term,
+        is_unchanged: bool,
+    ) -> Result<(), ArchiveError> {
         let cluster = self.options.cluster_id;
-        // The clock of the previous leader may have been ahead.
         let newest = self.archive.registries(cluster).await?.pop();
+        if is_unchanged {
+            return newest.map(drop).ok_or(ArchiveError::Disappeared);
+        }
+        if !term.is_confirmed.load(Relaxed) {
+            if let Some(found) = self.read_registry(newest).await? {
+                let own = self.tenants.registry();
+                if found
+                    .iter()
+                    .any(|(id, _)| own.get(id).is_none() && !own.is_former(id))
+                {
+                    return Err(ArchiveError::Ahead("more tenants"));
+                }
+            }
+            term.is_confirmed.store(true, Relaxed);
+        }
+        // The clock of the previous leader may have been ahead.
         let time_ms = newest
             .map_or(0, |(time, _)| time.saturating_add(1))
             .max(now_ms());
@@ -234,28 +270,62 @@ impl Uploader {
             .await
     }
 
-    async fn delete_old(&self) {
-        let period = RETENTION_INTERVAL.min(self.options.full_interval);
-        // Leaders may change more often than that.
-        sleep(period / 10).await;
+    /// `None` also if it cannot be decoded, as after a change of the key.
+    async fn read_registry(
+        &self,
+        listed: Option<(u64, u64)>,
+    ) -> Result<Option<Registry>, ArchiveError> {
+        let Some(listed) = listed.filter(|(_, bytes)| *bytes <= REGISTRY_BYTES_MAX) else {
+            return Ok(None);
+        };
+        let mut file = SpareFile::create(&self.options.directory, listed.1)?.into_file();
+        match self
+            .archive
+            .read_registry(self.options.cluster_id, listed, &mut file)
+            .await
+        {
+            Ok((registry, _)) => Ok(Some(registry)),
+            Err(ArchiveError::Object { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn check_interval(&self) -> Duration {
+        CHECK_INTERVAL.min(self.options.full_interval)
+    }
+
+    async fn delete_old(&self, term: &Term) {
+        // Leaders may change more often than the interval.
+        sleep(self.check_interval() / 10).await;
         loop {
-            if let Err(error) = self.delete_old_once().await {
+            if term.is_confirmed.load(Relaxed)
+                && let Err(error) = self.delete_old_once().await
+            {
                 self.failed("all", &error);
             }
-            sleep(period).await;
+            sleep(self.check_interval()).await;
         }
     }
 
     async fn delete_old_once(&self) -> Result<(), ArchiveError> {
-        let (cluster, retention) = (self.options.cluster_id, self.options.retention);
+        let (cluster, retention, now_ms) =
+            (self.options.cluster_id, self.options.retention, now_ms());
+        let mut registries = self.archive.registries(cluster).await?;
+        registries.retain(|(time, _)| *time <= retention.horizon_ms(now_ms));
+        // The tenants at the beginning of the period that can be restored.
+        let oldest = self.read_registry(registries.pop()).await?;
         for id in self.archive.tenants(cluster).await? {
-            let is_removed = self.tenants.registry().is_former(id);
-            self.archive
-                .expire_chains((cluster, id), is_removed, retention, now_ms())
-                .await?;
+            let is_removed = oldest.as_ref().is_some_and(|oldest| oldest.is_former(id))
+                && self.tenants.get(id).is_none();
+            let expired = self
+                .archive
+                .expire_chains((cluster, id), is_removed, retention, now_ms);
+            if let Err(error) = expired.await {
+                self.failed(&id.to_string(), &error);
+            }
         }
         self.archive
-            .expire_registries(cluster, retention, now_ms())
+            .expire_registries(cluster, retention, now_ms)
             .await
     }
 

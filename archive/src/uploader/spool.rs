@@ -40,6 +40,8 @@ pub(super) struct Spool {
     pub(super) covered: Option<i64>,
     /// The store has all rows after this revision.
     pub(super) dropped_through: i64,
+    /// The time of the newest file. It orders those of one revision, so it never goes back.
+    pub(super) time_ms: u64,
     /// The increments up to `covered` that are not uploaded yet.
     pub(super) waiting: VecDeque<Arc<Spooled>>,
 }
@@ -49,6 +51,11 @@ impl Spool {
     fn next_increment(&self) -> Option<i64> {
         self.covered
             .filter(|covered| *covered >= self.dropped_through)
+    }
+
+    fn next_time_ms(&mut self) -> u64 {
+        self.time_ms = now_ms().max(self.time_ms + 1);
+        self.time_ms
     }
 
     /// Gives up the chain.
@@ -80,7 +87,7 @@ impl Uploader {
         if spool.next_increment().is_some_and(|after| after < newest)
             && spool.waiting.len() < FILES_OF_TENANT_MAX
             && self.spooled_bytes.load(Relaxed) < SPOOLED_BYTES_MAX
-            && let Err(error) = self.spool_increment(tenant.id, &mut spool)
+            && let Err(error) = self.spool_increment(tenant, &mut spool)
         {
             self.failed(&tenant.name(), &error);
         }
@@ -90,13 +97,19 @@ impl Uploader {
     /// Adds an increment to the waiting files. Returns `false` if it would lack rows.
     pub(super) fn spool_increment(
         &self,
-        tenant: TenantId,
+        tenant: &Tenant,
         spool: &mut Spool,
     ) -> Result<bool, ArchiveError> {
-        let Some(after) = spool.next_increment() else {
+        // An import begins at revision 1, and its rows before the compaction are no history.
+        let may_be_imported = tenant.is_importing() || tenant.compacted() > 1;
+        let Some(after) = spool
+            .next_increment()
+            .filter(|after| *after > 1 || !may_be_imported)
+        else {
             return Ok(false);
         };
-        let spooled = self.write(&self.tenants.store().view(), tenant, Some(after), after)?;
+        let view = (self.tenants.store().view(), spool.next_time_ms());
+        let spooled = self.write(&view, tenant.id, Some(after), after)?;
         spool.covered = Some(spooled.part.revision);
         spool.waiting.push_back(Arc::new(spooled));
         Ok(true)
@@ -116,19 +129,19 @@ impl Uploader {
             spool.covered = Some(
                 holdfast_tenant::stored_revision(&view, tenant.id).map_err(ExportError::from)?,
             );
-            view
+            (view, spool.next_time_ms())
         };
         self.write(&view, tenant.id, None, marked)
     }
 
     fn write(
         &self,
-        view: &StoreView,
+        (view, time_ms): &(StoreView, u64),
         tenant: TenantId,
         after: Option<i64>,
         marked: i64,
     ) -> Result<Spooled, ArchiveError> {
-        let (time_ms, marks) = (now_ms(), self.marks.after(tenant, marked));
+        let marks = self.marks.after(tenant, marked);
         let mut out = SpareFile::create(&self.options.directory, 0)?;
         let part = ChainPart {
             after,
@@ -139,7 +152,7 @@ impl Uploader {
         let file = out.into_file();
         holdfast_backup::append_hash(&file)?;
         let part = Part {
-            time_ms,
+            time_ms: *time_ms,
             from: after.unwrap_or(compacted),
             revision,
             fingerprint: self.fingerprint(view, tenant, revision)?,

@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 
 /// A tenant can force full backups by compactions. The pause after one is this many times its length.
 const FULL_PAUSE_FACTOR: u32 = 10;
+/// Those that it forces are also at most this many in `--backup-full-interval`, since all are kept.
+const FORCED_FULL_MAX: u32 = 24;
+/// Names with a later time are not from a wrong clock.
+const CLOCK_ERROR_MAX_MS: u64 = 366 * 24 * 3_600_000;
 /// The longest pause after failures, unless the interval is longer.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
@@ -50,6 +54,9 @@ pub(super) struct TenantBackup {
     failures: u32,
     retry_at: Instant,
     next_full_at: Instant,
+    next_forced_at: Instant,
+    /// When the archive is listed again, because others can delete its objects.
+    check_at: Instant,
 }
 
 impl TenantBackup {
@@ -57,6 +64,7 @@ impl TenantBackup {
         let spool = Spool {
             covered: None,
             dropped_through: tenant.compacted(),
+            time_ms: 0,
             waiting: VecDeque::new(),
         };
         TenantBackup {
@@ -67,12 +75,15 @@ impl TenantBackup {
             failures: 0,
             retry_at: Instant::now(),
             next_full_at: Instant::now(),
+            next_forced_at: Instant::now(),
+            check_at: Instant::now(),
         }
     }
 
     /// Whether the archive has the present state. An import is backed up when it has ended.
     pub(super) fn is_current(&self) -> bool {
-        self.tenant.is_importing() || self.uploaded == Some(signature(&self.tenant))
+        self.tenant.is_importing()
+            || (self.uploaded == Some(signature(&self.tenant)) && Instant::now() < self.check_at)
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -101,29 +112,33 @@ impl TenantBackup {
     async fn upload(&mut self, uploader: &Arc<Uploader>) -> Result<bool, ArchiveError> {
         let turn = uploader.uploads.acquire().await;
         let mut newest = match self.newest {
+            // After a failure, this is also cheaper than a file that is written in vain.
+            Some(newest) if self.failures > 0 || Instant::now() >= self.check_at => {
+                self.check_chain(uploader, newest).await?
+            }
             Some(newest) => newest,
             None => self.find_chain(uploader).await?,
         };
-        if self.failures > 0 {
-            // Cheaper than a file that is written in vain. The archive may also have been emptied.
-            let ids = uploader
-                .archive
-                .chain_ids(uploader.options.cluster_id, self.tenant.id)
-                .await?;
-            if !ids.contains(&newest.id) {
-                self.with_spool(Spool::reset).await;
-            }
+        if self.uploaded == Some(signature(&self.tenant)) {
+            return Ok(true);
         }
         self.upload_waiting(uploader, &mut newest).await?;
-        let (spooling, id) = (uploader.clone(), self.tenant.id);
+        let (spooling, tenant) = (uploader.clone(), self.tenant.clone());
         let spooled = self
-            .with_spool(move |spool| spooling.spool_increment(id, spool))
+            .with_spool(move |spool| {
+                Ok::<_, ArchiveError>((
+                    spooling.spool_increment(&tenant, spool)?,
+                    spool.covered > Some(1),
+                ))
+            })
             .await;
-        let is_continued = spooled.ok_or_else(stopped)??;
+        let (is_continued, has_chain) = spooled.ok_or_else(stopped)??;
+        let is_forced = has_chain && !is_continued;
         self.upload_waiting(uploader, &mut newest).await?;
         let age = Duration::from_millis(now_ms().saturating_sub(newest.id));
         if (is_continued && age < uploader.options.full_interval)
             || Instant::now() < self.next_full_at
+            || (is_forced && Instant::now() < self.next_forced_at)
         {
             return Ok(is_continued);
         }
@@ -138,6 +153,9 @@ impl TenantBackup {
         let uploaded = self.upload_full(uploader, newest).await;
         self.next_full_at = Instant::now()
             + (begun.elapsed() * FULL_PAUSE_FACTOR).min(uploader.options.full_interval);
+        if is_forced && uploaded.is_ok() {
+            self.next_forced_at = Instant::now() + uploader.options.full_interval / FORCED_FULL_MAX;
+        }
         if uploaded.is_err() {
             // The previous chain may be continued.
             self.with_spool(Spool::reset).await;
@@ -145,6 +163,31 @@ impl TenantBackup {
                 (None, self.next_full_at.min(Instant::now() + BACKOFF_MAX));
         }
         uploaded.map(|()| true)
+    }
+
+    /// Gives up the chain unless all its files are still there.
+    async fn check_chain(
+        &mut self,
+        uploader: &Uploader,
+        newest: Newest,
+    ) -> Result<Newest, ArchiveError> {
+        let chain = uploader
+            .archive
+            .chain(uploader.options.cluster_id, self.tenant.id, newest.id)
+            .await?;
+        self.check_at = Instant::now() + uploader.check_interval();
+        if chain.map_or(0, |chain| chain.last().revision) >= newest.revision {
+            return Ok(newest);
+        }
+        self.with_spool(Spool::reset).await;
+        (self.newest, self.uploaded) = (
+            Some(Newest {
+                revision: 0,
+                ..newest
+            }),
+            None,
+        );
+        Err(ArchiveError::Disappeared)
     }
 
     /// Continues the newest chain, if it is of this history and has this key.
@@ -161,7 +204,17 @@ impl TenantBackup {
             };
             let (last, checking) = (*chain.last(), uploader.clone());
             newest.id = id;
-            if chain.is_broken || last.revision > self.tenant.revision() {
+            if id.max(last.time_ms) > now_ms() + CLOCK_ERROR_MAX_MS {
+                return Err(ArchiveError::object(
+                    &chain.directory,
+                    "its time is far in the future: remove it",
+                ));
+            }
+            // Otherwise a cluster that was started on empty disks would have the newest backup.
+            if last.revision > self.tenant.revision() {
+                return Err(ArchiveError::Ahead("later revisions"));
+            }
+            if chain.is_broken {
                 break;
             }
             let continued = self.with_spool(move |spool| {
@@ -170,12 +223,14 @@ impl TenantBackup {
                     tenant,
                     last.revision,
                 )?;
+                spool.time_ms = last.time_ms;
                 spool.covered = (found == last.fingerprint).then_some(last.revision);
                 Ok::<_, ArchiveError>(spool.covered)
             });
             newest.revision = continued.await.ok_or_else(stopped)??.unwrap_or(0);
             break;
         }
+        self.check_at = Instant::now() + uploader.check_interval();
         Ok(*self.newest.insert(newest))
     }
 

@@ -43,9 +43,6 @@ pub(crate) fn open_archive(config: &Config) -> Result<Option<Archive>, ArchiveEr
         return Ok(None);
     };
     let archive = Archive::open(&backup.url, backup.key_file.as_deref())?;
-    if let Err(error) = Archive::create_directory(&backup.url) {
-        tracing::error!(url = backup.url, %error, "cannot create the directory for backups");
-    }
     if backup.key_file.is_none() {
         tracing::warn!(
             "backups are not encrypted: whoever can read --backup-url can read the keys of all tenants; give --backup-key-file"
@@ -62,6 +59,9 @@ pub(crate) fn start_uploads(
     let (Some(archive), Some(backup)) = (archive, &node.config.backup) else {
         return Ok(None);
     };
+    if let Err(error) = Archive::create_directory(&backup.url, node.identity.cluster) {
+        tracing::error!(url = backup.url, %error, "cannot create the directory for backups");
+    }
     let member = ThisMember {
         status: node.status.clone(),
         metrics: node.metrics.register_backups(),

@@ -12,13 +12,15 @@ use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::snapshot::{InstallError, StoreBuilder};
-use holdfast_storage::{Change, LogPosition, TenantId, crc32c};
+use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
 use holdfast_tenant::{Machine, MachineOptions, Member};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::mpsc::{self, SyncSender};
 
 /// The new cluster's log begins behind it, so that members who join later get a snapshot. A store
 /// with a lower index would count as the remains of a first start, which need no identity.
@@ -26,6 +28,10 @@ const POSITION: LogPosition = LogPosition {
     index: FOUNDING_INDEX + 1,
     term: 1,
 };
+
+/// Rows are passed between threads in batches of this size.
+const BATCH_BYTES: usize = 1 << 20;
+const QUEUED_BATCHES: usize = 16;
 
 /// Why the rows did not get from the backup into the store.
 #[derive(Debug, thiserror::Error)]
@@ -169,18 +175,51 @@ fn create(
 
 fn fill_store(directory: &Path, restored: &Restored, progress: &Progress) -> Result<(), CopyError> {
     let mut builder = StoreBuilder::begin(directory, StoreOptions::default(), POSITION)?;
+    // Reading continues while a table is synced.
+    let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
+    std::thread::scope(|scope| {
+        let reading = scope.spawn(move || read_batches(restored, progress, &batches));
+        let mut rows = received.into_iter().flatten();
+        let written = rows.try_for_each(|(id, row)| builder.add(id, row));
+        drop(rows);
+        let read = reading.join().unwrap_or(Err(BackupError::OtherHash));
+        written
+            .map_err(CopyError::from)
+            .and(read.map_err(CopyError::from))
+    })?;
+    Ok(builder.finish()?)
+}
+
+fn read_batches(
+    restored: &Restored,
+    progress: &Progress,
+    batches: &SyncSender<Vec<(TenantId, Row)>>,
+) -> Result<(), BackupError> {
+    // The receiver ends early only with an error of its own.
+    let send = |batch| {
+        batches
+            .send(batch)
+            .map_err(|_| BackupError::Io(ErrorKind::BrokenPipe.into()))
+    };
+    let (mut batch, mut bytes) = (Vec::new(), 0);
     for (id, backup) in &restored.tenants {
         backup.read_rows(progress, |row| {
-            builder.add(*id, row).map_err(CopyError::from)
+            bytes += size_of::<Row>() + row.key.len() + row.value.len();
+            batch.push((*id, row));
+            if bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            send(std::mem::take(&mut batch))
         })?;
     }
-    Ok(builder.finish()?)
+    send(batch)
 }
 
 fn is_empty(directory: &Path) -> bool {
     match directory.read_dir() {
         Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        Err(error) => error.kind() == ErrorKind::NotFound,
     }
 }
 

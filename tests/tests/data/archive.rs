@@ -211,6 +211,82 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     }
 }
 
+#[tokio::test]
+async fn lost_backups_are_made_again_and_a_lost_cluster_replaces_none() {
+    holdfast_only!();
+    default_tenant_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), &["--backup-full-interval=1s"]),
+    );
+    let mut server = Server::start_with(options);
+    server.raw().await.put(put("k", "")).await.unwrap();
+    wait_for_revision(list(folder, &url), 2).await;
+    fs::rename(folder.join("backups"), folder.join("gone")).unwrap();
+    wait_for_revision(list(folder, &url), 2).await;
+
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    server.restart();
+    assert!(
+        server
+            .log()
+            .wait_after(0, "may have lost its data", PATIENCE)
+            .is_some()
+    );
+    let verified = outcome(&mut ctl(folder, &format!("backup verify {url}"))).unwrap();
+    assert!(verified.contains("revision 2 with 1 keys"), "{verified}");
+
+    server.kill();
+    let tenant = files(&folder.join("backups"), "db")[0]
+        .ancestors()
+        .nth(2)
+        .unwrap()
+        .to_owned();
+    let forged = tenant.join(u64::MAX.to_string());
+    fs::create_dir(&forged).unwrap();
+    fs::write(forged.join("0000000000001-0-1-0000000000000000.db"), "").unwrap();
+    server.restart();
+    assert!(
+        server
+            .log()
+            .wait_after(0, "far in the future", PATIENCE)
+            .is_some()
+    );
+}
+
+#[tokio::test]
+async fn the_compacted_past_of_an_import_is_not_offered() {
+    holdfast_only!();
+    default_tenant_only!();
+    let source = Server::start();
+    for key in ["a", "b", "b", "b"] {
+        source.raw().await.put(put(key, "")).await.unwrap();
+    }
+    source.raw().await.compact(5).await.unwrap();
+    let (folder, (options, url)) = (source.folder(), backed_up(source.folder(), &[]));
+    let target = Server::start_with(options);
+    wait_for_revision(list(folder, &url), 1).await;
+    for (server, arguments) in [
+        (&source, "save a.db"),
+        (&target, "restore a.db --to-tenant=default"),
+    ] {
+        outcome(&mut ctl(
+            folder,
+            &format!("--endpoints={} snapshot {arguments}", server.endpoint()),
+        ))
+        .unwrap();
+    }
+    wait_for_revision(list(folder, &url), 5).await;
+    let refused = outcome(&mut ctl(
+        folder,
+        &format!("backup verify {url} --revision=3"),
+    ))
+    .unwrap_err();
+    assert!(refused.contains("no backup has revision 3"), "{refused}");
+}
+
 #[test]
 fn the_restore_drill_passes() {
     holdfast_only!();
