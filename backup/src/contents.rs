@@ -53,6 +53,8 @@ pub struct Contents {
     pub(crate) index: u64,
     pub(crate) members: usize,
     pub(crate) kept_rows: KeptRows,
+    /// [`Contents::hash`] before and after the rows, by which a second read finds changes.
+    pub(crate) hash_around_rows: (u32, u32),
 }
 
 /// Why the revision of a backup cannot be raised.
@@ -117,8 +119,10 @@ impl Contents {
         let all = Database::open(source)?;
         let mut rows = RowReader::new(&database, head.is_own, &kept_rows);
         let (mut check, mut hash) = (RowCheck::new(), 0);
+        let mut hash_around_rows = (0, 0);
         for name in all.buckets().keys() {
             hash = crc32c(hash, name);
+            let before = hash;
             for element in all.cursor(name) {
                 let element = element?;
                 hash = crc32c(crc32c(hash, &element.key), &element.value);
@@ -129,6 +133,9 @@ impl Contents {
                     let invalid = |error| BackupError::record(buckets::KEY, &element, error);
                     check.add(&row).map_err(invalid)?;
                 }
+            }
+            if name == buckets::KEY {
+                hash_around_rows = (before, hash);
             }
         }
         let last_revision = rows.last_revision();
@@ -151,6 +158,7 @@ impl Contents {
             index: head.index,
             members: head.members,
             kept_rows,
+            hash_around_rows,
         })
     }
 
@@ -185,6 +193,7 @@ impl Contents {
             index: 0,
             members: 0,
             kept_rows: None,
+            hash_around_rows: (0, 0),
         })
     }
 }

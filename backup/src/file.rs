@@ -4,7 +4,7 @@ use crate::bolt::{Database, ReadAt};
 use crate::rows::{RowReader, kept_rows};
 use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory, stream_file};
 use holdfast_storage::snapshot::SnapshotItem;
-use holdfast_storage::{Row, TenantId};
+use holdfast_storage::{Row, TenantId, crc32c};
 use sha2::{Digest, Sha256};
 use std::path::Path;
 
@@ -123,12 +123,17 @@ impl Backup {
         let database = Database::open(&*self.source).map_err(BackupError::from)?;
         let is_own = self.contents.format == Format::Holdfast;
         let mut rows = RowReader::new(&database, is_own, &self.contents.kept_rows);
+        let (mut hash, expected) = self.contents.hash_around_rows;
         for element in database.cursor(buckets::KEY) {
             let element = element.map_err(BackupError::from)?;
+            hash = crc32c(crc32c(hash, &element.key), &element.value);
             progress.add(element.key.len() + element.value.len());
             rows.read(&element)?.map_or(Ok(()), &mut each)?;
         }
-        Ok(())
+        match hash == expected {
+            true => Ok(()),
+            false => Err(BackupError::Contents("the file has changed".to_owned()).into()),
+        }
     }
 }
 

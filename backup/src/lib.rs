@@ -14,6 +14,7 @@ mod fields;
 mod file;
 mod for_import;
 mod import;
+mod in_order;
 mod increment;
 mod progress;
 mod rows;
@@ -28,6 +29,7 @@ pub use error::BackupError;
 pub use export::{ExportError, write};
 pub use file::{Backup, HashCheck};
 pub use for_import::{LeaseTimes, Role, User, Users};
+pub use in_order::Layout;
 pub use increment::{
     ChainPart, Mark, MergeError, append_hash, merge, read_records, revision_at, verify_hash,
     write_part, write_records,

@@ -3,18 +3,24 @@
 use std::{
     fs::{self, File, OpenOptions},
     hash::{BuildHasher, RandomState},
-    io,
+    io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{Advice, fadvise};
+
 use crate::{Exit, Failure};
+
+const WRITE_BEHIND_BYTES: u64 = 1 << 20;
 
 /// A temporary file next to the target, deleted on drop. The target name never refers to an
 /// incomplete snapshot.
 pub(crate) struct PartFile {
     path: PathBuf,
     file: File,
+    length: u64,
+    written_back: u64,
 }
 
 impl PartFile {
@@ -32,11 +38,24 @@ impl PartFile {
             .mode(0o600)
             .open(&path)
             .map_err(|error| interrupted(format!("could not open {} ({error})", path.display())))?;
-        Ok(PartFile { path, file })
+        Ok(PartFile {
+            path,
+            file,
+            length: 0,
+            written_back: 0,
+        })
     }
 
-    pub(crate) fn file(&self) -> &File {
-        &self.file
+    /// Appends bytes. Their write-back starts early, so that the final sync is short.
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)?;
+        self.length += bytes.len() as u64;
+        if self.length - self.written_back >= WRITE_BEHIND_BYTES {
+            // On dirty pages, this advice starts the write-back. It is only an optimisation.
+            let _ = fadvise(&self.file, self.written_back, None, Advice::DontNeed);
+            self.written_back = self.length;
+        }
+        Ok(())
     }
 
     pub(crate) fn finish(self, target: &Path) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! snapshot save
 
-use std::{ffi::OsStr, io::Write, os::unix::ffi::OsStrExt, path::Path};
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path};
 
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Status, Streaming};
@@ -26,15 +26,15 @@ pub(super) async fn save(context: &Context<'_>) -> Result<(), Failure> {
         )));
     }
     let path = Path::new(OsStr::from_bytes(path));
-    let part = PartFile::create(path)?;
+    let mut part = PartFile::create(path)?;
     // A snapshot can take long, so the timeout applies only if the user has set it.
     let version = if context.client.globals().command_timeout_given {
         let limit = context.client.globals().command_timeout;
-        tokio::time::timeout(limit, receive(context, &part))
+        tokio::time::timeout(limit, receive(context, &mut part))
             .await
             .unwrap_or_else(|_| Err(interrupted(DEADLINE)))?
     } else {
-        receive(context, &part).await?
+        receive(context, &mut part).await?
     };
     part.finish(path)?;
 
@@ -49,7 +49,7 @@ pub(super) async fn save(context: &Context<'_>) -> Result<(), Failure> {
 }
 
 /// Writes the stream to the file and returns the storage version of the server.
-async fn receive(context: &Context<'_>, part: &PartFile) -> Result<String, Failure> {
+async fn receive(context: &Context<'_>, part: &mut PartFile) -> Result<String, Failure> {
     let refused = |status: &Status| interrupted(status_text(status));
     let link = context.client.any_link().await?;
     let opened = context.client.with_token(link, open).await;
@@ -60,8 +60,7 @@ async fn receive(context: &Context<'_>, part: &PartFile) -> Result<String, Failu
         Some(chunk) => Some(chunk),
         None => stream.message().await.map_err(|status| refused(&status))?,
     } {
-        part.file()
-            .write_all(&chunk.blob)
+        part.write(&chunk.blob)
             .map_err(|error| interrupted(format!("could not write snapshot: {error}")))?;
         missing = Some(chunk.remaining_bytes);
         if version.is_empty() {

@@ -1,6 +1,6 @@
 //! migrate start
 
-use std::{io::Write, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use holdfast_backup::{Backup, HashCheck};
 use holdfast_proto::{
@@ -91,7 +91,7 @@ impl<'a> Migration<'a> {
         state.remove_snapshot()?;
         let (path, mut retries) = (state.snapshot_path(), Retries::default());
         loop {
-            let part = PartFile::create(&path)?;
+            let mut part = PartFile::create(&path)?;
             let opened = self.source.call(|link| async move {
                 let mut stream = link
                     .maintenance()
@@ -104,7 +104,7 @@ impl<'a> Migration<'a> {
             let (first, mut stream) = opened.await?;
             let mut next = Ok(first);
             while let Ok(Some(chunk)) = &next {
-                let written = part.file().write_all(&chunk.blob);
+                let written = part.write(&chunk.blob);
                 written.map_err(|error| failed(format!("{}: {error}", path.display())))?;
                 next = stream.message().await;
             }

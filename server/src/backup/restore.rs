@@ -1,7 +1,7 @@
 //! Creates the data directory of a new member from verified backups.
 
 use super::{CommandError, failed_at};
-use crate::boot::{FOUNDING_INDEX, LEASE_CHECKPOINT_INTERVAL};
+use crate::boot::FOUNDING_INDEX;
 use bytes::Bytes;
 use holdfast_backup::{Backup, BackupError, Progress};
 use holdfast_bootstrap as bootstrap;
@@ -9,17 +9,15 @@ use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::datadir::{DataDir, DataDirError, Identity};
 use holdfast_storage::disk::RealDisk;
-use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::snapshot::{InstallError, StoreBuilder};
 use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
-use holdfast_tenant::{Machine, MachineOptions, Member};
+use holdfast_tenant::Member;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
 
 /// The new cluster's log begins behind it, so that members who join later get a snapshot. A store
@@ -101,15 +99,9 @@ pub(super) fn restore(
     let existed: Vec<_> = new.iter().map(|path| path.exists()).collect();
     let opened = DataDir::open(&config.data_dir, config.wal_dir.as_deref());
     let is_in_use = matches!(opened, Err(DataDirError::InUse { .. }));
-    let created = opened.map_err(CommandError::from).and_then(|data_dir| {
-        create(
-            &data_dir,
-            config,
-            restored,
-            progress,
-            (&identity, &founding),
-        )
-    });
+    let created = opened
+        .map_err(CommandError::from)
+        .and_then(|data_dir| create(&data_dir, restored, progress, (&identity, &founding)));
     if created.is_err() && !is_in_use {
         for (path, existed) in new.into_iter().zip(existed) {
             clear(path, existed);
@@ -144,7 +136,6 @@ fn checksum(restored: &Restored) -> u32 {
 
 fn create(
     data_dir: &DataDir,
-    config: &Config,
     restored: &Restored,
     progress: &Progress,
     (identity, founding): (&Identity, &[Member]),
@@ -160,15 +151,6 @@ fn create(
     store.stage(opened.applied, records.collect());
     store.persist()?;
     store.checkpoint()?;
-    // Load the state as a member does at startup, to detect an unusable store now.
-    let options = MachineOptions {
-        quota_bytes: None,
-        index_bytes_max: 0,
-        lease_checkpoint_interval: LEASE_CHECKPOINT_INTERVAL,
-        lease_ownership: config.profile == Profile::Strict,
-        founding: founding.to_vec(),
-    };
-    Machine::restore(Arc::new(store), opened.applied, options, Millis(0))?;
     // Write the identity last: without it, the next start reports an incomplete data directory.
     Ok(data_dir.write_identity(identity)?)
 }

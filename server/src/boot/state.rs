@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// How often the remaining TTL of leases is checkpointed, in milliseconds. A restart extends a
 /// lease by at most this time.
-pub(crate) const LEASE_CHECKPOINT_INTERVAL: Millis = Millis(10_000);
+const LEASE_CHECKPOINT_INTERVAL: Millis = Millis(10_000);
 
 /// The identity and initial membership that the state is restored with.
 pub(super) struct Beginning<'a> {

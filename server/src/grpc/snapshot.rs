@@ -1,16 +1,16 @@
 //! The Snapshot stream: the tenant as an etcd database (docs/formats.md, "Backups"), followed by
 //! its SHA-256 hash.
 //!
-//! The snapshot is first written to an unlinked temporary file. So its length is known, and a slow
-//! client does not keep a view of the store open.
+//! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
+//! so that no view of the store stays open for long.
 
 use super::{Connection, StreamGuard, off_runtime};
 use bytes::Bytes;
-use holdfast_accounts::{Pool, Resource};
+use holdfast_accounts::{Charge, Pool, Resource};
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
-use holdfast_backup::{ExportError, SpareFile};
+use holdfast_backup::{ExportError, Layout, SpareFile};
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::disk::is_disk_full;
@@ -18,7 +18,7 @@ use holdfast_tenant::give_way;
 use holdfast_threads::with_yield_points;
 use sha2::{Digest, Sha256};
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, Read, Seek, Write};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +26,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Status};
 
+/// Pieces of some 256 KiB that wait between the writing thread and the stream.
+const QUEUED_PIECES: usize = 16;
+/// The writing thread waits for the client this many times as long as its first pass took.
+const WAIT_FACTOR: u32 = 4;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const WAIT_STEP: Duration = Duration::from_micros(500);
 /// Bytes in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Number of messages read from the file at once and queued for the client.
@@ -40,8 +46,7 @@ const SLOW_START: Duration = Duration::from_secs(10);
 
 type Item = Result<pb::SnapshotResponse, Status>;
 
-/// Streams a snapshot. Uses blocking threads only for file access, never while it waits for the
-/// client.
+/// Streams a snapshot. A blocking thread waits for the client for at most [`WAIT_MAX`].
 pub(super) fn stream(
     connection: Arc<Connection>,
     who: Arc<Identified>,
@@ -119,29 +124,75 @@ async fn send(
         turn = connection.memory.account().take(Resource::Snapshots, 1) => turn,
         () = sender.closed() => return Err(Unsent::Gone),
     };
-    let writer = connection.clone();
-    let mut body = off_runtime(move || {
-        with_yield_points(give_way(writer.memory.account()), || Body::write(&writer))
-    })
-    .await??;
-    let (index, length) = (body.index, body.remaining);
-    let written = Instant::now();
-    loop {
-        let (read, messages) =
-            off_runtime(move || body.read().map(|messages| (body, messages))).await??;
-        body = read;
-        if messages.is_empty() {
-            break;
-        }
+    let (turn, writer) = (Arc::new(turn), connection.clone());
+    let ((measured, layout), (pieces, mut received)) =
+        (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
+    let held = turn.clone();
+    let writing = tokio::task::spawn_blocking(move || {
+        // Held to the end, even if the client cancels its call.
+        let _turn = held;
+        with_yield_points(give_way(writer.memory.account()), || {
+            write(&writer, measured, pieces)
+        })
+    });
+    // Without these, the thread has failed, and returns the reason below.
+    let (index, length) = layout.await.unwrap_or_default();
+    let mut client = Client {
+        sender,
+        turn: &turn,
+        length,
+        remaining: length,
+        begun: Instant::now(),
+    };
+    while let Some(piece) = received.recv().await {
         check(connection, who)?;
-        for message in messages {
+        client.send(piece).await?;
+    }
+    let (mut rest, hash) = writing.await.map_err(io::Error::other)??;
+    while client.remaining > 0 {
+        let mut piece =
+            vec![0; client.remaining.min((QUEUED_CHUNKS * CHUNK_BYTES) as u64) as usize];
+        let read = move || rest.read_exact(&mut piece).map(|()| (rest, piece));
+        (rest, piece) = off_runtime(read).await??;
+        check(connection, who)?;
+        client.send(piece.into()).await?;
+    }
+    client.send(hash).await?;
+    node.metrics.snapshot_sent(begun.elapsed());
+    tracing::info!(index, bytes = length, "sent database snapshot");
+    Ok(())
+}
+
+/// The receiver of a snapshot.
+struct Client<'a> {
+    sender: &'a mpsc::Sender<Item>,
+    turn: &'a Charge,
+    length: u64,
+    remaining: u64,
+    begun: Instant,
+}
+
+impl Client<'_> {
+    async fn send(&mut self, mut piece: Bytes) -> Result<(), Unsent> {
+        while !piece.is_empty() {
+            let blob = piece.split_to(piece.len().min(CHUNK_BYTES));
+            // The hash is not counted.
+            self.remaining = self.remaining.saturating_sub(blob.len() as u64);
             let due = SLOW_START
-                + Duration::from_secs((length - message.remaining_bytes) / READ_BYTES_PER_SECOND);
-            if written.elapsed() > due && turn.account().ledger().is_awaited(Pool::Snapshots) {
+                + Duration::from_secs((self.length - self.remaining) / READ_BYTES_PER_SECOND);
+            if self.begun.elapsed() > due
+                && self.turn.account().ledger().is_awaited(Pool::Snapshots)
+            {
                 let text = "etcdserver: snapshot: the client reads too slowly while others wait";
                 return Err(Status::resource_exhausted(text).into());
             }
-            match tokio::time::timeout(PATIENCE, sender.send(Ok(message))).await {
+            let message = pb::SnapshotResponse {
+                header: None,
+                remaining_bytes: self.remaining,
+                blob,
+                version: version::STORAGE.to_owned(),
+            };
+            match tokio::time::timeout(PATIENCE, self.sender.send(Ok(message))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Unsent::Gone),
                 Err(_) => {
@@ -150,64 +201,69 @@ async fn send(
                 }
             }
         }
+        Ok(())
     }
-    node.metrics.snapshot_sent(begun.elapsed());
-    tracing::info!(index, bytes = length, "sent database snapshot");
-    Ok(())
 }
 
-/// A snapshot in a temporary file.
-struct Body {
-    file: File,
-    index: u64,
-    remaining: u64,
-    /// `None` once it was sent.
-    hash: Option<Sha256>,
+/// Sends the snapshot's index in the log and its length, and then its pieces. Returns the file with
+/// those that the client did not take in time, and the hash.
+fn write(
+    connection: &Connection,
+    measured: oneshot::Sender<(u64, u64)>,
+    pieces: mpsc::Sender<Bytes>,
+) -> io::Result<(File, Bytes)> {
+    let failed = |error| match error {
+        ExportError::Io(error) => error,
+        error => io::Error::other(error),
+    };
+    let (node, begun) = (connection.node(), Instant::now());
+    let rest = SpareFile::create(&node.snap_dir, connection.tenant.size_bytes())?;
+    let view = node.tenants.store().view();
+    let layout = Layout::of(&view, connection.tenant.id, node.identity.cluster).map_err(failed)?;
+    // If the client is gone, the first piece finds out.
+    let _ = measured.send((view.position().index, layout.bytes));
+    let mut out = Outlet {
+        pieces,
+        wait: Some((begun.elapsed() * WAIT_FACTOR).min(WAIT_MAX)),
+        rest,
+        hash: Sha256::new(),
+    };
+    layout.write(&mut out).map_err(failed)?;
+    out.rest.rewind()?;
+    Ok((
+        out.rest.into_file(),
+        Bytes::copy_from_slice(&out.hash.finalize()),
+    ))
 }
 
-impl Body {
-    fn write(connection: &Connection) -> io::Result<Body> {
-        let node = connection.node();
-        let mut copy = SpareFile::create(&node.snap_dir, connection.tenant.size_bytes())?;
-        let (view, tenant) = (node.tenants.store().view(), connection.tenant.id);
-        let written = holdfast_backup::write(&view, tenant, node.identity.cluster, &mut copy);
-        let length = written.map_err(|error| match error {
-            ExportError::Io(error) => error,
-            error => io::Error::other(error),
-        })?;
-        copy.rewind()?;
-        Ok(Body {
-            file: copy.into_file(),
-            index: view.position().index,
-            remaining: length,
-            hash: Some(Sha256::new()),
-        })
+/// Passes bytes to the stream, and to a file once the client has been too slow.
+struct Outlet<'a> {
+    pieces: mpsc::Sender<Bytes>,
+    /// How much longer it may wait. `None` once the file is in use.
+    wait: Option<Duration>,
+    rest: SpareFile<'a>,
+    hash: Sha256,
+}
+
+impl Write for Outlet<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.pieces.is_closed() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        self.hash.update(bytes);
+        while let Some(wait) = self.wait {
+            if let Ok(room) = self.pieces.try_reserve() {
+                room.send(Bytes::copy_from_slice(bytes));
+                return Ok(bytes.len());
+            }
+            let begun = Instant::now();
+            std::thread::sleep(WAIT_STEP);
+            self.wait = wait.checked_sub(begun.elapsed());
+        }
+        self.rest.write_all(bytes).map(|()| bytes.len())
     }
 
-    /// The next messages; none after the last.
-    fn read(&mut self) -> io::Result<Vec<pb::SnapshotResponse>> {
-        let mut messages = Vec::new();
-        let message = |remaining_bytes, blob| pb::SnapshotResponse {
-            header: None,
-            remaining_bytes,
-            blob,
-            version: version::STORAGE.to_owned(),
-        };
-        while messages.len() < QUEUED_CHUNKS
-            && self.remaining > 0
-            && let Some(hash) = &mut self.hash
-        {
-            let mut chunk = vec![0; CHUNK_BYTES.min(self.remaining as usize)];
-            self.file.read_exact(&mut chunk)?;
-            hash.update(&chunk);
-            self.remaining -= chunk.len() as u64;
-            messages.push(message(self.remaining, Bytes::from(chunk)));
-        }
-        if self.remaining == 0
-            && let Some(hash) = self.hash.take()
-        {
-            messages.push(message(0, Bytes::copy_from_slice(&hash.finalize())));
-        }
-        Ok(messages)
+    fn flush(&mut self) -> io::Result<()> {
+        self.rest.flush()
     }
 }

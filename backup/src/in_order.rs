@@ -1,0 +1,101 @@
+//! Writes a database from its first byte to its last, so that it can be sent while it is written.
+//!
+//! The first pages of a file depend on all others. So a first pass makes the file only to learn them.
+//! That is much faster than a copy on the disk.
+
+use crate::{ExportError, write};
+use holdfast_storage::TenantId;
+use holdfast_storage::backend::StoreView;
+use std::io::{self, Seek, SeekFrom, Write};
+
+/// What must be known of a database before its first byte is sent.
+pub struct Layout<'a> {
+    view: &'a StoreView,
+    tenant: TenantId,
+    cluster_id: u64,
+    first_pages: Vec<u8>,
+    /// The length of the database.
+    pub bytes: u64,
+}
+
+impl<'a> Layout<'a> {
+    /// Reads all rows of `tenant` once.
+    ///
+    /// # Errors
+    /// [`ExportError`].
+    pub fn of(
+        view: &'a StoreView,
+        tenant: TenantId,
+        cluster_id: u64,
+    ) -> Result<Layout<'a>, ExportError> {
+        let mut out = InOrder {
+            out: io::sink(),
+            first_pages: &[],
+            rewritten: None,
+        };
+        let bytes = write(view, tenant, cluster_id, &mut out)?;
+        let first_pages = out.rewritten.unwrap_or_default();
+        Ok(Layout {
+            view,
+            tenant,
+            cluster_id,
+            first_pages,
+            bytes,
+        })
+    }
+
+    /// Writes the same bytes as [`write`], without seeking.
+    ///
+    /// # Errors
+    /// [`ExportError`].
+    pub fn write(&self, out: impl Write) -> Result<(), ExportError> {
+        let mut out = InOrder {
+            out,
+            first_pages: &self.first_pages,
+            rewritten: None,
+        };
+        write(self.view, self.tenant, self.cluster_id, &mut out)?;
+        match out.rewritten.as_ref() == Some(&self.first_pages) {
+            true => Ok(()),
+            false => Err(io::Error::other("the rows have changed between two passes").into()),
+        }
+    }
+}
+
+/// A file whose writer goes back only once, to its first pages.
+struct InOrder<'a, W> {
+    out: W,
+    /// These replace the next bytes.
+    first_pages: &'a [u8],
+    /// What was written after going back.
+    rewritten: Option<Vec<u8>>,
+}
+
+impl<W: Write> Write for InOrder<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(rewritten) = &mut self.rewritten {
+            return rewritten.write(bytes);
+        }
+        if self.first_pages.is_empty() {
+            return self.out.write(bytes);
+        }
+        let length = bytes.len().min(self.first_pages.len());
+        let written = self.out.write(&self.first_pages[..length])?;
+        self.first_pages = &self.first_pages[written..];
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl<W> Seek for InOrder<'_, W> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        if to != SeekFrom::Start(0) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        self.rewritten = Some(Vec::new());
+        Ok(0)
+    }
+}
