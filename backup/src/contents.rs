@@ -16,6 +16,9 @@ use std::collections::BTreeSet;
 /// later writes.
 pub const REVISION_MAX: i64 = mvcc::REVISION_MAX / 2;
 
+/// Receives the rows during the verification.
+pub(crate) type EachRow<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
+
 /// Who wrote a backup, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -102,6 +105,7 @@ impl Contents {
     pub(crate) fn of_database(
         source: &dyn ReadAt,
         progress: &Progress,
+        each: EachRow<'_>,
     ) -> Result<Contents, BackupError> {
         let database = Database::open(source)?;
         let mut head = Head::read(&database)?;
@@ -132,6 +136,7 @@ impl Contents {
                 {
                     let invalid = |error| BackupError::record(buckets::KEY, &element, error);
                     check.add(&row).map_err(invalid)?;
+                    each(row)?;
                 }
             }
             if name == buckets::KEY {
@@ -165,6 +170,7 @@ impl Contents {
     pub(crate) fn of_stream(
         source: &dyn ReadAt,
         progress: &Progress,
+        each: EachRow<'_>,
     ) -> Result<Contents, BackupError> {
         let (mut check, mut records) = (RowCheck::new(), Vec::new());
         let info = stream_file::read(source, progress, |item| match item {
@@ -172,7 +178,10 @@ impl Contents {
                 records.push((key, value));
                 Ok(())
             }
-            SnapshotItem::Row(TenantId::DEFAULT, row) => check.add(&row).map_err(invalid),
+            SnapshotItem::Row(TenantId::DEFAULT, row) => {
+                check.add(&row).map_err(invalid)?;
+                each(row)
+            }
             // No release has sent such a snapshot to a client.
             SnapshotItem::Row(tenant, _) => Err(invalid(format!("it has rows of tenant {tenant}"))),
         })?;

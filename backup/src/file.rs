@@ -1,6 +1,7 @@
 //! A backup in any format that can be restored.
 
 use crate::bolt::{Database, ReadAt};
+use crate::contents::EachRow;
 use crate::rows::{RowReader, kept_rows};
 use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory, stream_file};
 use holdfast_storage::snapshot::SnapshotItem;
@@ -38,12 +39,26 @@ impl Backup {
     /// # Errors
     /// [`BackupError`].
     pub fn open(path: &Path, check: HashCheck, progress: &Progress) -> Result<Backup, BackupError> {
+        Backup::open_with_rows(path, check, progress, |_| Ok(()))
+    }
+
+    /// Like [`Backup::open`], and passes on the rows in the same pass. They must not be used unless
+    /// the result is `Ok`.
+    ///
+    /// # Errors
+    /// Those of `each`, and [`BackupError`].
+    pub fn open_with_rows(
+        path: &Path,
+        check: HashCheck,
+        progress: &Progress,
+        mut each: impl FnMut(Row) -> Result<(), BackupError>,
+    ) -> Result<Backup, BackupError> {
         if !path.is_dir() {
             let file = etcd_directory::open_locked(path)?;
-            return Backup::verify(Box::new(file), check, progress);
+            return Backup::read(Box::new(file), check, progress, &mut each);
         }
         let file = etcd_directory::open_database(path)?;
-        let mut backup = Backup::verify(Box::new(file), HashCheck::Skipped, progress)?;
+        let mut backup = Backup::read(Box::new(file), HashCheck::Skipped, progress, &mut each)?;
         etcd_directory::check_wal(path, backup.contents.index)?;
         if backup.contents.members > 1 {
             backup.contents.notes.push(format!(
@@ -63,6 +78,15 @@ impl Backup {
         check: HashCheck,
         progress: &Progress,
     ) -> Result<Backup, BackupError> {
+        Backup::read(source, check, progress, &mut |_| Ok(()))
+    }
+
+    fn read(
+        source: Box<dyn ReadAt>,
+        check: HashCheck,
+        progress: &Progress,
+        each: EachRow<'_>,
+    ) -> Result<Backup, BackupError> {
         let length = source.length()?;
         progress.begin(length);
         let has_hash = length % SECTOR_BYTES == HASH_BYTES;
@@ -70,8 +94,8 @@ impl Backup {
             let is_hashed = has_hash && check != HashCheck::Skipped;
             let hash = is_hashed.then(|| scope.spawn(|| check_hash(&*source, length)));
             let contents = match stream_file::is_stream(&*source) {
-                true => Contents::of_stream(&*source, progress),
-                false => Contents::of_database(&*source, progress),
+                true => Contents::of_stream(&*source, progress, each),
+                false => Contents::of_database(&*source, progress, each),
             };
             let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
             (contents, hash)

@@ -17,8 +17,9 @@ use holdfast_storage::TenantId;
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
+use holdfast_storage::snapshot::InstallError;
 use holdfast_tenant::RestoreError;
-use restore::Restored;
+use restore::{Restored, Rows};
 use std::path::{Path, PathBuf};
 
 /// Why `holdfast snapshot` or `holdfast backup` failed.
@@ -59,7 +60,7 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    Copy(#[from] restore::CopyError),
+    Install(#[from] InstallError),
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -138,18 +139,22 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
         }
         "restore" => {
             let config = member_config(program, flags.server)?;
-            // Verify the whole backup before creating anything.
-            let mut backup = open(flags.hash_check)?;
-            backup
-                .contents
-                .bump_revision(flags.bump, flags.marks_compacted)?;
-            let notes = notes(&backup.contents);
-            let restored = Restored {
-                tenants: vec![(TenantId::DEFAULT, backup)],
-                registry: Vec::new(),
+            let mut said = String::new();
+            let mut read = |progress: &Progress, rows: &mut Rows| {
+                let each = |row| rows.add(TenantId::DEFAULT, row);
+                let backup = Backup::open_with_rows(path, flags.hash_check, progress, each);
+                let mut contents = backup.map_err(|error| failed_at(path, error))?.contents;
+                contents.bump_revision(flags.bump, flags.marks_compacted)?;
+                said = notes(&contents);
+                Ok(Restored {
+                    tenants: vec![(TenantId::DEFAULT, contents)],
+                    registry: Vec::new(),
+                })
             };
-            let restore = |progress: &Progress| restore::restore(&config, &restored, progress);
-            Ok(with_progress("restoring", restore)? + &notes)
+            let restored = with_progress("restoring", |progress| {
+                restore::restore(&config, |rows| read(progress, rows))
+            });
+            Ok(restored? + &said)
         }
         _ => Err(CommandError::Usage),
     }

@@ -1,10 +1,10 @@
 //! `holdfast backup list|verify|restore`: reads what the continuous backup has uploaded.
 //! `holdfastctl backup` starts this program for the same commands.
 
-use super::restore::{self, Restored};
+use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
 use holdfast_archive::{Archive, Chain, Recovered, Recovery, Target};
-use holdfast_backup::with_progress;
+use holdfast_backup::{Progress, with_progress};
 use holdfast_storage::TenantId;
 use holdfast_tenant::{Registry, registry_record_tenant};
 use serde_json::{Value, json};
@@ -332,12 +332,20 @@ async fn restore_member(
     records.retain(|(key, _)| {
         selection.tenant.is_none() && registry_record_tenant(key).is_none_or(is_restored)
     });
-    let restored = Restored {
-        tenants,
-        registry: records,
+    let read = |progress: &Progress, rows: &mut Rows| {
+        let mut restored = Restored {
+            tenants: Vec::new(),
+            registry: records,
+        };
+        for ((id, backup), path) in tenants.into_iter().zip(&paths) {
+            let read = backup.read_rows(progress, |row| rows.add(id, row));
+            read.map_err(|error| failed_at(path, error))?;
+            restored.tenants.push((id, backup.contents));
+        }
+        Ok(restored)
     };
-    Ok(said
-        + &with_progress("restoring", |progress| {
-            restore::restore(&config, &restored, progress)
-        })?)
+    let restored = with_progress("restoring", |progress| {
+        restore::restore(&config, |rows| read(progress, rows))
+    });
+    Ok(said + &restored?)
 }

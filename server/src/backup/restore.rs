@@ -1,23 +1,24 @@
-//! Creates the data directory of a new member from verified backups.
+//! Creates the data directory of a new member from backups.
 
 use super::{CommandError, failed_at};
 use crate::boot::FOUNDING_INDEX;
 use bytes::Bytes;
-use holdfast_backup::{Backup, BackupError, Progress};
+use holdfast_backup::{BackupError, Contents};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
-use holdfast_storage::datadir::{DataDir, DataDirError, Identity};
+use holdfast_storage::datadir::{DataDir, DataDirError};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
-use holdfast_storage::snapshot::{InstallError, StoreBuilder};
+use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
-use holdfast_tenant::Member;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
 
 /// The new cluster's log begins behind it, so that members who join later get a snapshot. A store
@@ -31,19 +32,10 @@ const POSITION: LogPosition = LogPosition {
 const BATCH_BYTES: usize = 1 << 20;
 const QUEUED_BATCHES: usize = 16;
 
-/// Why the rows did not get from the backup into the store.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CopyError {
-    #[error("cannot read the backup a second time: {0}")]
-    Read(#[from] BackupError),
-    #[error(transparent)]
-    Write(#[from] InstallError),
-}
-
-/// The contents of the new cluster.
+/// The contents of the new cluster, apart from the rows.
 pub(super) struct Restored {
     /// In the order of their numbers. The first is `default`.
-    pub(super) tenants: Vec<(TenantId, Backup)>,
+    pub(super) tenants: Vec<(TenantId, Contents)>,
     /// The state records with their names, limits and CAs. `default` alone needs none.
     pub(super) registry: Vec<(Bytes, Bytes)>,
 }
@@ -52,7 +44,7 @@ impl Restored {
     /// All state records.
     fn records(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let all = self.tenants.iter();
-        let all = all.flat_map(|(id, backup)| backup.contents.records.encode(*id));
+        let all = all.flat_map(|(id, contents)| contents.records.encode(*id));
         all.chain(self.registry.iter().cloned())
     }
 }
@@ -68,16 +60,87 @@ pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Returns the text for the operator. After an error, no new directory is left.
+/// Takes the rows of the new cluster, in the order of tenants and revisions.
+pub(super) struct Rows {
+    batches: SyncSender<Vec<(TenantId, Row)>>,
+    batch: Vec<(TenantId, Row)>,
+    bytes: usize,
+}
+
+impl Rows {
+    pub(super) fn add(&mut self, tenant: TenantId, row: Row) -> Result<(), BackupError> {
+        self.bytes += size_of::<Row>() + row.key.len() + row.value.len();
+        self.batch.push((tenant, row));
+        if self.bytes < BATCH_BYTES {
+            return Ok(());
+        }
+        self.bytes = 0;
+        // The receiver ends early only with an error of its own.
+        let sent = self.batches.send(std::mem::take(&mut self.batch));
+        sent.map_err(|_| BackupError::Io(ErrorKind::BrokenPipe.into()))
+    }
+}
+
+/// Writes the rows while `read` runs on another thread; they become the store's contents only if it
+/// succeeds. Returns the text for the operator. After an error, nothing new is left.
 pub(super) fn restore(
     config: &Config,
-    restored: &Restored,
-    progress: &Progress,
+    read: impl FnOnce(&mut Rows) -> Result<Restored, CommandError> + Send,
 ) -> Result<String, CommandError> {
-    // A member or another restore may have filled the directory during the verification.
+    let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
+    std::thread::scope(|scope| {
+        // Started before `become_owner`, because the backup may be readable only by root.
+        let reading = scope.spawn(move || {
+            let mut rows = Rows {
+                batches,
+                batch: Vec::new(),
+                bytes: 0,
+            };
+            let restored = read(&mut rows)?;
+            // If the receiver has failed, nobody reads this result.
+            let _ = rows.batches.send(rows.batch);
+            Ok(restored)
+        });
+        let read = || reading.join().unwrap_or_else(|panic| resume_unwind(panic));
+        let mut batches = received.into_iter().peekable();
+        if batches.peek().is_none() {
+            // Only an error ends the thread without a batch.
+            return read().map(|_| String::new());
+        }
+        in_new_directory(config, |data_dir| {
+            check_log(data_dir.log_dir())?;
+            let mut builder =
+                StoreBuilder::begin(&data_dir.store_dir(), StoreOptions::default(), POSITION)?;
+            (batches.flatten()).try_for_each(|(id, row)| builder.add(id, row))?;
+            let restored = read()?;
+            builder.finish()?;
+            found(config, data_dir, &restored)
+        })
+    })
+}
+
+/// Opens the data directory for `fill`, and removes what was added to it if that fails.
+fn in_new_directory(
+    config: &Config,
+    fill: impl FnOnce(&DataDir) -> Result<String, CommandError>,
+) -> Result<String, CommandError> {
+    // A member or another restore may have filled the directory since the first check.
     check_target(config)?;
-    let (_, default) = restored.tenants.first().ok_or(CommandError::Usage)?;
-    let contents = &default.contents;
+    become_owner(&config.data_dir)?;
+    let directories = [config.wal_dir.as_ref(), Some(&config.data_dir)].into_iter();
+    let before: Vec<_> = directories.flatten().map(|d| Before::of(d)).collect();
+    let opened = DataDir::open(&config.data_dir, config.wal_dir.as_deref());
+    let is_in_use = matches!(opened, Err(DataDirError::InUse { .. }));
+    let filled = (opened.map_err(CommandError::from)).and_then(|data_dir| fill(&data_dir));
+    if filled.is_err() && !is_in_use {
+        before.into_iter().for_each(Before::remove_additions);
+    }
+    filled
+}
+
+/// Adds everything but the rows.
+fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<String, CommandError> {
+    let (_, contents) = restored.tenants.first().ok_or(CommandError::Usage)?;
     // The restored cluster gets a new ID even if names, URLs and token are unchanged. Its members
     // must not connect to members of the old cluster. Nor must members form a cluster that have
     // different backups, or different profiles, with which they apply commands differently.
@@ -90,24 +153,17 @@ pub(super) fn restore(
         config.profile == Profile::Strict
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
-    become_owner(&config.data_dir)?;
-    let directories = [Some(&config.data_dir), config.wal_dir.as_ref()].into_iter();
-    let new: Vec<_> = directories
-        .flatten()
-        .filter(|path| is_empty(path))
-        .collect();
-    let existed: Vec<_> = new.iter().map(|path| path.exists()).collect();
-    let opened = DataDir::open(&config.data_dir, config.wal_dir.as_deref());
-    let is_in_use = matches!(opened, Err(DataDirError::InUse { .. }));
-    let created = opened
-        .map_err(CommandError::from)
-        .and_then(|data_dir| create(&data_dir, restored, progress, (&identity, &founding)));
-    if created.is_err() && !is_in_use {
-        for (path, existed) in new.into_iter().zip(existed) {
-            clear(path, existed);
-        }
-    }
-    created?;
+    let (store, opened) = Store::open(&data_dir.store_dir(), StoreOptions::default())?;
+    holdfast_tenant::found_anew(&store, opened.applied, &founding)?;
+    // These come last, because the previous step removes alarms.
+    let records = restored
+        .records()
+        .map(|(key, value)| Change::PutMeta(key, value));
+    store.stage(opened.applied, records.collect());
+    store.persist()?;
+    store.checkpoint()?;
+    // Write the identity last: without it, the next start reports an incomplete data directory.
+    data_dir.write_identity(&identity)?;
 
     let what = match restored.tenants.len() {
         1 => format!("revision {}", contents.records.revision),
@@ -134,85 +190,43 @@ fn checksum(restored: &Restored) -> u32 {
     all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, &key), &value))
 }
 
-fn create(
-    data_dir: &DataDir,
-    restored: &Restored,
-    progress: &Progress,
-    (identity, founding): (&Identity, &[Member]),
-) -> Result<(), CommandError> {
-    check_log(data_dir.log_dir())?;
-    fill_store(&data_dir.store_dir(), restored, progress)?;
-    let (store, opened) = Store::open(&data_dir.store_dir(), StoreOptions::default())?;
-    holdfast_tenant::found_anew(&store, opened.applied, founding)?;
-    // These come last, because the previous step removes alarms.
-    let records = restored
-        .records()
-        .map(|(key, value)| Change::PutMeta(key, value));
-    store.stage(opened.applied, records.collect());
-    store.persist()?;
-    store.checkpoint()?;
-    // Write the identity last: without it, the next start reports an incomplete data directory.
-    Ok(data_dir.write_identity(identity)?)
+/// A directory before the restore.
+struct Before<'a> {
+    directory: &'a Path,
+    /// The directory and its parents, as far as they did not exist.
+    missing: Vec<&'a Path>,
+    /// `None` if they are unknown.
+    entries: Option<HashSet<PathBuf>>,
 }
 
-fn fill_store(directory: &Path, restored: &Restored, progress: &Progress) -> Result<(), CopyError> {
-    let mut builder = StoreBuilder::begin(directory, StoreOptions::default(), POSITION)?;
-    // Reading continues while a table is synced.
-    let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
-    std::thread::scope(|scope| {
-        let reading = scope.spawn(move || read_batches(restored, progress, &batches));
-        let mut rows = received.into_iter().flatten();
-        let written = rows.try_for_each(|(id, row)| builder.add(id, row));
-        drop(rows);
-        let read = reading.join().unwrap_or(Err(BackupError::OtherHash));
-        written
-            .map_err(CopyError::from)
-            .and(read.map_err(CopyError::from))
-    })?;
-    Ok(builder.finish()?)
-}
+impl<'a> Before<'a> {
+    fn of(directory: &'a Path) -> Before<'a> {
+        let is_missing = |path: &&Path| path.try_exists().is_ok_and(|exists| !exists);
+        Before {
+            directory,
+            missing: directory.ancestors().take_while(is_missing).collect(),
+            entries: entries(directory),
+        }
+    }
 
-fn read_batches(
-    restored: &Restored,
-    progress: &Progress,
-    batches: &SyncSender<Vec<(TenantId, Row)>>,
-) -> Result<(), BackupError> {
-    // The receiver ends early only with an error of its own.
-    let send = |batch| {
-        batches
-            .send(batch)
-            .map_err(|_| BackupError::Io(ErrorKind::BrokenPipe.into()))
-    };
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    for (id, backup) in &restored.tenants {
-        backup.read_rows(progress, |row| {
-            bytes += size_of::<Row>() + row.key.len() + row.value.len();
-            batch.push((*id, row));
-            if bytes < BATCH_BYTES {
-                return Ok(());
+    /// The error of the restore matters more than those that occur here.
+    fn remove_additions(self) {
+        if let (Some(before), Some(now)) = (self.entries, entries(self.directory)) {
+            for path in now.difference(&before) {
+                let _ = std::fs::remove_dir_all(path).or_else(|_| std::fs::remove_file(path));
             }
-            bytes = 0;
-            send(std::mem::take(&mut batch))
-        })?;
+        }
+        for directory in self.missing {
+            let _ = std::fs::remove_dir(directory);
+        }
     }
-    send(batch)
 }
 
-fn is_empty(directory: &Path) -> bool {
+/// `None` if the directory exists, but cannot be read.
+fn entries(directory: &Path) -> Option<HashSet<PathBuf>> {
     match directory.read_dir() {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == ErrorKind::NotFound,
-    }
-}
-
-/// Removes what a failed restore has created. The error of the restore matters more than these.
-fn clear(directory: &Path, is_kept: bool) {
-    for entry in directory.read_dir().into_iter().flatten().flatten() {
-        let path = entry.path();
-        let _ = std::fs::remove_dir_all(&path).or_else(|_| std::fs::remove_file(&path));
-    }
-    if !is_kept {
-        let _ = std::fs::remove_dir(directory);
+        Ok(all) => all.map(|entry| Some(entry.ok()?.path())).collect(),
+        Err(error) => (error.kind() == ErrorKind::NotFound).then(HashSet::new),
     }
 }
 
@@ -251,7 +265,7 @@ pub(super) fn share_with_owner(
 /// Rejects a folder that contains an old raft log: its entries belong to another cluster and would
 /// be applied to the restored store. An empty log of a failed start is allowed.
 fn check_log(folder: &Path) -> Result<(), CommandError> {
-    if is_empty(folder) {
+    if entries(folder).is_some_and(|entries| entries.is_empty()) {
         return Ok(());
     }
     let disk = RealDisk::open(folder).map_err(|error| failed_at(folder, error))?;

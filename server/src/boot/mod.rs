@@ -54,7 +54,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, watch};
 
-
 /// Bytes of entries that the log keeps for lagging members.
 const KEEP_BYTES: u64 = 256 << 20;
 /// Resolution of Raft's timeouts.

@@ -212,6 +212,35 @@ async fn nothing_is_made_of_a_damaged_backup() {
     );
 }
 
+/// Rows are written while the file is verified, and its checksum comes last.
+#[tokio::test]
+async fn nothing_stays_of_a_large_backup_with_a_damaged_end() {
+    holdfast_only!();
+    let cluster = Cluster::start(1, ClusterOptions::new());
+    for _ in 0..12 {
+        let large = put("large", &"v".repeat(1 << 20));
+        cluster.raw(0).put(large).await.unwrap();
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let at = |name: &str| folder.path().join(name).display().to_string();
+    let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
+    holdfastctl(&[&endpoint, "snapshot", "save", &at("backup")])
+        .await
+        .unwrap();
+    let mut bytes = fs::read(at("backup")).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(at("backup"), bytes).unwrap();
+    fs::create_dir_all(at("volume/lost+found")).unwrap();
+    for data in ["volume", "volume/new/data"] {
+        let to = format!("--data-dir={}", at(data));
+        let said = holdfastctl(&["snapshot", "restore", &at("backup"), &to]).await;
+        assert!(said.unwrap_err().contains("does not match"));
+        let left = fs::read_dir(at("volume")).unwrap();
+        let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(left, ["lost+found"]);
+    }
+}
+
 /// Like an administrator who restores data as `root` for the service's user.
 #[tokio::test]
 async fn files_belong_to_the_owner_of_the_directory() {
