@@ -201,3 +201,23 @@ impl Uploader {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_grow_after_a_leader_whose_clock_was_ahead() {
+        let ahead = now_ms() + 60_000;
+        let mut spool = Spool {
+            covered: None,
+            dropped_through: 0,
+            time_ms: ahead,
+            waiting: VecDeque::new(),
+        };
+        assert_eq!(
+            [(); 2].map(|()| spool.next_time_ms()),
+            [ahead + 1, ahead + 2]
+        );
+    }
+}

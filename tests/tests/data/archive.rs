@@ -1,6 +1,7 @@
 //! The continuous backup into a directory.
 
 use super::{all_keys, ctl};
+use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, default_tenant_only, eventually, free_port, holdfast_only,
     http_get, outcome,
@@ -39,7 +40,7 @@ pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, S
     Ok(Server::start_with(ServerOptions::new().data(data)))
 }
 
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+pub(super) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in folder
         .read_dir()
@@ -57,6 +58,13 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+async fn metric(server: &Server, name: &str) -> f64 {
+    let page = http_get(server.port(), "/metrics").await.body;
+    page.lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+        .unwrap()
 }
 
 fn backed_up(folder: &Path, more: &[&str]) -> (ServerOptions, String) {
@@ -127,6 +135,33 @@ async fn compactions_and_restarts_leave_no_gap() {
         fs::remove_file(path).unwrap();
     }
     assert!(verify().unwrap_err().contains("is missing"));
+    let listed = outcome(&mut list(folder, &url)()).unwrap();
+    assert!(listed.contains("then a gap"), "{listed}");
+}
+
+#[tokio::test]
+async fn compactions_force_only_one_full_backup_an_hour() {
+    holdfast_only!();
+    default_tenant_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (_, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    let server = Server::start_with(ServerOptions::new().flag(&url).flag("--backup-interval=3s"));
+    let raw = server.raw().await;
+    raw.put(put("k", "")).await.unwrap();
+    wait_for_revision(list(folder, &url), 2).await;
+    // More compactions between two uploads than there may be waiting increments.
+    let is_paused = || async {
+        for _ in 0..20 {
+            raw.put(put("k", "")).await.unwrap();
+            let revision = revision(&raw.put(put("k", "")).await.unwrap().header);
+            let physical = true;
+            let request = CompactionRequest { revision, physical };
+            raw.compaction(request).await.unwrap();
+        }
+        (metric(&server, "holdfast_backup_age_seconds").await > 7.0).then_some(())
+    };
+    eventually(6 * PATIENCE, "the backups pause", is_paused).await;
+    assert_eq!(wait_for_revision(list(folder, &url), 2).await.len(), 2);
 }
 
 #[tokio::test]
@@ -186,12 +221,7 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     fs::write(folder.join("backups"), "not a directory").unwrap();
     let server = Server::start_with(options);
     server.raw().await.put(put("k", "")).await.unwrap();
-    let metric = async |name: &str| -> f64 {
-        let page = http_get(server.port(), "/metrics").await.body;
-        page.lines()
-            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
-            .unwrap()
-    };
+    let metric = |name| metric(&server, name);
     let is_late = || async { (metric("holdfast_backup_age_seconds").await > 1.0).then_some(()) };
     eventually(PATIENCE, "the age grows", is_late).await;
     assert!(metric("holdfast_backup_failures_total").await > 0.0);

@@ -220,10 +220,13 @@ async fn users_move_with_the_changes_made_during_the_migration() {
     );
     let refused = outcome(&mut ctl_of(&site, &target, "acme", &elsewhere)).unwrap_err();
     assert!(refused.contains("needed to update users"), "{refused}");
-    root.user_delete("bob").await.unwrap();
-    let root = raw.login("root", PASSWORD).await.unwrap();
     root.role_set("app", &[(Kind::Read, "a", "")]).await;
-    run(&site, &target, "acme", &format!("migrate finish {user}"));
+    let root = raw.login("root", PASSWORD).await.unwrap();
+    let finish = format!("migrate finish {user} --quiet-period=3s");
+    let mut finish = Running::start(&mut ctl_of(&site, &target, "acme", &finish));
+    finish.wait_says("Waiting until nobody writes");
+    root.user_delete("bob").await.unwrap();
+    assert!(finish.process.wait().unwrap().success());
     assert_eq!(
         run(&site, &target, "acme", "user list"),
         "alice\noperator\nroot\n"

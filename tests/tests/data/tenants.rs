@@ -1,13 +1,14 @@
 //! A tenant moves to another cluster, by a snapshot and while it runs.
 
 use super::{
-    archive::{list, wait_for_revision},
+    archive::{files, list, wait_for_revision},
     ctl_of, run,
 };
 use holdfast_tests::{
-    Running, default_tenant_only, holdfast_only, outcome,
+    PATIENCE, Running, default_tenant_only, eventually, holdfast_only, outcome,
     security::{Secured, Site},
 };
+use std::time::{Duration, Instant};
 
 /// What a tenant's root can find out, without the ids of cluster and member.
 fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String {
@@ -210,4 +211,33 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
         run(&site, &server, "earlier", "get a z"),
         "a\n2\nleased\nacme\n"
     );
+}
+
+#[tokio::test]
+async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
+    holdfast_only!();
+    default_tenant_only!();
+    const AGE: Duration = Duration::from_secs(3);
+    let site = Site::new();
+    let url = format!("--backup-url=file://{}", site.path("backups").display());
+    let server = site.strict(&[
+        &url,
+        "--backup-interval=100ms",
+        "--backup-full-interval=1s",
+        &format!("--backup-retention-age={}s", AGE.as_secs()),
+    ]);
+    run(&site, &server, "default", "tenant create acme --out=acme");
+    let of_acme = format!("{url} --tenant=acme");
+    let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["tenant_id"];
+    let cluster = site.path("backups").read_dir().unwrap().next().unwrap();
+    let directory = cluster.unwrap().path().join(id.to_string());
+    // Its only backup becomes older than the retention.
+    tokio::time::sleep(AGE).await;
+    assert_eq!(files(&directory, "db").len(), 1);
+
+    let removed_at = Instant::now();
+    run(&site, &server, "default", "tenant delete acme --grace=0s");
+    let is_deleted = || async { files(&directory, "db").is_empty().then_some(()) };
+    eventually(3 * PATIENCE, "the backup is deleted", is_deleted).await;
+    assert!(removed_at.elapsed() >= AGE);
 }
