@@ -2,6 +2,7 @@
 //!
 //! `files/etcd-*.snap` were saved from those releases of etcd. `holdfast.snap` and
 //! `holdfast.hfsnap` have the same data, in the present format and in that of earlier releases.
+//! The other `.hfsnap` files are for `tests/tests/data/old_snapshots.rs`.
 
 #![expect(
     clippy::unwrap_used,

@@ -9,6 +9,7 @@ mod archive;
 mod history;
 mod import;
 mod migrate;
+mod old_snapshots;
 mod point_in_time;
 mod tenants;
 
