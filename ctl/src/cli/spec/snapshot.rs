@@ -93,7 +93,7 @@ pub(super) const SNAPSHOT: Command = group(
             Action::SnapshotRestore,
             "Create a member's data directory from a snapshot file: keys with their history, leases, users and roles.\n\
              The restored members form a new cluster. Run this once for each member, with the same file, --initial-cluster and\n\
-             --initial-cluster-token. Then start each member with the same flags. The file is verified first.\n\
+             --initial-cluster-token. Then start each member with the same flags. A damaged file leaves nothing.\n\
              It can be of Holdfast or of etcd 3.4 and later, or be the data directory of an etcd that has shut down.\n\
              With --to-tenant, it fills a new tenant of a running cluster instead.",
             &[
