@@ -24,6 +24,7 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::Command,
+    sync::Mutex,
 };
 
 /// The API server that is built here. Its module has the same version as Kubernetes.
@@ -52,6 +53,9 @@ struct Kubernetes {
 impl Kubernetes {
     /// `None`, with a message, if there is no Go toolchain.
     fn build() -> Option<Self> {
+        // One at a time, so that the second test finds everything in Go's cache.
+        static BUILDING: Mutex<()> = Mutex::new(());
+        let _building = BUILDING.lock();
         let folder = tempfile::tempdir().unwrap();
         let complete = env::var_os("KUBE_APISERVER_BIN").map(PathBuf::from);
         let mut arguments = [&BUILD_FLAGS[..], &["."]].concat();
