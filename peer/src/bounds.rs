@@ -77,6 +77,9 @@ pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 /// Interval for measuring round-trip times, and for checking certificates and stalled connections.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time limit for the answer to a ping on an incoming connection. On a slow link, it waits behind a
+/// whole window of data. A dead member is detected much earlier, because no bytes arrive.
+pub(super) const PING_ANSWER_MAX: Duration = Duration::from_secs(600);
 /// Flow-control window of a stream in bytes: several batches of messages, or the read-ahead of a
 /// snapshot.
 pub(super) const STREAM_WINDOW: u32 = 4 << 20;

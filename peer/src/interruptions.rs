@@ -49,6 +49,17 @@ impl Interruptions {
         }
     }
 
+    /// Waits until no byte has arrived for `limit`.
+    pub(super) async fn silent_for(&self, limit: Duration) {
+        loop {
+            let deadline = self.heard.lock().last + limit;
+            if deadline <= Instant::now() {
+                return;
+            }
+            tokio::time::sleep_until(deadline.into()).await;
+        }
+    }
+
     /// Whether a message of this age was delayed by an interruption, or is so old that its sender
     /// has given up.
     pub(super) fn made_late(&self, Age { age, is_sure }: Age) -> bool {

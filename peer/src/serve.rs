@@ -2,8 +2,8 @@
 
 use super::bounds::{
     CONNECTION_WINDOW, HEADER_LIST_BYTES, HELLO_BYTES_MAX, HELLO_DEADLINE, HTTP_FRAME, LEASES_MAX,
-    PENDING_RESETS, REQUEST_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX, STRANGERS_CALLS, STREAM_WINDOW,
-    STREAMS_MAX,
+    PENDING_RESETS, PING_ANSWER_MAX, REQUEST_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX,
+    STRANGERS_CALLS, STREAM_WINDOW, STREAMS_MAX,
 };
 use super::connection_limits::ConnectionSlot;
 use super::dial::SERVICE;
@@ -136,7 +136,7 @@ async fn connection(
         shared: shared.clone(),
         slot: slot.clone(),
         holder: holder.clone(),
-        interruptions,
+        interruptions: interruptions.clone(),
         proven: OnceLock::new(),
         remote,
         strangers_calls: Semaphore::new(STRANGERS_CALLS),
@@ -151,20 +151,17 @@ async fn connection(
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS)
         .keep_alive_interval(keep_alive.interval)
-        .keep_alive_timeout(keep_alive.timeout)
+        .keep_alive_timeout(PING_ANSWER_MAX)
         .serve_connection(io, peers);
     tokio::pin!(serving);
     let ended = holder.ended();
     tokio::pin!(ended);
+    let silent = interruptions.silent_for(keep_alive.interval + keep_alive.timeout);
+    tokio::pin!(silent);
     let mut waiting = true;
     loop {
         tokio::select! {
-            result = serving.as_mut() => {
-                if let Err(error) = result {
-                    tracing::debug!("remote-addr" = %remote, %error, "connection of a member ended");
-                }
-                return;
-            }
+            biased;
             () = &mut late, if waiting => {
                 waiting = false;
                 if !slot.is_authenticated() {
@@ -181,6 +178,20 @@ async fn connection(
             // for its calls.
             reason = &mut ended => {
                 tracing::info!("remote-addr" = %remote, %reason, "closing a connection of a member whose certificate is no longer valid");
+                return;
+            }
+            result = serving.as_mut() => {
+                if let Err(error) = result {
+                    tracing::debug!("remote-addr" = %remote, %error, "connection of a member ended");
+                }
+                return;
+            }
+            // Last, so that after a pause of this process what has arrived is read first.
+            () = &mut silent => {
+                if !slot.is_authenticated() {
+                    return reject(&shared, remote, &Rejection::TooSlow);
+                }
+                tracing::debug!("remote-addr" = %remote, "closing a silent connection of a member");
                 return;
             }
         }

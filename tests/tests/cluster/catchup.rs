@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Number of writes while a member is down: much more than the log keeps.
 const WRITES: i64 = 1_500;
-/// Number of values of 100 KB each, 12 MB in total.
-const SLOW_LINK_VALUES: usize = 120;
+/// Number of values of 100 KB each, 6 MB in total.
+const SLOW_LINK_VALUES: usize = 60;
 
 fn options() -> ClusterOptions {
     ClusterOptions::new()
@@ -201,7 +201,8 @@ async fn a_member_gets_everything_while_writes_go_on() {
     cluster.same_hash().await;
 }
 
-/// Sending the buffered part of the snapshot takes longer than the timeout for a silent member.
+/// One frame takes longer than the interval of pings, and the answer to a ping waits behind more
+/// data than arrives within the timeout for a silent member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_comes_over_a_slow_link() {
     let options = options().flag("--raft-read-timeout=1s");
@@ -221,7 +222,7 @@ async fn a_snapshot_comes_over_a_slow_link() {
     write(&cluster, leader, 0..WRITES).await;
     cut(&cluster, leader).await;
     let slow = Link {
-        bytes_per_second: Some(1 << 20),
+        bytes_per_second: Some(512 << 10),
         ..Link::default()
     };
     cluster.network().surround(away, slow);
