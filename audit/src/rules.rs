@@ -127,6 +127,17 @@ const CHANGES: &[&str] = &[
     "Import/*",
 ];
 
+/// The RPC whose work `rpc` does, if any. A rule for that one applies, too: otherwise `Lock/Unlock`
+/// could delete any key without the record that a rule for `KV/*` requires.
+fn equivalent_of(rpc: &str) -> Option<&'static str> {
+    match rpc.split_once('/')? {
+        ("Election", "Leader") => Some("KV/Range"),
+        ("Election", "Observe") => Some("Watch/Watch"),
+        ("Election" | "Lock", _) => Some("KV/Txn"),
+        _ => None,
+    }
+}
+
 fn built_in(rpcs: &[&str], level: Level) -> Rule {
     Rule {
         rpcs: rpcs.iter().map(|rpc| Pattern::new(rpc)).collect(),
@@ -230,7 +241,8 @@ impl Rules {
         let mut candidates = Vec::new();
         let mut wanted = Wanted::default();
         for rule in &self.rules {
-            if !any(&rule.rpcs, rpc)
+            let is_for_equivalent = equivalent_of(rpc).is_some_and(|rpc| any(&rule.rpcs, rpc));
+            if !(any(&rule.rpcs, rpc) || is_for_equivalent)
                 || !any(&rule.principals, principal)
                 || !any(&rule.tenants, subject.tenant)
             {

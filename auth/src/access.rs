@@ -187,6 +187,28 @@ impl AuthState {
             caller: caller.clone(),
         })
     }
+
+    /// Like [`AuthState::authorize`], for a step of a long call that `caller` started earlier: see
+    /// [`AuthState::stream_access`]. The result is valid until the user changes again.
+    ///
+    /// # Errors
+    /// [`Denied`].
+    pub fn authorize_on_stream<T: RequiredAccess>(
+        &self,
+        caller: &Caller,
+        policy: Policy,
+        request: T,
+    ) -> Result<Authorized<T>, Denied> {
+        let mut caller = caller.clone();
+        if let By::User(user) = self.stream_access(&caller)?.by
+            && let Caller::User {
+                token: Some(token), ..
+            } = &mut caller
+        {
+            *token = self.epochs(user);
+        }
+        self.authorize(&caller, Some(policy), request)
+    }
 }
 
 fn asks_for_something(request: &impl RequiredAccess) -> bool {

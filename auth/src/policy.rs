@@ -169,15 +169,23 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Tenants/TenantUpdate",
         Policy::PlatformAdmin,
     ),
+    ("/v3electionpb.Election/Campaign", Policy::KeyScoped),
+    ("/v3electionpb.Election/Leader", Policy::KeyScoped),
+    ("/v3electionpb.Election/Observe", Policy::KeyScoped),
+    ("/v3electionpb.Election/Proclaim", Policy::KeyScoped),
+    ("/v3electionpb.Election/Resign", Policy::KeyScoped),
+    ("/v3lockpb.Lock/Lock", Policy::KeyScoped),
+    ("/v3lockpb.Lock/Unlock", Policy::KeyScoped),
 ];
 
 /// Path and policy, ordered by path. A row also applies to paths below its own: `/livez` covers
-/// `/livez/ping`.
+/// `/livez/ping`. The paths of the JSON gateway have the policies of their RPCs.
 pub const HTTP_POLICIES: &[(&str, HttpPolicy)] = &[
     ("/debug/vars", HttpPolicy::Authenticated),
     ("/health", HttpPolicy::Public),
     ("/livez", HttpPolicy::Public),
     ("/metrics", HttpPolicy::Authenticated),
+    ("/openapi.json", HttpPolicy::Public),
     ("/readyz", HttpPolicy::Public),
     ("/version", HttpPolicy::Public),
 ];
@@ -227,7 +235,10 @@ mod tests {
             .iter()
             .filter(|(_, policy)| *policy == HttpPolicy::Public);
         let open: Vec<&str> = public.map(|(path, _)| *path).collect();
-        assert_eq!(open, ["/health", "/livez", "/readyz", "/version"]);
+        assert_eq!(
+            open,
+            ["/health", "/livez", "/openapi.json", "/readyz", "/version"]
+        );
     }
 
     #[test]

@@ -72,6 +72,18 @@ impl<T: Message> Reply<T> {
         self.message.len() - PREFIX_BYTES
     }
 
+    /// Decodes the response again, for a call that is made of others. Releases its reservation.
+    ///
+    /// # Errors
+    /// It is nested too deeply.
+    pub fn decode(self) -> Result<T, Status>
+    where
+        T: Default,
+    {
+        let message = self.message.slice(PREFIX_BYTES..);
+        T::decode(message).map_err(|error| Status::internal(error.to_string()))
+    }
+
     /// Attaches the reservation in [`LongAnswers`](crate::long_answers::LongAnswers), released when
     /// the client has read the response.
     pub fn with_share(self, share: Share) -> Reply<T> {
@@ -92,6 +104,27 @@ impl<T: Message> Reply<T> {
     }
 }
 
+/// Counts `text` as unsent until it is dropped. `source` is the piece of an [`AnswerBody`] that it
+/// was made from, which counts as read by the client only then.
+pub fn counted_translation(memory: &Arc<ConnectionMemory>, text: String, source: Bytes) -> Bytes {
+    struct Translation {
+        text: String,
+        _source: Bytes,
+        _pending: Option<PendingAnswer>,
+    }
+    impl AsRef<[u8]> for Translation {
+        fn as_ref(&self) -> &[u8] {
+            self.text.as_bytes()
+        }
+    }
+    let pending = || PendingAnswer::new(memory.clone(), text.capacity());
+    Bytes::from_owner(Translation {
+        _pending: (text.len() >= COUNTED_MIN).then(pending),
+        _source: source,
+        text,
+    })
+}
+
 /// What a response body sends.
 enum Content {
     /// One message, and then the status `OK`.
@@ -103,6 +136,8 @@ enum Content {
     /// Nothing: the headers are the whole response, or everything is sent.
     Nothing,
     Stream(tonic::body::Body),
+    /// Frames that are counted already, and must not be split.
+    Counted(tonic::body::Body),
 }
 
 /// A response body.
@@ -201,6 +236,15 @@ impl AnswerBody {
         AnswerBody::new(content, memory, None, None)
     }
 
+    /// A body whose frames are results of [`counted_translation`]. Each is sent as one HTTP chunk.
+    pub fn counted<B>(memory: Arc<ConnectionMemory>, body: B) -> AnswerBody
+    where
+        B: Body<Data = Bytes, Error = Status> + Send + 'static,
+    {
+        let content = Content::Counted(tonic::body::Body::new(body));
+        AnswerBody::new(content, memory, None, None)
+    }
+
     /// The next frame of the content, before its bytes are counted.
     fn poll_content(
         &mut self,
@@ -211,6 +255,7 @@ impl AnswerBody {
             Content::Status => (ok_trailers(), Content::Nothing),
             Content::Page(page) => (Frame::data(std::mem::take(page)), Content::Nothing),
             Content::Nothing => return Poll::Ready(None),
+            Content::Counted(body) => return Pin::new(body).poll_frame(context),
             Content::Stream(body) => {
                 let memory = self.unsent.memory();
                 let is_exempt = self.is_urgent && self.last_bytes < COUNTED_MIN;
@@ -260,6 +305,9 @@ impl Body for AnswerBody {
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
         let frame = ready!(this.poll_content(context));
+        if matches!(this.content, Content::Counted(_)) {
+            return Poll::Ready(frame);
+        }
         let begun = frame.map(|frame| {
             frame.map(|frame| {
                 frame.map_data(|bytes| {
@@ -277,7 +325,7 @@ impl Body for AnswerBody {
         let is_sent = match &self.content {
             Content::Message(_) | Content::Status | Content::Page(_) => false,
             Content::Nothing => true,
-            Content::Stream(body) => body.is_end_stream(),
+            Content::Stream(body) | Content::Counted(body) => body.is_end_stream(),
         };
         is_sent && self.unsent.is_empty()
     }
@@ -287,7 +335,7 @@ impl Body for AnswerBody {
             Content::Message(_) | Content::Status => SizeHint::default(),
             Content::Page(page) => SizeHint::with_exact(page.len() as u64),
             Content::Nothing => SizeHint::with_exact(0),
-            Content::Stream(body) => body.size_hint(),
+            Content::Stream(body) | Content::Counted(body) => body.size_hint(),
         }
     }
 }

@@ -235,10 +235,6 @@ mod tests {
     use prost::Message;
     use std::collections::BTreeSet;
 
-    /// Services of the API that this server does not implement. They return `Unimplemented` and
-    /// have no policy.
-    const NOT_SERVED: &[&str] = &["v3electionpb.Election/", "v3lockpb.Lock/"];
-
     fn described() -> BTreeSet<String> {
         let set = prost_types::FileDescriptorSet::decode(holdfast_proto::FILE_DESCRIPTOR_SET)
             .expect("our own descriptors decode");
@@ -259,16 +255,9 @@ mod tests {
     }
 
     #[test]
-    fn every_rpc_has_exactly_one_policy_or_is_not_served() {
+    fn every_rpc_has_a_policy() {
         for path in described() {
-            let unserved = NOT_SERVED
-                .iter()
-                .any(|prefix| path.trim_start_matches('/').starts_with(prefix));
-            let has_policy = holdfast_auth::policy(&path).is_some();
-            assert!(
-                has_policy != unserved,
-                "{path}: policy {has_policy}, listed as not served {unserved}"
-            );
+            assert!(holdfast_auth::policy(&path).is_some(), "{path}");
         }
     }
 

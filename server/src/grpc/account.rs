@@ -153,7 +153,7 @@ impl Connection {
     }
 
     /// Runs long work on a blocking thread, once the account's share of `threads` permits it.
-    pub(super) async fn in_turn<T: Send + 'static>(
+    pub(crate) async fn in_turn<T: Send + 'static>(
         &self,
         threads: Resource,
         work: impl FnOnce() -> T + Send + 'static,

@@ -9,6 +9,7 @@ use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::audit::Entry;
+use holdfast_node::tenant_traffic::OpenStream;
 use holdfast_tenant::{ImportError, IndexPin, TenantError};
 use prost::Message;
 use std::future::Future;
@@ -34,6 +35,27 @@ fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
 fn is_administration(rpc: Rpc) -> bool {
     matches!(rpc.service(), "etcdserverpb.Auth" | "etcdserverpb.Cluster")
         || (rpc.service().starts_with("holdfast.admin.") && rpc != Rpc::ImportRows)
+}
+
+/// RPCs that may wait for other clients for any time.
+fn waits_for_clients(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Lock | Rpc::Campaign)
+}
+
+/// Counts a call as a stream of its account and its tenant, until it is dropped.
+pub(super) struct HeldStream {
+    pub(super) charge: Option<Arc<Charge>>,
+    _open: Option<OpenStream>,
+}
+
+impl StreamGuard {
+    /// The stream that this guard counts.
+    pub(super) fn held(&self) -> HeldStream {
+        HeldStream {
+            charge: self.charge.clone(),
+            _open: None,
+        }
+    }
 }
 
 /// A call in progress.
@@ -268,6 +290,7 @@ impl Call<'_> {
             Rpc::Range | Rpc::RangeStream | Rpc::Txn | Rpc::Watch if tenant.is_copying() => {
                 ImportError::Copying
             }
+            Rpc::Leader | Rpc::Observe if tenant.is_copying() => ImportError::Copying,
             Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive if tenant.is_importing() => {
                 ImportError::Importing
             }
@@ -332,6 +355,23 @@ impl Call<'_> {
             // If the stream is dropped early, the client has cancelled it.
             code: Code::Cancelled,
         }
+    }
+
+    /// Counts a unary call as a stream, because it has to wait.
+    ///
+    /// # Errors
+    /// Its account or its tenant has too many streams.
+    pub(super) fn hold_stream(&self) -> Result<HeldStream, Status> {
+        let (traffic, counts) = (&self.connection.traffic, self.counts_for_tenant());
+        if counts {
+            let checked = traffic.check_streams(&self.connection.tenant);
+            checked.map_err(|refusal| status::refused(&refusal))?;
+        }
+        let charge = self.account().try_take(Resource::Streams, 1);
+        Ok(HeldStream {
+            charge: Some(Arc::new(charge.map_err(over_share)?)),
+            _open: counts.then(|| traffic.open_stream()),
+        })
     }
 
     /// If a strict audit rule applies, waits until the audit log has accepted the begin record.
@@ -427,7 +467,8 @@ impl Call<'_> {
         &self,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let _precedence = self.account().precedence();
+        let is_prompt = !waits_for_clients(self.rpc);
+        let _precedence = is_prompt.then(|| self.account().precedence());
         let unfinished = Unfinished(Some(self));
         let result = match self.check().await {
             Ok(()) => work.await,
@@ -444,7 +485,7 @@ impl Call<'_> {
         }
         self.record(result.as_ref().err(), took);
         // Logins are rate limited on purpose, and a flood of them must not flood the log.
-        let may_be_slow = self.rpc == Rpc::Authenticate;
+        let may_be_slow = self.rpc == Rpc::Authenticate || !is_prompt;
         if took > node.config.warning_unary_request_duration && !may_be_slow {
             tracing::warn!(
                 method = self.rpc.path(),

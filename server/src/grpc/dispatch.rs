@@ -144,6 +144,13 @@ impl Connection {
             Rpc::ImportLeases => unary!(import_leases),
             Rpc::ImportRows => unary!(import_rows),
             Rpc::ImportStatus => unary!(import_status),
+            Rpc::Lock => unary!(lock),
+            Rpc::Unlock => unary!(unlock),
+            Rpc::Campaign => unary!(campaign),
+            Rpc::Proclaim => unary!(proclaim),
+            Rpc::Leader => unary!(leader),
+            Rpc::Resign => unary!(resign),
+            Rpc::Observe => server_stream!(observe),
             Rpc::RangeStream => server_stream!(range_stream),
             Rpc::Snapshot => server_stream!(snapshot),
             Rpc::TenantAudit => server_stream!(tenant_audit),
@@ -161,13 +168,6 @@ impl Connection {
                 let body = answers.map(|answers| message_stream_in_parts(answers, encode));
                 AnswerBody::stream(memory, body)
             }),
-            Rpc::Lock
-            | Rpc::Unlock
-            | Rpc::Campaign
-            | Rpc::Proclaim
-            | Rpc::Leader
-            | Rpc::Observe
-            | Rpc::Resign => return None,
         })
     }
 }

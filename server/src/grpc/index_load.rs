@@ -22,6 +22,11 @@ impl Connection {
                 | Rpc::Watch
                 | Rpc::LeaseRevoke
                 | Rpc::ImportRows
+                | Rpc::Lock
+                | Rpc::Unlock
+                | Rpc::Campaign
+                | Rpc::Proclaim
+                | Rpc::Resign
         );
         (needs_index && self.tenant.id != TenantId::DEFAULT).then(|| self.tenant.pin_index())
     }

@@ -1,11 +1,11 @@
 //! Lease keep-alives: a stream of renewals, which the leader executes.
 
-use super::lease::{ASK_AGAIN, leader_of};
+use super::lease::{ASK_AGAIN, LeaseOf, leader_of};
 use super::{Connection, StreamEnd, StreamGuard};
 use futures::{FutureExt, StreamExt};
 use holdfast_accounts::{Resource, units};
 use holdfast_api::status;
-use holdfast_auth::{Caller, Denied};
+use holdfast_auth::{Access, Caller, Denied, Policy, RequiredAccess};
 use holdfast_authn::Identified;
 use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
@@ -95,7 +95,7 @@ impl KeepAlives {
             status = &mut self.end => return self.ready.push_back(Err(status)),
             // End the stream at once when its user loses access, without waiting for the next
             // request.
-            denied = self.connection.revoked(&self.who) => {
+            denied = self.connection.revoked(&self.who, &LeaseOf) => {
                 let node = self.connection.node();
                 // With a member, its token keys are removed. Clients should try another member.
                 let is_removed = node.tenants.members().is_removed(node.identity.member);
@@ -167,14 +167,15 @@ impl KeepAlives {
 }
 
 impl Connection {
-    /// Waits until the caller has lost its access.
-    async fn revoked(&self, who: &Identified) -> Denied {
+    /// Waits until the caller of a stream has lost the access that it needs.
+    pub(super) async fn revoked(&self, who: &Identified, needs: &impl RequiredAccess) -> Denied {
         let mut changes = self.node().auth_changes.clone();
         // Earlier changes are part of the state read below.
         changes.mark_unchanged();
         loop {
             let auth = self.tenant.auth().clone();
-            if let Err(denied) = who.stream_access(&auth) {
+            let permits = |access: Access<'_>| access.permits(Policy::KeyScoped, needs);
+            if let Err(denied) = who.stream_access(&auth).and_then(permits) {
                 return denied;
             }
             // While authentication is disabled, an expired token does not end the stream.

@@ -133,61 +133,69 @@ impl Connection {
         request: Request<pb::TxnRequest>,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let (call, wire) = self.begin(Rpc::Txn, request).await;
-        call.run(async {
-            // A transaction without operations counts as serializable, like one with only
-            // serializable reads (docs/etcd-behaviour.md §3.5).
-            let needs_space = from_wire::has_put(&wire);
-            let serializable = wire.success.iter().chain(&wire.failure).all(|op| {
-                matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable)
-            });
-            let txn = match from_wire::txn(wire, self.node().config.max_txn_ops) {
-                Ok(txn) => txn,
-                Err(refusal) => {
-                    // As in etcd, the quota error takes precedence. Skip this with authentication
-                    // enabled, because the client may be unauthorized.
-                    if needs_space && !self.tenant.auth().is_enabled() {
-                        self.check_growth()?;
-                    }
-                    return Err(refuse(refusal));
+        call.run(pin!(self.execute_txn(&call, wire))).await
+    }
+
+    /// Authorizes and executes a transaction.
+    pub(super) async fn execute_txn(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        wire: pb::TxnRequest,
+    ) -> Result<Reply<pb::TxnResponse>, Status> {
+        // A transaction without operations counts as serializable, like one with only
+        // serializable reads (docs/etcd-behaviour.md §3.5).
+        let needs_space = from_wire::has_put(&wire);
+        let serializable = wire.success.iter().chain(&wire.failure).all(|op| {
+            matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable)
+        });
+        let txn = match from_wire::txn(wire, self.node().config.max_txn_ops) {
+            Ok(txn) => txn,
+            Err(refusal) => {
+                // As in etcd, the quota error takes precedence. Skip this with authentication
+                // enabled, because the client may be unauthorized.
+                if needs_space && !self.tenant.auth().is_enabled() {
+                    self.check_growth()?;
                 }
-            };
-            let valid = validate_txn(&txn);
-            if txn.is_read_only() {
-                let txn = call.authorize(txn).await?;
-                valid.map_err(refuse)?;
-                let checked = self.tenant.check_operations(txn.request());
-                checked.map_err(refuse)?;
-                if !serializable {
-                    self.linearizable().await?;
-                }
-                // Other responses may have used up the connection's limit during the wait.
-                self.memory.room(connection_memory::Kind::Short).await;
-                return self.read_txn(txn).await;
+                return Err(refuse(refusal));
             }
-            let cost = txn_cost(&txn);
-            let command = call.authorize(Command::Txn(txn)).await?;
-            self.pace(call.account(), &command).await?;
-            let space = match needs_space {
-                true => Some(self.reserve_space(&call, &command, cost).await?),
-                false => None,
-            };
+        };
+        let valid = validate_txn(&txn);
+        if txn.is_read_only() {
+            let txn = call.authorize(txn).await?;
             valid.map_err(refuse)?;
-            if let Command::Txn(txn) = command.request() {
-                let tenants = &self.node().tenants;
-                let checked = tenants.check_admitted_reads(&self.tenant, txn);
-                checked.map_err(refuse)?;
-                let checked = self.tenant.check_lease_cost(command.caller(), command.request());
-                checked.map_err(refuse)?;
+            let checked = self.tenant.check_operations(txn.request());
+            checked.map_err(refuse)?;
+            if !serializable {
+                self.linearizable().await?;
             }
-            let reserved = self.check_limits(command.request(), space)?;
-            let committed = self.commit_rows(&call, command, reserved).await?;
-            let (Answer::Txn(answer), share) = committed else {
-                return Err(unexpected());
-            };
-            let header = self.header_at(answer.revision);
-            self.answer(to_wire::txn(answer, header), share).await
-        })
-        .await
+            // Other responses may have used up the connection's limit during the wait.
+            self.memory.room(connection_memory::Kind::Short).await;
+            return self.read_txn(txn).await;
+        }
+        let cost = txn_cost(&txn);
+        let command = call.authorize(Command::Txn(txn)).await?;
+        self.pace(call.account(), &command).await?;
+        let space = match needs_space {
+            true => Some(self.reserve_space(call, &command, cost).await?),
+            false => None,
+        };
+        valid.map_err(refuse)?;
+        if let Command::Txn(txn) = command.request() {
+            let tenants = &self.node().tenants;
+            let checked = tenants.check_admitted_reads(&self.tenant, txn);
+            checked.map_err(refuse)?;
+            let checked = self
+                .tenant
+                .check_lease_cost(command.caller(), command.request());
+            checked.map_err(refuse)?;
+        }
+        let reserved = self.check_limits(command.request(), space)?;
+        let committed = self.commit_rows(call, command, reserved).await?;
+        let (Answer::Txn(answer), share) = committed else {
+            return Err(unexpected());
+        };
+        let header = self.header_at(answer.revision);
+        self.answer(to_wire::txn(answer, header), share).await
     }
 
     pub(super) async fn compact(
@@ -422,7 +430,7 @@ impl Connection {
         }
     }
 
-    async fn read_txn(
+    pub(super) async fn read_txn(
         self: &Arc<Self>,
         txn: Authorized<Txn>,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
@@ -577,7 +585,7 @@ impl Connection {
     }
 
     /// Encodes a response and, unless it is small, counts it as unsent from now on.
-    fn reply<M: prost::Message>(&self, answer: M) -> Reply<M> {
+    pub(super) fn reply<M: prost::Message>(&self, answer: M) -> Reply<M> {
         let reply = Reply::new(answer);
         match reply.message_bytes() as u64 >= SHORT_ANSWER_BYTES {
             true => reply.pending(&self.memory),

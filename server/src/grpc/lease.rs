@@ -1,5 +1,6 @@
 //! The Lease service.
 
+use super::call::Call;
 use super::keep_alive::KeepAlives;
 use super::kv::{refuse, unexpected};
 use super::work::Work;
@@ -31,7 +32,7 @@ const TOLD_KEYS_MAX: usize = 1_000;
 const LEASE_STATUS_BYTES: u64 = 13;
 
 /// Access to read or renew a lease.
-struct LeaseOf;
+pub(super) struct LeaseOf;
 
 impl RequiredAccess for LeaseOf {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
@@ -44,37 +45,41 @@ impl Connection {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Reply<pb::LeaseGrantResponse>, Status> {
         let (call, wire) = self.begin(Rpc::LeaseGrant, request).await;
-        call.run(async {
-            let id = match wire.id {
-                0 => self.fresh_lease_id(),
-                id => id,
-            };
-            let command = Command::LeaseGrant {
+        call.run(self.grant(&call, wire)).await.map(Reply::new)
+    }
+
+    /// Authorizes and grants a lease.
+    pub(super) async fn grant(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        wire: pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, Status> {
+        let id = match wire.id {
+            0 => self.fresh_lease_id(),
+            id => id,
+        };
+        let command = Command::LeaseGrant {
+            id,
+            ttl: wire.ttl.max(self.minimum_ttl_secs()),
+        };
+        let command = call.authorize(command).await?;
+        // A lease needs free space, as in etcd, but does not add to the size.
+        self.reserve_space(call, &command, LEASE_COST_BYTES).await?;
+        if wire.ttl > MAX_TTL_SECS {
+            return Err(refuse(Refusal::LeaseTtlTooLarge));
+        }
+        let max_leases = self.node().config.max_leases as u64;
+        let reserved = self.tenant.reserve_lease(command.caller(), id, max_leases);
+        let reserved = reserved.map_err(refuse)?;
+        match self.commit_reserved(call, command, reserved).await? {
+            Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
+                header: Some(self.header_at(revision)),
                 id,
-                ttl: wire.ttl.max(self.minimum_ttl_secs()),
-            };
-            let command = call.authorize(command).await?;
-            // A lease needs free space, as in etcd, but does not add to the size.
-            self.reserve_space(&call, &command, LEASE_COST_BYTES)
-                .await?;
-            if wire.ttl > MAX_TTL_SECS {
-                return Err(refuse(Refusal::LeaseTtlTooLarge));
-            }
-            let max_leases = self.node().config.max_leases as u64;
-            let reserved = self.tenant.reserve_lease(command.caller(), id, max_leases);
-            let reserved = reserved.map_err(refuse)?;
-            match self.commit_reserved(&call, command, reserved).await? {
-                Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
-                    header: Some(self.header_at(revision)),
-                    id,
-                    ttl,
-                    error: String::new(),
-                }),
-                _ => Err(unexpected()),
-            }
-        })
-        .await
-        .map(Reply::new)
+                ttl,
+                error: String::new(),
+            }),
+            _ => Err(unexpected()),
+        }
     }
 
     pub(super) async fn lease_revoke(
@@ -273,7 +278,7 @@ impl Connection {
         }
     }
 
-    fn fresh_lease_id(&self) -> i64 {
+    pub(super) fn fresh_lease_id(&self) -> i64 {
         loop {
             let id = (rand::random::<u64>() >> 1) as i64;
             if id != 0 && !self.tenant.has_lease(id) {

@@ -4,7 +4,7 @@
 use super::watch_sink::Sink;
 use super::{AnswerStream, Connection, StreamEnd, StreamGuard};
 use futures::stream::FuturesUnordered;
-use holdfast_accounts::units;
+use holdfast_accounts::{Account, Charge, units};
 use holdfast_api::{from_wire, status};
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_authn::{How, Identified};
@@ -32,8 +32,40 @@ const REQUESTS_PER_TURN: usize = 64;
 
 static NEXT_STREAM: AtomicU64 = AtomicU64::new(1);
 
+pub(super) fn next_stream_id() -> StreamId {
+    StreamId(NEXT_STREAM.fetch_add(1, Ordering::Relaxed))
+}
+
 /// The Watch service.
 impl Connection {
+    /// The queue of a new stream of the hub. `charge` is that for the stream.
+    pub(super) fn sink(
+        &self,
+        id: StreamId,
+        account: Arc<Account>,
+        charge: Option<Arc<Charge>>,
+    ) -> Arc<Sink> {
+        Arc::new(Sink::new(
+            id,
+            self.node().tenants.inbox().clone(),
+            self.worker.mailbox.clone(),
+            self.node().long_answers.clone(),
+            self.memory.clone(),
+            account,
+            charge,
+        ))
+    }
+
+    /// Refuses to watch keys that cannot exist: the keys of all watches share a memory limit.
+    pub(super) fn check_watched_key(&self, length: usize) -> Result<(), Status> {
+        match self.node().settings().max_key_bytes {
+            Some(limit) if length > limit.get() => {
+                Err(status::refused(&Refusal::KeyTooLong { limit: limit.get() }))
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(super) async fn watch(
         self: &Arc<Self>,
         request: Request<Requests<pb::WatchRequest>>,
@@ -67,20 +99,11 @@ impl Connection {
             }));
         }
         ends.push(self.stream_end(call.wants_leader()));
-        let id = StreamId(NEXT_STREAM.fetch_add(1, Ordering::Relaxed));
-        let inbox = self.node().tenants.inbox().clone();
-        let sink = Arc::new(Sink::new(
-            id,
-            inbox.clone(),
-            self.worker.mailbox.clone(),
-            self.node().long_answers.clone(),
-            self.memory.clone(),
-            call.account().clone(),
-            guard.charge.clone(),
-        ));
+        let id = next_stream_id();
+        let sink = self.sink(id, call.account().clone(), guard.charge.clone());
         self.tenant.watch_stream_opened();
         let shared: SharedSink = sink.clone();
-        inbox.push(Message::Open {
+        self.node().tenants.inbox().push(Message::Open {
             stream: id,
             tenant: self.tenant.id,
             sink: shared,
@@ -198,12 +221,11 @@ impl WatchStream {
             return self.created(request, Err(status), &entry, begun);
         }
         let now = who.map(|who| permit(&self.connection, who, &request));
-        if let Some(limit) = self.connection.node().settings().max_key_bytes
-            && longest_key(&request.keys) > limit.get()
+        if let Err(status) = self
+            .connection
+            .check_watched_key(longest_key(&request.keys))
         {
-            // No such keys exist, and the keys of all watches share a memory limit.
-            let refusal = Refusal::KeyTooLong { limit: limit.get() };
-            return self.created(request, Err(status::refused(&refusal)), &entry, begun);
+            return self.created(request, Err(status), &entry, begun);
         }
         let is_late = matches!(now, Some(Err(Denied::NotPermitted))) && self.connection.may_lag();
         let asks_first = matches!(now, Some(Ok(_))) && entry.is_strict();

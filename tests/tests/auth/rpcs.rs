@@ -520,7 +520,7 @@ fn is_missing(row: &Row, answer: &Result<(), Status>) -> bool {
     let services: &[&str] = if is_reference() {
         &["/holdfast."]
     } else {
-        &["/etcdserverpb.Cluster/", "/v3lockpb.", "/v3electionpb."]
+        &["/etcdserverpb.Cluster/"]
     };
     let code = answer.as_ref().err().map(Status::code);
     code == Some(Code::Unimplemented)
@@ -528,7 +528,7 @@ fn is_missing(row: &Row, answer: &Result<(), Status>) -> bool {
 }
 
 /// Restores the status code of an error. etcd's lock and election services call their own server as
-/// clients and lose the code.
+/// clients and lose the code. Holdfast's return the same errors.
 fn with_code(row: &Row, answer: Result<(), Status>) -> Result<(), Status> {
     let recipe = row.path.starts_with("/v3lockpb.") || row.path.starts_with("/v3electionpb.");
     answer.map_err(|status| match status.message() {

@@ -372,24 +372,6 @@ async fn unknown_calls_are_unimplemented() {
 }
 
 #[tokio::test]
-async fn calls_that_come_later_are_unimplemented_until_then() {
-    holdfast_only!();
-    let server = Server::start();
-    let raw = server.raw().await;
-    for path in [
-        "/v3lockpb.Lock/Lock",
-        "/v3lockpb.Lock/Unlock",
-        "/v3electionpb.Election/Campaign",
-        "/v3electionpb.Election/Proclaim",
-        "/v3electionpb.Election/Leader",
-        "/v3electionpb.Election/Resign",
-    ] {
-        let status = call(&raw, path).await.unwrap_err();
-        assert_eq!(status.code(), Code::Unimplemented, "{path}");
-    }
-}
-
-#[tokio::test]
 async fn a_refused_call_leaves_the_connection_and_its_streams_alone() {
     let server = Server::start();
     let raw = server.raw().await;
