@@ -107,7 +107,6 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
 
         client_tls,
         peer_tls,
-        cors: allowed(settings, Key::Cors),
         host_whitelist: allowed(settings, Key::HostWhitelist),
 
         auth_token: auth_token(settings)?,
@@ -221,7 +220,7 @@ fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
     }
 }
 
-fn allowed(settings: &Settings, key: Key) -> Allowed {
+pub(crate) fn allowed(settings: &Settings, key: Key) -> Allowed {
     let names = settings.list(key);
     if names.is_empty() || names.iter().any(|name| name == "*") {
         Allowed::Any

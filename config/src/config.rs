@@ -125,8 +125,6 @@ pub struct Config {
     pub client_tls: TransportSecurity,
     /// TLS for connections between members.
     pub peer_tls: TransportSecurity,
-    /// Permitted CORS origins of browsers.
-    pub cors: Allowed,
     /// Permitted `Host` values of HTTP requests on plaintext listeners.
     pub host_whitelist: Allowed,
 

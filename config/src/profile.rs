@@ -4,7 +4,8 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
 use crate::audit::{self, AuditSink};
-use crate::config::Config;
+use crate::build::allowed;
+use crate::config::{Allowed, Config};
 use crate::error::ConfigError;
 use crate::settings::{Origin, Settings};
 use crate::table::Key;
@@ -43,6 +44,11 @@ pub struct ProfileSettings {
     pub max_key_bytes: Option<NonZeroUsize>,
     /// Destinations of audit records, without duplicates; empty for none.
     pub audit_sinks: Vec<AuditSink>,
+    /// Permitted CORS origins of browsers. By default, profile `strict` permits none.
+    pub cors: Allowed,
+    /// Whether the data APIs over plaintext HTTP refuse host names that are not this member's. An
+    /// explicit `--host-whitelist` replaces this check.
+    pub only_own_hosts: bool,
 }
 
 /// The settings for each profile.
@@ -129,6 +135,12 @@ pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfi
     let mut under = |profile| {
         settings.use_profile(profile);
         Ok::<_, ConfigError>(ProfileSettings {
+            cors: match profile == Profile::Strict && settings.list(Key::Cors).is_empty() {
+                true => Allowed::Only(Vec::new()),
+                false => allowed(settings, Key::Cors),
+            },
+            only_own_hosts: profile == Profile::Strict
+                && settings.list(Key::HostWhitelist).is_empty(),
             initial_auth: settings.boolean(Key::InitialAuth)?,
             max_connections_per_source: NonZeroUsize::new(
                 settings.number(Key::MaxConnectionsPerSource)?,

@@ -497,8 +497,11 @@ impl CountedRequest {
         self.add(CALL_BYTES + headers.sum::<usize>())
     }
 
-    /// Counts more bytes, with the errors of [`begin`](Self::begin).
-    pub(crate) fn add(&self, bytes: usize) -> Result<(), Status> {
+    /// Counts more bytes.
+    ///
+    /// # Errors
+    /// Those of [`begin`](Self::begin).
+    pub fn add(&self, bytes: usize) -> Result<(), Status> {
         let mut charges = self.memory.charges.lock();
         let all = charges.inbound + bytes;
         if all > INBOUND_MAX {

@@ -4,7 +4,8 @@ use crate::connection_memory::CountedRequest;
 use crate::framing::{Messages, Unfinished};
 use crate::unread::UnreadStream;
 use bytes::{Buf, Bytes};
-use futures::Stream;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -20,6 +21,20 @@ use tokio::time::Sleep;
 use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status, Streaming};
+
+/// The requests of a call.
+pub enum Input {
+    /// As a gRPC client sends them.
+    Grpc(http::Request<CountedBody>),
+    /// An encoded message from another front, which has checked its length and counts its memory.
+    One(Request<Bytes>),
+    /// The same for a call with a stream of requests.
+    Many(Request<BoxStream<'static, Result<Bytes, Status>>>),
+}
+
+fn wrong_input() -> Status {
+    Status::internal("etcdserver: the RPC takes another kind of input")
+}
 
 /// The compression of a request's messages.
 ///
@@ -49,7 +64,7 @@ const DECODED_AT_ONCE_BYTES: usize = 32 << 10;
 
 /// The messages of a client's stream.
 pub struct Requests<M> {
-    messages: Streaming<Bytes>,
+    messages: BoxStream<'static, Result<Bytes, Status>>,
     /// The decoder keeps buffers for the longest message so far, compressed and not.
     buffer: CountedRequest,
     longest: usize,
@@ -89,20 +104,28 @@ fn invalid(error: prost::DecodeError) -> Status {
 /// # Errors
 /// The server does not support the compression.
 pub fn read_stream<M: Message + Default + 'static>(
-    request: http::Request<CountedBody>,
+    input: Input,
+    inbound: &CountedRequest,
     max_bytes: usize,
 ) -> Result<Request<Requests<M>>, Status> {
-    let encoding = encoding(request.headers())?;
-    let (parts, body) = request.into_parts();
-    let messages = Requests {
-        buffer: body.inbound.sibling(),
+    let request = match input {
+        Input::Grpc(request) => {
+            let encoding = encoding(request.headers())?;
+            let (parts, body) = request.into_parts();
+            let messages = Streaming::new_request(Undecoded, body, encoding, Some(max_bytes));
+            let metadata = MetadataMap::from_headers(parts.headers);
+            Request::from_parts(metadata, Extensions::new(), messages.boxed())
+        }
+        Input::Many(request) => request,
+        Input::One(_) => return Err(wrong_input()),
+    };
+    Ok(request.map(|messages| Requests {
+        buffer: inbound.sibling(),
         longest: UNCOUNTED_MESSAGE_BYTES,
         unyielded_bytes: 0,
-        messages: Streaming::new_request(Undecoded, body, encoding, Some(max_bytes)),
+        messages,
         of: PhantomData,
-    };
-    let metadata = MetadataMap::from_headers(parts.headers);
-    Ok(Request::from_parts(metadata, Extensions::new(), messages))
+    }))
 }
 
 /// Decodes the result of [`read_one`].
@@ -131,10 +154,12 @@ impl Decoder for Undecoded {
 ///
 /// # Errors
 /// There is no complete message, or no memory for it.
-pub async fn read_one(
-    mut request: http::Request<CountedBody>,
-    max_bytes: usize,
-) -> Result<Request<Bytes>, Status> {
+pub async fn read_one(input: Input, max_bytes: usize) -> Result<Request<Bytes>, Status> {
+    let mut request = match input {
+        Input::Grpc(request) => request,
+        Input::One(request) => return Ok(request),
+        Input::Many(_) => return Err(wrong_input()),
+    };
     encoding(request.headers())?;
     let body = request.body_mut();
     body.peeked = body.frame().await.transpose()?;
@@ -172,7 +197,12 @@ async fn read_one_in_parts(
 }
 
 /// Time limit to complete a request, or a message of a stream, after it has begun.
-const COMPLETE_MAX: Duration = Duration::from_secs(60);
+pub const COMPLETE_MAX: Duration = Duration::from_secs(60);
+
+/// The error for a request that exceeds [`COMPLETE_MAX`].
+pub fn incomplete() -> Status {
+    Status::deadline_exceeded("etcdserver: request was not received completely in time")
+}
 
 /// A request's body.
 pub struct CountedBody<B = Incoming> {
@@ -180,7 +210,8 @@ pub struct CountedBody<B = Incoming> {
     /// A frame that was counted, and is returned again.
     peeked: Option<Frame<Bytes>>,
     inbound: Arc<CountedRequest>,
-    messages: Messages,
+    /// `None` if the body is not gRPC's.
+    messages: Option<Messages>,
     /// Set if the request is a stream of messages, each complete before the next begins.
     stream: Option<Box<UnreadStream>>,
     /// Whether an incomplete request or message is pending.
@@ -201,15 +232,35 @@ impl<B> CountedBody<B> {
         max_bytes: usize,
     ) -> CountedBody<B> {
         CountedBody {
+            messages: Some(Messages::new(max_bytes)),
+            ..CountedBody::unframed(body, inbound, streams)
+        }
+    }
+
+    /// The same for a body of another format. Its reader limits the length of messages, and calls
+    /// [`CountedBody::restart`] after each one of a stream.
+    pub fn unframed(body: B, inbound: Arc<CountedRequest>, streams: bool) -> CountedBody<B> {
+        CountedBody {
             body,
             peeked: None,
             stream: streams.then(|| Box::new(UnreadStream::new(inbound.unread().clone()))),
             inbound,
-            messages: Messages::new(max_bytes),
+            messages: None,
             is_begun: !streams,
             complete_max: COMPLETE_MAX,
             deadline: None,
         }
+    }
+
+    /// Starts to count the next message of a stream, of which `received` bytes are there.
+    ///
+    /// # Errors
+    /// There is no memory for them.
+    pub fn restart(&mut self, received: usize) -> Result<(), Status> {
+        self.inbound.reset();
+        self.is_begun = received > 0;
+        self.deadline = None;
+        self.inbound.add(received)
     }
 
     /// Counts received bytes.
@@ -217,18 +268,16 @@ impl<B> CountedBody<B> {
         if let Some(stream) = &self.stream {
             stream.read(bytes.len());
         }
-        let unfinished = self.messages.follow(bytes);
+        let unfinished = match &mut self.messages {
+            Some(messages) => messages.follow(bytes),
+            None => Ok(Unfinished::Same(bytes.len())),
+        };
         let unfinished =
             unfinished.map_err(|error| Status::resource_exhausted(error.to_string()))?;
         let counted = match unfinished {
             _ if self.stream.is_none() => bytes.len(),
             Unfinished::Same(counted) => counted,
-            Unfinished::Other(counted) => {
-                self.inbound.reset();
-                self.is_begun = false;
-                self.deadline = None;
-                counted
-            }
+            Unfinished::Other(counted) => return self.restart(counted),
         };
         self.is_begun |= counted > 0;
         self.inbound.add(counted)
@@ -243,9 +292,18 @@ impl<B> CountedBody<B> {
             .deadline
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.complete_max)));
         ready!(deadline.as_mut().poll(context));
-        Poll::Ready(Status::deadline_exceeded(
-            "etcdserver: request was not received completely in time",
-        ))
+        Poll::Ready(incomplete())
+    }
+}
+
+impl CountedBody {
+    /// The next bytes of the body; `None` at its end.
+    ///
+    /// # Errors
+    /// The client has gone or is too slow, or there is no memory for the bytes.
+    pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, Status> {
+        let frame = self.frame().await.transpose()?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 }
 
@@ -295,7 +353,6 @@ where
 mod tests {
     use super::*;
     use crate::connection_memory::{ConnectionMemory, lone_account};
-    use futures::StreamExt;
     use http_body_util::StreamBody;
 
     const SHORT: Duration = Duration::from_millis(50);

@@ -26,6 +26,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("framing", targets::framing::run),
     ("grpc_message", targets::grpc_message::run),
     ("headers", targets::headers::run),
+    ("json", targets::json::run),
     ("jwks", targets::jwks::run),
     ("peer_frames", targets::peer_frames::run),
     ("peer_messages", targets::peer_messages::run),

@@ -145,6 +145,7 @@ smoke_tests![
     framing,
     grpc_message,
     headers,
+    json,
     jwks,
     peer_frames,
     peer_messages,

@@ -105,16 +105,16 @@ pub(crate) fn admit(
 }
 
 /// Adds the headers that tell browsers which origins may read the response (`--cors`).
-pub(crate) fn with_cors(
-    mut response: Response<Bytes>,
+pub(crate) fn with_cors<B>(
+    mut response: Response<B>,
     parts: &Parts,
-    config: &Config,
-) -> Response<Bytes> {
-    let Some(origin) = allowed_origin(&config.cors, parts.headers.get(ORIGIN)) else {
+    cors: &Allowed,
+) -> Response<B> {
+    let Some(origin) = allowed_origin(cors, parts.headers.get(ORIGIN)) else {
         return response;
     };
     let headers = response.headers_mut();
-    if config.cors != Allowed::Any {
+    if *cors != Allowed::Any {
         headers.insert(VARY, HeaderValue::from_static("Origin"));
     }
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -1,5 +1,6 @@
-//! Routes the requests of a connection: gRPC to the services, everything else to HTTP.
+//! Routes the requests of a connection: gRPC and JSON to the services, the rest to the pages.
 
+use crate::gateway::{self, Upgraded, browsers};
 use crate::grpc::Connection;
 use crate::http as pages;
 use crate::probe::{NodeProbe, TenantProbe};
@@ -12,7 +13,6 @@ use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::{ConnectionMemory, Kind};
 use holdfast_connections::listen::Purpose;
 use holdfast_metrics::Rpc;
-use holdfast_node::Node;
 use holdfast_storage::TenantId;
 use hyper::body::Incoming;
 use std::convert::Infallible;
@@ -36,6 +36,7 @@ pub(crate) struct Router {
     pub(crate) surfaces: Surfaces,
     /// Whether the connection is plaintext: only then the Host header is checked (CVE-2018-1099).
     pub(crate) is_plaintext: bool,
+    pub(crate) upgraded: Upgraded,
 }
 
 type Answer = Pin<Box<dyn Future<Output = Result<http::Response<AnswerBody>, Infallible>> + Send>>;
@@ -58,6 +59,8 @@ impl hyper::service::Service<http::Request<Incoming>> for Router {
             self.refuse(http::StatusCode::HTTP_VERSION_NOT_SUPPORTED)
         } else if is_grpc && self.surfaces.grpc {
             self.grpc(request)
+        } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
+            self.gateway(request)
         } else if self.surfaces.http && !is_grpc {
             self.http(request)
         } else {
@@ -102,21 +105,35 @@ impl Router {
         if holdfast_auth::policy(rpc.path()).is_none() {
             return self.refuse_call(unimplemented(path));
         }
-        let version = request.headers().get("client-api-version");
-        let node = self.connection.node();
-        node.metrics
-            .client_request(rpc, version.map(http::HeaderValue::as_bytes));
-        if version.is_some_and(|version| version.to_str().is_err()) {
-            let status = tonic::Status::invalid_argument("etcdserver: invalid client api version");
-            return self.refuse_call(status);
+        match self.connection.serve_grpc(rpc, request) {
+            Ok(response) => Box::pin(response.map(Ok)),
+            Err(status) => self.refuse_call(status),
         }
-        if !node.readiness.is_ready() {
-            return self.refuse_call(not_ready(node));
-        }
-        match self.connection.serve(rpc, request) {
-            Some(response) => Box::pin(response.map(Ok)),
-            None => self.refuse_call(unimplemented(rpc.path())),
-        }
+    }
+
+    fn has_gateway(&self) -> bool {
+        let is_for_clients = self.surfaces.http && self.surfaces.purpose == Purpose::Clients;
+        is_for_clients && self.connection.node().config.enable_grpc_gateway
+    }
+
+    fn gateway(&self, request: http::Request<Incoming>) -> Answer {
+        let (connection, upgraded) = (self.connection.clone(), self.upgraded.clone());
+        let is_plaintext = self.is_plaintext;
+        Box::pin(async move {
+            let (node, (mut parts, body)) = (connection.node(), request.into_parts());
+            let refused = pages::admit(&parts, is_plaintext, &node.config).err();
+            let response = match refused
+                .or_else(|| browsers::refuse(&connection, &parts, is_plaintext))
+            {
+                Some(page) => page.map(|page| AnswerBody::page(connection.memory.clone(), page)),
+                None => gateway::respond(&connection, &upgraded, &mut parts, body).await,
+            };
+            Ok(pages::with_cors(
+                with_link(response),
+                &parts,
+                &node.settings().cors,
+            ))
+        })
     }
 
     fn http(&self, request: http::Request<Incoming>) -> Answer {
@@ -128,16 +145,18 @@ impl Router {
         };
         let (parts, _) = request.into_parts();
         let plaintext = self.is_plaintext;
-        let config = self.connection.node().config.clone();
-        let memory = self.memory();
+        let (connection, memory) = (self.connection.clone(), self.memory());
+        let has_gateway = self.has_gateway();
         let refused = self.refuse_page(&parts);
         Box::pin(async move {
             memory.room(Kind::Short).await;
-            let page = match (pages::admit(&parts, plaintext, &config), refused) {
+            let node = connection.node();
+            let page = match (pages::admit(&parts, plaintext, &node.config), refused) {
                 (Err(refused), _) | (Ok(()), Some(refused)) => refused,
                 (Ok(()), None) => pages::respond(&probe, &parts).await,
             };
-            let page = pages::with_cors(page, &parts, &config);
+            let page = if has_gateway { with_link(page) } else { page };
+            let page = pages::with_cors(page, &parts, &node.settings().cors);
             Ok(page.map(|page| AnswerBody::page(memory, page)))
         })
     }
@@ -197,10 +216,13 @@ impl Router {
     }
 }
 
-/// The status of gRPC calls that arrive before the server is ready.
-fn not_ready(node: &Node) -> tonic::Status {
-    let reason = startup::waits_for(node);
-    tonic::Status::unavailable(format!("etcdserver: not ready: {reason}"))
+/// Tells the client of an unknown path where the served ones are listed (RFC 8631).
+fn with_link<B>(mut response: http::Response<B>) -> http::Response<B> {
+    if response.status() == http::StatusCode::NOT_FOUND {
+        let link = http::HeaderValue::from_static("</openapi.json>; rel=\"service-desc\"");
+        response.headers_mut().insert(http::header::LINK, link);
+    }
+    response
 }
 
 /// The response to requests for the host name of another tenant than the connection's.

@@ -3,6 +3,7 @@
 
 use crate::background_tasks;
 use crate::client_identity::ClientIdentity;
+use crate::gateway::Upgraded;
 use crate::grpc::{Connection, Payer};
 use crate::probe::NodeProbe;
 use crate::router::{Router, Surfaces};
@@ -12,6 +13,7 @@ use holdfast_accounts::Resource;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::authority::WithAuthority;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
+use holdfast_connections::header_timer::HeaderTimer;
 use holdfast_connections::listen::{
     self, Incoming, PendingHandshakes, Permit, Purpose, Stream, Throttle, TlsMode,
 };
@@ -222,6 +224,7 @@ async fn connection(
         probe: shared.probe.clone(),
         surfaces: listener.surfaces,
         is_plaintext: !stream.is_tls(),
+        upgraded: Upgraded::default(),
     };
     let ended = ended(listener.tls.clone(), identity);
     let tenant_ended = tenant_ended(&shared, client.tenant, client.tenant_name);
@@ -412,7 +415,7 @@ async fn serve(
     stream: Stream,
     router: Router,
 ) {
-    let builder = protocol(node, router.connection.tasks.clone());
+    let builder = protocol(node, &router);
     let stream = Metered::new(
         Coalesce::new(stream),
         node.metrics.clone(),
@@ -430,16 +433,17 @@ async fn serve(
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
     }
-    let serving = builder.serve_connection(TokioIo::new(stream), router);
+    let upgraded = router.upgraded.clone();
+    let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), router);
     tokio::pin!(serving);
     let mut ending = false;
     loop {
         tokio::select! {
             result = serving.as_mut() => {
                 if let Err(error) = result {
-                    tracing::debug!(%error, "connection ended");
+                    return tracing::debug!(%error, "connection ended");
                 }
-                return;
+                break;
             }
             _ = shutdown.wait_for(|stopping| *stopping), if !ending => {
                 ending = true;
@@ -447,6 +451,7 @@ async fn serve(
             }
         }
     }
+    upgraded.run().await;
 }
 
 /// Waits until the connection's certificate is expired or revoked, or its CA has another owner.
@@ -510,9 +515,16 @@ const SEND_BUFFER: usize = 1 << 20;
 /// a few kilobytes.
 const STREAMS_MAX: u32 = 20_000;
 
-fn protocol(node: &Node, tasks: Tasks) -> Builder<Tasks> {
+/// Time limit for the headers of an HTTP/1 request, from their first byte.
+const HEADERS_MAX: Duration = Duration::from_secs(10);
+/// How long a client's HTTP/1 connection may be idle. It has no pings that detect a dead client.
+const HTTP1_IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+/// Limit of HTTP/1's buffers in bytes, and so of a request's headers.
+const HTTP1_BUFFER: usize = 64 << 10;
+
+fn protocol(node: &Node, router: &Router) -> Builder<Tasks> {
     let keepalive = &node.config.grpc_keepalive;
-    let mut builder = Builder::new(tasks);
+    let mut builder = Builder::new(router.connection.tasks.clone());
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -526,9 +538,14 @@ fn protocol(node: &Node, tasks: Tasks) -> Builder<Tasks> {
     if let Some(timeout) = keepalive.timeout {
         builder.http2().keep_alive_timeout(timeout);
     }
+    let idle_max = match router.surfaces.purpose {
+        Purpose::Clients => HTTP1_IDLE_MAX,
+        Purpose::Metrics => HEADERS_MAX,
+    };
     builder
         .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(Duration::from_secs(10));
+        .timer(HeaderTimer::new(router.connection.memory.clone(), idle_max))
+        .max_buf_size(HTTP1_BUFFER)
+        .header_read_timeout(HEADERS_MAX);
     builder
 }

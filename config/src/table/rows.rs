@@ -363,9 +363,11 @@ rows! {
     TlsMaxVersion = Row::new(Security, "tls-max-version", Choice(&["", "TLS1.2", "TLS1.3"]), "",
         "Maximum TLS version. Empty for the newest.");
     Cors = Row::new(Security, "cors", List, "*",
-        "Permitted CORS origins. Empty or * permits all.");
+        "Origins of web pages that may use the HTTP APIs. * permits all. Empty permits all in profile etcd, and none in \
+         profile strict.").strict("");
     HostWhitelist = Row::new(Security, "host-whitelist", List, "*",
-        "Permitted Host headers of HTTP requests on plaintext listeners. Empty or * permits all.");
+        "Permitted Host headers of HTTP requests on plaintext listeners. * permits all. So does empty, except \
+         for /v2 and /v3 in profile strict: they then accept IP addresses, localhost and advertised hosts.").strict("");
 
     AuthToken = Row::new(Auth, "auth-token", Text, "simple",
         "Type of authentication tokens: simple, jwt with options, or empty for none.");
@@ -452,8 +454,7 @@ rows! {
         .older(&["experimental-bootstrap-defrag-threshold-megabytes"])
         .standing(Fixed(&["0"], STORE_SHRINKS));
     EnableGrpcGateway = Row::new(Maintenance, "enable-grpc-gateway", Bool, "true",
-        "Serve the JSON gateway at /v3/.")
-        .standing(Ignored("the JSON gateway is not served"));
+        "Serve the JSON gateway at /v3/.");
 
     ForceNewCluster = Row::new(Unsafe, "force-new-cluster", Bool, "false",
         "Make this member the only one of its cluster, for disaster recovery.");

@@ -185,8 +185,11 @@ fn a_full_file() {
         ]
     );
     assert_eq!(
-        (config.cors, config.host_whitelist),
-        (Allowed::Any, Allowed::Any)
+        (
+            &config.for_profile(config.profile).cors,
+            &config.host_whitelist
+        ),
+        (&Allowed::Any, &Allowed::Any)
     );
 
     for told in [

@@ -159,6 +159,30 @@ pub(super) fn frames() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+pub(super) fn json() -> Vec<(&'static str, Vec<u8>)> {
+    let cut = |text: &str| [short(&[1, 7, 100]), text.into()].concat();
+    vec![
+        (
+            "txn",
+            cut(
+                r#"{"compare":[{"key":"YQ==","target":"MOD","mod_revision":3}],"success":[{"request_txn":{"failure":[{"requestPut":{"key":"-_8","lease":"6e1","prev_kv":true}}]}}]}"#,
+            ),
+        ),
+        (
+            "watch",
+            cut(
+                r#"{"create_request":{"key":"YQ==","filters":["NOPUT",1],"x":[{"y":"}\""}]}} {"progress_request":{}}"#,
+            ),
+        ),
+        (
+            "member",
+            cut(
+                r#"{"ID":"18446744073709551615","peerURLs":["http://\u00e9"],"perm":{"permType":"WRITE"},"name":null}"#,
+            ),
+        ),
+    ]
+}
+
 pub(super) fn headers() -> Vec<(&'static str, Vec<u8>)> {
     let request = |uri: &str, headers: &[(u8, &str)]| {
         let mut out = short(uri.as_bytes());

@@ -20,6 +20,7 @@ pub fn of(target: &str) -> Vec<(&'static str, Vec<u8>)> {
         "snapshot" => files::snapshots(),
         "grpc_message" => messages::grpc(),
         "framing" => messages::frames(),
+        "json" => messages::json(),
         "headers" => messages::headers(),
         "tls_chain" => certificates::chains(),
         "tls_identity" => certificates::names(),

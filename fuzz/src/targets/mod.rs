@@ -6,6 +6,7 @@ pub(crate) mod command;
 pub(crate) mod framing;
 pub(crate) mod grpc_message;
 pub(crate) mod headers;
+pub(crate) mod json;
 pub(crate) mod jwks;
 pub(crate) mod peer_frames;
 pub(crate) mod peer_messages;

@@ -1,15 +1,17 @@
 //! Maps each RPC to its handler.
 
 use super::{Connection, MESSAGE_OVERHEAD_BYTES};
+use crate::startup;
 use holdfast_connections::answer_body::{AnswerBody, message_stream, message_stream_in_parts};
 use holdfast_connections::connection_memory::{CountedRequest, Kind};
-use holdfast_connections::request_body::{CountedBody, read_one, read_stream};
+use holdfast_connections::request_body::{CountedBody, Input, read_one, read_stream};
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
 use hyper::body::Incoming;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use tonic::Status;
 
 /// The future response to a call.
 pub(crate) type PendingResponse = Pin<Box<dyn Future<Output = http::Response<AnswerBody>> + Send>>;
@@ -19,7 +21,7 @@ const SMALL_MESSAGE_BYTES: usize = 16 << 10;
 
 impl Connection {
     /// Messages on streams are decoded on the runtime, so they may only be as long as they need.
-    fn message_bytes_max(&self, rpc: Rpc) -> usize {
+    pub(crate) fn message_bytes_max(&self, rpc: Rpc) -> usize {
         let most = self.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
         match (rpc, self.node().settings().max_key_bytes) {
             (Rpc::LeaseKeepAlive, _) => SMALL_MESSAGE_BYTES,
@@ -28,25 +30,53 @@ impl Connection {
         }
     }
 
-    /// Handles a call; `None` if the RPC has no handler.
+    /// Counts a new call, and checks that the server takes any.
+    pub(crate) fn admit(&self, rpc: Rpc, headers: &http::HeaderMap) -> Result<(), Status> {
+        let (node, version) = (self.node(), headers.get("client-api-version"));
+        node.metrics
+            .client_request(rpc, version.map(http::HeaderValue::as_bytes));
+        if version.is_some_and(|version| version.to_str().is_err()) {
+            return Err(Status::invalid_argument(
+                "etcdserver: invalid client api version",
+            ));
+        }
+        if !node.readiness.is_ready() {
+            let reason = startup::waits_for(node);
+            return Err(Status::unavailable(format!(
+                "etcdserver: not ready: {reason}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Handles a call over gRPC.
+    pub(crate) fn serve_grpc(
+        self: &Arc<Self>,
+        rpc: Rpc,
+        request: http::Request<Incoming>,
+    ) -> Result<PendingResponse, Status> {
+        self.admit(rpc, request.headers())?;
+        let inbound = Arc::new(CountedRequest::new(self.memory.clone()));
+        inbound.begin(request.headers())?;
+        let request = request.map(|body| {
+            let streams = rpc.kind() == RpcKind::BidiStream;
+            CountedBody::new(body, inbound.clone(), streams, self.message_bytes_max(rpc))
+        });
+        Ok(self.serve(rpc, Input::Grpc(request), inbound))
+    }
+
+    /// Handles a call that is admitted, from any front. `inbound` counts the memory of its request.
+    /// The response is in gRPC's format.
     #[expect(clippy::too_many_lines, reason = "a line for each RPC")]
     pub(crate) fn serve(
         self: &Arc<Self>,
         rpc: Rpc,
-        request: http::Request<Incoming>,
-    ) -> Option<PendingResponse> {
+        request: Input,
+        inbound: Arc<CountedRequest>,
+    ) -> PendingResponse {
         let connection = self.clone();
         let memory = self.memory.clone();
-        let inbound = Arc::new(CountedRequest::new(memory.clone()));
-        if let Err(status) = inbound.begin(request.headers()) {
-            let refusal = AnswerBody::refusal(memory, status);
-            return Some(Box::pin(std::future::ready(refusal)));
-        }
         let max_bytes = self.message_bytes_max(rpc);
-        let request = request.map(|body| {
-            let streams = rpc.kind() == RpcKind::BidiStream;
-            CountedBody::new(body, inbound.clone(), streams, max_bytes)
-        });
         /// Handles a unary call once the connection may build another response.
         macro_rules! answer {
             ($request:expr, $handler:ident) => {{
@@ -78,7 +108,7 @@ impl Connection {
                 })
             };
         }
-        Some(match rpc {
+        match rpc {
             Rpc::Range => unary!(range),
             Rpc::Put => unary!(put),
             Rpc::DeleteRange => unary!(delete_range),
@@ -156,18 +186,18 @@ impl Connection {
             Rpc::TenantAudit => server_stream!(tenant_audit),
             Rpc::HealthWatch => server_stream!(health_watch),
             Rpc::LeaseKeepAlive => Box::pin(async move {
-                let answers = match read_stream(request, max_bytes) {
+                let answers = match read_stream(request, &inbound, max_bytes) {
                     Ok(request) => connection.lease_keep_alive(request).await,
                     Err(status) => Err(status),
                 };
                 AnswerBody::stream(memory, answers.map(message_stream)).map(AnswerBody::urgent)
             }),
             Rpc::Watch => Box::pin(async move {
-                let answers = answer!(read_stream(request, max_bytes), watch);
+                let answers = answer!(read_stream(request, &inbound, max_bytes), watch);
                 let encode = WatchResponse::encode_parts;
                 let body = answers.map(|answers| message_stream_in_parts(answers, encode));
                 AnswerBody::stream(memory, body)
             }),
-        })
+        }
     }
 }

@@ -318,7 +318,8 @@ fn cve_2018_1098_only_named_origins_may_read() {
     let one = config(&["--cors=http://ok.example:80"]);
     let origin = |config: &Config, origin: &str| {
         let request = parts("GET", "/version", &[("origin", origin)]);
-        let response = with_cors(Response::new(Bytes::new()), &request, config);
+        let cors = &config.for_profile(config.profile).cors;
+        let response = with_cors(Response::new(Bytes::new()), &request, cors);
         let header = response.headers().get(ACCESS_CONTROL_ALLOW_ORIGIN);
         header.map(|value| value.to_str().expect("text").to_owned())
     };

@@ -109,6 +109,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-config",
             "holdfast-connections",
             "holdfast-consensus",
+            "holdfast-gateway",
             "holdfast-metrics",
             "holdfast-peer",
             "holdfast-proto",
@@ -117,6 +118,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-tests",
         ],
     ),
+    ("holdfast-gateway", &["holdfast-proto"]),
     (
         "holdfast-metrics",
         &[
@@ -188,6 +190,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-config",
             "holdfast-connections",
             "holdfast-consensus",
+            "holdfast-gateway",
             "holdfast-metrics",
             "holdfast-node",
             "holdfast-peer",

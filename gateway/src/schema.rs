@@ -1,0 +1,210 @@
+//! The messages of etcd's API, read from its descriptors.
+
+use prost::Message;
+use prost_types::field_descriptor_proto::{Label, Type};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
+    FileDescriptorSet,
+};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+/// The packages of etcd's API.
+const PACKAGES: [&str; 5] = [
+    "mvccpb",
+    "authpb",
+    "etcdserverpb",
+    "v3lockpb",
+    "v3electionpb",
+];
+/// The decoder notes the fields that it has seen in the bits of one number.
+const FIELDS_MAX: usize = u64::BITS as usize;
+
+/// The type of a field. Enums and messages are indexes into the [`Schema`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Bool,
+    Int64,
+    Uint64,
+    Uint32,
+    String,
+    Bytes,
+    Enum(usize),
+    Message(usize),
+}
+
+#[derive(Debug)]
+pub(crate) struct Field {
+    pub(crate) number: u32,
+    pub(crate) name: String,
+    /// The name in lowerCamelCase, which requests may use instead.
+    pub(crate) json_name: String,
+    pub(crate) kind: Kind,
+    pub(crate) is_repeated: bool,
+    /// An index into [`MessageType::oneofs`].
+    pub(crate) oneof: Option<usize>,
+}
+
+/// The type of a protobuf message.
+#[derive(Debug)]
+pub struct MessageType {
+    /// The name with its package.
+    pub(crate) name: String,
+    pub(crate) fields: Vec<Field>,
+    pub(crate) oneofs: Vec<String>,
+}
+
+pub(crate) struct EnumType {
+    /// The name with its package.
+    pub(crate) name: String,
+    pub(crate) values: Vec<(String, i32)>,
+}
+
+pub(crate) struct Method {
+    pub(crate) request: usize,
+    pub(crate) response: usize,
+    pub(crate) streams_requests: bool,
+    pub(crate) streams_responses: bool,
+}
+
+pub(crate) struct Schema {
+    pub(crate) messages: Vec<MessageType>,
+    pub(crate) enums: Vec<EnumType>,
+    /// By gRPC path.
+    methods: BTreeMap<String, Method>,
+}
+
+impl Schema {
+    pub(crate) fn get() -> &'static Schema {
+        #[expect(
+            clippy::expect_used,
+            reason = "the input is a constant, which every test reads"
+        )]
+        static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+            Schema::read(holdfast_proto::FILE_DESCRIPTOR_SET)
+                .expect("etcd's API has only field types that the gateway knows")
+        });
+        &SCHEMA
+    }
+
+    pub(crate) fn message(&self, index: usize) -> &MessageType {
+        &self.messages[index]
+    }
+
+    pub(crate) fn method(&self, rpc: &str) -> Option<&Method> {
+        self.methods.get(rpc)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn rpcs(&self) -> impl Iterator<Item = &str> {
+        self.methods.keys().map(String::as_str)
+    }
+
+    fn read(descriptors: &[u8]) -> Option<Schema> {
+        let mut files = FileDescriptorSet::decode(descriptors).ok()?.file;
+        files.retain(|file| PACKAGES.contains(&file.package()));
+        let mut types = Types::default();
+        for file in &files {
+            types.add(file.package(), &file.message_type, &file.enum_type);
+        }
+        let mut methods = BTreeMap::new();
+        for file in &files {
+            types.add_methods(file, &mut methods)?;
+        }
+        let messages = types.messages.iter();
+        let messages = messages.map(|(name, message)| types.message(name, message));
+        Some(Schema {
+            messages: messages.collect::<Option<_>>()?,
+            enums: types.enums,
+            methods,
+        })
+    }
+}
+
+/// All types by their full names, before their references are resolved.
+#[derive(Default)]
+struct Types<'a> {
+    messages: Vec<(String, &'a DescriptorProto)>,
+    enums: Vec<EnumType>,
+}
+
+impl<'a> Types<'a> {
+    fn add(&mut self, scope: &str, messages: &'a [DescriptorProto], enums: &[EnumDescriptorProto]) {
+        for described in enums {
+            let values = described.value.iter();
+            let values = values.map(|value| (value.name().to_owned(), value.number()));
+            self.enums.push(EnumType {
+                name: format!("{scope}.{}", described.name()),
+                values: values.collect(),
+            });
+        }
+        for message in messages {
+            let name = format!("{scope}.{}", message.name());
+            self.add(&name, &message.nested_type, &message.enum_type);
+            self.messages.push((name, message));
+        }
+    }
+
+    fn add_methods(
+        &self,
+        file: &FileDescriptorProto,
+        methods: &mut BTreeMap<String, Method>,
+    ) -> Option<()> {
+        for service in &file.service {
+            for method in &service.method {
+                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                let method = Method {
+                    request: self.message_index(method.input_type())?,
+                    response: self.message_index(method.output_type())?,
+                    streams_requests: method.client_streaming(),
+                    streams_responses: method.server_streaming(),
+                };
+                methods.insert(path, method);
+            }
+        }
+        Some(())
+    }
+
+    fn message_index(&self, reference: &str) -> Option<usize> {
+        let name = reference.strip_prefix('.')?;
+        self.messages.iter().position(|(known, _)| known == name)
+    }
+
+    fn message(&self, name: &str, message: &DescriptorProto) -> Option<MessageType> {
+        if message.field.len() > FIELDS_MAX {
+            return None;
+        }
+        let fields = message.field.iter().map(|field| self.field(field));
+        let oneofs = message.oneof_decl.iter();
+        Some(MessageType {
+            name: name.to_owned(),
+            fields: fields.collect::<Option<_>>()?,
+            oneofs: oneofs.map(|oneof| oneof.name().to_owned()).collect(),
+        })
+    }
+
+    fn field(&self, field: &FieldDescriptorProto) -> Option<Field> {
+        let kind = match field.r#type() {
+            Type::Bool => Kind::Bool,
+            Type::Int64 => Kind::Int64,
+            Type::Uint64 => Kind::Uint64,
+            Type::Uint32 => Kind::Uint32,
+            Type::String => Kind::String,
+            Type::Bytes => Kind::Bytes,
+            Type::Enum => {
+                let name = field.type_name().strip_prefix('.')?;
+                Kind::Enum(self.enums.iter().position(|known| known.name == name)?)
+            }
+            Type::Message => Kind::Message(self.message_index(field.type_name())?),
+            _ => return None,
+        };
+        Some(Field {
+            number: field.number().try_into().ok()?,
+            name: field.name().to_owned(),
+            json_name: field.json_name().to_owned(),
+            kind,
+            is_repeated: field.label() == Label::Repeated,
+            oneof: field.oneof_index.and_then(|index| index.try_into().ok()),
+        })
+    }
+}

@@ -1,0 +1,283 @@
+//! The JSON gateway: a second front of the gRPC handlers.
+//!
+//! A request is translated to protobuf and given to [`Connection::serve`] on the client's own
+//! connection. So it has the same caller, tenant, limits, audit records and metrics as over gRPC.
+
+mod answers;
+pub(crate) mod browsers;
+mod requests;
+mod websocket;
+
+pub(crate) use websocket::Upgraded;
+
+use crate::grpc::Connection;
+use crate::http::plain_text;
+use answers::Answers;
+use bytes::Bytes;
+use futures::StreamExt;
+use holdfast_config::Profile;
+use holdfast_connections::answer_body::AnswerBody;
+use holdfast_connections::connection_memory::CountedRequest;
+use holdfast_connections::request_body::{CountedBody, Input};
+use holdfast_gateway::{Route, error_body, error_line, http_status};
+use holdfast_metrics::Rpc;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use hyper::body::Incoming;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Status};
+
+/// The path of the gateway's description.
+pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
+/// The HTTP headers that handlers see, and their names in gRPC. A later one replaces an earlier one.
+static METADATA: [(HeaderName, HeaderName); 4] = [
+    (AUTHORIZATION, AUTHORIZATION),
+    (
+        HeaderName::from_static("grpc-metadata-authorization"),
+        AUTHORIZATION,
+    ),
+    (
+        HeaderName::from_static("grpc-metadata-token"),
+        HeaderName::from_static("token"),
+    ),
+    (
+        HeaderName::from_static("grpc-metadata-hasleader"),
+        HeaderName::from_static("hasleader"),
+    ),
+];
+
+/// The body of an unknown path's response. Its last member is ours.
+const NOT_FOUND: &str = r#"{"error":"Not Found","code":5,"message":"Not Found","help":"GET /openapi.json lists the paths that are served"}"#;
+
+/// Whether a request for this path is the gateway's.
+pub(crate) fn serves(path: &str) -> bool {
+    holdfast_gateway::without_prefix(path).is_some()
+        || path == OPENAPI_PATH
+        || clean_path(path).is_some()
+}
+
+/// Where etcd redirects another spelling of a path of the gateway to.
+fn clean_path(path: &str) -> Option<String> {
+    if !path.contains("//") && !matches!(path, "/v3" | "/v3beta") {
+        return None;
+    }
+    let segments: Vec<_> = path.split('/').filter(|part| !part.is_empty()).collect();
+    let (version @ (&"v3" | &"v3beta"), rest) = segments.split_first()? else {
+        return None;
+    };
+    Some(format!("/{version}/{}", rest.join("/")))
+}
+
+/// One request to the gateway, for a path that exists.
+struct Exchange {
+    connection: Arc<Connection>,
+    rpc: Rpc,
+    route: &'static Route,
+    /// The headers for the handler.
+    metadata: HeaderMap,
+    inbound: Arc<CountedRequest>,
+}
+
+/// Responds to a request whose path the gateway [`serves`], and that is no attack of a web page.
+pub(crate) async fn respond(
+    connection: &Arc<Connection>,
+    upgraded: &Upgraded,
+    parts: &mut Parts,
+    body: Incoming,
+) -> Response<AnswerBody> {
+    let page =
+        |page: Response<Bytes>| page.map(|page| AnswerBody::page(connection.memory.clone(), page));
+    let is_upgrade = websocket::is_requested(parts);
+    let (rpc, route) = match find(parts, is_upgrade) {
+        Ok(found) => found,
+        Err(response) => return page(*response),
+    };
+    let mut metadata = HeaderMap::new();
+    for (name, in_grpc) in &METADATA {
+        if let Some(value) = parts.headers.get(name) {
+            metadata.insert(in_grpc, value.clone());
+        }
+    }
+    if is_upgrade {
+        websocket::add_token(&parts.headers, &mut metadata);
+    }
+    if let Some(refusal) = refuse_certificate(connection, parts, &metadata) {
+        return page(refusal);
+    }
+    let exchange = Exchange {
+        inbound: Arc::new(CountedRequest::new(connection.memory.clone())),
+        connection: connection.clone(),
+        rpc,
+        route,
+        metadata,
+    };
+    let begun = exchange.inbound.begin(&parts.headers);
+    let begun = begun.and_then(|()| connection.admit(rpc, &exchange.metadata));
+    let response = match begun.and_then(|()| deadline(&parts.headers)) {
+        Ok(_) if is_upgrade => websocket::accept(exchange, parts, upgraded).map(page),
+        Ok(deadline) => exchange.respond(body, deadline).await,
+        Err(status) => Err(status),
+    };
+    response.unwrap_or_else(|status| page(failure(&status, error_body(&status))))
+}
+
+/// The RPC of a request, or the response if there is none.
+fn find(parts: &Parts, is_upgrade: bool) -> Result<(Rpc, &'static Route), Box<Response<Bytes>>> {
+    let path = parts.uri.path();
+    if let Some(clean) = clean_path(path).and_then(|clean| clean.parse().ok()) {
+        let mut response = plain_text(StatusCode::TEMPORARY_REDIRECT, "Temporary Redirect");
+        response.headers_mut().insert(LOCATION, clean);
+        return Err(response.into());
+    }
+    let is_description = path == OPENAPI_PATH;
+    if is_description && parts.method == Method::GET {
+        return Err(json(Bytes::from_static(holdfast_gateway::openapi().as_bytes())).into());
+    }
+    let route = holdfast_gateway::without_prefix(path).and_then(holdfast_gateway::route);
+    match route.and_then(|route| Some((Rpc::from_path(route.rpc)?, route))) {
+        Some(found) if parts.method == Method::POST || is_upgrade => Ok(found),
+        None if !is_description => Err(failure(&Status::not_found(""), NOT_FOUND.into()).into()),
+        _ => {
+            let status = Status::unimplemented("Method Not Allowed");
+            Err(failure(&status, error_body(&status)).into())
+        }
+    }
+}
+
+/// Refuses a request that must not act as the user whom its client certificate names.
+fn refuse_certificate(
+    connection: &Connection,
+    parts: &Parts,
+    metadata: &HeaderMap,
+) -> Option<Response<Bytes>> {
+    let names_user = connection.identity.unchecked().name.is_some();
+    if names_user
+        && connection.node().identity.profile == Profile::Etcd
+        && connection.tenant.auth().is_enabled()
+    {
+        // etcd's answer since CVE-2018-16886.
+        let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
+        return Some(plain_text(StatusCode::BAD_REQUEST, text));
+    }
+    let has_token = holdfast_authn::token_of(metadata).is_ok_and(|token| token.is_some());
+    browsers::refuse_certificate(connection, parts, has_token)
+}
+
+impl Exchange {
+    async fn respond(
+        self,
+        body: Incoming,
+        deadline: Option<tokio::time::Instant>,
+    ) -> Result<Response<AnswerBody>, Status> {
+        let (memory, route) = (self.connection.memory.clone(), self.route);
+        let answers = async {
+            let body = CountedBody::unframed(body, self.inbound.clone(), route.streams_requests);
+            if route.streams_requests {
+                let requests = requests::stream(body, route, self.bytes_max());
+                return Ok(self.call_with_stream(requests.boxed()).await);
+            }
+            let message = requests::one(&self.connection, body, route, self.bytes_max()).await?;
+            Ok::<_, Status>(self.call(message).await)
+        };
+        let mut answers = match deadline {
+            Some(deadline) => Box::pin(tokio::time::timeout_at(deadline, answers))
+                .await
+                .map_err(|_| answers::deadline_exceeded())??
+                .until(deadline),
+            None => answers.await?,
+        };
+        // The status and the headers are sent with the first message, as in etcd.
+        let first = match answers.next().await.transpose() {
+            Ok(first) => first,
+            Err(status) if route.streams_responses => {
+                let failure = failure(&status, error_line(&status));
+                return Ok(failure.map(|page| AnswerBody::page(memory, page)));
+            }
+            Err(status) => return Err(status),
+        };
+        let mut response = json(AnswerBody::counted(memory, answers.into_body(first)));
+        response.headers_mut().insert(
+            HeaderName::from_static("grpc-metadata-content-type"),
+            HeaderValue::from_static("application/grpc"),
+        );
+        Ok(response)
+    }
+
+    /// The limit of an encoded request, in bytes.
+    fn bytes_max(&self) -> usize {
+        self.connection.message_bytes_max(self.rpc)
+    }
+
+    /// Calls the handler of an RPC with one request.
+    async fn call(self, message: Bytes) -> Answers {
+        let metadata = MetadataMap::from_headers(self.metadata);
+        let input = Input::One(Request::from_parts(metadata, Extensions::new(), message));
+        let response = self.connection.serve(self.rpc, input, self.inbound).await;
+        Answers::new(response, self.route, self.connection.memory.clone())
+    }
+
+    /// Calls the handler of an RPC with a stream of requests.
+    async fn call_with_stream(self, messages: requests::Encoded) -> Answers {
+        let metadata = MetadataMap::from_headers(self.metadata);
+        let input = Input::Many(Request::from_parts(metadata, Extensions::new(), messages));
+        let response = self.connection.serve(self.rpc, input, self.inbound).await;
+        Answers::new(response, self.route, self.connection.memory.clone())
+    }
+}
+
+/// The deadline in `Grpc-Timeout`: at most eight digits and a unit.
+fn deadline(headers: &HeaderMap) -> Result<Option<tokio::time::Instant>, Status> {
+    let Some(value) = headers.get(GRPC_TIMEOUT) else {
+        return Ok(None);
+    };
+    let timeout = || {
+        let (unit, digits) = value.as_bytes().split_last()?;
+        let count: u32 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        let unit = match unit {
+            b'H' => Duration::from_secs(3600),
+            b'M' => Duration::from_secs(60),
+            b'S' => Duration::from_secs(1),
+            b'm' => Duration::from_millis(1),
+            b'u' => Duration::from_micros(1),
+            b'n' => Duration::from_nanos(1),
+            _ => return None,
+        };
+        (digits.len() <= 8).then(|| unit * count)
+    };
+    let invalid = "invalid grpc-timeout: expected at most 8 digits and one of H, M, S, m, u, n";
+    let timeout = timeout().ok_or_else(|| Status::invalid_argument(invalid))?;
+    // As in etcd, zero means no deadline.
+    Ok(tokio::time::Instant::now()
+        .checked_add(timeout)
+        .filter(|_| !timeout.is_zero()))
+}
+
+fn json<B>(body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}
+
+/// The response of a call that failed before its first message.
+fn failure(status: &Status, body: String) -> Response<Bytes> {
+    let mut response = json(Bytes::from(body));
+    *response.status_mut() = http_status(status.code());
+    let headers = response.headers_mut();
+    if status.code() == Code::Unauthenticated
+        && let Ok(reason) = status.message().parse()
+    {
+        headers.insert(WWW_AUTHENTICATE, reason);
+    }
+    let wait = status.metadata().get("retry-after-ms");
+    if let Some(millis) = wait.and_then(|wait| wait.to_str().ok()?.parse::<u64>().ok()) {
+        headers.insert(RETRY_AFTER, millis.div_ceil(1000).into());
+    }
+    response
+}

@@ -1,0 +1,130 @@
+//! Reads JSON requests, and encodes them for the handlers.
+
+use crate::grpc::Connection;
+use bytes::Bytes;
+use futures::Stream;
+use futures::stream::BoxStream;
+use holdfast_accounts::Resource;
+use holdfast_connections::framing::MessageTooLong;
+use holdfast_connections::request_body::CountedBody;
+use holdfast_gateway::{InvalidJson, Route, Splitter, decode};
+use tonic::Status;
+
+/// A longer text is translated off the runtime, since that may take a millisecond.
+const SHORT_TEXT_BYTES: usize = 64 << 10;
+
+/// A stream of encoded requests.
+pub(super) type Encoded = BoxStream<'static, Result<Bytes, Status>>;
+
+/// The limit of a request's JSON text. Base64 adds a third, and the rest is for names and spaces.
+pub(super) fn text_bytes_max(message_bytes_max: usize) -> usize {
+    message_bytes_max.saturating_mul(2)
+}
+
+pub(super) fn invalid(error: InvalidJson) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn check_length(length: usize, max_bytes: usize) -> Result<(), Status> {
+    if length > max_bytes {
+        let error = MessageTooLong { length, max_bytes };
+        return Err(Status::resource_exhausted(error.to_string()));
+    }
+    Ok(())
+}
+
+/// The requests in a sequence of bytes.
+pub(super) struct Reader {
+    splitter: Splitter,
+    route: &'static Route,
+    bytes_max: usize,
+}
+
+impl Reader {
+    /// `bytes_max` limits each encoded request.
+    pub(super) fn new(route: &'static Route, bytes_max: usize) -> Reader {
+        Reader {
+            splitter: Splitter::default(),
+            route,
+            bytes_max,
+        }
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.splitter.push(bytes);
+    }
+
+    /// Bytes that are not translated yet.
+    pub(super) fn buffered(&self) -> usize {
+        self.splitter.buffered()
+    }
+
+    /// The next request, if it is complete.
+    pub(super) fn next_request(&mut self) -> Result<Option<Bytes>, Status> {
+        let object = self.splitter.next_object().map_err(invalid)?;
+        let length = object.as_ref().map_or(self.buffered(), Bytes::len);
+        check_length(length, text_bytes_max(self.bytes_max))?;
+        let Some(object) = object else {
+            return Ok(None);
+        };
+        let mut message = decode(self.route.request, &object).map_err(invalid)?;
+        check_length(message.len(), self.bytes_max)?;
+        // Keys and values are slices of the message, and may stay in memory for long.
+        message.shrink_to_fit();
+        Ok(Some(message.into()))
+    }
+
+    /// The first request. What follows is ignored, and no text at all is the empty message.
+    pub(super) fn only_request(mut self) -> Result<Bytes, Status> {
+        match self.next_request()? {
+            Some(message) => Ok(message),
+            None => self
+                .splitter
+                .finish()
+                .map(|()| Bytes::new())
+                .map_err(invalid),
+        }
+    }
+}
+
+/// Reads the request of a unary call. It is complete when its body ends.
+pub(super) async fn one(
+    connection: &Connection,
+    mut body: CountedBody,
+    route: &'static Route,
+    bytes_max: usize,
+) -> Result<Bytes, Status> {
+    let mut reader = Reader::new(route, bytes_max);
+    while let Some(bytes) = body.next_bytes().await? {
+        check_length(reader.buffered() + bytes.len(), text_bytes_max(bytes_max))?;
+        reader.push(&bytes);
+    }
+    if reader.buffered() <= SHORT_TEXT_BYTES {
+        return reader.only_request();
+    }
+    Box::pin(connection.in_turn(Resource::ReadThreads, || reader.only_request())).await?
+}
+
+/// Reads the requests of a stream.
+pub(super) fn stream(
+    body: CountedBody,
+    route: &'static Route,
+    bytes_max: usize,
+) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
+    let state = (body, Reader::new(route, bytes_max));
+    futures::stream::try_unfold(state, |(mut body, mut reader)| async move {
+        loop {
+            let request = reader.next_request()?;
+            if request.is_some() || reader.buffered() == 0 {
+                body.restart(reader.buffered())?;
+            }
+            if let Some(request) = request {
+                return Ok(Some((request, (body, reader))));
+            }
+            match body.next_bytes().await? {
+                Some(bytes) => reader.push(&bytes),
+                None => return reader.splitter.finish().map(|()| None).map_err(invalid),
+            }
+        }
+    })
+}

@@ -1,0 +1,275 @@
+//! Calls over WebSocket: the client's messages are the request body, and each line of the response
+//! is a text message.
+
+use super::Exchange;
+use super::requests::{Reader, text_bytes_max};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{SplitSink, SplitStream};
+use futures::{SinkExt, StreamExt};
+use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
+use holdfast_connections::request_body::{COMPLETE_MAX, incomplete};
+use holdfast_gateway::{error_body, error_line};
+use http::header::{
+    AUTHORIZATION, CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
+    SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tonic::Status;
+
+/// Longer messages are sent in fragments, because the library keeps a buffer for the longest frame.
+const FRAME_BYTES_MAX: usize = 16 << 10;
+/// Bytes that are read at once.
+const READ_BYTES: usize = 4 << 10;
+/// The memory of both buffers while requests are short.
+const BUFFER_BYTES: usize = READ_BYTES + FRAME_BYTES_MAX;
+/// How long the client may take to confirm the end.
+const CLOSE_MAX: Duration = Duration::from_secs(2);
+
+type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
+type Received = Result<Bytes, Status>;
+
+/// What a connection does after its upgrade. The task of the connection runs it, so that it ends
+/// with the client's certificate and tenant like any other call.
+#[derive(Clone, Default)]
+pub(crate) struct Upgraded(Arc<Mutex<Option<BoxFuture<'static, ()>>>>);
+
+impl Upgraded {
+    /// Serves the WebSocket, if the connection has become one.
+    pub(crate) async fn run(&self) {
+        let call = self.0.lock().take();
+        if let Some(call) = call {
+            call.await;
+        }
+    }
+}
+
+pub(super) fn is_requested(parts: &Parts) -> bool {
+    let is_websocket =
+        |protocol: &HeaderValue| protocol.as_bytes().eq_ignore_ascii_case(b"websocket");
+    parts.method == Method::GET && parts.headers.get(UPGRADE).is_some_and(is_websocket)
+}
+
+/// The token in the list of sub-protocols `Bearer, TOKEN`.
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let protocols = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    Some(protocols.strip_prefix("Bearer,")?.trim())
+}
+
+/// Browsers cannot set headers of a WebSocket, so the token is a sub-protocol or a cookie.
+pub(super) fn add_token(headers: &HeaderMap, metadata: &mut HeaderMap) {
+    let cookies = headers.get_all(COOKIE).iter();
+    let mut cookies = cookies
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(';'));
+    let cookie = cookies.find_map(|cookie| cookie.trim().strip_prefix("token="));
+    if let Some(token) = bearer(headers)
+        .or(cookie)
+        .and_then(|token| token.parse().ok())
+    {
+        metadata.insert(AUTHORIZATION, token);
+    }
+}
+
+/// Accepts an upgrade. The call starts when the response is sent.
+pub(super) fn accept(
+    exchange: Exchange,
+    parts: &mut Parts,
+    upgraded: &Upgraded,
+) -> Result<Response<Bytes>, Status> {
+    let invalid = || {
+        Status::invalid_argument("invalid handshake: expected WebSocket version 13 over HTTP/1.1")
+    };
+    let upgrade = parts.extensions.remove::<OnUpgrade>().ok_or_else(invalid)?;
+    let is_known = parts
+        .headers
+        .get(SEC_WEBSOCKET_VERSION)
+        .is_some_and(|version| version == "13");
+    let key = parts.headers.get(SEC_WEBSOCKET_KEY).filter(|_| is_known);
+    let accepted = key.and_then(|key| derive_accept_key(key.as_bytes()).parse().ok());
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(SEC_WEBSOCKET_ACCEPT, accepted.ok_or_else(invalid)?);
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    if bearer(&parts.headers).is_some() {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+    }
+    let buffers = Buffers::new(exchange.connection.memory.clone())?;
+    *upgraded.0.lock() = Some(Box::pin(run(exchange, upgrade, buffers)));
+    Ok(response)
+}
+
+async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
+    let Ok(stream) = upgrade.await else { return };
+    let text_bytes_max = Some(text_bytes_max(exchange.bytes_max()));
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(4 * FRAME_BYTES_MAX)
+        .max_message_size(text_bytes_max)
+        .max_frame_size(text_bytes_max);
+    let socket = Socket::from_raw_socket(TokioIo::new(stream), Role::Server, Some(config)).await;
+    let (mut sink, mut messages) = socket.split();
+    let reader = Reader::new(exchange.route, exchange.bytes_max());
+    let (sender, requests) = mpsc::channel(1);
+    tokio::select! {
+        () = receive(&mut messages, reader, &mut buffers, sender) => {}
+        _ = respond(exchange, requests, &mut sink) => {}
+    }
+    // Closing a socket with unread bytes would discard what the client has not received yet.
+    let _ = tokio::time::timeout(CLOSE_MAX, async {
+        let _ = sink.close().await;
+        while let Ok(Some(_)) = buffers.next_message(&mut messages, 0).await {}
+    })
+    .await;
+}
+
+/// Charges the buffers of a WebSocket, which stay as large as its longest message.
+struct Buffers {
+    memory: Arc<ConnectionMemory>,
+    charge: CountedRequest,
+    longest: usize,
+    /// Bytes that the connection had received when the last message was complete.
+    complete_at: u64,
+}
+
+impl Buffers {
+    fn new(memory: Arc<ConnectionMemory>) -> Result<Buffers, Status> {
+        let charge = CountedRequest::new(memory.clone());
+        charge.add(BUFFER_BYTES)?;
+        Ok(Buffers {
+            complete_at: memory.all_received(),
+            longest: READ_BYTES,
+            memory,
+            charge,
+        })
+    }
+
+    /// Charges for the incomplete message, and for `buffered` bytes of earlier ones.
+    fn count(&mut self, buffered: usize) -> Result<(), Status> {
+        let length = buffered + (self.memory.all_received() - self.complete_at) as usize;
+        if length > self.longest {
+            // The library's buffer, the reader's, and two encoded requests.
+            self.charge.add(4 * (length - self.longest))?;
+            self.longest = length;
+        }
+        Ok(())
+    }
+
+    /// The bytes of the next message, which are none for a ping; `None` at the end.
+    async fn next_message(
+        &mut self,
+        messages: &mut SplitStream<Socket>,
+        buffered: usize,
+    ) -> Result<Option<Bytes>, Status> {
+        let message = poll_fn(|context| {
+            let message = messages.poll_next_unpin(context);
+            self.count(buffered)?;
+            Poll::Ready(Ok::<_, Status>(std::task::ready!(message)))
+        });
+        match message.await? {
+            // Pings may come between the fragments of a message.
+            Some(Ok(Message::Ping(ping) | Message::Pong(ping))) => {
+                // The header of a client's control frame has six bytes.
+                let after = self.complete_at + ping.len() as u64 + 6;
+                self.complete_at = after.min(self.memory.all_received());
+                Ok(Some(Bytes::new()))
+            }
+            Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
+                self.complete_at = self.memory.all_received();
+                Ok(Some(message.into_data()))
+            }
+            Some(Err(Error::Capacity(error))) => Err(Status::resource_exhausted(error.to_string())),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Passes the client's requests on. Returns when the client has gone.
+async fn receive(
+    messages: &mut SplitStream<Socket>,
+    mut reader: Reader,
+    buffers: &mut Buffers,
+    requests: mpsc::Sender<Received>,
+) {
+    let received = async {
+        while let Some(bytes) = buffers.next_message(messages, reader.buffered()).await? {
+            reader.push(&bytes);
+            while let Some(request) = reader.next_request()? {
+                // A call with one request takes no further ones.
+                let _ = requests.send(Ok(request)).await;
+                tokio::task::coop::consume_budget().await;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    };
+    if let Err(status) = received.await
+        && requests.send(Err(status)).await.is_ok()
+    {
+        // The call ends with this error, unless its client does not read.
+        tokio::time::sleep(COMPLETE_MAX).await;
+    }
+}
+
+/// Makes the call, and sends its response.
+async fn respond(
+    exchange: Exchange,
+    mut requests: mpsc::Receiver<Received>,
+    sink: &mut SplitSink<Socket, Message>,
+) -> Result<(), Error> {
+    let error_text = match exchange.route.streams_responses {
+        true => error_line,
+        false => error_body,
+    };
+    let failure = |status: Status| Message::text(error_text(&status).trim_end());
+    let mut answers = if exchange.route.streams_requests {
+        exchange
+            .call_with_stream(ReceiverStream::new(requests).boxed())
+            .await
+    } else {
+        let first = tokio::time::timeout(COMPLETE_MAX, requests.recv()).await;
+        drop(requests);
+        match first.ok().flatten().unwrap_or_else(|| Err(incomplete())) {
+            Ok(request) => exchange.call(request).await,
+            Err(status) => return sink.send(failure(status)).await,
+        }
+    };
+    let mut kind = Data::Text;
+    while let Some(part) = answers.next().await {
+        let part = match part {
+            Ok(part) => part,
+            Err(status) => return sink.send(failure(status)).await,
+        };
+        let mut rest = part.text;
+        if part.ends_message && rest.ends_with(b"\n") {
+            rest.truncate(rest.len() - 1);
+        }
+        while !rest.is_empty() {
+            let fragment = rest.split_to(rest.len().min(FRAME_BYTES_MAX));
+            let is_last = part.ends_message && rest.is_empty();
+            let frame = Frame::message(fragment, OpCode::Data(kind), is_last);
+            sink.send(Message::Frame(frame)).await?;
+            kind = if is_last { Data::Text } else { Data::Continue };
+        }
+    }
+    Ok(())
+}
