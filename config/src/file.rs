@@ -1,5 +1,5 @@
-//! The configuration file, in YAML or JSON. Keys are named after the flags, except for two nested
-//! TLS sections.
+//! The configuration file, in YAML or JSON. Keys are named after the flags, except for some nested
+//! sections.
 
 mod node;
 
@@ -36,32 +36,8 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
         }
     };
     let known = known_keys();
-    let is_section = |name: &str| {
-        known.keys().any(|key| {
-            key.split_once('/')
-                .is_some_and(|(section, _)| section == name)
-        })
-    };
     let mut flat = Vec::new();
-    for (key, node) in entries {
-        if !is_section(&key) {
-            flat.push((key, node));
-            continue;
-        }
-        match node {
-            Node::Null => {}
-            Node::Section(nested) => flat.extend(
-                nested
-                    .into_iter()
-                    .map(|(inner, node)| (format!("{key}/{inner}"), node)),
-            ),
-            Node::Scalar { .. } | Node::List(_) => {
-                return Err(malformed(format!(
-                    "{key:?} must be a section of keys with values"
-                )));
-            }
-        }
-    }
+    flatten(entries, &known, &mut flat).map_err(malformed)?;
 
     for (name, node) in flat {
         let Some((file_key, (key, older))) = known.get_key_value(name.as_str()) else {
@@ -92,6 +68,32 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
     Ok(())
 }
 
+/// Replaces each known section by its entries, named `section/key`. The known keys limit the depth.
+fn flatten(
+    entries: Vec<(String, Node)>,
+    known: &KnownKeys,
+    flat: &mut Vec<(String, Node)>,
+) -> Result<(), String> {
+    for (key, node) in entries {
+        let prefix = format!("{key}/");
+        if !known.keys().any(|known| known.starts_with(&prefix)) {
+            flat.push((key, node));
+            continue;
+        }
+        match node {
+            Node::Null => {}
+            Node::Section(nested) => {
+                let named = |(inner, node)| (format!("{prefix}{inner}"), node);
+                flatten(nested.into_iter().map(named).collect(), known, flat)?;
+            }
+            Node::Scalar { .. } | Node::List(_) => {
+                return Err(format!("{key:?} must be a section of keys with values"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Converts a value to its form on the command line.
 fn value(row: &Row, node: Node) -> Result<Option<String>, &'static str> {
     let value = match (row.kind, node) {
@@ -118,7 +120,10 @@ fn value(row: &Row, node: Node) -> Result<Option<String>, &'static str> {
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
-fn known_keys() -> BTreeMap<&'static str, (Key, Option<&'static str>)> {
+/// The setting of each key, and the key itself if it is an older name.
+type KnownKeys = BTreeMap<&'static str, (Key, Option<&'static str>)>;
+
+fn known_keys() -> KnownKeys {
     let keys = Key::ALL
         .iter()
         .zip(ROWS)
