@@ -120,6 +120,11 @@ fn bad_command_lines() {
         ),
         (&["get", "--bogus"], 1, "Error: unknown flag: --bogus"),
         (
+            &["discovery", "create", "--size=65"],
+            128,
+            "Error: --size must be the number of members, from 1 to 64",
+        ),
+        (
             &["get"],
             128,
             "Error: get command needs one argument as key and an optional argument as range_end",

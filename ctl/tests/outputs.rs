@@ -495,6 +495,12 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
         "cert create-client",
         Answer::ClientCertificate(&certificate),
     );
+    let token = "5f3a";
+    let flags = &[
+        ("discovery-token", token.to_owned()),
+        ("discovery-cacert", "/etc/our ca.crt".to_owned()),
+    ];
+    check("discovery create", Answer::Discovery { token, flags });
 }
 
 fn all(style: Style) -> String {

@@ -4,6 +4,7 @@ mod audit;
 mod auth;
 mod backup;
 mod cert;
+mod discovery;
 mod endpoint;
 pub(crate) mod kv;
 mod lease;
@@ -106,6 +107,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::Defrag => maintenance::defrag(&context).await,
         Action::SnapshotSave => snapshot::save(&context).await,
         Action::MemberList => context.show(Answer::Members(&members(&context).await?)),
+        Action::DiscoveryCreate => discovery::create(&context).await,
         Action::AuthEnable => auth::enable(&context).await,
         Action::AuthDisable => auth::disable(&context).await,
         Action::AuthStatus => auth::status(&context).await,
@@ -243,6 +245,7 @@ fn has_table(action: Action) -> bool {
         | Action::RoleList
         | Action::RoleGrantPermission
         | Action::RoleRevokePermission
+        | Action::DiscoveryCreate
         | Action::TokenKeyRotate
         | Action::ProfileUpgrade
         | Action::AuditVerify

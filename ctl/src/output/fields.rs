@@ -146,6 +146,11 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
                 lines.end()
             })
         }
+        Answer::Discovery { token, flags } => {
+            lines.text("Token", token)?;
+            (flags.iter())
+                .try_for_each(|(name, value)| lines.text("Flag", &format!("--{name}={value}")))
+        }
         Answer::ClientCertificate(certificate) => {
             lines.text("User", &certificate.user)?;
             lines.text("CertFile", &certificate.cert_file)?;

@@ -141,6 +141,7 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
             });
         }
         Answer::ClientCertificate(certificate) => client_certificate(certificate, o),
+        Answer::Discovery { token, flags } => discovery(token, flags, o),
         // These are written as arrays, not objects.
         Answer::Health(_) | Answer::Status(_) | Answer::HashKv(_) | Answer::Verified(_) => {}
     }
@@ -352,4 +353,11 @@ fn hash_kv(response: &HashKvResponse, o: &mut Object<'_>) {
     o.number_unless_zero("hash", response.hash);
     o.number_unless_zero("compact_revision", response.compact_revision);
     o.number_unless_zero("hash_revision", response.hash_revision);
+}
+
+fn discovery(token: &str, flags: &[(&str, String)], o: &mut Object<'_>) {
+    o.text("token", token);
+    o.array("flags", flags, |(name, value), out| {
+        go_json::string(&format!("--{name}={value}"), out);
+    });
 }

@@ -120,6 +120,13 @@ pub enum Answer<'a> {
     TenantUsage(&'a [Tenant]),
     /// `cert create-client`
     ClientCertificate(&'a ClientCertificate),
+    /// `discovery create`
+    Discovery {
+        /// The new token.
+        token: &'a str,
+        /// The flags for each member: names without dashes, and values.
+        flags: &'a [(&'static str, String)],
+    },
 }
 
 /// A new client certificate.

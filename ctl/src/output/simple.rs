@@ -14,6 +14,7 @@ use super::{
     Answer, EndpointAnswer, EndpointHealth, Printed, Style, access, alarm_name, audit, event_name,
     rows, tenant, utc,
 };
+use crate::shell;
 
 pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> io::Result<()> {
     let out = &mut printed.out;
@@ -92,6 +93,7 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
         Answer::Tenants(tenants) => tenants
             .iter()
             .try_for_each(|each| writeln!(out, "{} {}", each.name, tenant::state(each))),
+        Answer::Discovery { flags, .. } => writeln!(out, "{}", command_line(flags)),
         Answer::ClientCertificate(certificate) => writeln!(
             out,
             "Certificate of {} until {}: {} and {}",
@@ -233,4 +235,10 @@ fn bytes_line(style: Style, bytes: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         out.extend_from_slice(bytes);
     }
     writeln!(out)
+}
+
+/// Flags with their values, quoted for a shell.
+fn command_line(flags: &[(&str, String)]) -> String {
+    let word = |(name, value): &(_, String)| format!("--{name}={}", shell::word(value));
+    flags.iter().map(word).collect::<Vec<_>>().join(" ")
 }

@@ -78,6 +78,7 @@ pub(crate) enum Action {
     Backup(&'static str),
     Migrate(MigrateStep),
     MemberList,
+    DiscoveryCreate,
     AuthEnable,
     AuthDisable,
     AuthStatus,
@@ -311,6 +312,18 @@ pub(crate) static ROOT: Command = group(
                 Action::MemberList,
                 "List the members.\nWith -w simple: ID, status, name, peer addresses, client addresses, is learner.",
                 &[CONSISTENCY],
+            )],
+        ),
+        group(
+            "discovery",
+            "Use this cluster as the discovery service for new clusters (Holdfast only).",
+            &[leaf(
+                "create",
+                "",
+                Action::DiscoveryCreate,
+                "Create a token for a new cluster, and print the flags for its members. The service may also be an etcd.\n\
+                 If it needs a login, add --discovery-user, or --discovery-cert and --discovery-key, to these flags.",
+                &[number("size", "the number of members of the new cluster")],
             )],
         ),
         access::AUTH,
