@@ -3,9 +3,11 @@
 
 mod discovery;
 mod member;
+mod service;
 
 pub use discovery::{DiscoveryError, Unknown};
 pub use member::{
     Bootstrap, BootstrapError, Identity, alone, contacts, identify, member_id, profile_name,
     restored, tell_if_founded_otherwise, texts,
 };
+pub use service::ServiceError;

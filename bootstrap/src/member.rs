@@ -32,6 +32,9 @@ pub enum BootstrapError {
     /// DNS discovery failed.
     #[error("cannot discover the members of the cluster by DNS: {0}")]
     Discovery(#[from] crate::discovery::DiscoveryError),
+    /// The discovery service does not yield a cluster.
+    #[error("cannot create a cluster through the discovery service: {0}")]
+    Service(#[from] crate::service::ServiceError),
     #[error(
         "the members in --initial-cluster belong to different clusters, {0:x} and {1:x}: correct its URLs"
     )]
@@ -96,7 +99,7 @@ pub struct Bootstrap {
 /// Timeout for requests to the existing members.
 const ASK_MAX: Duration = Duration::from_secs(10);
 
-/// Determines the identity of this member. Contacts other members only to join their cluster.
+/// Determines the identity of this member. A member that has one contacts nobody.
 ///
 /// # Errors
 /// [`BootstrapError`].
@@ -109,12 +112,16 @@ pub fn identify(
         return Ok(restart(config, stored));
     }
     let discovered;
-    let members = match &config.discovery_srv {
-        Some(discovery) => {
+    let members = match (&config.discovery_srv, &config.discovery_service) {
+        (Some(discovery), _) => {
             discovered = crate::discovery::members(config, discovery)?;
             &discovered
         }
-        None => &config.initial_cluster,
+        (None, Some(service)) => {
+            discovered = crate::service::members(config, service, initial_id(config))?;
+            &discovered
+        }
+        (None, None) => &config.initial_cluster,
     };
     let own = config.check_bootstrap(members)?;
     let begun = match config.initial_cluster_state {
@@ -138,7 +145,7 @@ pub fn identify(
 /// be reached.
 pub fn tell_if_founded_otherwise(config: &Config, identity: &Identity) {
     let members = &config.initial_cluster;
-    if config.initial_cluster_state != ClusterState::New || config.discovery_srv.is_some() {
+    if config.initial_cluster_state != ClusterState::New || members.is_empty() {
         return;
     }
     let Ok(own) = config.check_bootstrap(members) else {
@@ -207,8 +214,14 @@ pub fn alone(config: &Config, identity: &Identity) -> Member {
     }
 }
 
+/// The ID that this member has as an initial member with its advertised URLs.
+fn initial_id(config: &Config) -> u64 {
+    let urls = &config.initial_advertise_peer_urls;
+    member_id(urls, config.bootstrap_token(), None)
+}
+
 fn found(config: &Config, members: &[InitialMember], own: &InitialMember) -> Bootstrap {
-    let token = &config.initial_cluster_token;
+    let token = config.bootstrap_token();
     let (cluster, founding) = founders(members, token);
     begin(
         config,
@@ -299,8 +312,7 @@ pub fn contacts(
     let emptied = BootstrapError::Emptied {
         member: identity.member,
     };
-    let urls = &config.initial_advertise_peer_urls;
-    if member_id(urls, &config.initial_cluster_token, None) == identity.member {
+    if initial_id(config) == identity.member {
         // An initial member stores the others before its identity, so it never starts without data.
         return Err(emptied);
     }

@@ -2,6 +2,7 @@
 //! several members.
 
 use crate::config::{ClusterState, Config};
+use crate::discovery_service;
 use crate::error::ConfigError;
 use crate::feature::Feature;
 use crate::profile::Profile;
@@ -15,7 +16,7 @@ const MAX_NAME_BYTES: usize = 255;
 
 /// Far more members than Raft handles well. Bounds the data that each member keeps about the
 /// others.
-const MAX_MEMBERS: usize = 64;
+pub const MAX_MEMBERS: usize = 64;
 
 /// Maximum URLs that one member may advertise.
 pub(crate) const MAX_URLS: usize = 32;
@@ -26,7 +27,7 @@ const MAX_LABEL_BYTES: usize = 63;
 const STRICT_FILES: &str =
     "--peer-cert-file, --peer-key-file, --peer-client-cert-auth and --peer-trusted-ca-file";
 
-/// A member from `--initial-cluster` or `--discovery-srv`.
+/// A member from `--initial-cluster`, `--discovery-srv` or a discovery service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
     /// Name of the member, at most 255 bytes.
@@ -36,6 +37,26 @@ pub struct InitialMember {
 }
 
 impl InitialMember {
+    /// Parses `name=url,name2=url2`.
+    ///
+    /// # Errors
+    ///
+    /// An invalid item, or an error of [`InitialMember::group`].
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+        let items = text.split(',').map(str::trim);
+        let pairs: Result<Vec<_>, String> = items
+            .filter(|item| !item.is_empty())
+            .map(|item| {
+                let (name, url) = item
+                    .split_once('=')
+                    .filter(|(name, _)| !name.is_empty())
+                    .ok_or_else(|| format!("{item:?}: expected name=url"))?;
+                Ok((name.to_owned(), ListenUrl::parse_peer(url)?))
+            })
+            .collect();
+        Self::group(pairs?)
+    }
+
     /// Groups a list of names with one URL each into members, ordered by their first URL. A
     /// repeated name gives a member with several URLs.
     ///
@@ -107,6 +128,16 @@ impl DiscoverySrv {
 }
 
 impl Config {
+    /// The token from which the IDs of a new cluster are derived. As in etcd, the token at a
+    /// discovery service replaces `--initial-cluster-token`. It is a secret then.
+    #[must_use]
+    pub fn bootstrap_token(&self) -> &str {
+        match &self.discovery_service {
+            Some(service) => service.token.expose(),
+            None => &self.initial_cluster_token,
+        }
+    }
+
     /// Returns this member's entry in `--initial-cluster`. Checks nothing else, because the data
     /// directory may be created on another machine.
     ///
@@ -127,7 +158,7 @@ impl Config {
 
     /// Checks the requirements for creating a data directory, and returns this member's entry.
     /// [`crate::load`] cannot do it, since it does not know whether data exists. `members` are from
-    /// [`Config::initial_cluster`], or were discovered with [`Config::discovery_srv`].
+    /// [`Config::initial_cluster`], or were discovered.
     ///
     /// When a cluster is joined, its profile is not known yet. Call [`Config::check_peer_security`]
     /// again afterwards.
@@ -138,19 +169,14 @@ impl Config {
     /// * A new cluster has a configured list, and this member's URLs there differ from
     ///   `--initial-advertise-peer-urls`.
     /// * An existing cluster is joined, but the list has no other member.
-    /// * The list has other members, but this member or another one cannot be reached, or
-    ///   [`Config::check_peer_security`] fails.
+    /// * The list has other members, and [`Config::check_peer_urls`] fails.
     pub fn check_bootstrap<'m>(
         &self,
         members: &'m [InitialMember],
     ) -> Result<&'m InitialMember, ConfigError> {
-        let is_discovered = self.discovery_srv.is_some();
-        let source = if is_discovered {
-            Key::DiscoverySrv
-        } else {
-            Key::InitialCluster
-        };
-        let named = |key: Key| format!("--{} ({})", key.row().name, self.settings.origin(key));
+        let source = member_source(&self.settings);
+        let is_discovered = source != Key::InitialCluster;
+        let named = |key: Key| self.named(key);
         let Some(own) = members.iter().find(|member| member.name == self.name) else {
             return Err(ConfigError::Conflict(format!(
                 "{} has no member called {:?}, the value of this member's {}",
@@ -173,22 +199,37 @@ impl Config {
                 named(source)
             )));
         }
-        let urls = || members.iter().flat_map(|member| &member.peer_urls);
+        self.check_peer_urls(members.iter().flat_map(|member| &member.peer_urls))?;
+        Ok(own)
+    }
+
+    /// Checks that this member can be one of several initial members with these `urls`.
+    ///
+    /// # Errors
+    ///
+    /// This member or another one cannot be reached, or [`Config::check_peer_security`] fails.
+    pub fn check_peer_urls<'u>(
+        &self,
+        urls: impl Iterator<Item = &'u ListenUrl> + Clone,
+    ) -> Result<(), ConfigError> {
+        let source = self.named(member_source(&self.settings));
         if self.for_profile(self.profile).listen_peer_urls.is_empty() {
             return Err(ConfigError::Conflict(format!(
-                "--{} is needed, because {} names other members, which must be able to connect to this member",
+                "--{} is needed, because {source} names other members, which must be able to connect to this member",
                 Key::ListenPeerUrls.row().name,
-                named(source),
             )));
         }
-        if let Some(url) = urls().find(|url| url.port() == Some(0)) {
+        if let Some(url) = urls.clone().find(|url| url.port() == Some(0)) {
             return Err(ConfigError::Conflict(format!(
-                "{}: nobody can connect to port 0 of {url}",
-                named(source)
+                "{source}: nobody can connect to port 0 of {url}"
             )));
         }
-        self.check_peer_security(self.profile, urls())?;
-        Ok(own)
+        self.check_peer_security(self.profile, urls)
+    }
+
+    /// A setting with its origin, for messages.
+    fn named(&self, key: Key) -> String {
+        format!("--{} ({})", key.row().name, self.settings.origin(key))
     }
 
     /// The source address for connections to other members, if the feature gate SetMemberLocalAddr
@@ -297,37 +338,39 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
-/// Parses `--initial-cluster`. The result is empty only if DNS discovery is configured.
+/// The setting that determines the initial members.
+pub(crate) fn member_source(settings: &Settings) -> Key {
+    if !settings.text(Key::DiscoverySrv).is_empty() {
+        Key::DiscoverySrv
+    } else if discovery_service::is_used(settings) {
+        Key::DiscoveryEndpoints
+    } else {
+        Key::InitialCluster
+    }
+}
+
+/// Parses `--initial-cluster`. The result is empty only if the members are discovered.
 pub(crate) fn initial_cluster(settings: &Settings) -> Result<Vec<InitialMember>, ConfigError> {
     let key = Key::InitialCluster;
     let text = settings.text(key);
-    let is_discovered = !settings.text(Key::DiscoverySrv).is_empty();
-    if is_discovered && text.is_empty() {
+    let source = member_source(settings);
+    if source == key {
+        return InitialMember::parse_list(text).map_err(|reason| settings.invalid(key, reason));
+    }
+    let rival = if !text.is_empty() {
+        key
+    } else if source == Key::DiscoverySrv && discovery_service::is_used(settings) {
+        Key::DiscoveryEndpoints
+    } else {
         return Ok(Vec::new());
-    }
-    if is_discovered {
-        return Err(ConfigError::Conflict(format!(
-            "--{} ({}) and --{} ({}) both name the members: choose one",
-            key.row().name,
-            settings.origin(key),
-            Key::DiscoverySrv.row().name,
-            settings.origin(Key::DiscoverySrv),
-        )));
-    }
-    let items = text.split(',').map(str::trim);
-    let pairs: Result<Vec<_>, String> = items
-        .filter(|item| !item.is_empty())
-        .map(|item| {
-            let (name, url) = item
-                .split_once('=')
-                .filter(|(name, _)| !name.is_empty())
-                .ok_or_else(|| format!("{item:?}: expected name=url"))?;
-            Ok((name.to_owned(), ListenUrl::parse_peer(url)?))
-        })
-        .collect();
-    pairs
-        .and_then(InitialMember::group)
-        .map_err(|reason| settings.invalid(key, reason))
+    };
+    Err(ConfigError::Conflict(format!(
+        "--{} ({}) and --{} ({}) both name the members: choose one",
+        rival.row().name,
+        settings.origin(rival),
+        source.row().name,
+        settings.origin(source),
+    )))
 }
 
 /// Parses `--discovery-srv` and its related settings.

@@ -10,7 +10,7 @@ use crate::profile::{self, Profile};
 use crate::settings::{Origin, Settings};
 use crate::table::{Key, Standing};
 use crate::value::{parse_duration, parse_int};
-use crate::{audit, backup, bootstrap, issuer, log, security, validate};
+use crate::{audit, backup, bootstrap, discovery_service, issuer, log, security, validate};
 
 /// The quota for `--quota-backend-bytes=0` (docs/etcd-behaviour.md §4.2).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -40,6 +40,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
     let by_profile = profile::build(settings, profile)?;
     let (client_tls, peer_tls) = security::build(settings, quick_start)?;
     let discovery_srv = bootstrap::discovery_srv(settings)?;
+    let discovery_service = discovery_service::build(settings)?;
     let heartbeat_interval = Duration::from_millis(settings.number(Key::HeartbeatInterval)?);
 
     let mut config = Config {
@@ -94,6 +95,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         initial_advertise_peer_urls: settings.urls(Key::InitialAdvertisePeerUrls)?,
         initial_cluster: bootstrap::initial_cluster(settings)?,
         discovery_srv,
+        discovery_service,
         initial_cluster_state: match settings.text(Key::InitialClusterState) {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
@@ -157,9 +159,9 @@ fn derive_defaults(settings: &mut Settings, quick_start: bool) -> Result<(), Con
         settings.derive(Key::DataDir, data_dir, Origin::Default);
     }
     // As in etcd, a member without `--initial-cluster` bootstraps a single-member cluster, unless
-    // DNS discovery is configured.
+    // the members are discovered.
     let name = settings.text(Key::Name);
-    let cluster: Vec<_> = if settings.text(Key::DiscoverySrv).is_empty() {
+    let cluster: Vec<_> = if bootstrap::member_source(settings) == Key::InitialCluster {
         let urls = settings.urls(Key::InitialAdvertisePeerUrls)?;
         urls.iter().map(|url| format!("{name}={url}")).collect()
     } else {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::audit::AuditConfig;
 use crate::backup::BackupConfig;
 use crate::bootstrap::{DiscoverySrv, InitialMember};
+use crate::discovery_service::DiscoveryService;
 use crate::feature::FeatureGates;
 use crate::issuer::ExternalIssuerConfig;
 use crate::log::LogConfig;
@@ -101,11 +102,13 @@ pub struct Config {
 
     /// TCP URLs at which other members reach this one; 1 to 32.
     pub initial_advertise_peer_urls: Vec<ListenUrl>,
-    /// Initial members in the given order, without duplicates; empty only if `discovery_srv` is
-    /// set. [`Config::check_bootstrap`] checks that this member is one of them.
+    /// Initial members in the given order, without duplicates; empty only if they are discovered.
+    /// [`Config::check_bootstrap`] checks that this member is one of them.
     pub initial_cluster: Vec<InitialMember>,
     /// DNS discovery of the initial members.
     pub discovery_srv: Option<DiscoverySrv>,
+    /// The service at which the initial members register.
+    pub discovery_service: Option<DiscoveryService>,
     /// Whether to bootstrap a new cluster or to join an existing one.
     pub initial_cluster_state: ClusterState,
     /// Distinguishes clusters with the same initial members.

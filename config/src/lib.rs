@@ -11,8 +11,8 @@
 //! Code map: `table` is the only list of settings. Flag parsing, variable names, file keys,
 //! `--help` and `--print-config` are derived from it. `command_line`, `environment` and `file` pass
 //! raw values to `settings`, which keeps the effective value and its origin. `build` creates the
-//! typed [`Config`] with `bootstrap`, `security`, `issuer`, `audit`, `log` and `profile`.
-//! `validate` checks combinations of settings. [`Config::check_founding`] and
+//! typed [`Config`] with `bootstrap`, `discovery_service`, `security`, `issuer`, `audit`, `log` and
+//! `profile`. `validate` checks combinations of settings. [`Config::check_founding`] and
 //! [`Config::check_bootstrap`] check what applies only to a new data directory.
 
 mod audit;
@@ -21,6 +21,7 @@ mod bootstrap;
 mod build;
 mod command_line;
 mod config;
+mod discovery_service;
 mod environment;
 mod error;
 mod feature;
@@ -39,15 +40,16 @@ mod value;
 
 pub use audit::{AuditConfig, AuditSink, AuditSync};
 pub use backup::BackupConfig;
-pub use bootstrap::{DiscoverySrv, InitialMember};
+pub use bootstrap::{DiscoverySrv, InitialMember, MAX_MEMBERS};
 pub use config::{Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
+pub use discovery_service::DiscoveryService;
 pub use error::ConfigError;
 pub use feature::{Feature, FeatureGates, Stage};
 pub use issuer::ExternalIssuerConfig;
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use profile::{Profile, ProfileSettings};
 pub use security::{CertificateFiles, TlsVersion, TransportSecurity};
-pub use settings::Origin;
+pub use settings::{Origin, Secret};
 pub use url::{Host, ListenUrl, Place, Scheme};
 pub use value::parse_duration;
 

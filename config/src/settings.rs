@@ -61,12 +61,43 @@ impl fmt::Display for Origin {
     }
 }
 
+/// A token or password. It has no `Display`, and `Debug` does not show it.
+#[derive(Clone)]
+pub struct Secret(String);
+
+impl Secret {
+    pub(crate) fn new(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+
+    /// The text, which must not be logged.
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+/// Settings whose values are in no message and not in `--print-config`.
+const SECRETS: [Key; 3] = [
+    Key::DiscoveryToken,
+    Key::DiscoveryUser,
+    Key::DiscoveryPassword,
+];
+
 /// A value from one of the sources.
 #[derive(Debug, Clone)]
 pub(crate) struct Given {
     pub(crate) value: String,
     pub(crate) origin: Origin,
     older: Option<&'static str>,
+    /// The real value of a secret setting. `value` then has a placeholder.
+    secret: Option<Secret>,
 }
 
 /// All settings, with defaults for those that were not given.
@@ -137,11 +168,10 @@ impl Settings {
                 origin: origin.clone(),
                 reason,
             })?;
-        let mut value = match key {
-            // These are unused and can contain a password. Keep it out of logs and
-            // `--print-config`.
-            Key::DiscoveryPassword | Key::DiscoveryUser => "(not shown)".to_owned(),
-            _ => canonical(row.kind, value),
+        let secret = (SECRETS.contains(&key) && !value.is_empty()).then(|| Secret::new(value));
+        let mut value = match secret {
+            Some(_) => "(not shown)".to_owned(),
+            None => canonical(row.kind, value),
         };
         let rival = self
             .given
@@ -180,6 +210,7 @@ impl Settings {
                 value,
                 origin,
                 older,
+                secret,
             },
         );
         Ok(())
@@ -243,6 +274,7 @@ impl Settings {
                 value,
                 origin,
                 older,
+                ..
             },
         ) in &self.given
         {
@@ -286,6 +318,11 @@ impl Settings {
             return value;
         }
         self.strict_default(key).unwrap_or(key.row().default)
+    }
+
+    /// The value of a secret setting, unless it is empty.
+    pub(crate) fn secret(&self, key: Key) -> Option<Secret> {
+        self.given.get(&key)?.secret.clone()
     }
 
     pub(crate) fn origin(&self, key: Key) -> Origin {

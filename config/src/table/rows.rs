@@ -20,10 +20,9 @@ const LOGIN_HASH_BYTES: i64 = 19 * MIB;
 const EVER: u64 = i64::MAX as u64 / 1_000_000;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
-const NO_DISCOVERY: &str = "members are found by --initial-cluster or --discovery-srv; starting without the discovery \
-                            service would create a separate cluster";
-const OF_DISCOVERY: &str =
-    "members are found by --initial-cluster or --discovery-srv, not by a discovery service";
+const NO_V2_DISCOVERY: &str = "the v2 discovery protocol is obsolete, and starting without it would create a \
+                               separate cluster; use --discovery-token and --discovery-endpoints";
+const OF_V2_DISCOVERY: &str = "it belongs to the obsolete v2 discovery protocol";
 const NO_PROXY: &str = "there is no v2 proxy";
 const NO_V2: &str = "there is no v2 API and no v2 store";
 const NO_BBOLT: &str = "the store is not bbolt, and determines the size of its batches itself";
@@ -251,35 +250,48 @@ rows! {
     DiscoverySrvName = Row::new(Clustering, "discovery-srv-name", Text, "",
         "Suffix of the SRV names: _etcd-server-ssl-<suffix>._tcp.");
     DiscoveryToken = Row::new(Clustering, "discovery-token", Text, "",
-        "Token of the cluster at the discovery service.").file(&["discovery-token", "discovery-config/token"])
-        .standing(Refused(&[""], NO_DISCOVERY));
+        "Token of a new cluster at a discovery service, from `holdfastctl discovery create`. The members find each \
+         other there, instead of by --initial-cluster. Ignored if the member has data.")
+        .file(&["discovery-token", "discovery-config/token"]);
     DiscoveryEndpoints = Row::new(Clustering, "discovery-endpoints", List, "",
-        "Endpoints of the discovery service.").file(&["discovery-endpoints", "discovery-config/endpoints"])
-        .standing(Refused(&[""], NO_DISCOVERY));
+        "Client endpoints of the discovery service, which is another cluster of Holdfast or etcd.")
+        .file(&["discovery-endpoints", "discovery-config/endpoints", "discovery-config/client/endpoints"]);
     DiscoveryDialTimeout = Row::new(Clustering, "discovery-dial-timeout", Time(0, EVER), "2s",
-        "Discovery: time to connect.").standing(Ignored(OF_DISCOVERY));
+        "Timeout for a connection to the discovery service.")
+        .file(&["discovery-dial-timeout", "discovery-config/client/dial-timeout"]);
     DiscoveryRequestTimeout = Row::new(Clustering, "discovery-request-timeout", Time(0, EVER), "5s",
-        "Discovery: time for a request.").standing(Ignored(OF_DISCOVERY));
+        "Timeout for a request to the discovery service.")
+        .file(&["discovery-request-timeout", "discovery-config/client/request-timeout"]);
     DiscoveryKeepaliveTime = Row::new(Clustering, "discovery-keepalive-time", Time(0, EVER), "2s",
-        "Discovery: time between pings.").standing(Ignored(OF_DISCOVERY));
+        "Time without a response before the discovery service is pinged. 0 disables pings.")
+        .file(&["discovery-keepalive-time", "discovery-config/client/keepalive-time"]);
     DiscoveryKeepaliveTimeout = Row::new(Clustering, "discovery-keepalive-timeout", Time(0, EVER), "6s",
-        "Discovery: time for a ping's answer.").standing(Ignored(OF_DISCOVERY));
+        "Timeout for a ping of the discovery service.")
+        .file(&["discovery-keepalive-timeout", "discovery-config/client/keepalive-timeout"]);
     DiscoveryInsecureTransport = Row::new(Clustering, "discovery-insecure-transport", Bool, "true",
-        "Discovery: plaintext.").standing(Ignored(OF_DISCOVERY));
+        "Use plaintext for discovery endpoints without a scheme, unless another --discovery-* setting asks for TLS. \
+         Plaintext to other machines also needs --allow-plaintext.")
+        .file(&["discovery-insecure-transport", "discovery-config/client/secure/insecure-transport"]);
     DiscoveryInsecureSkipTlsVerify = Row::new(Clustering, "discovery-insecure-skip-tls-verify", Bool, "false",
-        "Discovery: do not verify the service.").standing(Ignored(OF_DISCOVERY));
+        "Accept any certificate of the discovery service. Profile strict refuses this.")
+        .file(&["discovery-insecure-skip-tls-verify", "discovery-config/client/secure/insecure-skip-tls-verify"]);
     DiscoveryCertFile = Row::new(Clustering, "discovery-cert", Text, "",
-        "Discovery: client certificate.").standing(Ignored(OF_DISCOVERY));
+        "Client certificate for the discovery service.")
+        .file(&["discovery-cert", "discovery-config/client/secure/cert"]);
     DiscoveryCertKeyFile = Row::new(Clustering, "discovery-key", Text, "",
-        "Discovery: client key.").standing(Ignored(OF_DISCOVERY));
+        "Private key of --discovery-cert.")
+        .file(&["discovery-key", "discovery-config/client/secure/key"]);
     DiscoveryCacert = Row::new(Clustering, "discovery-cacert", Text, "",
-        "Discovery: CA of the service.").standing(Ignored(OF_DISCOVERY));
+        "CA certificates of the discovery service. Empty for those of the system.")
+        .file(&["discovery-cacert", "discovery-config/client/secure/cacert"]);
     DiscoveryUser = Row::new(Clustering, "discovery-user", Text, "",
-        "Discovery: user, optionally with password.").standing(Ignored(OF_DISCOVERY));
+        "User at the discovery service: name, or name:password.")
+        .file(&["discovery-user", "discovery-config/client/auth/username"]);
     DiscoveryPassword = Row::new(Clustering, "discovery-password", Text, "",
-        "Discovery: password.").standing(Ignored(OF_DISCOVERY));
+        "Password of --discovery-user. Prefer the variable or the file: other processes can read flags.")
+        .file(&["discovery-password", "discovery-config/client/auth/password"]);
     DiscoveryFallback = Row::new(Clustering, "discovery-fallback", Choice(&["exit", "proxy"]), "exit",
-        "What to do when discovery fails.").standing(Fixed(&["exit", "proxy"], OF_DISCOVERY));
+        "What to do when discovery fails.").standing(Fixed(&["exit", "proxy"], OF_V2_DISCOVERY));
     StrictReconfigCheck = Row::new(Clustering, "strict-reconfig-check", Bool, "true",
         "Refuse member changes that would lose the quorum.");
     PreVote = Row::new(Clustering, "pre-vote", Bool, "true",
@@ -481,9 +493,9 @@ rows! {
     V2Deprecation = Row::new(Older, "v2-deprecation", Text, "write-only",
         "Phase of the v2 store's removal.").standing(Ignored(NO_V2));
     Discovery = Row::new(Older, "discovery", Text, "",
-        "URL of the v2 discovery service.").standing(Refused(&[""], NO_DISCOVERY));
+        "URL of the v2 discovery service.").standing(Refused(&[""], NO_V2_DISCOVERY));
     DiscoveryProxy = Row::new(Older, "discovery-proxy", Text, "",
-        "HTTP proxy to the discovery service.").standing(Fixed(&[""], OF_DISCOVERY));
+        "HTTP proxy to the discovery service.").standing(Fixed(&[""], OF_V2_DISCOVERY));
     Proxy = Row::new(Older, "proxy", Choice(&["off", "readonly", "on", "false"]), "off",
         "v2 proxy.").standing(Refused(&["off", "false"], NO_PROXY));
     ProxyFailureWait = Row::new(Older, "proxy-failure-wait", Int(0, MAX), "5000",

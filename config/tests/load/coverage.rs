@@ -109,7 +109,7 @@ fn help_is_grouped_and_says_what_has_no_effect() {
             "One of strict, etcd.",
             "\n--heartbeat-interval '100'\nTime between heartbeats of a leader. In milliseconds.\n",
             "Accepted, without effect: log segments are recycled",
-            "Not supported: members are found by --initial-cluster",
+            "Not supported: the v2 discovery protocol",
             "Also --experimental-watch-progress-notify-interval.",
         ],
     );

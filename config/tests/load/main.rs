@@ -8,6 +8,7 @@ use holdfast_config::{Config, ConfigError, Outcome, load};
 mod cluster;
 mod coverage;
 mod deployments;
+mod discovery_service;
 mod refusals;
 mod sources;
 mod users;

@@ -245,8 +245,8 @@ fn refusals_say_what_to_change() {
             "expected Name=true or Name=false",
         ),
         (
-            "--discovery-endpoints=http://h:1",
-            "error: --discovery-endpoints (flag --discovery-endpoints) is not supported: members are found by --initial-cluster",
+            "--discovery=https://discovery.example/token",
+            "error: --discovery (flag --discovery) is not supported: the v2 discovery protocol",
         ),
         ("--discovery= --discovery-srv= --name a", "!error"),
         (

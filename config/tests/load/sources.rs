@@ -343,7 +343,7 @@ fn files() {
         ),
         (
             "discovery-config: {endpoints: ['http://h:1'], token: t}",
-            "is not supported: members are found by --initial-cluster",
+            "\ndiscovery-token (not shown) # file /etc/etcd.yml, discovery-config/token\n",
         ),
         ("disable-log-sampling: true", "!notice"),
         ("proxy: false", "\nproxy false # file"),

@@ -2,6 +2,7 @@
 
 mod core_threads;
 mod listeners;
+mod stop_signals;
 mod supervisor;
 mod workers;
 
@@ -31,6 +32,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+use stop_signals::EarlyStop;
 use supervisor::{Signals, Supervisor};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use workers::Workers;
@@ -167,6 +169,7 @@ fn serve(config: Config, quick_start: Option<QuickStart>) -> Result<(), AnyError
     let archive = crate::backup::open_archive(&config)?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
+    let early_stop = EarlyStop::start(&config)?;
     let Booted {
         node,
         data_dir,
@@ -195,6 +198,7 @@ fn serve(config: Config, quick_start: Option<QuickStart>) -> Result<(), AnyError
     let serving = async {
         // Install signal handlers before reporting readiness, since a signal may follow at once.
         let signals = Signals::new()?;
+        drop(early_stop);
         start_tasks(&node, peer_listeners, failed, removed_rx)?;
         let followed = node.clone();
         tokio::spawn(async move { tenants.follow(&followed, known_tenants).await });

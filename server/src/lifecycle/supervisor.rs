@@ -1,6 +1,7 @@
 //! Periodic work of the main thread: signals, reloads of changed files, certificate expiry, and
 //! systemd notifications.
 
+use super::stop_signals::Stop;
 use super::{AnyError, chain};
 use crate::clock_watch::ClockWatch;
 use crate::notify::Notifier;
@@ -31,32 +32,12 @@ pub(super) struct Signals {
     hangup: Signal,
 }
 
-/// The signals that stop the node.
-struct Stop {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
 impl Signals {
     pub(super) fn new() -> std::io::Result<Signals> {
         Ok(Signals {
-            stop: Stop {
-                terminate: signal(SignalKind::terminate())?,
-                interrupt: signal(SignalKind::interrupt())?,
-            },
+            stop: Stop::new()?,
             hangup: signal(SignalKind::hangup())?,
         })
-    }
-}
-
-impl Stop {
-    /// Waits for a signal to stop.
-    async fn asked(&mut self) {
-        let signal = tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        };
-        tracing::info!(signal, "stopping");
     }
 }
 

@@ -69,8 +69,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-bootstrap",
         &[
+            "holdfast-certs",
             "holdfast-config",
             "holdfast-peer",
+            "holdfast-proto",
             "holdfast-storage",
             "holdfast-tenant",
         ],
@@ -268,6 +270,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "holdfast-api",
             "holdfast-bench",
+            "holdfast-bootstrap",
             "holdfast-connections",
             "holdfast-ctl",
             "holdfast-fuzz",

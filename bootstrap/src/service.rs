@@ -1,0 +1,227 @@
+//! Finds the members of a new cluster through a discovery service: any cluster with etcd's v3 API.
+//!
+//! An operator writes the size of the new cluster under a token. Each member registers there and
+//! waits. The first `size` registrations, in the order of their creation, are the cluster, so all
+//! members compute the same one. docs/membership.md, "Discovery service" has the rules.
+
+mod client;
+mod registry;
+
+use client::{Connection, Endpoints, RequestError};
+use holdfast_config::{ClusterState, Config, ConfigError, DiscoveryService, InitialMember};
+use registry::{Keys, Registrations};
+use std::io;
+use std::time::Duration;
+
+/// Interval between reads while members are missing. Unlike a watch, a read has a bounded response
+/// and needs no recovery after a compaction.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Delays after failures double between these limits.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum characters of a text from the service in a message.
+const SHOWN_CHARS_MAX: usize = 200;
+
+/// Why the discovery service does not yield a cluster for this member. No message has the token.
+#[derive(Debug, thiserror::Error)]
+pub enum ServiceError {
+    /// The settings for the service are unsafe or cannot be used.
+    #[error("{0}")]
+    Settings(String),
+    /// This member or a registered one has unsuitable peer URLs.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The runtime for the client cannot be started.
+    #[error("cannot start a runtime: {0}")]
+    Runtime(#[from] io::Error),
+    /// The service refuses a request, and a retry would not help.
+    #[error("{0}")]
+    Refused(String),
+    /// The token has no size.
+    #[error(
+        "the service does not know the token: check --discovery-token, or create a token with \
+         `holdfastctl discovery create`"
+    )]
+    UnknownToken,
+    /// The size or a registration is invalid.
+    #[error("the key /_etcd/registry/<token>/{key} is invalid: {reason}. Create a new token")]
+    Invalid {
+        /// The key, relative to the token.
+        key: String,
+        /// What is wrong with its value.
+        reason: String,
+    },
+    /// Another registration has this member's name or one of its URLs.
+    #[error(
+        "{0}. Give each member its own --name and --initial-advertise-peer-urls. If this member \
+         registered with other settings before, use those again or create a new token"
+    )]
+    Taken(String),
+    /// The cluster is complete without this member.
+    #[error(
+        "the cluster is full: its {size} members registered before this one. To join it, add this \
+         member (`etcdctl member add`) and start it with the printed settings instead of \
+         --discovery-token and --discovery-endpoints"
+    )]
+    Full {
+        /// The size of the cluster.
+        size: usize,
+    },
+}
+
+/// Registers this member and waits, without a time limit, until all members have registered.
+///
+/// # Errors
+/// [`ServiceError`]. An unavailable service is not an error.
+pub(crate) fn members(
+    config: &Config,
+    service: &DiscoveryService,
+    member_id: u64,
+) -> Result<Vec<InitialMember>, ServiceError> {
+    if config.initial_cluster_state == ClusterState::Existing {
+        return Err(ServiceError::Settings(
+            "it only creates new clusters: give --initial-cluster instead of --discovery-token \
+             and --discovery-endpoints to join one with --initial-cluster-state=existing"
+                .to_owned(),
+        ));
+    }
+    let endpoints = Endpoints::new(config, service)?;
+    let mut discovery = Discovery {
+        config,
+        keys: Keys::new(service.token.expose(), member_id),
+        own: InitialMember {
+            name: config.name.clone(),
+            peer_urls: config.initial_advertise_peer_urls.clone(),
+        },
+        size: None,
+        reported: None,
+        retry_delay: RETRY_DELAY_MIN,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_name("hf-lookup")
+        .build()?;
+    let members = runtime.block_on(discovery.run(&endpoints));
+    // Do not wait for the threads of address lookups that have timed out.
+    runtime.shutdown_background();
+    members
+}
+
+/// The progress of this member, which outlasts connections.
+struct Discovery<'a> {
+    config: &'a Config,
+    keys: Keys,
+    own: InitialMember,
+    /// The size in the first response.
+    size: Option<usize>,
+    /// The number of registrations in the last log line.
+    reported: Option<usize>,
+    retry_delay: Duration,
+}
+
+impl Discovery<'_> {
+    /// Tries the endpoints in turn.
+    async fn run(&mut self, endpoints: &Endpoints<'_>) -> Result<Vec<InitialMember>, ServiceError> {
+        loop {
+            for target in endpoints.targets() {
+                let outcome = match endpoints.connect(target).await {
+                    Ok(connection) => self.wait_for_members(&connection).await,
+                    Err(error) => Err(error),
+                };
+                match outcome {
+                    Ok(members) => return Ok(members),
+                    Err(RequestError::Fatal(error)) => return Err(error),
+                    Err(RequestError::Temporary(error)) => tracing::warn!(
+                        endpoint = %target,
+                        error,
+                        "the discovery service is unavailable; retrying"
+                    ),
+                }
+            }
+            tokio::time::sleep(self.retry_delay).await;
+            self.retry_delay = (2 * self.retry_delay).min(RETRY_DELAY_MAX);
+        }
+    }
+
+    async fn wait_for_members(
+        &mut self,
+        connection: &Connection<'_>,
+    ) -> Result<Vec<InitialMember>, RequestError> {
+        let mut has_tried = false;
+        loop {
+            let size = self.read_size(connection).await?;
+            let response = connection.range(self.keys.read_members(size)).await?;
+            let found = self.keys.registrations(response, size)?;
+            let is_registered = self.check(&found, size)?;
+            if is_registered && found.members.len() == size {
+                let names: Vec<_> = found.members.iter().map(|member| &*member.name).collect();
+                tracing::info!(
+                    members = names.join(", "),
+                    "found all members at the discovery service"
+                );
+                return Ok(found.members);
+            }
+            if is_registered {
+                self.retry_delay = RETRY_DELAY_MIN;
+                self.report(found.members.len(), size);
+            } else {
+                // The next read shows whether this took effect.
+                let request = self.keys.register(&self.own, &found);
+                connection.txn(request).await?;
+            }
+            // Only the first registration is followed by a read at once, so that no service can
+            // keep this loop busy.
+            if is_registered || std::mem::replace(&mut has_tried, true) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn read_size(&mut self, connection: &Connection<'_>) -> Result<usize, RequestError> {
+        let size = registry::size(&connection.range(self.keys.read_size()).await?)?;
+        let first = *self.size.get_or_insert(size);
+        if size != first {
+            // Other members may have created a cluster of the first size already.
+            let reason = format!("it changed from {first} to {size} while this member waited");
+            return Err(registry::invalid_size(reason).into());
+        }
+        Ok(size)
+    }
+
+    /// Returns whether this member is registered. A member with an unsuitable name or URL fails
+    /// here, before it takes a place.
+    fn check(&self, found: &Registrations, size: usize) -> Result<bool, ServiceError> {
+        let is_registered = found.has(&self.own)?;
+        if !is_registered {
+            if found.members.len() == size {
+                return Err(ServiceError::Full { size });
+            }
+            found.check_free(&self.own)?;
+        }
+        found.check_encryption(&self.own)?;
+        if size > 1 {
+            let members = found.members.iter().chain([&self.own]);
+            self.config
+                .check_peer_urls(members.flat_map(|member| &member.peer_urls))?;
+        }
+        Ok(is_registered)
+    }
+
+    fn report(&mut self, registered: usize, size: usize) {
+        if self.reported.replace(registered) != Some(registered) {
+            tracing::info!(
+                registered,
+                size,
+                "registered at the discovery service; waiting for the other members"
+            );
+        }
+    }
+}
+
+/// Shortens a text from the service, and removes what could forge a log line.
+fn shown(text: &str) -> String {
+    let printable = |c: char| if c.is_control() { '?' } else { c };
+    text.chars().take(SHOWN_CHARS_MAX).map(printable).collect()
+}

@@ -1,0 +1,62 @@
+//! SIGTERM and SIGINT, also while a new member waits at the discovery service.
+
+use holdfast_config::Config;
+use holdfast_storage::datadir::DataDir;
+use std::io;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
+
+/// The signals that stop the node.
+pub(super) struct Stop {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Stop {
+    pub(super) fn new() -> io::Result<Stop> {
+        Ok(Stop {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+        })
+    }
+
+    /// Waits for a signal to stop.
+    pub(super) async fn asked(&mut self) {
+        let signal = tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        };
+        tracing::info!(signal, "stopping");
+    }
+}
+
+/// Exits the process at a signal, until it is dropped. The wait at a discovery service has no time
+/// limit, and the first process of a container ignores signals without a handler. A first start may
+/// end at any point.
+pub(super) struct EarlyStop {
+    _until_dropped: oneshot::Sender<()>,
+}
+
+impl EarlyStop {
+    /// `None` if this start does not use a discovery service.
+    pub(super) fn start(config: &Config) -> io::Result<Option<Self>> {
+        if config.discovery_service.is_none() || DataDir::is_founded(&config.data_dir) {
+            return Ok(None);
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()?;
+        let mut stop = runtime.block_on(async { Stop::new() })?;
+        let (_until_dropped, dropped) = oneshot::channel();
+        let wait = async move {
+            tokio::select! {
+                () = stop.asked() => std::process::exit(0),
+                _ = dropped => {}
+            }
+        };
+        std::thread::Builder::new()
+            .name("hf-early-stop".to_owned())
+            .spawn(move || runtime.block_on(wait))?;
+        Ok(Some(Self { _until_dropped }))
+    }
+}
