@@ -357,12 +357,13 @@ impl Call<'_> {
         }
     }
 
-    /// Counts a unary call as a stream, because it has to wait.
+    /// Counts a unary call as a stream, because it may have to wait.
     ///
     /// # Errors
     /// Its account or its tenant has too many streams.
     pub(super) fn hold_stream(&self) -> Result<HeldStream, Status> {
         let (traffic, counts) = (&self.connection.traffic, self.counts_for_tenant());
+        let open = counts.then(|| traffic.open_stream());
         if counts {
             let checked = traffic.check_streams(&self.connection.tenant);
             checked.map_err(|refusal| status::refused(&refusal))?;
@@ -370,7 +371,7 @@ impl Call<'_> {
         let charge = self.account().try_take(Resource::Streams, 1);
         Ok(HeldStream {
             charge: Some(Arc::new(charge.map_err(over_share)?)),
-            _open: counts.then(|| traffic.open_stream()),
+            _open: open,
         })
     }
 

@@ -40,18 +40,14 @@ impl Connection {
                 .await?;
             let leader = LeaderKey {
                 name,
-                key: place.key.clone(),
+                key: place.key(),
                 rev: place.revision,
                 lease: place.lease,
             };
-            if place
-                .earlier_value
-                .take()
-                .is_some_and(|earlier| earlier != value)
-            {
+            if place.has_other_value {
                 boxed(self.replace_value(&call, &leader, value)).await?;
             }
-            place.wait(&call, "election: session is expired").await?;
+            place.wait("election: session is expired").await?;
             Ok(Reply::new(CampaignResponse {
                 header: place.header,
                 leader: Some(leader),

@@ -93,18 +93,38 @@ pub(super) fn if_created_at(key: &Bytes, revision: i64, op: Op) -> pb::TxnReques
     }
 }
 
-/// A client's key in a queue.
-pub(super) struct Place {
+/// A client's key in a queue, and the means to read the queue.
+#[derive(Clone)]
+struct Key {
     observer: KeyObserver,
     name: Bytes,
-    pub(super) key: Bytes,
+    key: Bytes,
+    /// The call counts as a stream until its key is deleted.
+    stream: Arc<HeldStream>,
+}
+
+/// What happens to a key if its call ends without owning the queue.
+#[derive(Clone, Copy)]
+enum Exit {
+    Keep,
+    /// The key is waiting, and has this create revision.
+    Delete(i64),
+    /// It is not known yet whether the key exists, or owns the queue. An owner must stay: the client
+    /// may have tried again, and been told that it owns the queue.
+    DeleteIfWaiting,
+}
+
+/// A call's place in a queue. If it is dropped while it waits, its key is deleted.
+pub(super) struct Place {
+    key: Key,
+    exit: Exit,
     pub(super) lease: i64,
     /// The create revision of the key.
     pub(super) revision: i64,
     /// The header of the transaction that created or found the key.
     pub(super) header: Option<pb::ResponseHeader>,
-    /// The value of the key, if it existed already.
-    pub(super) earlier_value: Option<Bytes>,
+    /// Whether the key existed already, with another value.
+    pub(super) has_other_value: bool,
 }
 
 impl Connection {
@@ -125,142 +145,159 @@ impl Connection {
         let mut needs = access(Verb::Write, &only(&key))?;
         needs.0.extend(access(Verb::Read, &queue_of(&name))?.0);
         let observer = KeyObserver::new(self, call, call.authorize(needs).await?)?;
+        self.check_watched_key(key.len())?;
+        let stream = Arc::new(call.hold_stream()?);
         if lease == 0 {
             let ttl = DEFAULT_TTL_SECS;
             boxed(self.grant(call, pb::LeaseGrantRequest { id, ttl })).await?;
         }
         let txn = pb::TxnRequest {
             failure: vec![get(only(&key))],
-            ..if_created_at(&key, 0, put(&key, value, id))
+            ..if_created_at(&key, 0, put(&key, value.clone(), id))
         };
-        let done = boxed(self.execute_txn(call, txn)).await?.decode()?;
-        let (revision, earlier_value) = match done.responses.into_iter().next().and_then(first_key)
-        {
-            Some(earlier) => (earlier.create_revision, Some(earlier.value)),
-            None => (done.header.ok_or_else(unexpected)?.revision, None),
-        };
-        Ok(Place {
-            observer,
-            name,
-            key,
+        let mut place = Place {
+            key: Key {
+                observer,
+                name,
+                key,
+                stream,
+            },
+            exit: Exit::DeleteIfWaiting,
             lease: id,
-            revision,
-            header: done.header,
-            earlier_value,
-        })
+            revision: 0,
+            header: None,
+            has_other_value: false,
+        };
+        let done = boxed(self.execute_txn(call, txn)).await;
+        let done = done.inspect_err(|_| place.exit = Exit::Keep)?.decode()?;
+        let earlier = done.responses.into_iter().next().and_then(first_key);
+        place.header = done.header;
+        place.revision = match &earlier {
+            Some(earlier) => earlier.create_revision,
+            None => done.header.ok_or_else(unexpected)?.revision,
+        };
+        place.has_other_value = earlier.is_some_and(|earlier| earlier.value != value);
+        Ok(place)
     }
 }
 
 impl Place {
+    pub(super) fn key(&self) -> Bytes {
+        self.key.key.clone()
+    }
+
     /// Waits until the key is the oldest of its queue, and returns the header of the read that shows
-    /// it. If the call fails or is cancelled while it waits, the key is deleted.
+    /// it. After an error, the key is deleted if that is possible.
     ///
     /// # Errors
     /// `lost` is the text of the error if the key is deleted meanwhile.
-    pub(super) async fn wait(
-        &self,
-        call: &Call<'_>,
-        lost: &'static str,
-    ) -> Result<pb::ResponseHeader, Status> {
-        // This key may own the queue since an earlier call. Then a failure must not delete it.
-        let mut departure = Departure {
-            place: self,
-            is_due: self.earlier_value.is_none(),
-            stream: None,
-        };
-        let waited = self.wait_for_turn(call, lost, &mut departure).await;
-        let failure = waited.as_ref().err().map(status::failure_of);
+    pub(super) async fn wait(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
+        let waited = self.wait_for_turn(lost).await;
         // Without a leader, the deletion could come after the client has tried again elsewhere.
-        departure.is_due &= !matches!(failure, None | Some(Some(Failure::NoLeader)));
-        if let Some(deletion) = departure.deletion() {
-            boxed(deletion).await;
+        if waited
+            .as_ref()
+            .is_err_and(|status| status::failure_of(status) != Some(Failure::NoLeader))
+        {
+            boxed(self.key.clone().leave(self.exit)).await;
         }
+        self.exit = Exit::Keep;
         waited
     }
 
-    async fn wait_for_turn(
-        &self,
-        call: &Call<'_>,
-        lost: &'static str,
-        departure: &mut Departure<'_>,
-    ) -> Result<pb::ResponseHeader, Status> {
-        let own = pb::RangeRequest {
-            keys_only: true,
-            ..only(&self.key)
-        };
-        // Each waiter watches only the key before its own, so an unlock wakes one of them.
-        let before = pb::RangeRequest {
-            keys_only: true,
-            max_create_revision: self.revision - 1,
-            sort_order: SortOrder::Descend.into(),
-            ..queue_of(&self.name)
-        };
+    async fn wait_for_turn(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
+        let key = &self.key;
         loop {
-            let read = self.observer.read([own.clone(), before.clone()]);
+            let read = key.observer.read([key.own(), key.before(self.revision)]);
             let (header, [own, before]) = boxed(read).await?;
             if own.is_none_or(|own| own.create_revision != self.revision) {
-                departure.is_due = false;
+                self.exit = Exit::Keep;
                 return Err(Status::unknown(lost));
             }
             let Some(before) = before else {
                 return Ok(header);
             };
-            departure.is_due = true;
-            let stream = match &mut departure.stream {
-                Some(stream) => stream,
-                none => none.insert(call.hold_stream()?),
-            };
-            let deletions = [self.key.clone(), before.key].map(|key| pb::WatchCreateRequest {
+            self.exit = Exit::Delete(self.revision);
+            // Each waiter watches only the key before its own, so an unlock wakes one of them.
+            let deletions = [key.key.clone(), before.key].map(|key| pb::WatchCreateRequest {
                 key,
                 start_revision: header.revision + 1,
                 filters: vec![FilterType::Noput.into()],
                 ..pb::WatchCreateRequest::default()
             });
-            self.observer.watch(stream, deletions).next().await?;
+            key.observer.watch(&key.stream, deletions).next().await?;
         }
     }
 }
 
-/// Deletes the key of a client that no longer waits, so that it does not block the queue.
-struct Departure<'a> {
-    place: &'a Place,
-    is_due: bool,
-    /// A waiter counts as a stream until its key is deleted.
-    stream: Option<HeldStream>,
-}
-
-impl Departure<'_> {
-    /// `None` if the key stays. If the caller may not delete it, it ends with its lease.
-    fn deletion(&mut self) -> Option<impl Future<Output = ()> + Send + use<>> {
-        if !std::mem::take(&mut self.is_due) {
-            return None;
-        }
-        let (place, stream) = (self.place, self.stream.take());
-        let txn = from_wire::txn(
-            if_created_at(&place.key, place.revision, delete(&place.key)),
-            1,
-        );
-        let command = place.observer.authorize(Command::Txn(txn.ok()?)).ok()?;
-        let (connection, account) = (
-            place.observer.connection.clone(),
-            place.observer.account.clone(),
-        );
-        Some(async move {
-            let (worker, tenant) = (&connection.worker, &connection.tenant);
-            if let Err(error) = worker.propose(tenant, &account, command, stream).await {
-                tracing::debug!(%error, "cannot delete the key of a client that stopped waiting");
-            }
-        })
-    }
-}
-
-impl Drop for Departure<'_> {
+impl Drop for Place {
     fn drop(&mut self) {
         // There is no runtime if the call is dropped at shutdown.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current()
-            && let Some(deletion) = self.deletion()
+        if !matches!(self.exit, Exit::Keep)
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(deletion);
+            runtime.spawn(self.key.clone().leave(self.exit));
         }
+    }
+}
+
+impl Key {
+    fn own(&self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            keys_only: true,
+            ..only(&self.key)
+        }
+    }
+
+    /// The keys of the queue that are older than this revision, newest first.
+    fn before(&self, revision: i64) -> pb::RangeRequest {
+        pb::RangeRequest {
+            keys_only: true,
+            max_create_revision: revision - 1,
+            sort_order: SortOrder::Descend.into(),
+            ..queue_of(&self.name)
+        }
+    }
+
+    /// Deletes the key of a client that no longer waits, so that it does not block the queue. If the
+    /// caller may not delete it, it ends with its lease.
+    async fn leave(self, exit: Exit) {
+        let left = match exit {
+            Exit::Keep => return,
+            Exit::Delete(revision) => self.delete(revision).await,
+            Exit::DeleteIfWaiting => self.delete_if_waiting().await,
+        };
+        if let Err(status) = left {
+            tracing::debug!(%status, "cannot delete the key of a client that stopped waiting");
+        }
+    }
+
+    async fn delete_if_waiting(&self) -> Result<(), Status> {
+        // This deletes nothing, but is applied after the transaction that may create the key.
+        self.delete(-1).await?;
+        let (_, [Some(own)]) = self.observer.read([self.own()]).await? else {
+            return Ok(());
+        };
+        match self
+            .observer
+            .read([self.before(own.create_revision)])
+            .await?
+        {
+            (_, [Some(_)]) => self.delete(own.create_revision).await,
+            (_, [None]) => Ok(()),
+        }
+    }
+
+    async fn delete(&self, revision: i64) -> Result<(), Status> {
+        let txn = if_created_at(&self.key, revision, delete(&self.key));
+        let command = Command::Txn(from_wire::txn(txn, 1).map_err(refuse)?);
+        let command = self.observer.authorize(command)?;
+        let (connection, account) = (&self.observer.connection, &self.observer.account);
+        let deleted = connection
+            .worker
+            .propose(&connection.tenant, account, command, ());
+        deleted
+            .await
+            .map(drop)
+            .map_err(|error| connection.unanswered(error))
     }
 }

@@ -17,13 +17,13 @@ impl Connection {
     ) -> Result<Reply<v3lockpb::LockResponse>, Status> {
         let (call, wire) = self.begin(Rpc::Lock, request).await;
         let locked = call.run(async {
-            let place = self
+            let mut place = self
                 .enqueue(&call, wire.name, wire.lease, Bytes::new())
                 .await?;
-            let header = place.wait(&call, "mutex: session is expired").await?;
+            let header = place.wait("mutex: session is expired").await?;
             Ok(Reply::new(v3lockpb::LockResponse {
                 header: Some(header),
-                key: place.key,
+                key: place.key(),
             }))
         });
         locked.await.map_err(with_etcd_code)
