@@ -343,7 +343,10 @@ impl Body for AnswerBody {
 /// Messages that are ready are sent together, up to this size.
 const BATCH_BYTES: usize = 32 << 10;
 
-/// The same at this moment. Hundreds of small messages take too long while others wait.
+/// After a longer frame, a stream does not keep its buffer: the charge for an idle stream is small.
+const KEPT_BUFFER_BYTES: usize = 4 << 10;
+
+/// [`BATCH_BYTES`] at this moment. Hundreds of small messages take too long while others wait.
 fn batch_bytes() -> usize {
     let (_, is_shared) = crate::scheduler::current_poll();
     if is_shared {
@@ -432,7 +435,11 @@ where
             return Poll::Ready(Some(Ok(Frame::data(part))));
         }
         if !this.buffer.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(this.buffer.split().freeze()))));
+            let frame = match this.buffer.len() < KEPT_BUFFER_BYTES {
+                true => this.buffer.split(),
+                false => std::mem::take(&mut this.buffer),
+            };
+            return Poll::Ready(Some(Ok(Frame::data(frame.freeze()))));
         }
         match &this.end {
             None => Poll::Pending,
