@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_config::{
-    AuditConfig, AuditSink, AuditSync, ExternalIssuerConfig, Host, ListenUrl, Profile,
+    Allowed, AuditConfig, AuditSink, AuditSync, ExternalIssuerConfig, Host, ListenUrl, Profile,
     ProfileSettings,
 };
 
@@ -34,6 +34,8 @@ fn each_profile_has_its_defaults() {
                 latency_target: Duration::from_millis(5),
                 max_key_bytes: NonZeroUsize::new(1024),
                 audit_sinks: vec![AuditSink::File("/var/lib/h/audit/audit.log".into())],
+                cors: Allowed::Only(Vec::new()),
+                only_own_hosts: true,
             }
         );
         assert_eq!(
@@ -49,6 +51,8 @@ fn each_profile_has_its_defaults() {
                 latency_target: Duration::ZERO,
                 max_key_bytes: None,
                 audit_sinks: Vec::new(),
+                cors: Allowed::Any,
+                only_own_hosts: false,
             }
         );
     }
@@ -83,7 +87,7 @@ fn each_profile_has_its_defaults() {
 #[test]
 fn what_is_given_counts_in_every_profile() {
     let config = args(
-        "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --max-key-bytes=8 --audit-log=none \
+        "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --max-key-bytes=8 --cors=* --host-whitelist=* --audit-log=none \
          --latency-target=9ms --listen-peer-urls=http://[::1]:7",
     );
     for profile in [Profile::Strict, Profile::Etcd] {
@@ -98,6 +102,8 @@ fn what_is_given_counts_in_every_profile() {
                 latency_target: Duration::from_millis(9),
                 max_key_bytes: NonZeroUsize::new(8),
                 audit_sinks: Vec::new(),
+                cors: Allowed::Any,
+                only_own_hosts: false,
             }
         );
     }

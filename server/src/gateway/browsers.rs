@@ -52,8 +52,10 @@ pub(crate) fn refuse(
                     host (DNS rebinding): use TLS, or name the host in --host-whitelist";
         return Some(plain_text(StatusCode::MISDIRECTED_REQUEST, text));
     }
-    let is_permitted =
-        || allowed_origin(&node.settings().cors, parts.headers.get(ORIGIN)).is_some();
+    let is_permitted = || {
+        let mut origins = parts.headers.get_all(ORIGIN).iter();
+        allowed_origin(&node.settings().cors, origins.next()).is_some() && origins.next().is_none()
+    };
     if is_from_page(parts) && !is_permitted() {
         let text = "requests from this web page are not permitted: name its origin in --cors";
         return Some(plain_text(StatusCode::FORBIDDEN, text));

@@ -53,6 +53,12 @@ static METADATA: [(HeaderName, HeaderName); 4] = [
     ),
 ];
 
+/// The metadata of an error that clients see, and its names in HTTP.
+const DETAILS: [(&str, &str); 2] = [
+    ("holdfast-limit", "grpc-metadata-holdfast-limit"),
+    ("retry-after-ms", "grpc-metadata-retry-after-ms"),
+];
+
 /// The body of an unknown path's response. Its last member is ours.
 const NOT_FOUND: &str = r#"{"error":"Not Found","code":5,"message":"Not Found","help":"GET /openapi.json lists the paths that are served"}"#;
 
@@ -72,7 +78,10 @@ fn clean_path(path: &str) -> Option<String> {
     let (version @ (&"v3" | &"v3beta"), rest) = segments.split_first()? else {
         return None;
     };
-    Some(format!("/{version}/{}", rest.join("/")))
+    // Flow control does not apply to headers, so `Location` must not repeat what a client chose.
+    let rest = rest.join("/");
+    (rest.is_empty() || holdfast_gateway::route(&rest).is_some())
+        .then(|| format!("/{version}/{rest}"))
 }
 
 /// One request to the gateway, for a path that exists.
@@ -274,6 +283,11 @@ fn failure(status: &Status, body: String) -> Response<Bytes> {
         && let Ok(reason) = status.message().parse()
     {
         headers.insert(WWW_AUTHENTICATE, reason);
+    }
+    for (name, in_http) in DETAILS {
+        if let Some(value) = status.metadata().as_ref().get(name) {
+            headers.insert(in_http, value.clone());
+        }
     }
     let wait = status.metadata().get("retry-after-ms");
     if let Some(millis) = wait.and_then(|wait| wait.to_str().ok()?.parse::<u64>().ok()) {

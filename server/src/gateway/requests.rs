@@ -38,6 +38,8 @@ pub(super) struct Reader {
     splitter: Splitter,
     route: &'static Route,
     bytes_max: usize,
+    /// Bytes since the last request, with the spaces that the splitter has dropped.
+    pushed: usize,
 }
 
 impl Reader {
@@ -47,10 +49,12 @@ impl Reader {
             splitter: Splitter::default(),
             route,
             bytes_max,
+            pushed: 0,
         }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.pushed += bytes.len();
         self.splitter.push(bytes);
     }
 
@@ -62,11 +66,12 @@ impl Reader {
     /// The next request, if it is complete.
     pub(super) fn next_request(&mut self) -> Result<Option<Bytes>, Status> {
         let object = self.splitter.next_object().map_err(invalid)?;
-        let length = object.as_ref().map_or(self.buffered(), Bytes::len);
+        let length = object.as_ref().map_or(self.pushed, Bytes::len);
         check_length(length, text_bytes_max(self.bytes_max))?;
         let Some(object) = object else {
             return Ok(None);
         };
+        self.pushed = self.buffered();
         let mut message = decode(self.route.request, &object).map_err(invalid)?;
         check_length(message.len(), self.bytes_max)?;
         // Keys and values are slices of the message, and may stay in memory for long.

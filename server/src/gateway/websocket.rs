@@ -20,10 +20,13 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
+use tokio::time::Sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -138,6 +141,10 @@ async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
     let _ = tokio::time::timeout(CLOSE_MAX, async {
         let _ = sink.close().await;
         while let Ok(Some(_)) = buffers.next_message(&mut messages, 0).await {}
+        // The library does not flush its answer to a close frame.
+        if let Ok(mut socket) = sink.reunite(messages) {
+            let _ = socket.get_mut().shutdown().await;
+        }
     })
     .await;
 }
@@ -149,6 +156,8 @@ struct Buffers {
     longest: usize,
     /// Bytes that the connection had received when the last message was complete.
     complete_at: u64,
+    /// Set while a request is incomplete.
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl Buffers {
@@ -158,20 +167,21 @@ impl Buffers {
         Ok(Buffers {
             complete_at: memory.all_received(),
             longest: READ_BYTES,
+            deadline: None,
             memory,
             charge,
         })
     }
 
-    /// Charges for the incomplete message, and for `buffered` bytes of earlier ones.
-    fn count(&mut self, buffered: usize) -> Result<(), Status> {
+    /// Charges for the incomplete message and for `buffered` bytes of earlier ones. Returns their sum.
+    fn count(&mut self, buffered: usize) -> Result<usize, Status> {
         let length = buffered + (self.memory.all_received() - self.complete_at) as usize;
         if length > self.longest {
             // The library's buffer, the reader's, and two encoded requests.
             self.charge.add(4 * (length - self.longest))?;
             self.longest = length;
         }
-        Ok(())
+        Ok(length)
     }
 
     /// The bytes of the next message, which are none for a ping; `None` at the end.
@@ -182,8 +192,21 @@ impl Buffers {
     ) -> Result<Option<Bytes>, Status> {
         let message = poll_fn(|context| {
             let message = messages.poll_next_unpin(context);
-            self.count(buffered)?;
-            Poll::Ready(Ok::<_, Status>(std::task::ready!(message)))
+            let unfinished = self.count(buffered)?;
+            if message.is_pending() && unfinished > 0 {
+                let begin = || Box::pin(tokio::time::sleep(COMPLETE_MAX));
+                ready!(
+                    self.deadline
+                        .get_or_insert_with(begin)
+                        .as_mut()
+                        .poll(context)
+                );
+                return Poll::Ready(Err(incomplete()));
+            }
+            if message.is_pending() {
+                self.deadline = None;
+            }
+            message.map(Ok)
         });
         match message.await? {
             // Pings may come between the fragments of a message.
@@ -214,6 +237,7 @@ async fn receive(
         while let Some(bytes) = buffers.next_message(messages, reader.buffered()).await? {
             reader.push(&bytes);
             while let Some(request) = reader.next_request()? {
+                buffers.deadline = None;
                 // A call with one request takes no further ones.
                 let _ = requests.send(Ok(request)).await;
                 tokio::task::coop::consume_budget().await;
