@@ -207,12 +207,16 @@ impl Inbox {
         }
     }
 
-    /// Takes all messages. The hub reports how many watches it has, and how many of them are
-    /// behind.
-    pub(super) fn take(&self, watches: usize, behind: usize) -> Taken {
+    /// Notes how many watches the hub has, and how many of them are behind.
+    pub(super) fn report(&self, (watches, behind): (usize, usize)) {
         let mut queue = self.queue.lock();
         queue.watches = watches;
         queue.behind = behind;
+    }
+
+    /// Takes all messages.
+    pub(super) fn take(&self) -> Taken {
+        let mut queue = self.queue.lock();
         queue.transactions = 0;
         queue.bytes = 0;
         queue.rights = 0;

@@ -267,7 +267,7 @@ impl Hub {
                 revision: self.history.revision(tenant),
             })
             .collect();
-        let taken = self.inbox.take(self.load.0, self.load.1);
+        let (taken, load) = (self.inbox.take(), self.load);
         if taken.overflowed {
             self.all_fall_behind();
         }
@@ -290,6 +290,9 @@ impl Hub {
         self.queue_upkeep(is_tick);
         self.work(is_own_thread && self.slots.len() == 1);
         self.lend();
+        if self.load != load {
+            self.inbox.report(self.load);
+        }
         self.wake.wake();
         !self.ready.is_empty() || !self.unsettled.is_empty()
     }
