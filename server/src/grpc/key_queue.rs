@@ -8,11 +8,13 @@ use super::key_observer::{KeyObserver, Needs, first_key, get};
 use super::kv::{refuse, unexpected};
 use super::{Connection, boxed};
 use bytes::Bytes;
+use futures::FutureExt;
 use holdfast_api::{from_wire, status};
 use holdfast_auth::Verb;
 use holdfast_consensus::Failure;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tenant::Command;
+use holdfast_proto::mvccpb::KeyValue;
+use holdfast_tenant::{Answer, Command};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
 use pb::watch_create_request::FilterType;
@@ -21,6 +23,8 @@ use tonic::{Code, Status};
 
 /// TTL of the lease for a client that names none, as in etcd.
 const DEFAULT_TTL_SECS: i64 = 60;
+/// A further attempt to delete a waiter's key is needed only if the owner has just changed.
+const DELETE_ATTEMPTS: usize = 16;
 
 /// Gives an error of the Lock and Election services the code that it has in etcd. Errors after
 /// which a client should try again keep theirs.
@@ -79,15 +83,19 @@ pub(super) fn delete(key: &Bytes) -> Op {
     })
 }
 
+fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
+    pb::Compare {
+        key: key.clone(),
+        target: pb::compare::CompareTarget::Create.into(),
+        target_union: Some(pb::compare::TargetUnion::CreateRevision(revision)),
+        ..pb::Compare::default()
+    }
+}
+
 /// A transaction that executes `op` if the key was created at this revision; 0 if it must not exist.
 pub(super) fn if_created_at(key: &Bytes, revision: i64, op: Op) -> pb::TxnRequest {
     pb::TxnRequest {
-        compare: vec![pb::Compare {
-            key: key.clone(),
-            target: pb::compare::CompareTarget::Create.into(),
-            target_union: Some(pb::compare::TargetUnion::CreateRevision(revision)),
-            ..pb::Compare::default()
-        }],
+        compare: vec![created_at(key, revision)],
         success: vec![pb::RequestOp { request: Some(op) }],
         failure: Vec::new(),
     }
@@ -103,15 +111,15 @@ struct Key {
     stream: Arc<HeldStream>,
 }
 
-/// What happens to a key if its call ends without owning the queue.
-#[derive(Clone, Copy)]
+/// What is known about a key when its call ends.
+#[derive(Clone)]
 enum Exit {
+    /// It owns the queue, or does not exist.
     Keep,
-    /// The key is waiting, and has this create revision.
-    Delete(i64),
-    /// It is not known yet whether the key exists, or owns the queue. An owner must stay: the client
-    /// may have tried again, and been told that it owns the queue.
-    DeleteIfWaiting,
+    /// It has this create revision, and waits for that older key.
+    Waiting(i64, Box<KeyValue>),
+    /// The transaction that creates it may be in flight.
+    Unknown,
 }
 
 /// A call's place in a queue. If it is dropped while it waits, its key is deleted.
@@ -162,7 +170,7 @@ impl Connection {
                 key,
                 stream,
             },
-            exit: Exit::DeleteIfWaiting,
+            exit: Exit::Unknown,
             lease: id,
             revision: 0,
             header: None,
@@ -187,18 +195,17 @@ impl Place {
     }
 
     /// Waits until the key is the oldest of its queue, and returns the header of the read that shows
-    /// it. After an error, the key is deleted if that is possible.
+    /// it.
     ///
     /// # Errors
     /// `lost` is the text of the error if the key is deleted meanwhile.
     pub(super) async fn wait(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
         let waited = self.wait_for_turn(lost).await;
-        // Without a leader, the deletion could come after the client has tried again elsewhere.
-        if waited
-            .as_ref()
-            .is_err_and(|status| status::failure_of(status) != Some(Failure::NoLeader))
-        {
-            boxed(self.key.clone().leave(self.exit)).await;
+        // A member that stops must delete the key before its response. Without a leader, it cannot.
+        match waited.as_ref().err().map(status::failure_of) {
+            None => {}
+            Some(Some(Failure::NoLeader)) => return waited,
+            Some(_) => boxed(self.key.clone().leave(self.exit.clone())).await,
         }
         self.exit = Exit::Keep;
         waited
@@ -216,7 +223,7 @@ impl Place {
             let Some(before) = before else {
                 return Ok(header);
             };
-            self.exit = Exit::Delete(self.revision);
+            self.exit = Exit::Waiting(self.revision, before.clone().into());
             // Each waiter watches only the key before its own, so an unlock wakes one of them.
             let deletions = [key.key.clone(), before.key].map(|key| pb::WatchCreateRequest {
                 key,
@@ -231,11 +238,15 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // There is no runtime if the call is dropped at shutdown.
-        if !matches!(self.exit, Exit::Keep)
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            runtime.spawn(self.key.clone().leave(self.exit));
+        // At shutdown, the runtime may be gone.
+        let is_stopping = *self.key.observer.connection.node().shutdown.borrow();
+        if matches!(self.exit, Exit::Keep) || is_stopping {
+            return;
+        }
+        // The first step is taken here, so that it precedes the client's next request.
+        let mut leaving = boxed(self.key.clone().leave(self.exit.clone()));
+        if leaving.as_mut().now_or_never().is_none() {
+            tokio::spawn(leaving);
         }
     }
 }
@@ -261,43 +272,58 @@ impl Key {
     /// Deletes the key of a client that no longer waits, so that it does not block the queue. If the
     /// caller may not delete it, it ends with its lease.
     async fn leave(self, exit: Exit) {
-        let left = match exit {
-            Exit::Keep => return,
-            Exit::Delete(revision) => self.delete(revision).await,
-            Exit::DeleteIfWaiting => self.delete_if_waiting().await,
-        };
-        if let Err(status) = left {
+        if let Err(status) = self.delete_unless_owner(exit).await {
             tracing::debug!(%status, "cannot delete the key of a client that stopped waiting");
         }
     }
 
-    async fn delete_if_waiting(&self) -> Result<(), Status> {
-        // This deletes nothing, but is applied after the transaction that may create the key.
-        self.delete(-1).await?;
-        let (_, [Some(own)]) = self.observer.read([self.own()]).await? else {
-            return Ok(());
+    /// An owner's key must stay, however late this runs. Its client may have tried again, also on
+    /// another member, and been told that it owns the queue.
+    async fn delete_unless_owner(&self, exit: Exit) -> Result<(), Status> {
+        let (mut revision, mut older) = match exit {
+            Exit::Keep => return Ok(()),
+            Exit::Waiting(revision, older) => (revision, Some(*older)),
+            // The first attempt deletes nothing, but is applied after the transaction in flight.
+            Exit::Unknown => (-1, None),
         };
-        match self
-            .observer
-            .read([self.before(own.create_revision)])
-            .await?
-        {
-            (_, [Some(_)]) => self.delete(own.create_revision).await,
-            (_, [None]) => Ok(()),
+        for _ in 0..DELETE_ATTEMPTS {
+            let mut txn = if_created_at(&self.key, revision, delete(&self.key));
+            let exists = older.map(|older| created_at(&older.key, older.create_revision));
+            txn.compare.extend(exists);
+            if self.commit(txn).await? {
+                break;
+            }
+            // The owner, because the waiters in between may all be leaving.
+            let queue = pb::RangeRequest {
+                keys_only: true,
+                ..queue_of(&self.name)
+            };
+            let (_, [Some(own), Some(owner)]) = self.observer.read([self.own(), queue]).await?
+            else {
+                break;
+            };
+            let is_same = revision < 0 || revision == own.create_revision;
+            if !is_same || owner.create_revision == own.create_revision {
+                break;
+            }
+            (revision, older) = (own.create_revision, Some(owner));
         }
+        Ok(())
     }
 
-    async fn delete(&self, revision: i64) -> Result<(), Status> {
-        let txn = if_created_at(&self.key, revision, delete(&self.key));
-        let command = Command::Txn(from_wire::txn(txn, 1).map_err(refuse)?);
+    /// Returns whether the comparisons held.
+    async fn commit(&self, txn: pb::TxnRequest) -> Result<bool, Status> {
+        let command = Command::Txn(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
         let command = self.observer.authorize(command)?;
         let (connection, account) = (&self.observer.connection, &self.observer.account);
-        let deleted = connection
+        match connection
             .worker
-            .propose(&connection.tenant, account, command, ());
-        deleted
+            .propose(&connection.tenant, account, command, ())
             .await
-            .map(drop)
-            .map_err(|error| connection.unanswered(error))
+        {
+            Ok((Answer::Txn(answer), ())) => Ok(answer.succeeded),
+            Ok(_) => Err(unexpected()),
+            Err(error) => Err(connection.unanswered(error)),
+        }
     }
 }
