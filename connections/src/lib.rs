@@ -6,6 +6,7 @@ pub mod answer_body;
 pub mod authority;
 pub mod connection_memory;
 pub mod framing;
+pub mod hang_up;
 pub mod header_timer;
 pub mod headers;
 pub mod listen;

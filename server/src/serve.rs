@@ -13,6 +13,7 @@ use holdfast_accounts::Resource;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::authority::WithAuthority;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
+use holdfast_connections::hang_up::NoticesHangUp;
 use holdfast_connections::header_timer::HeaderTimer;
 use holdfast_connections::listen::{
     self, Incoming, PendingHandshakes, Permit, Purpose, Stream, Throttle, TlsMode,
@@ -417,7 +418,7 @@ async fn serve(
 ) {
     let builder = protocol(node, &router);
     let stream = Metered::new(
-        Coalesce::new(stream),
+        Coalesce::new(NoticesHangUp::new(stream)),
         node.metrics.clone(),
         counts,
         memory.clone(),
@@ -517,7 +518,7 @@ const STREAMS_MAX: u32 = 20_000;
 
 /// Time limit for the headers of an HTTP/1 request, from their first byte.
 const HEADERS_MAX: Duration = Duration::from_secs(10);
-/// How long a client's HTTP/1 connection may be idle. It has no pings that detect a dead client.
+/// How long a client's HTTP/1 connection may be idle.
 const HTTP1_IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 /// Limit of HTTP/1's buffers in bytes, and so of a request's headers.
 const HTTP1_BUFFER: usize = 64 << 10;

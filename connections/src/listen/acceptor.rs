@@ -17,6 +17,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
+/// HTTP/1 and WebSocket have no pings of the server, so TCP must detect a client that has vanished.
+const KEEPALIVE: socket2::TcpKeepalive =
+    socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
+
 /// Back-off after errors that persist: no file descriptors or no memory. Long enough to avoid a
 /// busy loop, short enough to recover quickly.
 const BACK_OFF: Duration = Duration::from_millis(100);
@@ -181,6 +185,7 @@ impl AsyncListener {
             AsyncSocket::Tcp(listener) => {
                 let (stream, peer) = listener.accept().await?;
                 stream.set_nodelay(true)?;
+                socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
                 Ok((Socket::Tcp(stream.into_std()?), Some(peer)))
             }
             AsyncSocket::Unix(listener, _) => {

@@ -1,10 +1,11 @@
 //! Accepted connections before and after their handshake.
 
+use futures::FutureExt;
 use holdfast_certs::{ServerStream, requested_host};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 /// An accepted non-blocking socket that is not registered with a runtime yet.
@@ -33,6 +34,17 @@ impl Stream {
     /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_) | Self::UnixTls(_))
+    }
+
+    /// Whether the client has closed or reset the connection, even if bytes of it are unread.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        let ready = match self {
+            Self::Plain(stream) => stream.ready(Interest::READABLE).now_or_never(),
+            Self::Tls(stream) => stream.get_ref().0.ready(Interest::READABLE).now_or_never(),
+            Self::Unix(stream) => stream.ready(Interest::READABLE).now_or_never(),
+            Self::UnixTls(stream) => stream.get_ref().0.ready(Interest::READABLE).now_or_never(),
+        };
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 
     /// The host name to which a TLS client connects, if it has sent one (SNI).

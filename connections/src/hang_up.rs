@@ -1,0 +1,97 @@
+//! Notices that a client has gone while the server does not read from it.
+//!
+//! During an HTTP/1 request, hyper stops reading once it has a byte of the next one. It then misses
+//! the end of the connection, and a watch or a lock would keep it open forever.
+
+use crate::listen::Stream;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+/// How often a connection is checked while nobody reads from it or writes to it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A stream whose flush fails after its client has gone. hyper flushes whenever it is woken.
+pub struct NoticesHangUp {
+    stream: Stream,
+    /// Whether the last read is pending, so that the end of the stream wakes the reader.
+    is_reading: bool,
+    check: Option<Pin<Box<Sleep>>>,
+}
+
+impl NoticesHangUp {
+    /// Watches over `stream`.
+    pub fn new(stream: Stream) -> NoticesHangUp {
+        NoticesHangUp {
+            stream,
+            is_reading: false,
+            check: None,
+        }
+    }
+}
+
+impl AsyncRead for NoticesHangUp {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.is_reading = read.is_pending();
+        self.check = None;
+        read
+    }
+}
+
+impl AsyncWrite for NoticesHangUp {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        // A client that has only closed its own direction may still be reading.
+        self.check = None;
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check = None;
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        while !this.is_reading {
+            let begin = || Box::pin(tokio::time::sleep(CHECK_INTERVAL));
+            if this
+                .check
+                .get_or_insert_with(begin)
+                .as_mut()
+                .poll(context)
+                .is_pending()
+            {
+                break;
+            }
+            if this.stream.has_hung_up() {
+                return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+            }
+            this.check = None;
+        }
+        Pin::new(&mut this.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
