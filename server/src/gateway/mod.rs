@@ -189,7 +189,8 @@ impl Exchange {
         let answers = async {
             let body = CountedBody::unframed(body, self.inbound.clone(), route.streams_requests);
             if route.streams_requests {
-                let requests = requests::stream(body, route, self.bytes_max());
+                let requests =
+                    requests::stream(self.connection.clone(), body, route, self.bytes_max());
                 return Ok(self.call_with_stream(requests.boxed()).await);
             }
             let message = requests::one(&self.connection, body, route, self.bytes_max()).await?;

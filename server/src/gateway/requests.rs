@@ -8,6 +8,7 @@ use holdfast_accounts::Resource;
 use holdfast_connections::framing::MessageTooLong;
 use holdfast_connections::request_body::CountedBody;
 use holdfast_gateway::{InvalidJson, Route, Splitter, decode};
+use std::sync::Arc;
 use tonic::Status;
 
 /// A longer text is translated off the runtime, since that may take a millisecond.
@@ -21,7 +22,7 @@ pub(super) fn text_bytes_max(message_bytes_max: usize) -> usize {
     message_bytes_max.saturating_mul(2)
 }
 
-pub(super) fn invalid(error: InvalidJson) -> Status {
+fn invalid(error: InvalidJson) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -58,13 +59,39 @@ impl Reader {
         self.splitter.push(bytes);
     }
 
+    /// Discards what is not translated yet.
+    pub(super) fn clear(&mut self) {
+        *self = Reader::new(self.route, self.bytes_max);
+    }
+
     /// Bytes that are not translated yet.
     pub(super) fn buffered(&self) -> usize {
         self.splitter.buffered()
     }
 
+    /// Runs `step`, off the runtime if the text is long.
+    async fn run<T: Send + 'static>(
+        mut self,
+        connection: &Connection,
+        step: fn(&mut Reader) -> Result<T, Status>,
+    ) -> Result<(T, Reader), Status> {
+        let is_short = self.buffered() <= SHORT_TEXT_BYTES;
+        let run = move || Ok((step(&mut self)?, self));
+        match is_short {
+            true => run(),
+            false => Box::pin(connection.in_turn(Resource::ReadThreads, run)).await?,
+        }
+    }
+
     /// The next request, if it is complete.
-    pub(super) fn next_request(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(super) async fn next(
+        self,
+        connection: &Connection,
+    ) -> Result<(Option<Bytes>, Reader), Status> {
+        self.run(connection, Reader::next_request).await
+    }
+
+    fn next_request(&mut self) -> Result<Option<Bytes>, Status> {
         let object = self.splitter.next_object().map_err(invalid)?;
         let length = object.as_ref().map_or(self.pushed, Bytes::len);
         check_length(length, text_bytes_max(self.bytes_max))?;
@@ -80,7 +107,7 @@ impl Reader {
     }
 
     /// The first request. What follows is ignored, and no text at all is the empty message.
-    pub(super) fn only_request(mut self) -> Result<Bytes, Status> {
+    fn only_request(&mut self) -> Result<Bytes, Status> {
         match self.next_request()? {
             Some(message) => Ok(message),
             None => self
@@ -104,27 +131,26 @@ pub(super) async fn one(
         check_length(reader.buffered() + bytes.len(), text_bytes_max(bytes_max))?;
         reader.push(&bytes);
     }
-    if reader.buffered() <= SHORT_TEXT_BYTES {
-        return reader.only_request();
-    }
-    Box::pin(connection.in_turn(Resource::ReadThreads, || reader.only_request())).await?
+    Ok(reader.run(connection, Reader::only_request).await?.0)
 }
 
 /// Reads the requests of a stream.
 pub(super) fn stream(
+    connection: Arc<Connection>,
     body: CountedBody,
     route: &'static Route,
     bytes_max: usize,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
-    let state = (body, Reader::new(route, bytes_max));
-    futures::stream::try_unfold(state, |(mut body, mut reader)| async move {
+    let state = (connection, body, Reader::new(route, bytes_max));
+    futures::stream::try_unfold(state, |(connection, mut body, mut reader)| async move {
         loop {
-            let request = reader.next_request()?;
+            let request;
+            (request, reader) = reader.next(&connection).await?;
             if request.is_some() || reader.buffered() == 0 {
                 body.restart(reader.buffered())?;
             }
             if let Some(request) = request {
-                return Ok(Some((request, (body, reader))));
+                return Ok(Some((request, (connection, body, reader))));
             }
             match body.next_bytes().await? {
                 Some(bytes) => reader.push(&bytes),

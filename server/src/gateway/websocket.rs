@@ -3,6 +3,7 @@
 
 use super::Exchange;
 use super::requests::{Reader, text_bytes_max};
+use crate::grpc::Connection;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{SplitSink, SplitStream};
@@ -132,15 +133,18 @@ async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
     let socket = Socket::from_raw_socket(TokioIo::new(stream), Role::Server, Some(config)).await;
     let (mut sink, mut messages) = socket.split();
     let reader = Reader::new(exchange.route, exchange.bytes_max());
+    let connection = exchange.connection.clone();
     let (sender, requests) = mpsc::channel(1);
     tokio::select! {
-        () = receive(&mut messages, reader, &mut buffers, sender) => {}
+        () = receive(&connection, &mut messages, reader, &mut buffers, sender) => {}
         _ = respond(exchange, requests, &mut sink) => {}
     }
     // Closing a socket with unread bytes would discard what the client has not received yet.
     let _ = tokio::time::timeout(CLOSE_MAX, async {
         let _ = sink.close().await;
-        while let Ok(Some(_)) = buffers.next_message(&mut messages, 0).await {}
+        while let Ok(Some(_)) = buffers.next_message(&mut messages, 0).await {
+            tokio::task::yield_now().await;
+        }
         // The library does not flush its answer to a close frame.
         if let Ok(mut socket) = sink.reunite(messages) {
             let _ = socket.get_mut().shutdown().await;
@@ -228,6 +232,7 @@ impl Buffers {
 
 /// Passes the client's requests on. Returns when the client has gone.
 async fn receive(
+    connection: &Connection,
     messages: &mut SplitStream<Socket>,
     mut reader: Reader,
     buffers: &mut Buffers,
@@ -235,14 +240,22 @@ async fn receive(
 ) {
     let received = async {
         while let Some(bytes) = buffers.next_message(messages, reader.buffered()).await? {
-            reader.push(&bytes);
-            while let Some(request) = reader.next_request()? {
-                buffers.deadline = None;
-                // A call with one request takes no further ones.
-                let _ = requests.send(Ok(request)).await;
-                tokio::task::coop::consume_budget().await;
+            // A call with one request takes no further ones.
+            if !requests.is_closed() {
+                reader.push(&bytes);
             }
-            tokio::task::coop::consume_budget().await;
+            drop(bytes);
+            loop {
+                // A message may have a million requests.
+                tokio::task::yield_now().await;
+                let request;
+                (request, reader) = reader.next(connection).await?;
+                let Some(request) = request else { break };
+                buffers.deadline = None;
+                if requests.send(Ok(request)).await.is_err() {
+                    reader.clear();
+                }
+            }
         }
         Ok(())
     };
