@@ -2,6 +2,7 @@
 
 use crate::connection_memory::{
     COUNTED_MIN, ConnectionMemory, CountedAnswer, CountedRequest, Kind, PendingAnswer,
+    SMALL_ANSWER_BYTES,
 };
 use crate::long_answers::Share;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -104,23 +105,35 @@ impl<T: Message> Reply<T> {
     }
 }
 
-/// Counts `text` as unsent until it is dropped. `source` is the piece of an [`AnswerBody`] that it
-/// was made from, which counts as read by the client only then.
-pub fn counted_translation(memory: &Arc<ConnectionMemory>, text: String, source: Bytes) -> Bytes {
+/// Counts `text` as unsent until it is dropped, unless `shares` are reserved for it. `source` is the
+/// piece of an [`AnswerBody`] that it was made from, which counts as read by the client only then.
+pub fn counted_translation(
+    memory: &Arc<ConnectionMemory>,
+    mut text: String,
+    source: Bytes,
+    shares: Vec<Share>,
+) -> Bytes {
     struct Translation {
         text: String,
         _source: Bytes,
         _pending: Option<PendingAnswer>,
+        _shares: Vec<Share>,
     }
     impl AsRef<[u8]> for Translation {
         fn as_ref(&self) -> &[u8] {
             self.text.as_bytes()
         }
     }
-    let pending = || PendingAnswer::new(memory.clone(), text.capacity());
+    let is_counted = text.capacity() >= COUNTED_MIN;
+    if is_counted {
+        text.shrink_to_fit();
+    }
+    shares.iter().for_each(Share::sent);
+    let pending = || PendingAnswer::new(memory.clone(), text.len());
     Bytes::from_owner(Translation {
-        _pending: (text.len() >= COUNTED_MIN).then(pending),
+        _pending: (is_counted && shares.is_empty()).then(pending),
         _source: source,
+        _shares: shares,
         text,
     })
 }
@@ -227,11 +240,18 @@ impl AnswerBody {
             .map(|()| AnswerBody::new(Content::Nothing, memory, None, None))
     }
 
-    /// The body of an HTTP page.
+    /// The body of an HTTP page. A client that has too many unread small pages gets only headers.
     pub fn page(memory: Arc<ConnectionMemory>, page: Bytes) -> AnswerBody {
-        let content = match page.is_empty() {
-            true => Content::Nothing,
-            false => Content::Page(page),
+        let content = match page.len() {
+            0 => Content::Nothing,
+            1..COUNTED_MIN => {
+                let counted = CountedRequest::new(memory.clone());
+                match counted.add(SMALL_ANSWER_BYTES) {
+                    Ok(()) => Content::Page(Arc::new(counted).into_answer(page)),
+                    Err(_) => Content::Nothing,
+                }
+            }
+            _ => Content::Page(page),
         };
         AnswerBody::new(content, memory, None, None)
     }

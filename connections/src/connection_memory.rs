@@ -50,7 +50,7 @@ const STALLED_PART: u64 = 32;
 /// How often waiting calls check whether other connections of the account have made room.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Memory of a small response that HTTP/2 has not sent, with its stream.
-const SMALL_ANSWER_BYTES: usize = 2 << 10;
+pub(crate) const SMALL_ANSWER_BYTES: usize = 2 << 10;
 /// Responses are sent in pieces, which shows the client's read progress.
 const PIECE: usize = 256 << 10;
 /// Smaller frames do not count as unsent. The response to a unary call then counts as its request.

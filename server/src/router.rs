@@ -105,6 +105,9 @@ impl Router {
         if holdfast_auth::policy(rpc.path()).is_none() {
             return self.refuse_call(unimplemented(path));
         }
+        if browsers::is_page_with_certificate(&self.connection, request.headers()) {
+            return self.refuse(http::StatusCode::FORBIDDEN);
+        }
         match self.connection.serve_grpc(rpc, request) {
             Ok(response) => Box::pin(response.map(Ok)),
             Err(status) => self.refuse_call(status),

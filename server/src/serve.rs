@@ -547,6 +547,8 @@ fn protocol(node: &Node, router: &Router) -> Builder<Tasks> {
         .http1()
         .timer(HeaderTimer::new(router.connection.memory.clone(), idle_max))
         .max_buf_size(HTTP1_BUFFER)
+        // Otherwise hyper copies each chunk to a buffer that never shrinks, and is not counted.
+        .writev(true)
         .header_read_timeout(HEADERS_MAX);
     builder
 }

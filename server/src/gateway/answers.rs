@@ -1,11 +1,14 @@
 //! Translates the response of a handler to JSON, as fast as the client reads it.
 
+use crate::grpc::Connection;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use holdfast_accounts::Resource;
 use holdfast_connections::answer_body::{AnswerBody, counted_translation};
-use holdfast_connections::connection_memory::ConnectionMemory;
+use holdfast_connections::long_answers::Share;
 use holdfast_gateway::{Encoder, Route, error_line};
 use hyper::body::{Body, Frame, SizeHint};
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -13,7 +16,11 @@ use tokio::time::{Instant, Sleep};
 use tonic::{Code, Status};
 
 /// Bytes of protobuf that are translated before other tasks run.
-const STEP_BYTES: usize = 32 << 10;
+const STEP_BYTES: usize = 16 << 10;
+/// A text of this length is sent as a part, unless memory is reserved for the rest of its line.
+const PART_BYTES: usize = 16 << 10;
+/// The text of one step is never longer, except for messages that consist of empty ones.
+const STEP_TEXT_BYTES: usize = 8 * STEP_BYTES;
 /// What precedes each message of a stream.
 const RESULT: &str = "{\"result\":";
 
@@ -21,7 +28,7 @@ pub(super) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// A line of a stream, or a part of the response to a unary call.
+/// A message, or a part of one.
 pub(super) struct Part {
     /// Counts as unsent until it is dropped.
     pub(super) text: Bytes,
@@ -39,17 +46,22 @@ pub(super) struct Answers {
     encoder: Encoder,
     /// The text that is not returned yet.
     text: String,
+    /// The memory of a long line.
+    shares: Vec<Share>,
+    reserved_bytes: usize,
+    is_in_message: bool,
     is_stream: bool,
+    keeps_lines: bool,
     unyielded_bytes: usize,
     deadline: Option<Pin<Box<Sleep>>>,
-    memory: Arc<ConnectionMemory>,
+    connection: Arc<Connection>,
 }
 
 impl Answers {
     pub(super) fn new(
         response: http::Response<AnswerBody>,
         route: &'static Route,
-        memory: Arc<ConnectionMemory>,
+        connection: Arc<Connection>,
     ) -> Answers {
         Answers {
             refusal: Status::from_header_map(response.headers()),
@@ -60,8 +72,18 @@ impl Answers {
             is_stream: route.streams_responses,
             unyielded_bytes: 0,
             deadline: None,
-            memory,
+            connection,
+            shares: Vec::new(),
+            reserved_bytes: 0,
+            is_in_message: false,
+            keeps_lines: false,
         }
+    }
+
+    /// Makes each line of a stream one part, as far as the account has memory for it. etcd3gw parses
+    /// each chunk of HTTP/1.1 as a message.
+    pub(super) fn keep_lines(&mut self) {
+        self.keeps_lines = self.is_stream;
     }
 
     /// Ends a stream with an error at the deadline.
@@ -85,7 +107,8 @@ impl Answers {
             return Poll::Ready(Some(Err(status)));
         }
         while let Some(body) = &mut self.body {
-            if let Some(deadline) = &mut self.deadline
+            if !self.is_in_message
+                && let Some(deadline) = &mut self.deadline
                 && deadline.as_mut().poll(context).is_ready()
             {
                 return Poll::Ready(Some(Err(deadline_exceeded())));
@@ -114,30 +137,51 @@ impl Answers {
         Poll::Ready(None)
     }
 
-    /// Translates one step. A line is never split: etcd3gw parses each HTTP chunk as a message.
+    /// Translates one step.
     fn translate(&mut self) -> Result<Option<Part>, Status> {
         let step = self.rest.len().min(STEP_BYTES);
-        if self.text.is_empty() {
-            self.text.reserve(if self.is_stream {
-                256
-            } else {
-                256 + step * 3 / 2
-            });
-            self.text.push_str(if self.is_stream { RESULT } else { "" });
+        self.text.reserve(256);
+        if self.is_stream && !self.is_in_message {
+            self.text.push_str(RESULT);
         }
         let mut unread = &self.rest[..step];
         let ends_message = self.encoder.push(&mut unread, &mut self.text);
         let ends_message = ends_message.map_err(|error| Status::internal(error.to_string()))?;
         let source = self.rest.split_to(step - unread.len());
         self.unyielded_bytes += source.len();
-        match (self.is_stream, ends_message) {
-            (true, true) => self.text.push_str("}\n"),
-            (false, true) => self.body = None,
-            (false, false) if !self.text.is_empty() => {}
-            (_, false) => return Ok(None),
+        self.is_in_message = !ends_message;
+        if ends_message && self.is_stream {
+            self.text.push_str("}\n");
+        } else if ends_message {
+            self.body = None;
+        } else if self.text.len() < PART_BYTES || self.keeps_lines && self.reserve() {
+            return Ok(None);
         }
-        let text = counted_translation(&self.memory, std::mem::take(&mut self.text), source);
+        self.reserved_bytes = 0;
+        let (text, shares) = (take(&mut self.text), take(&mut self.shares));
+        let text = counted_translation(&self.connection.memory, text, source, shares);
         Ok(Some(Part { text, ends_message }))
+    }
+
+    /// Reserves memory for the line and one more step. Returns whether the account has it.
+    fn reserve(&mut self) -> bool {
+        let needed = self.text.len() + STEP_TEXT_BYTES;
+        if needed <= self.reserved_bytes {
+            return true;
+        }
+        let more = needed + needed / 4 - self.reserved_bytes;
+        let (pool, memory) = (
+            &self.connection.node().long_answers,
+            &self.connection.memory,
+        );
+        let Some(share) = pool.try_take(Resource::LongEvents, more as u64, memory) else {
+            return false;
+        };
+        self.shares.push(share);
+        self.reserved_bytes += more;
+        self.text
+            .reserve_exact(self.reserved_bytes - self.text.len());
+        true
     }
 }
 

@@ -12,13 +12,13 @@ use holdfast_config::{Allowed, Config, Host, Place, Profile};
 use holdfast_connections::headers::{allowed_origin, named_hosts};
 use http::header::ORIGIN;
 use http::request::Parts;
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use std::net::IpAddr;
 
 /// Whether a web page has caused the request. Browsers send no `Origin` for links and images.
-fn is_from_page(parts: &Parts) -> bool {
-    let site = parts.headers.get("sec-fetch-site");
-    parts.headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none")
+fn is_from_page(headers: &HeaderMap) -> bool {
+    let site = headers.get("sec-fetch-site");
+    headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none")
 }
 
 /// Whether no attacker's DNS server can answer for this host.
@@ -56,11 +56,20 @@ pub(crate) fn refuse(
         let mut origins = parts.headers.get_all(ORIGIN).iter();
         allowed_origin(&node.settings().cors, origins.next()).is_some() && origins.next().is_none()
     };
-    if is_from_page(parts) && !is_permitted() {
+    if is_from_page(&parts.headers) && !is_permitted() {
         let text = "requests from this web page are not permitted: name its origin in --cors";
         return Some(plain_text(StatusCode::FORBIDDEN, text));
     }
     None
+}
+
+/// Whether a request has a client certificate, and is from a page that only `--cors '*'` permits.
+pub(crate) fn is_page_with_certificate(connection: &Connection, headers: &HeaderMap) -> bool {
+    let node = connection.node();
+    node.identity.profile == Profile::Strict
+        && node.settings().cors == Allowed::Any
+        && connection.certificate.is_some()
+        && is_from_page(headers)
 }
 
 /// With `--cors '*'`, refuses a page that would act by the browser's client certificate alone.
@@ -70,11 +79,7 @@ pub(crate) fn refuse_certificate(
     parts: &Parts,
     has_login: bool,
 ) -> Option<Response<Bytes>> {
-    let node = connection.node();
-    let is_any_page = node.identity.profile == Profile::Strict
-        && node.settings().cors == Allowed::Any
-        && connection.certificate.is_some()
-        && is_from_page(parts);
+    let is_any_page = is_page_with_certificate(connection, &parts.headers);
     // While authentication is off, tokens are not checked.
     if !is_any_page || has_login && connection.tenant.auth().is_enabled() {
         return None;

@@ -23,7 +23,7 @@ use holdfast_gateway::{Route, error_body, error_line, http_status};
 use holdfast_metrics::Rpc;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +131,7 @@ pub(crate) async fn respond(
     let begun = begun.and_then(|()| connection.admit(rpc, &exchange.metadata));
     let response = match begun.and_then(|()| deadline(&parts.headers)) {
         Ok(_) if is_upgrade => websocket::accept(exchange, parts, upgraded).map(page),
-        Ok(deadline) => exchange.respond(body, deadline).await,
+        Ok(deadline) => exchange.respond(body, parts.version, deadline).await,
         Err(status) => Err(status),
     };
     response.unwrap_or_else(|status| page(failure(&status, error_body(&status))))
@@ -183,6 +183,7 @@ impl Exchange {
     async fn respond(
         self,
         body: Incoming,
+        version: Version,
         deadline: Option<tokio::time::Instant>,
     ) -> Result<Response<AnswerBody>, Status> {
         let (memory, route) = (self.connection.memory.clone(), self.route);
@@ -203,6 +204,9 @@ impl Exchange {
                 .until(deadline),
             None => answers.await?,
         };
+        if version == Version::HTTP_11 {
+            answers.keep_lines();
+        }
         // The status and the headers are sent with the first message, as in etcd.
         let first = match answers.next().await.transpose() {
             Ok(first) => first,
@@ -230,7 +234,7 @@ impl Exchange {
         let metadata = MetadataMap::from_headers(self.metadata);
         let input = Input::One(Request::from_parts(metadata, Extensions::new(), message));
         let response = self.connection.serve(self.rpc, input, self.inbound).await;
-        Answers::new(response, self.route, self.connection.memory.clone())
+        Answers::new(response, self.route, self.connection)
     }
 
     /// Calls the handler of an RPC with a stream of requests.
@@ -238,7 +242,7 @@ impl Exchange {
         let metadata = MetadataMap::from_headers(self.metadata);
         let input = Input::Many(Request::from_parts(metadata, Extensions::new(), messages));
         let response = self.connection.serve(self.rpc, input, self.inbound).await;
-        Answers::new(response, self.route, self.connection.memory.clone())
+        Answers::new(response, self.route, self.connection)
     }
 }
 
