@@ -23,6 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status, Streaming};
 
 /// The requests of a call.
+#[expect(clippy::large_enum_variant, reason = "the large one is the usual one")]
 pub enum Input {
     /// As a gRPC client sends them.
     Grpc(http::Request<CountedBody>),

@@ -1,5 +1,10 @@
 //! JSON and protobuf say the same, however the bytes are cut.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
 use holdfast_gateway::{Encoder, MessageType, Splitter, decode, route};
 use holdfast_proto::etcdserverpb as pb;
 use prost::Message;

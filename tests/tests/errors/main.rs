@@ -12,8 +12,7 @@ mod catalogue;
 use catalogue::{CATALOGUE, How};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, holdfast_only, refused,
-    watch_key,
+    Guarded, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, refused, watch_key,
     wire::{IntoOp, always, b, del, get, put, put_leased},
 };
 use std::collections::BTreeSet;
