@@ -135,7 +135,9 @@ async fn the_deletion_of_a_large_tenant_delays_nobody() {
             written.unwrap();
         }
     }
-    let calm = p99_of_puts(&other, tokio::time::sleep(Duration::from_secs(3))).await;
+    // The disk's own stalls decide the percentile, so it needs a period like that of the deletion.
+    let calm_for = Duration::from_secs(if full_size() { 25 } else { 1 });
+    let before = p99_of_puts(&other, tokio::time::sleep(calm_for)).await;
     let delete = pb::TenantDeleteRequest {
         name: "large".to_owned(),
         force: true,
@@ -149,6 +151,9 @@ async fn the_deletion_of_a_large_tenant_delays_nobody() {
         assert!(said.await.unwrap().is_some());
     };
     let busy = p99_of_puts(&other, removed).await;
-    eprintln!("{keys} keys: p99 of puts {busy:?} during the deletion, {calm:?} before");
+    let after = p99_of_puts(&other, tokio::time::sleep(calm_for)).await;
+    eprintln!(
+        "{keys} keys: p99 of puts {busy:?} during the deletion, {before:?} before, {after:?} after"
+    );
     assert!(busy < Duration::from_millis(500), "{busy:?}");
 }
