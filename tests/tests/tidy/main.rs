@@ -203,6 +203,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-tenant",
             "holdfast-threads",
             "holdfast-transport",
+            "holdfast-v2",
         ],
     ),
     (
@@ -229,6 +230,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("holdfast-tests", &["holdfast-certs", "holdfast-proto"]),
     ("holdfast-threads", &[]),
     ("holdfast-transport", &[]),
+    ("holdfast-v2", &["holdfast-proto"]),
 ];
 
 /// Dependencies that only the listed crates may use. `deny.toml` checks the same for indirect
@@ -263,6 +265,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "holdfast-server",
             "holdfast-tests",
             "holdfast-transport",
+            "holdfast-v2",
         ],
     ),
     (
@@ -281,6 +284,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "holdfast-proto",
             "holdfast-server",
             "holdfast-tests",
+            "holdfast-v2",
         ],
     ),
     (
