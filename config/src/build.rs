@@ -110,6 +110,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         client_tls,
         peer_tls,
         host_whitelist: allowed(settings, Key::HostWhitelist),
+        v2_prefix: v2_prefix(settings)?,
 
         auth_token: auth_token(settings)?,
         auth_token_ttl: Duration::from_secs(settings.number_or_default(Key::AuthTokenTtl)?),
@@ -229,6 +230,14 @@ pub(crate) fn allowed(settings: &Settings, key: Key) -> Allowed {
     } else {
         Allowed::Only(names)
     }
+}
+
+fn v2_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> {
+    let is_enabled = settings.boolean(Key::EnableV2)?;
+    Ok(match settings.text(Key::EnableV2V3) {
+        "" => is_enabled.then(|| "/v2/keys".to_owned()),
+        prefix => Some(prefix.to_owned()),
+    })
 }
 
 fn auth_token(settings: &Settings) -> Result<String, ConfigError> {

@@ -130,6 +130,8 @@ pub struct Config {
     pub peer_tls: TransportSecurity,
     /// Permitted `Host` values of HTTP requests on plaintext listeners.
     pub host_whitelist: Allowed,
+    /// The prefix of the keys of the v2 API; `None` if that API is not served.
+    pub v2_prefix: Option<String>,
 
     /// `simple`, `jwt,…` or empty. The auth crate parses the options, and may reject them.
     pub auth_token: String,

@@ -34,6 +34,7 @@ mod startup;
 mod tenant_domain;
 mod tenants;
 mod tls;
+mod v2;
 
 use holdfast_config::Outcome;
 use holdfast_node::version;

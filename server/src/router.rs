@@ -4,7 +4,7 @@ use crate::gateway::{self, Upgraded, browsers};
 use crate::grpc::Connection;
 use crate::http as pages;
 use crate::probe::{NodeProbe, TenantProbe};
-use crate::startup;
+use crate::{startup, v2};
 use bytes::Bytes;
 use futures::FutureExt;
 use holdfast_auth::{HttpPolicy, http_policy};
@@ -37,6 +37,7 @@ pub(crate) struct Router {
     /// Whether the connection is plaintext: only then the Host header is checked (CVE-2018-1099).
     pub(crate) is_plaintext: bool,
     pub(crate) upgraded: Upgraded,
+    pub(crate) v2_login: Arc<v2::LastLogin>,
 }
 
 type Answer = Pin<Box<dyn Future<Output = Result<http::Response<AnswerBody>, Infallible>> + Send>>;
@@ -61,6 +62,8 @@ impl hyper::service::Service<http::Request<Incoming>> for Router {
             self.grpc(request)
         } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
             self.gateway(request)
+        } else if !is_grpc && self.has_v2() && holdfast_v2::serves(request.uri().path()) {
+            self.v2(request)
         } else if self.surfaces.http && !is_grpc {
             self.http(request)
         } else {
@@ -114,9 +117,16 @@ impl Router {
         }
     }
 
+    fn serves_http_clients(&self) -> bool {
+        self.surfaces.http && self.surfaces.purpose == Purpose::Clients
+    }
+
     fn has_gateway(&self) -> bool {
-        let is_for_clients = self.surfaces.http && self.surfaces.purpose == Purpose::Clients;
-        is_for_clients && self.connection.node().config.enable_grpc_gateway
+        self.serves_http_clients() && self.connection.node().config.enable_grpc_gateway
+    }
+
+    fn has_v2(&self) -> bool {
+        self.serves_http_clients() && self.connection.node().config.v2_prefix.is_some()
     }
 
     fn gateway(&self, request: http::Request<Incoming>) -> Answer {
@@ -124,11 +134,8 @@ impl Router {
         let is_plaintext = self.is_plaintext;
         Box::pin(async move {
             let (node, (mut parts, body)) = (connection.node(), request.into_parts());
-            let refused = pages::admit(&parts, is_plaintext, &node.config).err();
-            let response = match refused
-                .or_else(|| browsers::refuse(&connection, &parts, is_plaintext))
-            {
-                Some(page) => page.map(|page| AnswerBody::page(connection.memory.clone(), page)),
+            let response = match refuse_web_page(&connection, &parts, is_plaintext) {
+                Some(refusal) => refusal,
                 None => gateway::respond(&connection, &upgraded, &mut parts, body).await,
             };
             Ok(pages::with_cors(
@@ -136,6 +143,20 @@ impl Router {
                 &parts,
                 &node.settings().cors,
             ))
+        })
+    }
+
+    fn v2(&self, request: http::Request<Incoming>) -> Answer {
+        let (connection, is_plaintext) = (self.connection.clone(), self.is_plaintext);
+        let login = self.v2_login.clone();
+        Box::pin(async move {
+            let (node, (parts, body)) = (connection.node(), request.into_parts());
+            let prefix = node.config.v2_prefix.as_deref().unwrap_or_default();
+            let response = match refuse_web_page(&connection, &parts, is_plaintext) {
+                Some(refusal) => refusal,
+                None => v2::respond(&connection, &login, prefix, &parts, body).await,
+            };
+            Ok(pages::with_cors(response, &parts, &node.settings().cors))
         })
     }
 
@@ -217,6 +238,17 @@ impl Router {
             &format!("{denied}\n"),
         ))
     }
+}
+
+/// The checks of `Host` and `Origin` that precede the data APIs over HTTP.
+fn refuse_web_page(
+    connection: &Connection,
+    parts: &http::request::Parts,
+    is_plaintext: bool,
+) -> Option<http::Response<AnswerBody>> {
+    let refused = pages::admit(parts, is_plaintext, &connection.node().config).err();
+    let page = refused.or_else(|| browsers::refuse(connection, parts, is_plaintext))?;
+    Some(page.map(|page| AnswerBody::page(connection.memory.clone(), page)))
 }
 
 /// Tells the client of an unknown path where the served ones are listed (RFC 8631).

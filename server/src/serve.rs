@@ -226,6 +226,7 @@ async fn connection(
         surfaces: listener.surfaces,
         is_plaintext: !stream.is_tls(),
         upgraded: Upgraded::default(),
+        v2_login: Arc::default(),
     };
     let ended = ended(listener.tls.clone(), identity);
     let tenant_ended = tenant_ended(&shared, client.tenant, client.tenant_name);

@@ -24,7 +24,7 @@ const NO_V2_DISCOVERY: &str = "the v2 discovery protocol is obsolete, and starti
                                separate cluster; use --discovery-token and --discovery-endpoints";
 const OF_V2_DISCOVERY: &str = "it belongs to the obsolete v2 discovery protocol";
 const NO_PROXY: &str = "there is no v2 proxy";
-const NO_V2: &str = "there is no v2 API and no v2 store";
+const NO_V2: &str = "there is no v2 store; --enable-v2 serves the v2 API from the v3 store";
 const NO_BBOLT: &str = "the store is not bbolt, and determines the size of its batches itself";
 const ARGON2ID: &str = "passwords are hashed with Argon2id; bcrypt hashes are only imported from etcd, up to cost 14, and \
                         replaced at the next login";
@@ -487,9 +487,9 @@ rows! {
         "Now the feature gate TxnModeWriteWithSharedBuffer.")
         .standing(Gate(Feature::TxnModeWriteWithSharedBuffer));
     EnableV2V3 = Row::new(Older, "experimental-enable-v2v3", Text, "",
-        "v2 API on the v3 store.").standing(Fixed(&[""], NO_V2));
+        "Like --enable-v2, with this prefix of the v3 keys instead of /v2/keys.");
     EnableV2 = Row::new(Older, "enable-v2", Bool, "false",
-        "v2 API.").standing(Fixed(&["false"], NO_V2));
+        "Serve the v2 API at /v2/keys. Its nodes are v3 keys with the prefix /v2/keys.");
     V2Deprecation = Row::new(Older, "v2-deprecation", Text, "write-only",
         "Phase of the v2 store's removal.").standing(Ignored(NO_V2));
     Discovery = Row::new(Older, "discovery", Text, "",

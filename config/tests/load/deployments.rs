@@ -196,7 +196,6 @@ fn a_full_file() {
         "--max-wals",
         "--max-snapshots",
         "--backend-batch-limit",
-        "--enable-v2",
         "--bcrypt-cost",
         "TLS_RSA_WITH_AES_128_CBC_SHA is insecure",
     ] {
@@ -325,11 +324,26 @@ fn unit_file_with_an_environment_file() {
         },
         &[
             "# notice: --max-wals (environment ETCD_MAX_WALS) is accepted and has no effect: ",
-            "# notice: --enable-v2 (environment ETCD_ENABLE_V2) is accepted and has no effect: ",
             "# notice: --listen-client-urls: http://localhost:2379 is served without TLS, although TLS is configured",
             "ETCD_VERSION is not a setting and was ignored",
         ],
     );
+}
+
+#[test]
+fn the_v2_api_is_off_unless_one_of_its_flags_is_given() {
+    for (args, prefix) in [
+        ("", None),
+        ("--enable-v2", Some("/v2/keys")),
+        ("--experimental-enable-v2v3=/old", Some("/old")),
+        ("--enable-v2 --experimental-enable-v2v3=/old", Some("/old")),
+    ] {
+        let config = config(Input {
+            args,
+            ..Input::default()
+        });
+        assert_eq!(config.v2_prefix.as_deref(), prefix, "{args}");
+    }
 }
 
 #[test]

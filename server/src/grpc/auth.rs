@@ -638,7 +638,7 @@ impl Connection {
 /// Whether the caller already has a token of this user that is still valid for long enough. Then
 /// the login returns the same token. Clients log in for each stream, all at once when a member
 /// restarts. Hashing all their passwords would take longer than the TTL of their leases.
-fn is_good_for(who: &Identified, name: &str) -> bool {
+pub(crate) fn is_good_for(who: &Identified, name: &str) -> bool {
     let lasts = |end| end > unix_now() + TOKEN_LEFT_SECONDS;
     who.how == How::Token && who.name.as_deref() == Some(name) && who.expires_at.is_some_and(lasts)
 }

@@ -31,6 +31,7 @@ mod watch_sink;
 mod work;
 
 pub(crate) use account::Payer;
+pub(crate) use auth::is_good_for;
 
 use crate::tenant_domain;
 use crate::tls::ListenerTls;

@@ -1,0 +1,94 @@
+//! The v2 API: like the JSON gateway, a front of the gRPC handlers on the client's own connection.
+
+mod login;
+mod store;
+
+pub(crate) use login::LastLogin;
+
+use crate::gateway::browsers;
+use crate::grpc::Connection;
+use futures::StreamExt;
+use holdfast_connections::answer_body::AnswerBody;
+use holdfast_connections::connection_memory::CountedRequest;
+use holdfast_connections::request_body::CountedBody;
+use holdfast_v2::Body;
+use http::Response;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http_body_util::StreamBody;
+use hyper::body::{Frame, Incoming};
+use std::sync::Arc;
+use store::Handlers;
+use tonic::Status;
+
+/// A byte of a value may take three in a form.
+const FORM_BYTES_PER_BYTE: usize = 3;
+
+/// Responds to a request whose path the v2 API serves, and that is no attack of a web page.
+pub(crate) async fn respond(
+    connection: &Arc<Connection>,
+    last_login: &LastLogin,
+    prefix: &str,
+    parts: &Parts,
+    body: Incoming,
+) -> Response<AnswerBody> {
+    let memory = connection.memory.clone();
+    let has_login = parts.headers.contains_key(AUTHORIZATION);
+    if let Some(refusal) = browsers::refuse_certificate(connection, parts, has_login) {
+        return refusal.map(|page| AnswerBody::page(memory, page));
+    }
+    let response = translate(connection, last_login, prefix, parts, body).await;
+    let response = response.unwrap_or_else(holdfast_v2::refusal);
+    response.map(|body| match body {
+        Body::Whole(page) => AnswerBody::page(memory, page),
+        Body::Events(lines) => {
+            let frames = lines.map(|line| Ok(Frame::data(line)));
+            AnswerBody::stream(memory, Ok(StreamBody::new(frames))).into_body()
+        }
+    })
+}
+
+async fn translate(
+    connection: &Arc<Connection>,
+    last_login: &LastLogin,
+    prefix: &str,
+    parts: &Parts,
+    body: Incoming,
+) -> Result<holdfast_v2::Response, Status> {
+    let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
+    inbound.begin(&parts.headers)?;
+    inbound.add(
+        parts
+            .uri
+            .path_and_query()
+            .map_or(0, |target| target.as_str().len()),
+    )?;
+    let bytes_max = connection
+        .node()
+        .config
+        .max_request_bytes
+        .saturating_mul(FORM_BYTES_PER_BYTE);
+    let form = read_form(
+        CountedBody::unframed(body, inbound.clone(), false),
+        bytes_max,
+    )
+    .await?;
+    // The decoded fields are two more copies.
+    inbound.add(2 * form.len())?;
+    let mut handlers = Handlers::new(connection.clone(), inbound);
+    if let Some(authorization) = parts.headers.get(AUTHORIZATION) {
+        login::authorize(&mut handlers, last_login, authorization).await?;
+    }
+    Ok(Box::pin(holdfast_v2::respond(handlers, prefix, parts, &form)).await)
+}
+
+async fn read_form(mut body: CountedBody, bytes_max: usize) -> Result<Vec<u8>, Status> {
+    let mut form = Vec::new();
+    while let Some(bytes) = body.next_bytes().await? {
+        if form.len() + bytes.len() > bytes_max {
+            return Err(holdfast_api::status::too_large());
+        }
+        form.extend_from_slice(&bytes);
+    }
+    Ok(form)
+}

@@ -1,0 +1,191 @@
+//! Calls the gRPC handlers for the translation, and decodes their responses.
+
+use crate::grpc::Connection;
+use bytes::{Buf, Bytes};
+use futures::{StreamExt, stream};
+use holdfast_api::status;
+use holdfast_connections::answer_body::AnswerBody;
+use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
+use holdfast_connections::request_body::Input;
+use holdfast_metrics::Rpc;
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_v2::{Store, WatchStream};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+use http_body_util::BodyExt;
+use prost::Message;
+use std::sync::Arc;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Status};
+
+/// A flag and the length precede each gRPC message.
+const PREFIX_BYTES: usize = 5;
+
+/// The handlers of a connection, as the caller of one request uses them.
+pub(super) struct Handlers {
+    pub(super) connection: Arc<Connection>,
+    /// The headers for the handlers.
+    pub(super) metadata: HeaderMap,
+    /// Counts the v2 request, and the listing that it builds.
+    inbound: Arc<CountedRequest>,
+}
+
+impl Handlers {
+    pub(super) fn new(connection: Arc<Connection>, inbound: Arc<CountedRequest>) -> Handlers {
+        Handlers {
+            connection,
+            metadata: HeaderMap::new(),
+            inbound,
+        }
+    }
+
+    pub(super) fn set_token(&mut self, token: Option<HeaderValue>) {
+        self.metadata.clear();
+        self.metadata
+            .extend(token.map(|token| (AUTHORIZATION, token)));
+    }
+
+    async fn call(&self, rpc: Rpc, request: impl Message) -> Result<Responses, Status> {
+        let connection = &self.connection;
+        connection.admit(rpc, &self.metadata)?;
+        let length = request.encoded_len();
+        if length > connection.message_bytes_max(rpc) {
+            return Err(status::too_large());
+        }
+        let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
+        inbound.begin(&self.metadata)?;
+        inbound.add(length)?;
+        let message = Bytes::from(request.encode_to_vec());
+        drop(request);
+        let metadata = MetadataMap::from_headers(self.metadata.clone());
+        let input = match rpc {
+            Rpc::Watch => {
+                let messages = stream::iter([Ok(message)]).boxed();
+                Input::Many(Request::from_parts(metadata, Extensions::new(), messages))
+            }
+            _ => Input::One(Request::from_parts(metadata, Extensions::new(), message)),
+        };
+        let response = connection.serve(rpc, input, inbound).await;
+        match Status::from_header_map(response.headers()) {
+            Some(refusal) => Err(refusal),
+            None => Ok(Responses {
+                body: response.into_body(),
+                rest: Bytes::new(),
+                memory: connection.memory.clone(),
+            }),
+        }
+    }
+
+    pub(super) async fn unary<M: Message + Default>(
+        &self,
+        rpc: Rpc,
+        request: impl Message,
+    ) -> Result<M, Status> {
+        self.call(rpc, request).await?.next().await
+    }
+}
+
+impl Store for Handlers {
+    fn cluster_id(&self) -> u64 {
+        self.connection.node().identity.cluster
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), Status> {
+        self.inbound.add(bytes)
+    }
+
+    async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+        self.unary(Rpc::Range, request).await
+    }
+
+    async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+        self.unary(Rpc::Txn, request).await
+    }
+
+    async fn lease_grant(
+        &self,
+        request: pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, Status> {
+        self.unary(Rpc::LeaseGrant, request).await
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: pb::LeaseRevokeRequest,
+    ) -> Result<pb::LeaseRevokeResponse, Status> {
+        self.unary(Rpc::LeaseRevoke, request).await
+    }
+
+    async fn watch(&self, request: pb::WatchRequest) -> Result<WatchStream, Status> {
+        let responses = self.call(Rpc::Watch, request).await?;
+        let next =
+            |mut responses: Responses| async { Ok(Some((responses.next().await?, responses))) };
+        Ok(stream::try_unfold(responses, next).boxed())
+    }
+
+    async fn member_list(&self) -> Result<pb::MemberListResponse, Status> {
+        self.unary(Rpc::MemberList, pb::MemberListRequest::default())
+            .await
+    }
+
+    async fn status(&self) -> Result<pb::StatusResponse, Status> {
+        self.unary(Rpc::Status, pb::StatusRequest::default()).await
+    }
+}
+
+/// The messages in the body of a handler's response.
+struct Responses {
+    body: AnswerBody,
+    /// What is left of the body's last frame.
+    rest: Bytes,
+    memory: Arc<ConnectionMemory>,
+}
+
+/// A copy of a message. It is counted until all keys and values in it are dropped.
+struct CountedMessage {
+    bytes: Vec<u8>,
+    _counted: CountedRequest,
+}
+
+impl AsRef<[u8]> for CountedMessage {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Responses {
+    /// The end of the body is an error: a unary call has one message, and a watch has no end.
+    async fn next<M: Message + Default>(&mut self) -> Result<M, Status> {
+        let length = (&self.take(PREFIX_BYTES).await?[1..]).get_u32() as usize;
+        let counted = CountedRequest::new(self.memory.clone());
+        counted.add(length)?;
+        let message = Bytes::from_owner(CountedMessage {
+            bytes: self.take(length).await?,
+            _counted: counted,
+        });
+        M::decode(message).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn take(&mut self, length: usize) -> Result<Vec<u8>, Status> {
+        let mut bytes = Vec::with_capacity(length);
+        loop {
+            let taken = self.rest.len().min(length - bytes.len());
+            bytes.extend_from_slice(&self.rest.split_to(taken));
+            if bytes.len() == length {
+                return Ok(bytes);
+            }
+            // The frame counts as unsent until it is dropped, and may delay the next one.
+            self.rest = Bytes::new();
+            let ended = || Status::unavailable("the call has ended");
+            let frame = self.body.frame().await.ok_or_else(ended)??;
+            if let Some(status) = frame.trailers_ref().and_then(Status::from_header_map) {
+                return Err(if status.code() == Code::Ok {
+                    ended()
+                } else {
+                    status
+                });
+            }
+            self.rest = frame.into_data().unwrap_or_default();
+        }
+    }
+}
