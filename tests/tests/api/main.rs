@@ -13,6 +13,7 @@ mod range;
 mod range_stream;
 mod txn;
 mod txn_checks;
+mod v2;
 mod watch;
 mod watch_delivery;
 mod watch_progress;
