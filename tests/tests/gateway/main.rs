@@ -1,0 +1,93 @@
+//! The JSON gateway (`/v3/…`) and the Lock and Election services.
+//!
+//! The expected answers are those of etcd 3.7, against which these tests also run
+//! (`HOLDFAST_TEST_SERVER`). `HOLDFAST_FULL=1` adds a real browser and longer floods.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+mod authorization;
+mod bombs;
+mod checklist;
+mod chromium;
+mod client;
+mod credentials;
+mod differential;
+mod elections;
+mod encoding;
+mod floods;
+mod locks;
+mod origins;
+mod paths;
+mod random_requests;
+mod records;
+mod requests;
+mod retention;
+mod streams;
+mod tenants;
+mod waiters;
+mod websocket;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use client::Client;
+use holdfast_certs::testing::TestLeaf;
+use holdfast_tests::{Guarded, ROOT_PASSWORD, Server, ServerOptions, password_of, security::Site};
+use serde_json::Value;
+
+const MIB: usize = 1 << 20;
+
+/// Bytes as JSON spells them.
+fn b64(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// The bytes of a JSON string in base64.
+fn bytes_of(value: &Value) -> Vec<u8> {
+    STANDARD.decode(value.as_str().unwrap()).unwrap()
+}
+
+/// The body of a request that names only a key.
+fn key(key: &str) -> String {
+    format!(r#"{{"key":"{}"}}"#, b64(key))
+}
+
+/// The body of a put.
+fn pair(key: &str, value: &str) -> String {
+    format!(r#"{{"key":"{}","value":"{}"}}"#, b64(key), b64(value))
+}
+
+/// The message that creates a watch of one key.
+fn watch(name: &str) -> String {
+    format!(r#"{{"create_request":{}}}"#, key(name))
+}
+
+/// Starts a plaintext server with these flags.
+fn start(flags: &[&str]) -> (Server, Client) {
+    let add = |options: ServerOptions, flag: &&str| options.flag(*flag);
+    let server = Server::start_with(flags.iter().fold(ServerOptions::new(), add));
+    let client = Client::plain(server.port());
+    (server, client)
+}
+
+/// A CA whose server certificate is also valid for a client with this name. etcd's gateway needs
+/// that, because it calls its own gRPC port.
+fn site_with_server_named(common_name: &str) -> Site {
+    Site::with_server(&TestLeaf {
+        common_name: common_name.to_owned(),
+        client_auth: true,
+        ..TestLeaf::server(&["localhost", "127.0.0.1"])
+    })
+}
+
+/// The token of `root`, or of a user of [`Guarded::add_user`].
+async fn token_of(guarded: &Guarded, user: &str) -> String {
+    let password = match user {
+        "root" => ROOT_PASSWORD.to_owned(),
+        _ => password_of(user),
+    };
+    let nobody = guarded.anonymous();
+    nobody.authenticate(user, &password).await.unwrap()
+}
