@@ -2,7 +2,7 @@
 
 use crate::connection_memory::{
     COUNTED_MIN, ConnectionMemory, CountedAnswer, CountedRequest, Kind, PendingAnswer,
-    SMALL_ANSWER_BYTES,
+    SMALL_ANSWER_BYTES, TOO_MANY_REQUESTS,
 };
 use crate::long_answers::Share;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -148,6 +148,8 @@ enum Content {
     Page(Bytes),
     /// Nothing: the headers are the whole response, or everything is sent.
     Nothing,
+    /// An error, which resets the stream: there is no memory for the page.
+    Refused,
     Stream(tonic::body::Body),
     /// Frames that are counted already, and must not be split.
     Counted(tonic::body::Body),
@@ -240,7 +242,7 @@ impl AnswerBody {
             .map(|()| AnswerBody::new(Content::Nothing, memory, None, None))
     }
 
-    /// The body of an HTTP page. A client that has too many unread small pages gets only headers.
+    /// The body of an HTTP page. It fails if the client has too many unread small pages.
     pub fn page(memory: Arc<ConnectionMemory>, page: Bytes) -> AnswerBody {
         let content = match page.len() {
             0 => Content::Nothing,
@@ -248,7 +250,7 @@ impl AnswerBody {
                 let counted = CountedRequest::new(memory.clone());
                 match counted.add(SMALL_ANSWER_BYTES) {
                     Ok(()) => Content::Page(Arc::new(counted).into_answer(page)),
-                    Err(_) => Content::Nothing,
+                    Err(_) => Content::Refused,
                 }
             }
             _ => Content::Page(page),
@@ -275,6 +277,9 @@ impl AnswerBody {
             Content::Status => (ok_trailers(), Content::Nothing),
             Content::Page(page) => (Frame::data(std::mem::take(page)), Content::Nothing),
             Content::Nothing => return Poll::Ready(None),
+            Content::Refused => {
+                return Poll::Ready(Some(Err(Status::resource_exhausted(TOO_MANY_REQUESTS))));
+            }
             Content::Counted(body) => return Pin::new(body).poll_frame(context),
             Content::Stream(body) => {
                 let memory = self.unsent.memory();
@@ -343,7 +348,7 @@ impl Body for AnswerBody {
 
     fn is_end_stream(&self) -> bool {
         let is_sent = match &self.content {
-            Content::Message(_) | Content::Status | Content::Page(_) => false,
+            Content::Message(_) | Content::Status | Content::Page(_) | Content::Refused => false,
             Content::Nothing => true,
             Content::Stream(body) | Content::Counted(body) => body.is_end_stream(),
         };
@@ -352,7 +357,7 @@ impl Body for AnswerBody {
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Message(_) | Content::Status => SizeHint::default(),
+            Content::Message(_) | Content::Status | Content::Refused => SizeHint::default(),
             Content::Page(page) => SizeHint::with_exact(page.len() as u64),
             Content::Nothing => SizeHint::with_exact(0),
             Content::Stream(body) | Content::Counted(body) => body.size_hint(),
