@@ -4,7 +4,7 @@ use super::bounds::{
     ANSWER_BYTES_MAX, CONNECTION_WINDOW, DIAL_DEADLINE, HEADER_LIST_BYTES, HTTP_FRAME,
     PENDING_RESETS, STREAM_WINDOW,
 };
-use super::frames::{Body, FrameError, Frames, whole};
+use super::frames::{Body, FrameError, Frames, status_in, whole};
 use super::hello::Refusal;
 use super::security::{Holder, SecureError, Security};
 use bytes::Bytes;
@@ -220,7 +220,7 @@ fn answered(response: Response<Incoming>, most: usize) -> Result<Frames<Incoming
         let status = response.status();
         return Err(CallError::Malformed(format!("HTTP status {status}")));
     }
-    match Status::from_header_map(response.headers()) {
+    match status_in(response.headers()) {
         Some(status) if status.code() != tonic::Code::Ok => Err(CallError::of(status)),
         _ => Ok(Frames::new(response.into_body(), most)),
     }

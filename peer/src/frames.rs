@@ -210,7 +210,7 @@ where
     pub(super) fn status(&self) -> Status {
         self.trailers
             .as_ref()
-            .and_then(Status::from_header_map)
+            .and_then(status_in)
             .unwrap_or_else(|| Status::unavailable("the stream ended without a status"))
     }
 
@@ -279,6 +279,16 @@ pub(super) fn respond(body: Body) -> http::Response<Body> {
         HeaderValue::from_static("application/grpc"),
     );
     response
+}
+
+/// The status in headers or trailers, without its details: tonic 0.14 panics if they are not base64.
+pub(super) fn status_in(headers: &HeaderMap) -> Option<Status> {
+    if !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
+        return Status::from_header_map(headers);
+    }
+    let mut headers = headers.clone();
+    headers.remove(Status::GRPC_STATUS_DETAILS);
+    Status::from_header_map(&headers)
 }
 
 /// The trailers of a successful call.
@@ -395,5 +405,12 @@ mod tests {
             }
             let _ = batch(good.slice(..position));
         }
+    }
+
+    #[test]
+    fn invalid_details_of_a_status_are_no_panic() {
+        let mut headers = trailers(&Status::unavailable("no"));
+        headers.insert(Status::GRPC_STATUS_DETAILS, HeaderValue::from_static("!"));
+        assert_eq!(status_in(&headers).expect("a status").message(), "no");
     }
 }
