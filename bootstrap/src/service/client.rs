@@ -1,5 +1,6 @@
 //! Connections to a discovery service: TLS, login, timeouts, and which errors are retried.
 
+use super::channel::WithoutDetails;
 use super::registry::REGISTRATION_BYTES_MAX;
 use super::{ServiceError, shown};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector, TlsVersion};
@@ -12,7 +13,7 @@ use std::error::Error;
 use std::net::IpAddr;
 use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
 /// Maximum length of a response: the largest cluster, with 1 KiB for each key and its revisions.
@@ -89,7 +90,7 @@ impl<'a> Endpoints<'a> {
             .map_err(|error| RequestError::Temporary(causes(&error)))?;
         let mut connection = Connection {
             service,
-            channel,
+            channel: WithoutDetails(channel),
             auth_token: None,
         };
         connection.log_in().await?;
@@ -154,7 +155,7 @@ fn load_tls(config: &Config, service: &DiscoveryService) -> Result<ClientTls, Se
 /// A connection to one endpoint.
 pub(super) struct Connection<'a> {
     service: &'a DiscoveryService,
-    channel: Channel,
+    channel: WithoutDetails,
     auth_token: Option<MetadataValue<Ascii>>,
 }
 
@@ -197,7 +198,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    fn kv(&self) -> KvClient<Channel> {
+    fn kv(&self) -> KvClient<WithoutDetails> {
         KvClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
