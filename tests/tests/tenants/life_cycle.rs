@@ -188,11 +188,11 @@ async fn a_deleted_tenant_can_be_restored_until_its_data_is_removed() {
 
 /// Either its connection ended, or the request was refused.
 fn denied_anyhow<T>(answer: Result<T, Status>) {
-    let code = answer.map(drop).unwrap_err().code();
-    assert!(matches!(
-        code,
-        Code::PermissionDenied | Code::Unavailable | Code::Unknown
-    ));
+    let status = answer.map(drop).unwrap_err();
+    // The client's own errors about its connection have a source, and one of several codes.
+    let has_ended = std::error::Error::source(&status).is_some();
+    let codes = [Code::PermissionDenied, Code::Unavailable, Code::Unknown];
+    assert!(has_ended || codes.contains(&status.code()), "{status:?}");
 }
 
 /// Certificates that name the former tenant are not valid for the one that gets its name.
