@@ -148,6 +148,7 @@ impl<S: Store> Waiter<S> {
                     return Some(event);
                 }
             }
+            self.events = VecDeque::new();
             let response = self.responses.next().await?.ok()?;
             if response.canceled {
                 return None;

@@ -98,20 +98,20 @@ pub(crate) async fn execute<S: Store>(tree: &Tree<S>, write: &Write) -> Result<R
     if let Ok(written) = &mut result {
         released.append(&mut written.released);
     }
-    // Built first, so that the TTL in it is the one that was asked for.
-    let response = result.map(|written| respond(write, written));
+    // The time before the revocations, so that the response has the TTL that was asked for.
+    let written_ms = now_ms();
     leases::revoke(&tree.store, released).await;
-    response
+    result.map(|written| respond(write, written, written_ms))
 }
 
-fn respond(write: &Write, Written { header, event, .. }: Written) -> Response {
+fn respond(write: &Write, Written { header, event, .. }: Written, now_ms: i64) -> Response {
     let status = match event.previous {
         None => StatusCode::CREATED,
         Some(_) => StatusCode::OK,
     };
     let json = match write.omits_nodes && !write.action.removes() {
         true => format!("{{\"action\":\"{}\"}}", write.action.name()),
-        false => event.json(now_ms()),
+        false => event.json(now_ms),
     };
     response::success(status, &header, Body::Whole(response::line(json)))
 }

@@ -7,9 +7,10 @@ pub(crate) use login::LastLogin;
 
 use crate::gateway::browsers;
 use crate::grpc::Connection;
-use futures::StreamExt;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_connections::answer_body::AnswerBody;
-use holdfast_connections::connection_memory::CountedRequest;
+use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
 use holdfast_connections::request_body::CountedBody;
 use holdfast_v2::Body;
 use http::Response;
@@ -18,7 +19,7 @@ use http::request::Parts;
 use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
 use std::sync::Arc;
-use store::Handlers;
+use store::{Counted, Handlers};
 use tonic::Status;
 
 /// A byte of a value may take three in a form.
@@ -39,13 +40,36 @@ pub(crate) async fn respond(
     }
     let response = translate(connection, last_login, prefix, parts, body).await;
     let response = response.unwrap_or_else(holdfast_v2::refusal);
-    response.map(|body| match body {
-        Body::Whole(page) => AnswerBody::page(memory, page),
+    let (head, body) = response.into_parts();
+    let lines = match body {
+        Body::Whole(page) => match reserved(&memory, page) {
+            Ok(page) => return Response::from_parts(head, AnswerBody::page(memory, page)),
+            // A write has been executed, so its status must not say otherwise.
+            Err(status) if !parts.method.is_safe() => stream::iter([Err(status)]).boxed(),
+            Err(status) => {
+                return holdfast_v2::refusal(status).map(|body| match body {
+                    Body::Whole(page) => AnswerBody::page(memory, page),
+                    Body::Events(_) => AnswerBody::page(memory, Bytes::new()),
+                });
+            }
+        },
         Body::Events(lines) => {
-            let frames = lines.map(|line| Ok(Frame::data(line)));
-            AnswerBody::stream(memory, Ok(StreamBody::new(frames))).into_body()
+            let memory = memory.clone();
+            lines.map(move |line| reserved(&memory, line)).boxed()
         }
-    })
+    };
+    let frames = StreamBody::new(lines.map_ok(Frame::data));
+    Response::from_parts(head, AnswerBody::stream(memory, Ok(frames)).into_body())
+}
+
+/// Reserves memory for a text until it is sent. JSON can be six times as long as the values in it.
+fn reserved(memory: &Arc<ConnectionMemory>, text: Bytes) -> Result<Bytes, Status> {
+    let counted = CountedRequest::new(memory.clone());
+    counted.add(text.len())?;
+    Ok(Bytes::from_owner(Counted {
+        bytes: text,
+        _counted: counted,
+    }))
 }
 
 async fn translate(

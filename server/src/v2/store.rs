@@ -20,6 +20,8 @@ use tonic::{Code, Extensions, Request, Status};
 
 /// A flag and the length precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
+/// The memory of a translated event besides its key and values, until the next response is read.
+const EVENT_BYTES: usize = 512;
 
 /// The handlers of a connection, as the caller of one request uses them.
 pub(super) struct Handlers {
@@ -118,9 +120,14 @@ impl Store for Handlers {
 
     async fn watch(&self, request: pb::WatchRequest) -> Result<WatchStream, Status> {
         let responses = self.call(Rpc::Watch, request).await?;
-        let next =
-            |mut responses: Responses| async { Ok(Some((responses.next().await?, responses))) };
-        Ok(stream::try_unfold(responses, next).boxed())
+        let next = |(mut responses, last): (Responses, Option<CountedRequest>)| async move {
+            drop(last);
+            let response: pb::WatchResponse = responses.next().await?;
+            let decoded = CountedRequest::new(responses.memory.clone());
+            decoded.add(response.events.len() * EVENT_BYTES)?;
+            Ok(Some((response, (responses, Some(decoded)))))
+        };
+        Ok(stream::try_unfold((responses, None), next).boxed())
     }
 
     async fn member_list(&self) -> Result<pb::MemberListResponse, Status> {
@@ -141,13 +148,13 @@ struct Responses {
     memory: Arc<ConnectionMemory>,
 }
 
-/// A copy of a message. It is counted until all keys and values in it are dropped.
-struct CountedMessage {
-    bytes: Vec<u8>,
-    _counted: CountedRequest,
+/// Bytes that are counted until all slices of them are dropped.
+pub(super) struct Counted {
+    pub(super) bytes: Bytes,
+    pub(super) _counted: CountedRequest,
 }
 
-impl AsRef<[u8]> for CountedMessage {
+impl AsRef<[u8]> for Counted {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -159,8 +166,8 @@ impl Responses {
         let length = (&self.take(PREFIX_BYTES).await?[1..]).get_u32() as usize;
         let counted = CountedRequest::new(self.memory.clone());
         counted.add(length)?;
-        let message = Bytes::from_owner(CountedMessage {
-            bytes: self.take(length).await?,
+        let message = Bytes::from_owner(Counted {
+            bytes: self.take(length).await?.into(),
             _counted: counted,
         });
         M::decode(message).map_err(|error| Status::internal(error.to_string()))
