@@ -197,7 +197,8 @@ async fn nothing_else_answers() {
             }
         }
     }
-    let dial = secured.http(Some(&site.nobody()));
+    // The listener for metrics has no gateway, not even for a user.
+    let dial = secured.metrics_http(Some(&site.nobody()));
     for path in [
         "/v3/kv/range",
         "/v3/auth/user/list",
