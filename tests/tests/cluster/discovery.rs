@@ -266,7 +266,7 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
     root.user_grant_role("joiner", "node").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let authority = service.certificates().clients();
-    for user in ["node", "stranger"] {
+    for user in ["node", "unknown"] {
         let issued = authority.issue_client(user).unwrap();
         issued.write(folder.path(), user).unwrap();
     }
@@ -293,8 +293,8 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
     // One member is identified by its certificate, the other by its password.
     cluster.add_flag(&flag("discovery-cacert", &authority.files().ca_cert));
     launch_until(&mut cluster, 0, WAITING);
-    cluster.add_flag(&own("discovery-cert", "stranger.crt"));
-    cluster.add_flag(&own("discovery-key", "stranger.key"));
+    cluster.add_flag(&own("discovery-cert", "unknown.crt"));
+    cluster.add_flag(&own("discovery-key", "unknown.key"));
     cluster.add_flag("--discovery-user=joiner");
     cluster.restart_with(1, &format!("--discovery-password={password}"));
     assert_one_cluster(&cluster, &[0, 1]).await;
