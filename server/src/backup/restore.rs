@@ -111,7 +111,7 @@ pub(super) fn restore(
             check_log(data_dir.log_dir())?;
             let mut builder =
                 StoreBuilder::begin(&data_dir.store_dir(), StoreOptions::default(), POSITION)?;
-            (batches.flatten()).try_for_each(|(id, row)| builder.add(id, row))?;
+            builder.add(batches.flatten())?;
             let restored = read()?;
             builder.finish()?;
             found(config, data_dir, &restored)

@@ -4,14 +4,22 @@
 use super::{keys::row_key, persist::BatchRow};
 use fjall::Keyspace;
 use holdfast_threads::CpuYielder;
+use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
-use std::{fs::File, num::NonZeroU64, path::Path};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{fs::File, iter::Peekable, num::NonZeroU64, panic::resume_unwind, path::Path, thread};
 
 /// fjall's folder for the tables of a keyspace.
 const TABLES_DIR: &str = "tables";
-/// Write-back of a table starts whenever this many bytes are new.
-const WRITE_BEHIND_BYTES: u64 = 256 << 10;
+/// Beside a running member, write-back of a table starts whenever this many bytes are new.
+const SHORT_STEP_BYTES: u64 = 256 << 10;
+/// The same without one. Each step costs as much as writing some hundred kilobytes.
+const LONG_STEP_BYTES: u64 = 2 << 20;
+/// Below the 64 MiB at which fjall continues in another file.
+const TABLE_BYTES: usize = 56 << 20;
 const PAGE_BYTES: u64 = 4096;
+
+type Finish<'a> = Box<dyn FnOnce() -> Result<(), fjall::Error> + 'a>;
 
 /// Whether these rows can be written to a table. fjall asserts their order, and a failed assertion
 /// would end the process.
@@ -20,7 +28,8 @@ pub(super) fn is_ascending(rows: &[BatchRow]) -> bool {
     rows.is_sorted_by(|a, b| key(a) < key(b))
 }
 
-/// Writes and syncs a table of rows in ascending order. After a crash, it is complete or missing.
+/// Writes and syncs a table of rows in ascending order, and leaves CPU and disk to a running
+/// member. After a crash, the table is complete or missing.
 pub(super) fn write_table(
     keyspace: &Keyspace,
     rows: &[BatchRow],
@@ -29,16 +38,67 @@ pub(super) fn write_table(
     if rows.is_empty() {
         return Ok(());
     }
+    let rows = rows.iter().cloned().inspect(|_| yielder.tick());
+    fill_table(keyspace, rows, SHORT_STEP_BYTES)?()
+}
+
+/// Writes and syncs tables while their rows arrive, as fast as CPU and disk can. No two rows may
+/// have the same tenant and revision.
+pub(super) fn write_tables(
+    keyspace: &Keyspace,
+    rows: impl Iterator<Item = BatchRow> + Send,
+) -> Result<(), fjall::Error> {
+    let (rows, has_failed) = (Mutex::new(rows.peekable()), AtomicBool::new(false));
+    let write = || {
+        loop {
+            let mut rows = rows.lock();
+            if has_failed.load(Relaxed) || rows.peek().is_none() {
+                return Ok(());
+            }
+            let filled = fill_table(keyspace, next_table(&mut rows), LONG_STEP_BYTES);
+            drop(rows);
+            let synced = filled.and_then(|sync| sync());
+            synced.inspect_err(|_| has_failed.store(true, Relaxed))?;
+        }
+    };
+    // Two threads take turns: one syncs its table while the other fills the next.
+    thread::scope(|scope| {
+        let other = thread::Builder::new().spawn_scoped(scope, write)?;
+        write().and(other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })
+}
+
+/// Takes the next rows, as long as they are in ascending order and fit in one table.
+fn next_table(
+    rows: &mut Peekable<impl Iterator<Item = BatchRow>>,
+) -> impl Iterator<Item = BatchRow> {
+    let (mut last, mut bytes) = (None, 0);
+    std::iter::from_fn(move || {
+        let fits = |row: &BatchRow| bytes < TABLE_BYTES && last < Some((row.0, row.1));
+        let (tenant, revision, record) = rows.next_if(fits)?;
+        last = Some((tenant, revision));
+        bytes += size_of::<BatchRow>() + record.len();
+        Some((tenant, revision, record))
+    })
+}
+
+/// Returns the function that syncs the table and adds it to the keyspace.
+fn fill_table<'a>(
+    keyspace: &'a Keyspace,
+    rows: impl Iterator<Item = BatchRow>,
+    step_bytes: u64,
+) -> Result<Finish<'a>, fjall::Error> {
     let mut table = keyspace.start_ingestion()?;
     let mut behind = WriteBehind::new(keyspace.path());
     for (tenant, revision, record) in rows {
-        let key = row_key(*tenant, *revision);
+        let key = row_key(tenant, revision);
         behind.written += (key.len() + record.len()) as u64;
-        table.write(key, record.clone())?;
-        behind.step();
-        yielder.tick();
+        table.write(key, record)?;
+        if behind.written >= step_bytes {
+            behind.step();
+        }
     }
-    table.finish()
+    Ok(Box::new(|| table.finish()))
 }
 
 /// Starts write-back while a table is still being written. Otherwise its final sync would write
@@ -63,9 +123,6 @@ impl WriteBehind {
     }
 
     fn step(&mut self) {
-        if self.written < WRITE_BEHIND_BYTES {
-            return;
-        }
         self.written = 0;
         let Some(file) = &self.file else { return };
         let len = file.metadata().map_or(0, |m| m.len());

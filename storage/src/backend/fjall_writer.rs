@@ -9,7 +9,7 @@ use super::{
     journal_sync::{JournalSync, SyncFault},
     keys::{applied_key, meta_key, row_key},
     mark::Mark,
-    persist::Batch,
+    persist::{Batch, BatchRow},
 };
 use crate::{
     disk::{Purpose, has_no_room_for, is_disk_full, space_at},
@@ -105,6 +105,14 @@ impl FjallWriter {
         self.had_no_room = false;
         self.batch += 1;
         Ok(changes.rows.len() + changes.drops.len())
+    }
+
+    /// Writes rows directly to tables. The next [`FjallWriter::write`] checks the disk's reserve.
+    pub(super) fn write_tables(
+        &mut self,
+        rows: impl Iterator<Item = BatchRow> + Send,
+    ) -> Result<(), PersistError> {
+        bulk::write_tables(&self.engine.rows, rows).map_err(|e| self.stop(&e))
     }
 
     pub(super) fn checkpoint(&mut self, persisted: LogPosition) -> Result<(), PersistError> {

@@ -6,10 +6,12 @@ use super::{
     generations::Current,
     home::Home,
     persist::{Persister, Writer},
+    record,
     staged::Capture,
 };
 use crate::disk::is_disk_full;
 use crate::snapshot::{InstallError, Installer, SnapshotInfo};
+use crate::types::{Change, LogPosition, Row, TenantId};
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
 /// Why a received snapshot was not installed.
@@ -115,6 +117,24 @@ impl IncomingGeneration {
         let writer = home.begin(generation, &options)?;
         let store = Store::assemble(Arc::clone(home), writer, &Opened::default(), options);
         Ok(IncomingGeneration { store, guard })
+    }
+
+    /// Writes rows without staging them, and without regard for other users of CPU and disk.
+    pub(crate) fn write_rows(
+        &self,
+        rows: impl Iterator<Item = (TenantId, Row)> + Send,
+    ) -> Result<(), PersistError> {
+        match &mut self.store.persister.lock().writer {
+            Writer::Fjall(writer) => {
+                let rows = rows.map(|(tenant, row)| (tenant, row.revision, record::encode(&row)));
+                writer.write_tables(rows)
+            }
+            Writer::Memory(_) | Writer::Closed { .. } => {
+                let changes = rows.map(|(tenant, row)| Change::PutRow(tenant, row));
+                self.store.stage(LogPosition::default(), changes.collect());
+                Ok(())
+            }
+        }
     }
 
     /// Writes and syncs what was staged, as the snapshot that `info` describes.

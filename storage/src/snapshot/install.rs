@@ -110,8 +110,6 @@ pub struct StoreBuilder {
     /// Declared before the store, whose lock protects its files.
     generation: IncomingGeneration,
     store: Store,
-    batch: Vec<Change>,
-    batch_bytes: usize,
     rows: u64,
     position: LogPosition,
 }
@@ -134,28 +132,21 @@ impl StoreBuilder {
         Ok(StoreBuilder {
             generation: store.incoming(None)?.generation,
             store,
-            batch: Vec::new(),
-            batch_bytes: 0,
             rows: 0,
             position,
         })
     }
 
-    /// Adds the next row, in the order of tenants and revisions.
+    /// Writes rows, each at most once. That is fastest in the order of tenants and revisions.
     ///
     /// # Errors
     /// [`InstallError::Persist`].
-    pub fn add(&mut self, tenant: TenantId, row: Row) -> Result<(), InstallError> {
-        self.rows += 1;
-        self.batch_bytes += size_of::<Change>() + row.key.len() + row.value.len();
-        self.batch.push(Change::PutRow(tenant, row));
-        if self.batch_bytes > PERSIST_ABOVE_BYTES {
-            let store = &self.generation.store;
-            store.stage(LogPosition::default(), std::mem::take(&mut self.batch));
-            store.persist()?;
-            self.batch_bytes = 0;
-        }
-        Ok(())
+    pub fn add(
+        &mut self,
+        rows: impl IntoIterator<Item = (TenantId, Row), IntoIter: Send>,
+    ) -> Result<(), InstallError> {
+        let rows = rows.into_iter().inspect(|_| self.rows += 1);
+        Ok(self.generation.write_rows(rows)?)
     }
 
     /// Syncs the rows, and makes them the store's contents.
@@ -163,9 +154,6 @@ impl StoreBuilder {
     /// # Errors
     /// [`InstallError`].
     pub fn finish(self) -> Result<(), InstallError> {
-        self.generation
-            .store
-            .stage(LogPosition::default(), self.batch);
         let info = SnapshotInfo {
             position: self.position,
             cluster_id: 0,

@@ -279,12 +279,28 @@ fn an_impossible_position_is_damage() {
 }
 
 #[test]
+fn a_store_is_filled_with_rows_in_any_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let position = LogPosition { index: 2, term: 1 };
+    let mut builder = StoreBuilder::begin(dir.path(), options(), position).unwrap();
+    // Each step back begins another table.
+    let revisions = (0..40).flat_map(|first| (2 + first..402).step_by(40));
+    let rows = revisions.map(|main| (TenantId(1), row(main, 3)));
+    builder.add(rows).unwrap();
+    builder.finish().unwrap();
+    let (store, _) = Store::open(dir.path(), options()).unwrap();
+    let found = store.scan(TenantId(1), Revision::first(0), i64::MAX);
+    let found: Vec<Row> = found.map(Result::unwrap).collect();
+    assert_eq!(found, Vec::from_iter((2..402).map(|main| row(main, 3))));
+}
+
+#[test]
 fn a_store_whose_filling_was_interrupted_does_not_look_new() {
     let dir = tempfile::tempdir().unwrap();
     let position = LogPosition { index: 2, term: 1 };
     for is_finished in [false, true] {
         let mut builder = StoreBuilder::begin(dir.path(), options(), position).unwrap();
-        builder.add(TenantId(1), row(2, 3)).unwrap();
+        builder.add([(TenantId(1), row(2, 3))]).unwrap();
         match is_finished {
             true => builder.finish().unwrap(),
             false => drop(builder),
