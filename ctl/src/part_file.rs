@@ -6,21 +6,51 @@ use std::{
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use rustix::fs::{Advice, fadvise};
 
 use crate::{Exit, Failure};
 
-const WRITE_BEHIND_BYTES: u64 = 1 << 20;
+/// The file is synced in steps. A member that uses the same disk waits for at most one of them.
+/// With asynchronous write-back, its syncs waited for tens of milliseconds.
+const STEP_BYTES: u64 = 1 << 20;
+/// The first steps are shorter, to learn how long a sync of few bytes takes.
+const FIRST_STEP_BYTES: u64 = 16 << 10;
+/// On slower disks, a step has this many bytes for each microsecond of such a sync, so that most of
+/// the time is still spent writing.
+const STEP_BYTES_PER_MICROSECOND: u64 = 1_000;
+
+/// When to sync next.
+struct Steps {
+    bytes: u64,
+    fastest_sync: Duration,
+}
+
+impl Steps {
+    fn new() -> Steps {
+        Steps {
+            bytes: FIRST_STEP_BYTES,
+            fastest_sync: Duration::MAX,
+        }
+    }
+
+    fn synced_in(&mut self, time: Duration) {
+        self.fastest_sync = self.fastest_sync.min(time);
+        let micros = u64::try_from(self.fastest_sync.as_micros()).unwrap_or(u64::MAX);
+        let most = micros.saturating_mul(STEP_BYTES_PER_MICROSECOND);
+        self.bytes = self.bytes.saturating_mul(2).min(most.max(STEP_BYTES));
+    }
+}
 
 /// A temporary file next to the target, deleted on drop. The target name never refers to an
 /// incomplete snapshot.
 pub(crate) struct PartFile {
     path: PathBuf,
     file: File,
-    length: u64,
-    written_back: u64,
+    unsynced_bytes: u64,
+    steps: Steps,
 }
 
 impl PartFile {
@@ -41,19 +71,22 @@ impl PartFile {
         Ok(PartFile {
             path,
             file,
-            length: 0,
-            written_back: 0,
+            unsynced_bytes: 0,
+            steps: Steps::new(),
         })
     }
 
-    /// Appends bytes. Their write-back starts early, so that the final sync is short.
+    /// Appends bytes, and syncs them if they complete a step.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
-        self.length += bytes.len() as u64;
-        if self.length - self.written_back >= WRITE_BEHIND_BYTES {
-            // On dirty pages, this advice starts the write-back. It is only an optimisation.
-            let _ = fadvise(&self.file, self.written_back, None, Advice::DontNeed);
-            self.written_back = self.length;
+        self.unsynced_bytes += bytes.len() as u64;
+        if self.unsynced_bytes >= self.steps.bytes {
+            let begun = Instant::now();
+            self.file.sync_data()?;
+            self.steps.synced_in(begun.elapsed());
+            self.unsynced_bytes = 0;
+            // In the page cache, the file would displace a member's data. This is only advice.
+            let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
         }
         Ok(())
     }
@@ -88,4 +121,27 @@ impl Drop for PartFile {
 
 fn interrupted(text: String) -> Failure {
     Failure::new(Exit::Interrupted, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The step after many syncs on a disk that needs `sync` and writes 200 MB a second.
+    fn last_step(sync: Duration, first_sync: Duration) -> u64 {
+        let mut steps = Steps::new();
+        steps.synced_in(first_sync);
+        for _ in 0..20 {
+            steps.synced_in(sync + Duration::from_nanos(5 * steps.bytes));
+        }
+        steps.bytes
+    }
+
+    #[test]
+    fn steps_are_short_unless_every_sync_is_slow() {
+        let (fast, slow) = (Duration::from_micros(200), Duration::from_millis(10));
+        assert_eq!(last_step(fast, fast), STEP_BYTES);
+        assert_eq!(last_step(fast, slow), STEP_BYTES);
+        assert_eq!(last_step(slow, slow), 10_000_000);
+    }
 }

@@ -5,6 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+mod backups;
 mod cluster;
 mod failed_sync;
 mod full_disk;
