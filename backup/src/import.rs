@@ -131,13 +131,14 @@ pub(crate) fn number(
     elements.get(key.as_bytes()).map(parse).transpose()
 }
 
-/// Decodes the key or the value of `element`.
+/// Decodes the key or the value of `element`. The fields are copies, so that they do not keep its
+/// page in memory, which can be far larger.
 pub(crate) fn decode<M: Message + Default>(
     bucket: &'static str,
     element: &Element,
     bytes: &Bytes,
 ) -> Result<M, BackupError> {
-    M::decode(bytes.clone()).map_err(|error| BackupError::record(bucket, element, error))
+    M::decode(&bytes[..]).map_err(|error| BackupError::record(bucket, element, error))
 }
 
 fn compaction(meta: &SmallBucket, key: &str) -> Result<Option<i64>, BackupError> {

@@ -225,3 +225,11 @@ fn a_log_that_is_ahead_or_damaged_is_found() {
         assert!(matches!(check(5, damaged), Err(WalError::Damaged { .. })));
     }
 }
+
+/// A hostile file can put each row in a page of many megabytes.
+#[test]
+fn rows_do_not_keep_their_pages_in_memory() {
+    let rows = rows(&open("etcd-3.4.23.snap"));
+    let mut fields = rows.iter().flat_map(|row| [&row.key, &row.value]);
+    assert!(fields.all(|field| field.is_empty() || field.is_unique()));
+}
