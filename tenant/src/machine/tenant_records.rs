@@ -6,7 +6,7 @@ use super::records::{
 };
 use super::restore::{RestoreError, damaged, with_prefix};
 use crate::answer::{Alarm, AlarmKind};
-use crate::registry::Registry;
+use crate::registry::{Registry, TENANT};
 use crate::state::alarm_bit;
 use bytes::Bytes;
 use holdfast_auth::AuthState;
@@ -123,7 +123,10 @@ impl Registry {
                 .restore(key, value)
                 .map_err(|error| damaged(key, error))?;
         }
-        Ok(registry)
+        match registry.contradiction() {
+            Some(reason) => Err(damaged(&Bytes::from_static(&[TENANT]), reason)),
+            None => Ok(registry),
+        }
     }
 }
 

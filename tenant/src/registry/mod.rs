@@ -179,6 +179,17 @@ impl Registry {
         Some(self.recent.iter().skip(known).copied().collect())
     }
 
+    /// Why records from a foreign source do not fit together, if they do not.
+    pub(crate) fn contradiction(&self) -> Option<&'static str> {
+        let numbers = TenantId::DEFAULT..=self.last;
+        if !self.records.keys().all(|id| numbers.contains(id)) {
+            return Some("a tenant has a number that was never assigned");
+        }
+        let has_default = self.by_name.get(DEFAULT_TENANT) == Some(&TenantId::DEFAULT);
+        (!has_default || self.by_name.len() != self.records.len())
+            .then_some("two tenants have the same name, or `default` has another")
+    }
+
     fn count_change(&mut self, id: TenantId) {
         self.changes += 1;
         if self.recent.len() == RECENT_CHANGES {

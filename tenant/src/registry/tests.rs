@@ -247,3 +247,33 @@ fn damaged_records_are_refused() {
         assert!(Registry::default().restore(key, &longer).is_err());
     }
 }
+
+#[test]
+fn records_of_a_backup_that_contradict_each_other_are_refused() {
+    let mut stored = Stored::default();
+    let (a, b) = (create("a"), create("b"));
+    let (a, b) = (stored.apply(&a).unwrap(), stored.apply(&b).unwrap());
+    let records = stored.registry.to_records();
+    assert!(Registry::from_records(&records).is_ok());
+    let named = |id, name: &str| {
+        let name = name.to_owned();
+        let record = TenantRecord {
+            name,
+            ..TenantRecord::default()
+        };
+        record::put_tenant(id, &record)
+    };
+    for change in [
+        record::put_last(a),
+        named(TenantId(0), "zero"),
+        named(b, "a"),
+        named(b, "default"),
+        named(TenantId::DEFAULT, "other"),
+    ] {
+        let Change::PutMeta(key, value) = &change else {
+            unreachable!()
+        };
+        let records = [&records[..], &[(key.clone(), value.clone())]].concat();
+        assert!(Registry::from_records(&records).is_err(), "{change:?}");
+    }
+}
