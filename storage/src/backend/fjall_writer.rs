@@ -120,14 +120,17 @@ impl FjallWriter {
         let journals = match self.journals.sync() {
             Ok(journals) => journals,
             Err(SyncFault::Sync(source)) => return Err(self.stop(&fjall::Error::Io(source))),
-            Err(SyncFault::Read(path, source)) => return Err(PersistError::Mark { path, source }),
+            Err(SyncFault::Read(path, source)) => {
+                let path = shown(&path);
+                return Err(PersistError::Mark { path, source });
+            }
             Err(SyncFault::Broken {
                 path,
                 offset,
                 reason,
             }) => {
                 return Err(PersistError::Journal {
-                    path,
+                    path: shown(&path),
                     offset,
                     reason,
                 });
@@ -141,7 +144,7 @@ impl FjallWriter {
             journals,
         };
         mark.write(&self.mark_path).map_err(|source| {
-            let path = self.mark_path.clone();
+            let path = shown(&self.mark_path);
             if is_disk_full(&source) {
                 PersistError::NoSpace { path }
             } else {
@@ -208,7 +211,7 @@ impl FjallWriter {
         if space.free < needed {
             self.had_no_room = true;
             return Err(PersistError::NoSpace {
-                path: self.engine.dir().to_owned(),
+                path: shown(self.engine.dir()),
             });
         }
         Ok(())
@@ -245,6 +248,7 @@ impl FjallWriter {
         };
         let reason = match error {
             fjall::Error::Poisoned => "a write failed before".to_owned(),
+            fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => e.to_string(),
             error => error.to_string(),
         };
         self.stop_because(no_space, reason)
@@ -263,7 +267,7 @@ impl FjallWriter {
 impl Stopped {
     fn error(&self, engine: &FjallEngine) -> PersistError {
         PersistError::Stopped {
-            path: engine.dir().to_owned(),
+            path: shown(engine.dir()),
             no_space: self.no_space,
             reason: self.reason.clone(),
         }

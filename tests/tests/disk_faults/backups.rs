@@ -75,6 +75,7 @@ async fn a_restore_of_several_tables_is_durable_or_leaves_nothing() {
         disk.inject(&fault.clone().times(1));
         let error = restore().unwrap_err();
         assert!(error.contains(reason), "{fault:?}: {error}");
+        assert!(error.contains(disk.data().to_str().unwrap()), "{error}");
         assert!(!disk.data().exists(), "{fault:?}");
         disk.heal();
     }
