@@ -108,7 +108,12 @@ impl PartFile {
         };
         File::open(directory)
             .and_then(|directory| directory.sync_all())
-            .map_err(|error| failed("fsync the directory", error))
+            .map_err(|error| {
+                let target = target.display();
+                interrupted(format!(
+                    "could not fsync the directory ({error}): {target} is complete, but a power failure may undo it"
+                ))
+            })
     }
 }
 

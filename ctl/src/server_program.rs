@@ -11,7 +11,7 @@ use std::{
 
 use tokio::process::Command;
 
-use crate::{Exit, Failure};
+use crate::{Exit, Failure, signals::until_interrupted};
 
 /// The path of the server binary: `named`, or `holdfast` in the directory of this program.
 pub(crate) fn find(named: &str) -> Result<PathBuf, Failure> {
@@ -47,12 +47,14 @@ pub(crate) async fn run(
     if !is_terminal {
         command.stderr(Stdio::piped());
     }
-    let ended = async { command.spawn()?.wait_with_output().await }
-        .await
-        .map_err(|error| {
+    let ended = until_interrupted(async {
+        let ended = async { command.spawn()?.wait_with_output().await };
+        ended.await.map_err(|error| {
             let program = program.display();
             Failure::new(Exit::Error, format!("cannot start {program}: {error}"))
-        })?;
+        })
+    })
+    .await?;
     if is_terminal && ended.status.code() == Some(1) {
         return Err(Failure::reported(Exit::Error));
     }

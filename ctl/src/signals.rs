@@ -10,11 +10,6 @@ pub(crate) struct Signals([unix::Signal; 3]);
 
 impl Signals {
     pub(crate) fn new() -> Result<Signals, Failure> {
-        let listen = |kind| {
-            unix::signal(kind).map_err(|error| {
-                Failure::new(Exit::Error, format!("cannot listen for signals: {error}"))
-            })
-        };
         Ok(Signals([
             listen(SignalKind::interrupt())?,
             listen(SignalKind::terminate())?,
@@ -32,4 +27,24 @@ impl Signals {
             _ = hangup.recv() => Signal::HUP,
         }
     }
+}
+
+/// Runs `work`, and drops it at SIGINT or SIGTERM, so that it can clean up. SIGHUP keeps its effect,
+/// which under `nohup` is none.
+pub(crate) async fn until_interrupted<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    tokio::select! {
+        result = work => return result,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    Err(Failure::new(Exit::Interrupted, "interrupted by a signal"))
+}
+
+fn listen(kind: SignalKind) -> Result<unix::Signal, Failure> {
+    unix::signal(kind)
+        .map_err(|error| Failure::new(Exit::Error, format!("cannot listen for signals: {error}")))
 }

@@ -12,9 +12,14 @@ use crate::{
     failure::{DEADLINE, status_text},
     output,
     part_file::PartFile,
+    signals::until_interrupted,
 };
 
 pub(super) async fn save(context: &Context<'_>) -> Result<(), Failure> {
+    until_interrupted(save_file(context)).await
+}
+
+async fn save_file(context: &Context<'_>) -> Result<(), Failure> {
     let [path] = context.line.positional() else {
         return bad_arguments("snapshot save expects one argument <filename>");
     };
