@@ -2,6 +2,7 @@
 //! it. `holdfastctl snapshot` starts this program for the same commands.
 
 mod continuous;
+mod directory;
 mod recover;
 mod restore;
 
@@ -117,7 +118,7 @@ fn member_config(program: &Path, flags: Vec<String>) -> Result<Box<Config>, Comm
     let Outcome::Serve(config) = holdfast_config::load(program, flags, [], read)? else {
         return Err(CommandError::Usage);
     };
-    restore::check_target(&config)?;
+    directory::check_target(&config)?;
     Ok(config)
 }
 
@@ -151,8 +152,10 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
                     registry: Vec::new(),
                 })
             };
-            let restored = with_progress("restoring", |progress| {
-                restore::restore(&config, |rows| read(progress, rows))
+            let restored = directory::in_new_directory(&config, |data_dir| {
+                with_progress("restoring", |progress| {
+                    restore::restore(&config, data_dir, |rows| read(progress, rows))
+                })
             });
             Ok(restored? + &said)
         }

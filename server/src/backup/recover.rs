@@ -1,11 +1,14 @@
 //! `holdfast backup list|verify|restore`: reads what the continuous backup has uploaded.
 //! `holdfastctl backup` starts this program for the same commands.
 
+use super::directory::in_new_directory;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
 use holdfast_archive::{Archive, Chain, Recovered, Recovery, Target};
 use holdfast_backup::{Progress, with_progress};
+use holdfast_config::Config;
 use holdfast_storage::TenantId;
+use holdfast_storage::datadir::DataDir;
 use holdfast_tenant::{Registry, registry_record_tenant};
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -129,7 +132,11 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
         )),
         ("restore", Some(output)) => runtime.block_on(write_snapshot(&selection, output)),
         ("restore", None) => {
-            runtime.block_on(restore_member(program, &selection, Flags::parse(&flags)?))
+            let flags = Flags::parse(&flags)?;
+            let config = member_config(program, flags.server.clone())?;
+            in_new_directory(&config, |data_dir| {
+                runtime.block_on(restore_member(&config, data_dir, &selection, &flags))
+            })
         }
         _ => Err(CommandError::ArchiveUsage),
     }
@@ -317,12 +324,12 @@ async fn write_snapshot(selection: &Selection, output: &Path) -> Result<String, 
 }
 
 async fn restore_member(
-    program: &Path,
+    config: &Config,
+    data_dir: &DataDir,
     selection: &Selection,
-    flags: Flags,
+    flags: &Flags,
 ) -> Result<String, CommandError> {
-    let config = member_config(program, flags.server)?;
-    let recovery = selection.open(directory_for(&config.data_dir)).await?;
+    let recovery = selection.open(&data_dir.snap_dir()).await?;
     let ((registry, mut records), mut said) =
         (recovery.registry(selection.target).await?, String::new());
     let (mut tenants, mut paths) = (Vec::new(), Vec::new());
@@ -338,7 +345,6 @@ async fn restore_member(
         paths.push(one.path);
     };
     recover_each(selection, (&recovery, &registry), &mut said, keep).await?;
-    restore::share_with_owner(&config.data_dir, &paths)?;
     for (_, backup) in &mut tenants {
         backup
             .contents
@@ -361,7 +367,7 @@ async fn restore_member(
         Ok(restored)
     };
     let restored = with_progress("restoring", |progress| {
-        restore::restore(&config, |rows| read(progress, rows))
+        restore::restore(config, data_dir, |rows| read(progress, rows))
     });
     Ok(said + &restored?)
 }

@@ -1,5 +1,6 @@
-//! Creates the data directory of a new member from backups.
+//! Fills the data directory of a new member from backups.
 
+use super::directory::as_owner;
 use super::{CommandError, failed_at};
 use crate::boot::FOUNDING_INDEX;
 use bytes::Bytes;
@@ -7,18 +8,11 @@ use holdfast_backup::{BackupError, Contents};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
-use holdfast_storage::datadir::{DataDir, DataDirError};
-use holdfast_storage::disk::RealDisk;
-use holdfast_storage::log::{LogOptions, RaftLog};
+use holdfast_storage::datadir::DataDir;
 use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
-use rustix::process::{Gid, Uid};
-use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-use std::collections::HashSet;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
 
 /// The new cluster's log begins behind it, so that members who join later get a snapshot. A store
@@ -49,17 +43,6 @@ impl Restored {
     }
 }
 
-/// Checks what does not depend on the backup, whose verification takes long.
-pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
-    if DataDir::is_founded(&config.data_dir) {
-        return Err(CommandError::Founded {
-            path: config.data_dir.clone(),
-        });
-    }
-    config.check_founding_member()?;
-    Ok(())
-}
-
 /// Takes the rows of the new cluster, in the order of tenants and revisions.
 pub(super) struct Rows {
     batches: SyncSender<Vec<(TenantId, Row)>>,
@@ -82,60 +65,38 @@ impl Rows {
 }
 
 /// Writes the rows while `read` runs on another thread; they become the store's contents only if it
-/// succeeds. Returns the text for the operator. After an error, nothing new is left.
+/// succeeds. Returns the text for the operator.
 pub(super) fn restore(
     config: &Config,
+    data_dir: &DataDir,
     read: impl FnOnce(&mut Rows) -> Result<Restored, CommandError> + Send,
 ) -> Result<String, CommandError> {
     let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
+    let read = move || {
+        let mut rows = Rows {
+            batches,
+            batch: Vec::new(),
+            bytes: 0,
+        };
+        let restored = read(&mut rows)?;
+        // If the receiver has failed, nobody reads this result.
+        let _ = rows.batches.send(rows.batch);
+        Ok::<_, CommandError>(restored)
+    };
     std::thread::scope(|scope| {
-        // Started before `become_owner`, because the backup may be readable only by root.
-        let reading = scope.spawn(move || {
-            let mut rows = Rows {
-                batches,
-                batch: Vec::new(),
-                bytes: 0,
-            };
-            let restored = read(&mut rows)?;
-            // If the receiver has failed, nobody reads this result.
-            let _ = rows.batches.send(rows.batch);
-            Ok(restored)
-        });
-        let read = || reading.join().unwrap_or_else(|panic| resume_unwind(panic));
-        let mut batches = received.into_iter().peekable();
-        if batches.peek().is_none() {
-            // Only an error ends the thread without a batch.
-            return read().map(|_| String::new());
-        }
-        in_new_directory(config, |data_dir| {
-            check_log(data_dir.log_dir())?;
+        let reading = std::thread::Builder::new().spawn_scoped(scope, read);
+        let reading = reading.map_err(|error| failed_at(data_dir.root(), error))?;
+        as_owner(data_dir.root(), move || {
             let mut builder =
                 StoreBuilder::begin(&data_dir.store_dir(), StoreOptions::default(), POSITION)?;
-            builder.add(batches.flatten())?;
-            let restored = read()?;
+            builder.add(received.into_iter().flatten())?;
+            let restored = reading
+                .join()
+                .unwrap_or_else(|panic| resume_unwind(panic))?;
             builder.finish()?;
             found(config, data_dir, &restored)
         })
     })
-}
-
-/// Opens the data directory for `fill`, and removes what was added to it if that fails.
-fn in_new_directory(
-    config: &Config,
-    fill: impl FnOnce(&DataDir) -> Result<String, CommandError>,
-) -> Result<String, CommandError> {
-    // A member or another restore may have filled the directory since the first check.
-    check_target(config)?;
-    become_owner(&config.data_dir)?;
-    let directories = [config.wal_dir.as_ref(), Some(&config.data_dir)].into_iter();
-    let before: Vec<_> = directories.flatten().map(|d| Before::of(d)).collect();
-    let opened = DataDir::open(&config.data_dir, config.wal_dir.as_deref());
-    let is_in_use = matches!(opened, Err(DataDirError::InUse { .. }));
-    let filled = (opened.map_err(CommandError::from)).and_then(|data_dir| fill(&data_dir));
-    if filled.is_err() && !is_in_use {
-        before.into_iter().for_each(Before::remove_additions);
-    }
-    filled
 }
 
 /// Adds everything but the rows.
@@ -188,92 +149,4 @@ fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<Str
 fn checksum(restored: &Restored) -> u32 {
     let all = restored.records();
     all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, &key), &value))
-}
-
-/// A directory before the restore.
-struct Before<'a> {
-    directory: &'a Path,
-    /// The directory and its parents, as far as they did not exist.
-    missing: Vec<&'a Path>,
-    /// `None` if they are unknown.
-    entries: Option<HashSet<PathBuf>>,
-}
-
-impl<'a> Before<'a> {
-    fn of(directory: &'a Path) -> Before<'a> {
-        let is_missing = |path: &&Path| path.try_exists().is_ok_and(|exists| !exists);
-        Before {
-            directory,
-            missing: directory.ancestors().take_while(is_missing).collect(),
-            entries: entries(directory),
-        }
-    }
-
-    /// The error of the restore matters more than those that occur here.
-    fn remove_additions(self) {
-        if let (Some(before), Some(now)) = (self.entries, entries(self.directory)) {
-            for path in now.difference(&before) {
-                let _ = std::fs::remove_dir_all(path).or_else(|_| std::fs::remove_file(path));
-            }
-        }
-        for directory in self.missing {
-            let _ = std::fs::remove_dir(directory);
-        }
-    }
-}
-
-/// `None` if the directory exists, but cannot be read.
-fn entries(directory: &Path) -> Option<HashSet<PathBuf>> {
-    match directory.read_dir() {
-        Ok(all) => all.map(|entry| Some(entry.ok()?.path())).collect(),
-        Err(error) => (error.kind() == ErrorKind::NotFound).then(HashSet::new),
-    }
-}
-
-/// When root restores, the files must belong to the owner of the data directory, so that the
-/// server's user can write to them.
-fn become_owner(folder: &Path) -> Result<(), CommandError> {
-    let (Ok(found), true) = (folder.metadata(), rustix::process::geteuid().is_root()) else {
-        return Ok(());
-    };
-    if found.uid() == 0 {
-        return Ok(());
-    }
-    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
-    // This changes the current thread; threads that it starts inherit the IDs.
-    set_thread_groups(&[])
-        .and_then(|()| set_thread_gid(group))
-        .and_then(|()| set_thread_uid(user))
-        .map_err(|error| failed_at(folder, std::io::Error::from(error)))
-}
-
-/// Lets the owner of the data directory read temporary files, since root becomes that user.
-pub(super) fn share_with_owner(
-    folder: &Path,
-    files: &[impl AsRef<Path>],
-) -> Result<(), CommandError> {
-    let (Ok(found), true) = (folder.metadata(), rustix::process::geteuid().is_root()) else {
-        return Ok(());
-    };
-    let share = |file| std::os::unix::fs::lchown(file, Some(found.uid()), None);
-    files
-        .iter()
-        .try_for_each(share)
-        .map_err(|error| failed_at(folder, error))
-}
-
-/// Rejects a folder that contains an old raft log: its entries belong to another cluster and would
-/// be applied to the restored store. An empty log of a failed start is allowed.
-fn check_log(folder: &Path) -> Result<(), CommandError> {
-    if entries(folder).is_some_and(|entries| entries.is_empty()) {
-        return Ok(());
-    }
-    let disk = RealDisk::open(folder).map_err(|error| failed_at(folder, error))?;
-    let (log, _) = RaftLog::open(disk, LogOptions::default())?;
-    if log.last_index() > 0 || log.hard_state().term > 0 {
-        return Err(CommandError::OldLog {
-            path: folder.to_owned(),
-        });
-    }
-    Ok(())
 }

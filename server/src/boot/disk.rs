@@ -41,6 +41,11 @@ pub(super) fn open_directory(config: &Config) -> Result<Directory, BootError> {
     }
     undo_group_access(&config.data_dir);
     let known = data_dir.identity()?;
+    if known.is_none() && data_dir.is_restoring() {
+        return Err(BootError::Restoring {
+            path: config.data_dir.clone(),
+        });
+    }
     let profile = known
         .as_ref()
         .map_or(config.profile, |known| match known.profile {

@@ -32,6 +32,11 @@ pub(crate) enum BootError {
     )]
     NoIdentity { path: PathBuf },
     #[error(
+        "the restore of a backup into {} was interrupted. Repeat it, or delete the directory to start without data",
+        path.display()
+    )]
+    Restoring { path: PathBuf },
+    #[error(
         "{} is empty, but the raft log has entries of this member: the store was lost or moved. Put it back. If that is impossible, remove the \
          member from the cluster, delete its data directory, and add it again as a new one. If it is the only member, restore a backup",
         path.display()

@@ -45,6 +45,8 @@ const LOG_DIR_FILE: &str = "log-dir";
 const IDENTITY_FILE: &str = "identity";
 /// Exists from a start with `--force-new-cluster` until the next start without it.
 const FORCED_FILE: &str = "forced";
+/// Exists while a backup is restored.
+const RESTORING_FILE: &str = "restoring";
 
 /// An open data directory. Dropping it releases its locks.
 #[derive(Debug)]
@@ -63,6 +65,11 @@ impl DataDir {
     /// directory.
     pub fn is_founded(path: &Path) -> bool {
         path.join(IDENTITY_FILE).exists()
+    }
+
+    /// The folders that [`DataDir::open`] may create in `path`.
+    pub fn folders(path: &Path) -> [PathBuf; 3] {
+        ["log", "store", "snap"].map(|name| path.join(name))
     }
 
     /// Whether another process uses the directory. Changes nothing.
@@ -215,10 +222,39 @@ impl DataDir {
     /// # Errors
     /// The file cannot be written or removed.
     pub fn note_forced(&self, was_forced: bool) -> Result<(), DataDirError> {
-        if was_forced {
-            return write_atomic(&self.root, FORCED_FILE, b"");
+        self.set_mark(FORCED_FILE, was_forced)
+    }
+
+    /// Whether the restore of a backup has begun here. Unless there is an identity, it has not ended.
+    pub fn is_restoring(&self) -> bool {
+        self.root.join(RESTORING_FILE).exists()
+    }
+
+    /// Records the beginning of a restore, or removes that record.
+    ///
+    /// # Errors
+    /// The file cannot be written or removed.
+    pub fn note_restoring(&self, is_restoring: bool) -> Result<(), DataDirError> {
+        self.set_mark(RESTORING_FILE, is_restoring)
+    }
+
+    /// Removes the identity, if there is one, after a restore has failed.
+    ///
+    /// # Errors
+    /// The file cannot be removed.
+    pub fn remove_identity(&self) -> Result<(), DataDirError> {
+        self.remove_file(IDENTITY_FILE)
+    }
+
+    fn set_mark(&self, name: &str, is_set: bool) -> Result<(), DataDirError> {
+        match is_set {
+            true => write_atomic(&self.root, name, b""),
+            false => self.remove_file(name),
         }
-        let path = self.root.join(FORCED_FILE);
+    }
+
+    fn remove_file(&self, name: &str) -> Result<(), DataDirError> {
+        let path = self.root.join(name);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(io_error(&path)(error))

@@ -239,6 +239,12 @@ async fn nothing_stays_of_a_large_backup_with_a_damaged_end() {
         let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["lost+found"]);
     }
+    // A volume of its own for the store.
+    fs::create_dir(at("volume/store")).unwrap();
+    let to = format!("--data-dir={}", at("volume"));
+    let said = holdfastctl(&["snapshot", "restore", &at("backup"), &to]).await;
+    assert!(said.unwrap_err().contains("does not match"));
+    assert_eq!(fs::read_dir(at("volume/store")).unwrap().count(), 0);
 }
 
 /// Like an administrator who restores data as `root` for the service's user.

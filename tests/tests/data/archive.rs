@@ -12,6 +12,7 @@ use holdfast_tests::{
 use serde_json::Value;
 use std::{
     fs,
+    os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -327,4 +328,30 @@ fn the_restore_drill_passes() {
         .env("HOLDFASTCTL", holdfastctl());
     let said = outcome(drill.args(["--seconds", "3", "--ports", &ports.join(",")])).unwrap();
     assert!(said.contains("The drill has passed"), "{said}");
+}
+
+/// As under systemd: root restores for the service's user, who may not write to the parent.
+#[tokio::test]
+async fn root_leaves_no_download_after_a_restore_for_another_user() {
+    holdfast_only!();
+    default_tenant_only!();
+    const SOMEBODY: u32 = 65_534;
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    let data = folder.join("lib/holdfast");
+    fs::create_dir_all(&data).unwrap();
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+    if chown(&data, Some(SOMEBODY), Some(SOMEBODY)).is_err() {
+        eprintln!("skipped: only root can give a directory away");
+        return;
+    }
+    let _server = Server::start_with(options);
+    wait_for_revision(list(folder, &url), 1).await;
+    let mut restore = ctl(folder, &format!("backup restore {url} --data-dir"));
+    outcome(restore.arg(&data)).unwrap();
+    let count = |path: PathBuf| path.read_dir().unwrap().count();
+    assert_eq!(
+        (count(folder.join("lib")), count(data.join("snap"))),
+        (1, 0)
+    );
 }

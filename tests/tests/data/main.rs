@@ -8,6 +8,7 @@
 mod archive;
 mod history;
 mod import;
+mod interruptions;
 mod migrate;
 mod old_snapshots;
 mod point_in_time;

@@ -1,0 +1,194 @@
+//! The data directory of a restore: it is locked and marked first, and cleaned up after a failure.
+
+use super::{CommandError, failed_at};
+use holdfast_config::Config;
+use holdfast_storage::datadir::DataDir;
+use holdfast_storage::disk::RealDisk;
+use holdfast_storage::log::{LogOptions, RaftLog};
+use rustix::process::{Gid, Uid};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+use std::collections::HashSet;
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+
+/// Checks what does not depend on the backup, whose verification takes long.
+pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
+    if DataDir::is_founded(&config.data_dir) {
+        return Err(CommandError::Founded {
+            path: config.data_dir.clone(),
+        });
+    }
+    config.check_founding_member()?;
+    Ok(())
+}
+
+/// Opens the data directory for `fill`, which must write the identity last. If that fails, what was
+/// added is removed. If the process is killed, no member starts in the directory.
+pub(super) fn in_new_directory(
+    config: &Config,
+    fill: impl FnOnce(&DataDir) -> Result<String, CommandError>,
+) -> Result<String, CommandError> {
+    let before = Before::of(config);
+    let filled = as_owner(&config.data_dir, || open(config)).and_then(|data_dir| {
+        let filled = fill(&data_dir);
+        // Neither result matters. With an identity the mark has no effect, and a directory keeps
+        // its identity only if it is complete.
+        let _ = match filled {
+            Ok(_) => data_dir.note_restoring(false),
+            Err(_) => data_dir.remove_identity(),
+        };
+        filled
+    });
+    if filled.is_err() {
+        // The error of the restore matters more than those that occur here.
+        let _ = as_owner(&config.data_dir, || {
+            before.remove_additions();
+            Ok(())
+        });
+    }
+    filled
+}
+
+fn open(config: &Config) -> Result<DataDir, CommandError> {
+    let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
+    // A member or another restore may have filled the directory before it was locked.
+    check_target(config)?;
+    check_log(data_dir.log_dir())?;
+    data_dir.note_restoring(true)?;
+    // The temporary files of a restore that was killed.
+    entries(&data_dir.snap_dir())
+        .iter()
+        .flatten()
+        .for_each(remove);
+    Ok(data_dir)
+}
+
+/// Runs `work` on another thread. When root restores, that thread and those that it starts have the
+/// IDs of the folder's owner, so that the server's user can write to the files. The calling thread
+/// can still read backups and keys.
+pub(super) fn as_owner<T: Send>(
+    folder: &Path,
+    work: impl FnOnce() -> Result<T, CommandError> + Send,
+) -> Result<T, CommandError> {
+    std::thread::scope(|scope| {
+        let run = || become_owner(folder).and_then(|()| work());
+        let thread = std::thread::Builder::new().spawn_scoped(scope, run);
+        let thread = thread.map_err(|error| failed_at(folder, error))?;
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
+}
+
+fn become_owner(folder: &Path) -> Result<(), CommandError> {
+    let (Ok(found), true) = (folder.metadata(), rustix::process::geteuid().is_root()) else {
+        return Ok(());
+    };
+    if found.uid() == 0 {
+        return Ok(());
+    }
+    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
+    set_thread_groups(&[])
+        .and_then(|()| set_thread_gid(group))
+        .and_then(|()| set_thread_uid(user))
+        .map_err(|error| failed_at(folder, std::io::Error::from(error)))
+}
+
+/// Rejects a folder that contains an old raft log: its entries belong to another cluster and would
+/// be applied to the restored store. An empty log of a failed start is allowed.
+fn check_log(folder: &Path) -> Result<(), CommandError> {
+    if entries(folder).is_some_and(|entries| entries.is_empty()) {
+        return Ok(());
+    }
+    let disk = RealDisk::open(folder).map_err(|error| failed_at(folder, error))?;
+    let (log, _) = RaftLog::open(disk, LogOptions::default())?;
+    if log.last_index() > 0 || log.hard_state().term > 0 {
+        return Err(CommandError::OldLog {
+            path: folder.to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// The folders that a restore writes to, as they were before it.
+struct Before {
+    root: Listing,
+    /// The folders of log and store.
+    contents: Vec<Listing>,
+}
+
+impl Before {
+    fn of(config: &Config) -> Before {
+        let inner = DataDir::folders(&config.data_dir);
+        let contents = inner.iter().chain(&config.wal_dir);
+        Before {
+            root: Listing::of(&config.data_dir),
+            contents: contents.map(|folder| Listing::of(folder)).collect(),
+        }
+    }
+
+    /// Leaves alone what another process uses or has completed meanwhile. The files that describe
+    /// the contents go last, so that a restore can be repeated if this is interrupted.
+    fn remove_additions(self) {
+        self.root.if_free(|| {
+            if DataDir::is_founded(&self.root.folder) {
+                return;
+            }
+            for listing in &self.contents {
+                listing.if_free(|| listing.remove_additions());
+            }
+            self.root.remove_additions();
+        });
+    }
+}
+
+struct Listing {
+    folder: PathBuf,
+    /// The folder and its parents, as far as they did not exist.
+    missing: Vec<PathBuf>,
+    /// `None` if they are unknown.
+    entries: Option<HashSet<PathBuf>>,
+}
+
+impl Listing {
+    fn of(folder: &Path) -> Listing {
+        let is_missing = |path: &&Path| path.try_exists().is_ok_and(|exists| !exists);
+        let missing = folder.ancestors().take_while(is_missing);
+        Listing {
+            folder: folder.to_owned(),
+            missing: missing.map(Path::to_owned).collect(),
+            entries: entries(folder),
+        }
+    }
+
+    /// Runs `work` with the lock that members take, unless another process has it.
+    fn if_free(&self, work: impl FnOnce()) {
+        let folder = File::open(&self.folder);
+        let locked = folder.as_ref().map(File::try_lock);
+        if !matches!(locked, Ok(Err(TryLockError::WouldBlock))) {
+            work();
+        }
+    }
+
+    fn remove_additions(&self) {
+        if let (Some(before), Some(now)) = (&self.entries, entries(&self.folder)) {
+            now.difference(before).for_each(remove);
+        }
+        for folder in &self.missing {
+            let _ = fs::remove_dir(folder);
+        }
+    }
+}
+
+fn remove(path: impl AsRef<Path>) {
+    let _ = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
+}
+
+/// `None` if the folder exists, but cannot be read.
+fn entries(folder: &Path) -> Option<HashSet<PathBuf>> {
+    match folder.read_dir() {
+        Ok(all) => all.map(|entry| Some(entry.ok()?.path())).collect(),
+        Err(error) => (error.kind() == ErrorKind::NotFound).then(HashSet::new),
+    }
+}

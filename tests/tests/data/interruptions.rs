@@ -1,0 +1,66 @@
+//! What a save or a restore leaves if it gets a signal.
+
+use super::ctl;
+use holdfast_tests::{
+    PATIENCE, Running, Server, ServerOptions, default_tenant_only, eventually, free_port,
+    holdfast_only, outcome, server_binary,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{fs, net::TcpListener, process::Command};
+
+async fn terminate(running: &mut Running) {
+    kill_process(Pid::from_child(&running.process), Signal::TERM).unwrap();
+    let has_ended = || std::future::ready(running.process.try_wait().unwrap());
+    let status = eventually(PATIENCE, "the command ends", has_ended).await;
+    assert!(!status.success());
+}
+
+#[tokio::test]
+async fn an_interrupted_save_leaves_no_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    let arguments = format!("--endpoints={address} --dial-timeout=1h snapshot save backup.db");
+    let mut save = Running::start(&mut ctl(folder.path(), &arguments));
+    let files = || fs::read_dir(folder.path()).unwrap().count();
+    let has_begun = async || (files() == 1).then_some(());
+    eventually(PATIENCE, "the save begins", has_begun).await;
+    terminate(&mut save).await;
+    assert_eq!(files(), 0);
+}
+
+#[tokio::test]
+async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
+    holdfast_only!();
+    default_tenant_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, data) = (folder.path(), folder.path().join("data"));
+    // Nothing is ever written to it.
+    outcome(Command::new("mkfifo").arg(folder.join("pipe"))).unwrap();
+    let mut restore = Running::start(&mut ctl(folder, "snapshot restore pipe --data-dir=data"));
+    let has_begun = async || data.join("restoring").exists().then_some(());
+    eventually(PATIENCE, "the restore begins", has_begun).await;
+    terminate(&mut restore).await;
+    let is_free = async || fs::File::open(&data).unwrap().try_lock().ok();
+    eventually(PATIENCE, "the restoring process ends, too", is_free).await;
+
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let member = Running::start(Command::new(server_binary()).current_dir(folder).args([
+        "--profile=etcd",
+        "--data-dir=data",
+        "--listen-peer-urls=",
+        &format!("--listen-client-urls={url}"),
+        &format!("--advertise-client-urls={url}"),
+    ]));
+    let refusal = member.errors.wait_after(0, "was interrupted", PATIENCE);
+    assert!(refusal.is_some(), "{}", member.errors.tail(5));
+    drop(member);
+
+    let source = Server::start();
+    let save = format!("--endpoints={} snapshot save backup.db", source.endpoint());
+    outcome(&mut ctl(folder, &save)).unwrap();
+    let repeat = "snapshot restore backup.db --profile=etcd --data-dir=data";
+    outcome(&mut ctl(folder, repeat)).unwrap();
+    assert!(!data.join("restoring").exists());
+    Server::start_with(ServerOptions::new().data(data));
+}
