@@ -14,6 +14,9 @@ use std::os::unix::fs::MetadataExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
+/// How the crate `tempfile` names its files.
+const TEMPORARY_PREFIX: &[u8] = b".tmp";
+
 /// Checks what does not depend on the backup, whose verification takes long.
 pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
     if DataDir::is_founded(&config.data_dir) {
@@ -58,11 +61,13 @@ fn open(config: &Config) -> Result<DataDir, CommandError> {
     check_target(config)?;
     check_log(data_dir.log_dir())?;
     data_dir.note_restoring(true)?;
-    // The temporary files of a restore that was killed.
-    entries(&data_dir.snap_dir())
-        .iter()
-        .flatten()
-        .for_each(remove);
+    // The downloads of a restore that was killed. Other files there may be the operator's backups.
+    for path in entries(&data_dir.snap_dir()).iter().flatten() {
+        let name = path.file_name().unwrap_or_default();
+        if name.as_encoded_bytes().starts_with(TEMPORARY_PREFIX) {
+            remove(path);
+        }
+    }
     Ok(data_dir)
 }
 

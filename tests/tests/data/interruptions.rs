@@ -31,13 +31,20 @@ async fn an_interrupted_save_leaves_no_file() {
 
 #[tokio::test]
 async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
+    const FILE: &str = "data/snap/backup.db";
     holdfast_only!();
     default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
-    // Nothing is ever written to it.
-    outcome(Command::new("mkfifo").arg(folder.join("pipe"))).unwrap();
-    let mut restore = Running::start(&mut ctl(folder, "snapshot restore pipe --data-dir=data"));
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = format!("http://{}", silent.local_addr().unwrap());
+    let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");
+    let mut restore = Running::start(restore.envs([
+        ("AWS_ENDPOINT", store.as_str()),
+        ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ]));
     let has_begun = async || data.join("restoring").exists().then_some(());
     eventually(PATIENCE, "the restore begins", has_begun).await;
     terminate(&mut restore).await;
@@ -56,11 +63,13 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     assert!(refusal.is_some(), "{}", member.errors.tail(5));
     drop(member);
 
+    let download = tempfile::NamedTempFile::new_in(data.join("snap")).unwrap();
     let source = Server::start();
-    let save = format!("--endpoints={} snapshot save backup.db", source.endpoint());
+    let save = format!("--endpoints={} snapshot save {FILE}", source.endpoint());
     outcome(&mut ctl(folder, &save)).unwrap();
-    let repeat = "snapshot restore backup.db --profile=etcd --data-dir=data";
-    outcome(&mut ctl(folder, repeat)).unwrap();
-    assert!(!data.join("restoring").exists());
+    let repeat = format!("snapshot restore {FILE} --profile=etcd --data-dir=data");
+    outcome(&mut ctl(folder, &repeat)).unwrap();
+    assert!(!data.join("restoring").exists() && !download.path().exists());
+    assert!(folder.join(FILE).exists());
     Server::start_with(ServerOptions::new().data(data));
 }
