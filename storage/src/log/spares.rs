@@ -23,6 +23,11 @@ pub struct SparePool<D: Disk> {
 
 /// The number of spare segments that are kept when the disk is nearly full.
 const RESERVED: usize = 1;
+/// More segments are recycled than are made. A checkpoint retires several at once, and if these were
+/// removed, new ones would have to be filled with zeros before the next checkpoint.
+const RECYCLED_PER_WANTED: usize = 2;
+/// How often the free space is checked while there are more spare segments than wanted.
+const SURPLUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of a segment that is made slowly: about 8 MB/s.
 const ZERO_STEP_PAUSE: Duration = Duration::from_millis(15);
 
@@ -56,10 +61,15 @@ impl<D: Disk> SparePool<D> {
         files.ready.len() < self.wanted || !files.retired.is_empty()
     }
 
-    /// Waits until there is work. `false` after [`SparePool::end_waiting`].
+    /// Waits until there may be work. `false` after [`SparePool::end_waiting`].
     pub fn wait_for_work(&self) -> bool {
         let mut files = self.files.lock();
         while !files.nobody_waits && !self.is_wanting(&files) {
+            if files.ready.len() > self.wanted {
+                // The surplus must be removed if something else fills the disk.
+                self.changed.wait_for(&mut files, SURPLUS_INTERVAL);
+                break;
+            }
             self.changed.wait(&mut files);
         }
         !files.nobody_waits
@@ -114,26 +124,16 @@ impl<D: Disk> SparePool<D> {
     }
 
     fn work_with(&self, pause: impl Fn() -> bool) -> Result<(), LogError> {
-        let wanted = if self.space()?.has_room(Purpose::Optional, 0) {
-            self.wanted
-        } else {
-            self.wanted.min(RESERVED)
-        };
-        self.recycle(wanted)?;
-        {
-            let mut files = self.files.lock();
-            let kept = wanted.min(files.ready.len());
-            let spare = files.ready.split_off(kept).into_iter();
-            let spare = spare.map(|name| (name, u64::from(self.segment_bytes)));
-            files.retired.extend(spare);
-        }
-        // Remove files before creating new ones: the disk may be full.
-        self.clear()?;
-        while self.files.lock().ready.len() < self.wanted
-            && self
-                .space()?
-                .has_room(Purpose::Optional, self.segment_bytes.into())
-        {
+        loop {
+            // Before each new file: under steady writes, the loop would otherwise never end, and
+            // the retired segments would fill the disk.
+            self.put_away_retired()?;
+            let bytes = self.segment_bytes.into();
+            if self.files.lock().ready.len() >= self.wanted
+                || !self.space()?.has_room(Purpose::Optional, bytes)
+            {
+                return Ok(());
+            }
             let number = self.next_number();
             let temporary = temporary_name(number);
             let name = spare_name(number);
@@ -141,7 +141,24 @@ impl<D: Disk> SparePool<D> {
             self.rename(&temporary, &name)?;
             self.files.lock().ready.push(name);
         }
-        Ok(())
+    }
+
+    /// Recycles retired segments, and removes those and the spare ones that are too many.
+    fn put_away_retired(&self) -> Result<(), LogError> {
+        let most = if self.space()?.has_room(Purpose::Optional, 0) {
+            self.wanted * RECYCLED_PER_WANTED
+        } else {
+            self.wanted.min(RESERVED)
+        };
+        self.recycle(most)?;
+        {
+            let mut files = self.files.lock();
+            let kept = most.min(files.ready.len());
+            let spare = files.ready.split_off(kept).into_iter();
+            let spare = spare.map(|name| (name, u64::from(self.segment_bytes)));
+            files.retired.extend(spare);
+        }
+        self.clear()
     }
 
     fn space(&self) -> Result<DiskSpace, LogError> {
@@ -281,4 +298,31 @@ fn spare_number(name: &str) -> Option<u64> {
 /// at startup.
 pub(super) fn temporary_name(number: u64) -> String {
     format!("spare-{number:08x}{TEMPORARY_SUFFIX}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::MemDisk;
+    use std::cell::Cell;
+
+    #[test]
+    fn steady_writes_get_recycled_segments() {
+        const SEGMENT_BYTES: u32 = 4096;
+        let pool = SparePool::new(Arc::new(MemDisk::new()), SEGMENT_BYTES, 2);
+        pool.work().unwrap();
+        pool.take().unwrap().unwrap();
+        let made = Cell::new(0);
+        // While each new segment is made, the log uses up one and retires one.
+        let use_one = || {
+            made.set(made.get() + 1);
+            if made.get() < 100 {
+                pool.retire(pool.take().unwrap().unwrap(), SEGMENT_BYTES.into());
+            }
+            false
+        };
+        pool.work_with(use_one).unwrap();
+        assert_eq!(made.get(), 1);
+        assert!(!pool.has_work());
+    }
 }

@@ -18,19 +18,28 @@ const DELETERS: usize = 12;
 const DELETING: Duration = Duration::from_secs(10);
 
 /// Three members with separate disks. `None` if such disks are not available.
-fn start() -> Option<(Vec<FaultDisk>, Cluster)> {
+async fn start() -> Option<(Vec<FaultDisk>, Cluster)> {
     let disks: Vec<_> = (0..3).map(|_| FaultDisk::new()).collect::<Option<_>>()?;
     let options = disks.iter().enumerate();
     let options = options.fold(ClusterOptions::new(), |options, (member, disk)| {
         options.disk(member, disk)
     });
     let cluster = Cluster::start(3, options);
+    // A disk that is filled while a spare segment is made gets that segment's space back.
+    let has_spares = |disk: &FaultDisk| {
+        let files = disk.data().join("log").read_dir().unwrap().flatten();
+        let names = files.map(|file| file.file_name().into_string().unwrap());
+        let spares = names.filter(|name| name.starts_with("spare-") && name.ends_with(".log"));
+        spares.count() >= 2
+    };
+    let are_ready = async || disks.iter().all(has_spares).then_some(());
+    eventually(PATIENCE, "the spare segments are made", are_ready).await;
     Some((disks, cluster))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_go_on_as_long_as_most_members_have_room() {
-    let Some((disks, cluster)) = start() else {
+    let Some((disks, cluster)) = start().await else {
         return;
     };
     let leader = cluster.leader().await;
@@ -73,7 +82,7 @@ async fn writes_go_on_as_long_as_most_members_have_room() {
 /// members at the same time. The members must recover once their stores have written the entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_logs_stop_no_cluster() {
-    let Some((disks, cluster)) = start() else {
+    let Some((disks, cluster)) = start().await else {
         return;
     };
     cluster.leader().await;
