@@ -207,12 +207,14 @@ impl Checkpointer {
         }
         // With many concurrent readers, the store is never unused by itself.
         let patience = READERS_PATIENCE_MIN * self.reopen_attempts.min(READERS_PATIENCE_STEPS);
-        let is_open = store.reopen(patience)?;
-        self.is_stopped = !is_open;
-        if is_open {
-            self.reopen_attempts = 0;
+        let Some(reopened) = store.reopen(patience)? else {
+            return Ok(false);
+        };
+        (self.is_stopped, self.reopen_attempts) = (false, 0);
+        if let Some(position) = reopened.checkpoint {
+            self.checkpointed = position;
         }
-        Ok(is_open)
+        Ok(true)
     }
 
     /// If a checkpoint is due, syncs the store and calls `cut` to truncate the raft log. Also works
@@ -230,21 +232,25 @@ impl Checkpointer {
         cut: impl FnOnce(&LogCut) -> Result<(), CoreError>,
     ) -> Result<(), CheckpointError> {
         let entries = self.persisted.index.saturating_sub(self.checkpointed.index);
-        if self.is_stopped || !(at_once || self.is_due(status, room, now, entries)) {
+        if !(at_once || self.is_due(status, room, now, entries)) {
             return Ok(());
         }
         self.checkpointed_at = now;
-        if entries > 0 || self.full.is_some() {
+        let mut has_failed = self.is_stopped;
+        if !has_failed && (entries > 0 || self.full.is_some()) {
             match store.checkpoint() {
                 Ok(position) => self.checkpointed = position,
                 Err(_) if is_planted(Defect::FailedCheckpointCounts) => {
                     self.checkpointed = self.persisted;
                 }
-                Err(error) => return self.without_room(error, now),
+                Err(error) => {
+                    self.without_room(error, now)?;
+                    has_failed = true;
+                }
             }
         }
-        // Truncate even without new entries: a member for which the log was kept may have caught up
-        // or been removed.
+        // Truncate even without a new checkpoint: a member for which the log was kept may have
+        // caught up or been removed, or the store may need the space.
         if self.checkpointed.index > 0 {
             cut(&LogCut {
                 position: self.checkpointed,
@@ -252,7 +258,11 @@ impl Checkpointer {
                 entries,
             })?;
         }
-        self.log_bytes = status.log_bytes();
+        // Without a checkpoint, the log must not get room to grow.
+        self.log_bytes = match has_failed {
+            true => self.log_bytes.min(status.log_bytes()),
+            false => status.log_bytes(),
+        };
         Ok(())
     }
 

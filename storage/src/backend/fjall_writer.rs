@@ -8,7 +8,7 @@ use super::{
     errors::PersistError,
     journal_sync::{JournalSync, SyncFault},
     keys::{applied_key, meta_key, row_key},
-    mark::Mark,
+    mark::{JournalMark, Mark},
     persist::{Batch, BatchRow},
 };
 use crate::{
@@ -139,18 +139,7 @@ impl FjallWriter {
         // A worker may have failed meanwhile. Its data would then be missing from the tables.
         self.hand_over()?;
         let newest = journals.last().map_or(0, |j| j.id);
-        let mark = Mark {
-            position: persisted,
-            journals,
-        };
-        mark.write(&self.mark_path).map_err(|source| {
-            let path = shown(&self.mark_path);
-            if is_disk_full(&source) {
-                PersistError::NoSpace { path }
-            } else {
-                PersistError::Mark { path, source }
-            }
-        })?;
+        self.write_mark(persisted, journals)?;
         // fjall deletes a sealed journal only when all its data is in tables. Rows get there by
         // themselves, but the few records of the meta keyspace would stay in memory and keep every
         // journal. So they are flushed once per journal.
@@ -159,6 +148,28 @@ impl FjallWriter {
             self.tidied = newest;
         }
         Ok(())
+    }
+
+    /// Makes a checkpoint of what the opening has synced. Nothing must have been written since.
+    /// Unlike [`FjallWriter::checkpoint`], this works if a worker of fjall has failed meanwhile.
+    pub(super) fn checkpoint_opened(&self, persisted: LogPosition) -> Result<(), PersistError> {
+        self.write_mark(persisted, self.journals.synced())
+    }
+
+    fn write_mark(
+        &self,
+        position: LogPosition,
+        journals: Vec<JournalMark>,
+    ) -> Result<(), PersistError> {
+        let mark = Mark { position, journals };
+        mark.write(&self.mark_path).map_err(|source| {
+            let path = shown(&self.mark_path);
+            if is_disk_full(&source) {
+                PersistError::NoSpace { path }
+            } else {
+                PersistError::Mark { path, source }
+            }
+        })
     }
 
     /// Syncs the journal without making a checkpoint.

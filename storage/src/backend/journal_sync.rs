@@ -76,6 +76,16 @@ impl JournalSync {
         self.walk()
     }
 
+    /// The journals as far as they were last read, at the opening or after a sync.
+    pub(super) fn synced(&self) -> Vec<JournalMark> {
+        let mark = |(&id, progress): (&u64, &Progress)| JournalMark {
+            id,
+            len: progress.len,
+            crc: progress.crc,
+        };
+        self.walked.iter().map(mark).collect()
+    }
+
     /// Like [`JournalSync::sync`], without reading the journals.
     pub(super) fn sync_newest(&mut self) -> io::Result<()> {
         self.follow_rotation()?;

@@ -46,6 +46,7 @@ pub use errors::{EngineError, OpenError, PersistError, ReadError};
 pub use persist::Persisted;
 pub use reclaim::Reclaimed;
 pub use record::RowHeader;
+pub use reopen::Reopened;
 pub use replace::{IncomingStore, ReplaceError};
 pub use scan::{RowHeaders, RowScan, StoreView};
 pub use writeback::Writeback;

@@ -5,24 +5,33 @@
 //! store is in use, with the checks and repairs of a startup.
 
 use super::{OpenError, Store, persist::Writer};
+use crate::types::LogPosition;
 use std::time::Duration;
+
+/// A store that is open again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reopened {
+    /// The raft log may be cut up to here, as after [`Store::checkpoint`]. On a disk that is still
+    /// full, the engine stops again before that call could succeed. `None` if it was not recorded.
+    pub checkpoint: Option<LogPosition>,
+}
 
 impl Store {
     /// Reopens the engine's files after [`super::PersistError::Stopped`]. Reads and writes wait
     /// meanwhile, for some hundred milliseconds. This also removes files that the engine left
     /// behind when it stopped, which may be what fills the disk. Only for the persister thread.
     ///
-    /// Returns `false` if there is no space even for that, or if running reads do not finish within
+    /// Returns `None` if there is no space even for that, or if running reads do not finish within
     /// `patience`. New reads wait for that long. The caller should retry later.
     ///
     /// # Errors
     /// [`OpenError`]: the store cannot be read any more, and the process must stop.
-    pub fn reopen(&self, patience: Duration) -> Result<bool, OpenError> {
+    pub fn reopen(&self, patience: Duration) -> Result<Option<Reopened>, OpenError> {
         let mut persister = self.persister.lock();
         let persister = &mut *persister;
         let generation = persister.writer.engine().generation();
         if self.home.is_memory() {
-            return Ok(true);
+            return Ok(Some(Reopened { checkpoint: None }));
         }
         let reopened = self.staged.reopen(patience, || {
             persister.writer = Writer::Closed { generation };
@@ -44,9 +53,17 @@ impl Store {
             Err(error) if error.is_disk_full() => false,
             reopened => reopened?,
         };
-        if reopened {
-            tracing::info!(path = %self.home.path().display(), "reopened the store: writing to disk again");
+        if !reopened {
+            return Ok(None);
         }
-        Ok(reopened)
+        tracing::info!(path = %self.home.path().display(), "reopened the store: writing to disk again");
+        let checkpoint = match &persister.writer {
+            // The next checkpoint meets the same error, and reports it.
+            Writer::Fjall(writer) => writer.checkpoint_opened(persister.persisted).ok(),
+            Writer::Memory(_) | Writer::Closed { .. } => None,
+        };
+        Ok(Some(Reopened {
+            checkpoint: checkpoint.map(|()| persister.persisted),
+        }))
     }
 }

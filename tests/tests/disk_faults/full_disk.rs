@@ -267,6 +267,38 @@ async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
     }
 }
 
+/// The store may need the space of log entries whose rows it has, but had not synced when it stopped.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_cut_while_the_store_stops_again_and_again() {
+    let Some(disk) = FaultDisk::new() else {
+        return;
+    };
+    let mut server = Server::start_with(disk.options());
+    // More than one segment, and too little for a checkpoint.
+    let (taken, _) = fill(&server, vec![], 40).await;
+    // The rows that remain in memory make the reopened store write a table. That fails before the
+    // journal is synced.
+    disk.inject(&Fault::failed_write("/tables/", Errno::NOSPC));
+    disk.inject(&Fault::slow_sync(".jnl", Duration::from_millis(100)));
+    let fill_up = async {
+        let has_stopped = async || server.log().contains("store stopped").then_some(());
+        eventually(RECOVERY, "the store stops", has_stopped).await;
+        disk.set_capacity(disk.used() + 10 * MIB);
+    };
+    let ((taken, _), ()) = tokio::join!(fill(&server, taken, 80), fill_up);
+    let oldest = disk.data().join("log/0000000000000001.log");
+    let is_cut = async || (!oldest.exists()).then_some(());
+    eventually(RECOVERY, "the oldest segment is removed", is_cut).await;
+    let attempts = server.log().tail(usize::MAX).matches("reopened").count();
+    assert!(attempts <= 1, "{attempts}");
+    server.kill();
+    disk.power_cut(1);
+    disk.heal();
+    disk.set_capacity(0);
+    server.restart();
+    goes_on(&server, &taken).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_fills_the_disk_costs_no_member() {
     let Some(disk) = FaultDisk::new() else {

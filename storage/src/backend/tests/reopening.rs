@@ -30,10 +30,11 @@ fn a_stopped_store_goes_on_after_it_is_opened_again() {
     check(&store, 80);
 
     let reader = store.view();
-    assert!(!store.reopen(PATIENCE).unwrap(), "somebody still reads");
+    assert_eq!(store.reopen(PATIENCE).unwrap(), None, "somebody reads");
     check(&store, 80);
     drop(reader);
-    assert!(store.reopen(PATIENCE).unwrap());
+    let reopened = store.reopen(PATIENCE).unwrap().unwrap();
+    assert_eq!(reopened.checkpoint, Some(at(60)));
     check(&store, 80);
     assert_eq!(store.persist().unwrap().position, at(80));
     assert_eq!(store.checkpoint().unwrap(), at(80));
