@@ -273,7 +273,11 @@ impl DataDir {
     }
 }
 
+/// Creates a directory and its parents. Their names are synced, or a power failure could take away
+/// the directory with all that was acknowledged.
 fn make(path: &Path) -> Result<(), DataDirError> {
+    let whole = absolute(path)?;
+    let missing = whole.ancestors().take_while(|one| !one.exists()).count();
     let made = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -282,8 +286,20 @@ fn make(path: &Path) -> Result<(), DataDirError> {
         (_, Ok(meta)) if !meta.is_dir() => Err(DataDirError::NotADirectory {
             path: path.to_owned(),
         }),
-        (Ok(()), Ok(_)) => Ok(()),
+        (Ok(()), Ok(_)) => whole
+            .ancestors()
+            .skip(1)
+            .take(missing)
+            .try_for_each(sync_parent),
         (Err(e), _) | (_, Err(e)) => Err(io_error(path)(e)),
+    }
+}
+
+fn sync_parent(parent: &Path) -> Result<(), DataDirError> {
+    match File::open(parent).and_then(|opened| opened.sync_all()) {
+        // Creating an entry does not need the permission to read the directory, but syncing does.
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced.map_err(io_error(parent)),
     }
 }
 
