@@ -92,14 +92,16 @@ impl Backup {
         let has_hash = length % SECTOR_BYTES == HASH_BYTES;
         let (contents, hash) = std::thread::scope(|scope| {
             let is_hashed = has_hash && check != HashCheck::Skipped;
-            let hash = is_hashed.then(|| scope.spawn(|| check_hash(&*source, length)));
+            let check = || check_hash(&*source, length);
+            let hash = is_hashed.then(|| std::thread::Builder::new().spawn_scoped(scope, check));
+            let hash = hash.transpose()?;
             let contents = match stream_file::is_stream(&*source) {
                 true => Contents::of_stream(&*source, progress, each),
                 false => Contents::of_database(&*source, progress, each),
             };
             let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
-            (contents, hash)
-        });
+            Ok::<_, BackupError>((contents, hash))
+        })?;
         // An error in the contents comes first, because it has a place.
         let mut backup = Backup {
             source,
