@@ -6,12 +6,14 @@ use std::{
     fs,
     io::{self, IsTerminal},
     path::PathBuf,
+    pin::pin,
     process::Stdio,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
-use crate::{Exit, Failure, signals::until_interrupted};
+use crate::{Exit, Failure, signals::Interruptions};
 
 /// The path of the server binary: `named`, or `holdfast` in the directory of this program.
 pub(crate) fn find(named: &str) -> Result<PathBuf, Failure> {
@@ -47,14 +49,27 @@ pub(crate) async fn run(
     if !is_terminal {
         command.stderr(Stdio::piped());
     }
-    let ended = until_interrupted(async {
-        let ended = async { command.spawn()?.wait_with_output().await };
-        ended.await.map_err(|error| {
-            let program = program.display();
-            Failure::new(Exit::Error, format!("cannot start {program}: {error}"))
-        })
-    })
-    .await?;
+    let failed = |error| {
+        let program = program.display();
+        Failure::new(Exit::Error, format!("cannot start {program}: {error}"))
+    };
+    let mut interruptions = Interruptions::new()?;
+    let child = command.spawn().map_err(failed)?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    let mut ended = pin!(child.wait_with_output());
+    let ended = tokio::select! {
+        ended = &mut ended => ended.map_err(failed)?,
+        failure = interruptions.next() => {
+            // Unlike SIGKILL, this lets it remove decrypted files. A second signal does not wait.
+            if pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok()) {
+                tokio::select! {
+                    _ = ended => {}
+                    _ = interruptions.next() => {}
+                }
+            }
+            return Err(failure);
+        }
+    };
     if is_terminal && ended.status.code() == Some(1) {
         return Err(Failure::reported(Exit::Error));
     }

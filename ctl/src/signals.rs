@@ -29,19 +29,37 @@ impl Signals {
     }
 }
 
-/// Runs `work`, and drops it at SIGINT or SIGTERM, so that it can clean up. SIGHUP keeps its effect,
-/// which under `nohup` is none.
+/// Receives SIGINT and SIGTERM. SIGHUP keeps its effect, which under `nohup` is none.
+pub(crate) struct Interruptions([unix::Signal; 2]);
+
+impl Interruptions {
+    pub(crate) fn new() -> Result<Interruptions, Failure> {
+        Ok(Interruptions([
+            listen(SignalKind::interrupt())?,
+            listen(SignalKind::terminate())?,
+        ]))
+    }
+
+    /// Waits for the next signal.
+    pub(crate) async fn next(&mut self) -> Failure {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        Failure::new(Exit::Interrupted, "interrupted by a signal")
+    }
+}
+
+/// Runs `work`, and drops it at SIGINT or SIGTERM, so that it can clean up.
 pub(crate) async fn until_interrupted<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interruptions = Interruptions::new()?;
     tokio::select! {
-        result = work => return result,
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+        result = work => result,
+        failure = interruptions.next() => Err(failure),
     }
-    Err(Failure::new(Exit::Interrupted, "interrupted by a signal"))
 }
 
 fn listen(kind: SignalKind) -> Result<unix::Signal, Failure> {

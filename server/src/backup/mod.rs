@@ -3,6 +3,7 @@
 
 mod continuous;
 mod directory;
+mod downloads;
 mod recover;
 mod restore;
 

@@ -2,6 +2,7 @@
 //! `holdfastctl backup` starts this program for the same commands.
 
 use super::directory::in_new_directory;
+use super::downloads::Downloads;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
 use holdfast_archive::{Archive, Chain, Recovered, Recovery, Target};
@@ -126,11 +127,17 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
     let runtime = runtime.map_err(|error| failed_at(program, error))?;
     match (what.as_str(), &selection.output) {
         ("list", None) if flags.is_empty() => runtime.block_on(list(&selection)),
-        ("verify", None) if flags.is_empty() => runtime.block_on(verify(&selection)),
+        ("verify", None) if flags.is_empty() => {
+            let downloads = Downloads::new_in(&std::env::temp_dir())?;
+            runtime.block_on(verify(&selection, &downloads))
+        }
         ("restore", Some(_)) if !flags.is_empty() => Err(invalid(
             "with --output, give the flags of a member to `snapshot restore`",
         )),
-        ("restore", Some(output)) => runtime.block_on(write_snapshot(&selection, output)),
+        ("restore", Some(output)) => {
+            let downloads = Downloads::new_in(directory_for(output))?;
+            runtime.block_on(write_snapshot(&selection, &downloads, output))
+        }
         ("restore", None) => {
             let flags = Flags::parse(&flags)?;
             let config = member_config(program, flags.server.clone())?;
@@ -288,8 +295,8 @@ async fn recover_each(
     Ok(())
 }
 
-async fn verify(selection: &Selection) -> Result<String, CommandError> {
-    let recovery = selection.open(&std::env::temp_dir()).await?;
+async fn verify(selection: &Selection, downloads: &Downloads) -> Result<String, CommandError> {
+    let recovery = selection.open(downloads.path()).await?;
     let (registry, mut said) = (recovery.registry(selection.target).await?.0, String::new());
     recover_each(selection, (&recovery, &registry), &mut said, |_, _| {}).await?;
     match said.contains("Warning: ") {
@@ -306,8 +313,12 @@ fn directory_for(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-async fn write_snapshot(selection: &Selection, output: &Path) -> Result<String, CommandError> {
-    let recovery = selection.open(directory_for(output)).await?;
+async fn write_snapshot(
+    selection: &Selection,
+    downloads: &Downloads,
+    output: &Path,
+) -> Result<String, CommandError> {
+    let recovery = selection.open(downloads.path()).await?;
     let (registry, mut said) = (recovery.registry(selection.target).await?.0, String::new());
     let mut paths = Vec::new();
     recover_each(selection, (&recovery, &registry), &mut said, |_, one| {
@@ -318,6 +329,7 @@ async fn write_snapshot(selection: &Selection, output: &Path) -> Result<String, 
         let file = std::fs::File::options().read(true).write(true).open(&path);
         file.and_then(|file| holdfast_backup::append_hash(&file).and_then(|()| file.sync_all()))
             .and_then(|()| Ok(path.persist_noclobber(output)?))
+            .and_then(|()| std::fs::File::open(directory_for(output))?.sync_all())
             .map_err(|error| failed_at(output, error))?;
     }
     Ok(format!("{said}Snapshot saved at {}\n", output.display()))

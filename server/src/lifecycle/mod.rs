@@ -32,7 +32,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use stop_signals::EarlyStop;
+pub(crate) use stop_signals::EarlyStop;
 use supervisor::{Signals, Supervisor};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use workers::Workers;
@@ -173,7 +173,7 @@ fn serve(config: Config, quick_start: Option<QuickStart>) -> Result<(), AnyError
     let archive = crate::backup::open_archive(&config)?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
-    let early_stop = EarlyStop::start(&config)?;
+    let early_stop = EarlyStop::during_discovery(&config)?;
     let Booted {
         node,
         data_dir,

@@ -30,19 +30,24 @@ impl Stop {
     }
 }
 
-/// Exits the process at a signal, until it is dropped. The wait at a discovery service has no time
-/// limit, and the first process of a container ignores signals without a handler. A first start may
-/// end at any point.
-pub(super) struct EarlyStop {
+/// Exits the process at a signal, until it is dropped.
+pub(crate) struct EarlyStop {
     _until_dropped: oneshot::Sender<()>,
 }
 
 impl EarlyStop {
-    /// `None` if this start does not use a discovery service.
-    pub(super) fn start(config: &Config) -> io::Result<Option<Self>> {
+    /// `None` if this start does not use a discovery service. The wait there has no time limit, and
+    /// the first process of a container ignores signals without a handler. A first start may end at
+    /// any point.
+    pub(super) fn during_discovery(config: &Config) -> io::Result<Option<Self>> {
         if config.discovery_service.is_none() || DataDir::is_founded(&config.data_dir) {
             return Ok(None);
         }
+        EarlyStop::after(|| 0).map(Some)
+    }
+
+    /// `last_work` runs on another thread, and returns the exit status.
+    pub(crate) fn after(last_work: impl FnOnce() -> i32 + Send + 'static) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
@@ -50,13 +55,13 @@ impl EarlyStop {
         let (_until_dropped, dropped) = oneshot::channel();
         let wait = async move {
             tokio::select! {
-                () = stop.asked() => std::process::exit(0),
+                () = stop.asked() => std::process::exit(last_work()),
                 _ = dropped => {}
             }
         };
         std::thread::Builder::new()
             .name("hf-early-stop".to_owned())
             .spawn(move || runtime.block_on(wait))?;
-        Ok(Some(Self { _until_dropped }))
+        Ok(Self { _until_dropped })
     }
 }

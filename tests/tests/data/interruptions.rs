@@ -15,6 +15,39 @@ async fn terminate(running: &mut Running) {
     assert!(!status.success());
 }
 
+/// Makes `listener` the command's S3 server.
+fn with_store<'a>(command: &'a mut Command, listener: &TcpListener) -> &'a mut Command {
+    let store = format!("http://{}", listener.local_addr().unwrap());
+    command.envs([
+        ("AWS_ENDPOINT", store.as_str()),
+        ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ])
+}
+
+#[tokio::test]
+async fn an_interrupted_reading_of_the_archive_leaves_no_download() {
+    holdfast_only!();
+    for command in ["verify", "restore --output=backup.db"] {
+        let folder = tempfile::tempdir().unwrap();
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        silent.set_nonblocking(true).unwrap();
+        let mut command = ctl(
+            folder.path(),
+            &format!("backup {command} --backup-url=s3://b"),
+        );
+        let command = with_store(&mut command, &silent).env("TMPDIR", folder.path());
+        let mut running = Running::start(command);
+        let _connection = eventually(PATIENCE, "it connects", async || silent.accept().ok()).await;
+        let entries = || fs::read_dir(folder.path()).unwrap().flatten();
+        let downloads = entries().next().expect("a directory for downloads").path();
+        fs::write(downloads.join("download"), "secret").unwrap();
+        terminate(&mut running).await;
+        assert_eq!(entries().count(), 0);
+    }
+}
+
 #[tokio::test]
 async fn an_interrupted_save_leaves_no_file() {
     let folder = tempfile::tempdir().unwrap();
@@ -37,14 +70,8 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let store = format!("http://{}", silent.local_addr().unwrap());
-    let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");
-    let mut restore = Running::start(restore.envs([
-        ("AWS_ENDPOINT", store.as_str()),
-        ("AWS_ALLOW_HTTP", "true"),
-        ("AWS_ACCESS_KEY_ID", "id"),
-        ("AWS_SECRET_ACCESS_KEY", "secret"),
-    ]));
+    let restore = "backup restore --backup-url=s3://b --data-dir=data";
+    let mut restore = Running::start(with_store(&mut ctl(folder, restore), &silent));
     let has_begun = async || data.join("restoring").exists().then_some(());
     eventually(PATIENCE, "the restore begins", has_begun).await;
     terminate(&mut restore).await;
