@@ -6,6 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
+/// How much is read at once. Only a first line within it is examined.
+const FIRST_BYTES: usize = 64;
+
 /// A stream whose first bytes can be examined, and are then read again.
 pub struct Peeked<S> {
     stream: S,
@@ -22,17 +25,31 @@ impl<S: AsyncRead + Unpin> Peeked<S> {
     /// Waits until it is known whether the stream begins with the preface of HTTP/2.
     ///
     /// # Errors
-    /// The stream has broken.
+    /// The stream has broken, or begins with a line of text that names no version of HTTP. That may
+    /// be an invalid preface, after which a response of HTTP/1 would be read as a frame.
     pub async fn has_preface(&mut self) -> io::Result<bool> {
-        let mut buffer = [0; PREFACE.len()];
+        let mut buffer = [0; FIRST_BYTES];
         while self.first.len() < PREFACE.len() && PREFACE.starts_with(&self.first) {
-            match self.stream.read(&mut buffer[self.first.len()..]).await? {
+            match self.stream.read(&mut buffer).await? {
                 0 => break,
-                read => self.first.extend(&buffer[self.first.len()..][..read]),
+                read => self.first.extend(&buffer[..read]),
             }
         }
-        Ok(self.first == PREFACE)
+        if is_other_text(&self.first) {
+            let text = "the first line is of neither HTTP/1 nor HTTP/2";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        Ok(self.first.starts_with(PREFACE))
     }
+}
+
+/// Binary data, such as a TLS handshake, is no text: status 400 tells its sender what is wrong.
+/// Requests of HTTP/1 may begin with an empty line.
+fn is_other_text(first: &[u8]) -> bool {
+    let is_text = |byte: &&u8| byte.is_ascii_graphic() || **byte == b' ';
+    let (line, rest) = first.split_at(first.iter().take_while(is_text).count());
+    let names_http = line.windows(6).any(|part| part == b" HTTP/");
+    !line.is_empty() && rest.starts_with(b"\r\n") && !names_http
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Peeked<S> {

@@ -14,8 +14,8 @@ fn options() -> ServerOptions {
         .flag("--max-concurrent-streams=100")
 }
 
-/// Runs all cases. None may be skipped, and exactly those with these titles must fail.
-fn run(port: u16, arguments: &[&str], failing: &[&str]) {
+/// Runs all cases. None may be skipped.
+fn run(port: u16, arguments: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let package = "github.com/summerwind/h2spec/cmd/h2spec";
     if !go_build("h2spec", &[package], folder.path()) {
@@ -30,21 +30,14 @@ fn run(port: u16, arguments: &[&str], failing: &[&str]) {
         .unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
-    let summary = format!(" 0 skipped, {} failed", failing.len());
-    assert!(report.contains(&summary), "{report}{errors}");
-    let (_, failures) = report.split_once("Failures:").unwrap_or_default();
-    for title in failing {
-        assert!(failures.contains(title), "{report}");
-    }
+    assert!(report.contains(" 0 skipped, 0 failed"), "{report}{errors}");
 }
 
-/// Without ALPN, only the preface tells HTTP/2 from HTTP/1.1. Other bytes are an invalid request of
-/// HTTP/1.1, which gets status 400 before the connection is closed. h2spec permits no response.
 #[test]
-fn h2spec_passes_in_plaintext_except_for_bytes_that_are_taken_for_http_1() {
+fn h2spec_passes_in_plaintext() {
     own_engine_only!();
     let server = Server::start_with(options());
-    run(server.port(), &[], &["Sends invalid connection preface"]);
+    run(server.port(), &[]);
 }
 
 #[test]
@@ -58,5 +51,5 @@ fn h2spec_passes_with_tls() {
         .flag(format!("--cert-file={}", site.path("server.crt").display()))
         .flag(format!("--key-file={}", site.path("server.key").display()));
     let _server = Server::start_with(options);
-    run(port, &["--tls", "--insecure"], &[]);
+    run(port, &["--tls", "--insecure"]);
 }
