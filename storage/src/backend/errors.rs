@@ -74,7 +74,12 @@ impl OpenError {
                 Some(fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e))) => {
                     is_disk_full(e)
                 }
-                _ => false,
+                _ => matches!(
+                    source.downcast_ref(),
+                    Some(
+                        PersistError::NoSpace { .. } | PersistError::Stopped { no_space: true, .. }
+                    )
+                ),
             },
             _ => false,
         }

@@ -24,6 +24,8 @@ pub(super) struct JournalSync {
     newest: Option<(u64, File)>,
     /// How far each journal was read, by its number.
     walked: BTreeMap<u64, Progress>,
+    /// A sync has failed. The kernel does not report that again.
+    has_failed: bool,
 }
 
 /// Why the journals could not be synced and marked.
@@ -51,6 +53,7 @@ impl JournalSync {
             dir: dir.to_owned(),
             newest,
             walked,
+            has_failed: false,
         })
     }
 
@@ -63,7 +66,7 @@ impl JournalSync {
                 Err(e) => return Err(e),
             };
             // fjall no longer writes to it. An open descriptor would keep its disk space allocated.
-            file.sync_all()?;
+            file.sync_all().inspect_err(|_| self.has_failed = true)?;
             self.newest = Some((id + 1, next));
         }
         Ok(())
@@ -89,7 +92,13 @@ impl JournalSync {
     /// Like [`JournalSync::sync`], without reading the journals.
     pub(super) fn sync_newest(&mut self) -> io::Result<()> {
         self.follow_rotation()?;
-        self.newest.iter().try_for_each(|(_, file)| file.sync_all())
+        let synced = self.newest.iter().try_for_each(|(_, file)| file.sync_all());
+        synced.inspect_err(|_| self.has_failed = true)
+    }
+
+    /// Syncs, and returns whether all that fjall has written to the operating system is durable.
+    pub(super) fn is_durable(&mut self) -> bool {
+        self.sync_newest().is_ok() && !self.has_failed
     }
 
     /// Reads the journals to their ends. There is no other writer, so each must end with a complete

@@ -207,6 +207,7 @@ impl Store {
                 home.is_memory(),
             ),
             persister: Mutex::new(Persister {
+                has_failed_sync: false,
                 persisted: opened.applied,
                 writer,
                 installed: opened.installed,

@@ -39,6 +39,8 @@ pub(super) struct Persister {
     pub(super) installed: bool,
     /// The raft log has recorded the snapshot, but there was no disk space to note that.
     pub(super) recorded: bool,
+    /// A journal could not be synced since the last checkpoint.
+    pub(super) has_failed_sync: bool,
     /// Replaced engines that may still have readers.
     pub(super) retired: Vec<Engine>,
 }
@@ -276,6 +278,7 @@ impl Persister {
 
     pub(super) fn checkpoint(&mut self) -> Result<LogPosition, PersistError> {
         self.writer.checkpoint(self.persisted)?;
+        self.has_failed_sync = false;
         Ok(self.persisted)
     }
 }

@@ -4,7 +4,7 @@
 //! memory and readable, and the raft log has them. So the same files can be reopened while the
 //! store is in use, with the checks and repairs of a startup.
 
-use super::{OpenError, Store, persist::Writer};
+use super::{OpenError, PersistError, Store, persist::Writer};
 use crate::types::LogPosition;
 use std::time::Duration;
 
@@ -33,6 +33,9 @@ impl Store {
         if self.home.is_memory() {
             return Ok(Some(Reopened { checkpoint: None }));
         }
+        if let Writer::Fjall(writer) = &mut persister.writer {
+            persister.has_failed_sync |= !writer.journals.is_durable();
+        }
         let reopened = self.staged.reopen(patience, || {
             persister.writer = Writer::Closed { generation };
             let (writer, applied) = self.home.reopen(generation, &self.options)?;
@@ -57,13 +60,18 @@ impl Store {
             return Ok(None);
         }
         tracing::info!(path = %self.home.path().display(), "reopened the store: writing to disk again");
-        let checkpoint = match &persister.writer {
-            // The next checkpoint meets the same error, and reports it.
-            Writer::Fjall(writer) => writer.checkpoint_opened(persister.persisted).ok(),
-            Writer::Memory(_) | Writer::Closed { .. } => None,
+        // Without space for a copy, the opening cannot make up for a failed sync.
+        let (Writer::Fjall(writer), false) = (&persister.writer, persister.has_failed_sync) else {
+            return Ok(Some(Reopened { checkpoint: None }));
         };
-        Ok(Some(Reopened {
-            checkpoint: checkpoint.map(|()| persister.persisted),
-        }))
+        let checkpoint = match writer.checkpoint_opened(persister.persisted) {
+            Ok(()) => Some(persister.persisted),
+            Err(PersistError::NoSpace { .. }) => None,
+            Err(error) => {
+                let (path, source) = (self.home.path(), Box::new(error));
+                return Err(OpenError::Engine { path, source });
+            }
+        };
+        Ok(Some(Reopened { checkpoint }))
     }
 }

@@ -20,7 +20,7 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 /// the new one. If there is no space for a copy, the bytes are written in place: nothing better is
 /// possible then, and it does no harm.
 pub(crate) fn rewrite(path: &Path, length: u64, aside: &Path) -> io::Result<()> {
-    let has_room = space_at(path).is_ok_and(|space| space.has_room(Purpose::Accepted, length));
+    let has_room = space_at(path).is_ok_and(|space| space.has_room(Purpose::Reclaim, length));
     if has_room {
         match copy(path, length, aside) {
             Err(error) if is_disk_full(&error) => match std::fs::remove_file(aside) {
