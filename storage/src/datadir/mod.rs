@@ -123,6 +123,7 @@ impl DataDir {
         warnings.extend(locks.take(path)?);
         if found.is_none() {
             checks::refuse_half(path)?;
+            sync_parents(path)?;
             let text = format!("{FORMAT_WORD} {FORMAT_VERSION}\n");
             write_atomic(path, FORMAT_FILE, text.as_bytes())?;
         }
@@ -133,6 +134,9 @@ impl DataDir {
                 checks::refuse_shared(dir)?;
                 warnings.extend(checks::repair_mode(dir)?);
                 warnings.extend(locks.take(dir)?);
+                if !DataDir::is_founded(path) {
+                    sync_parents(dir)?;
+                }
                 absolute(dir)?
             }
             None => absolute(&path.join("log"))?,
@@ -273,11 +277,7 @@ impl DataDir {
     }
 }
 
-/// Creates a directory and its parents. Their names are synced, or a power failure could take away
-/// the directory with all that was acknowledged.
 fn make(path: &Path) -> Result<(), DataDirError> {
-    let whole = absolute(path)?;
-    let missing = whole.ancestors().take_while(|one| !one.exists()).count();
     let made = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -286,21 +286,24 @@ fn make(path: &Path) -> Result<(), DataDirError> {
         (_, Ok(meta)) if !meta.is_dir() => Err(DataDirError::NotADirectory {
             path: path.to_owned(),
         }),
-        (Ok(()), Ok(_)) => whole
-            .ancestors()
-            .skip(1)
-            .take(missing)
-            .try_for_each(sync_parent),
+        (Ok(()), Ok(_)) => Ok(()),
         (Err(e), _) | (_, Err(e)) => Err(io_error(path)(e)),
     }
 }
 
-fn sync_parent(parent: &Path) -> Result<(), DataDirError> {
-    match File::open(parent).and_then(|opened| opened.sync_all()) {
-        // Creating an entry does not need the permission to read the directory, but syncing does.
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
-        synced => synced.map_err(io_error(parent)),
+/// Makes the name of a directory durable, whoever has created it, and those of its parents.
+fn sync_parents(path: &Path) -> Result<(), DataDirError> {
+    let whole = path.canonicalize().map_err(io_error(path))?;
+    let (device, _) = place(&whole)?;
+    let is_on_its_disk = |parent: &&Path| place(parent).is_ok_and(|(other, _)| other == device);
+    for parent in whole.ancestors().skip(1).take_while(is_on_its_disk) {
+        match File::open(parent).and_then(|opened| opened.sync_all()) {
+            // Using a directory does not need the permission to read it, but syncing does.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+            synced => synced.map_err(io_error(parent))?,
+        }
     }
+    Ok(())
 }
 
 fn place(path: &Path) -> Result<(u64, u64), DataDirError> {
