@@ -6,8 +6,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_backup::{Backup, HashCheck, MergeError, Progress, ReadAt};
 use holdfast_storage::TenantId;
 use holdfast_tenant::Registry;
+use rustix::fs::{Mode, OFlags};
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, TempPath};
 
@@ -46,15 +48,37 @@ pub struct Recovery {
 }
 
 /// A file that is open only while it is read. There may be more than a process can open.
-struct ClosedFile<P>(P);
+struct ClosedFile<P> {
+    path: P,
+    /// Device and inode. Root may restore in a directory whose owner replaces the file by a link.
+    id: (u64, u64),
+}
+
+impl<P: AsRef<Path>> ClosedFile<P> {
+    fn new(file: &File, path: P) -> io::Result<ClosedFile<P>> {
+        let found = file.metadata()?;
+        let id = (found.dev(), found.ino());
+        Ok(ClosedFile { path, id })
+    }
+
+    fn open(&self) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(self.path.as_ref(), flags, Mode::empty())?);
+        let found = file.metadata()?;
+        match (found.dev(), found.ino()) == self.id {
+            true => Ok(file),
+            false => Err(io::Error::other("the download was replaced")),
+        }
+    }
+}
 
 impl<P: AsRef<Path> + Send + Sync> ReadAt for ClosedFile<P> {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.0.as_ref().metadata()?.len())
+        Ok(self.open()?.metadata()?.len())
     }
 
     fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        File::open(&self.0)?.fill(buffer, offset)
+        self.open()?.fill(buffer, offset)
     }
 }
 
@@ -221,8 +245,8 @@ impl Recovery {
             }
         })?;
         drop(files);
-        let path = merged.into_temp_path();
-        let source = Box::new(ClosedFile(path.to_path_buf()));
+        let (file, path) = merged.into_parts();
+        let source = Box::new(ClosedFile::new(&file, path.to_path_buf())?);
         Ok(Some(Recovered {
             backup: Backup::verify(source, HashCheck::Skipped, &Progress::default())?,
             path,
@@ -289,7 +313,8 @@ impl Recovery {
             .await?;
         holdfast_backup::verify_hash(file.as_file())
             .map_err(|error| ArchiveError::object(name, error))?;
-        Ok(ClosedFile(file.into_temp_path()))
+        let (file, path) = file.into_parts();
+        Ok(ClosedFile::new(&file, path)?)
     }
 }
 
@@ -326,4 +351,21 @@ fn plan_revision(chains: &[Chain], revision: i64) -> Result<Plan<'_>, ArchiveErr
 
 fn not_found(text: impl Into<String>) -> ArchiveError {
     ArchiveError::NotFound(text.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_download_is_not_read() {
+        let [download, other] = [(); 2].map(|()| NamedTempFile::new().unwrap());
+        let closed = ClosedFile::new(download.as_file(), download.path()).unwrap();
+        assert_eq!(closed.length().unwrap(), 0);
+        for link in [std::fs::hard_link, std::os::unix::fs::symlink] {
+            std::fs::remove_file(download.path()).unwrap();
+            link(other.path(), download.path()).unwrap();
+            assert!(closed.length().is_err() && closed.fill(&mut [], 0).is_err());
+        }
+    }
 }
