@@ -8,12 +8,16 @@ use std::{
     path::PathBuf,
     pin::pin,
     process::Stdio,
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
-use crate::{Exit, Failure, signals::Interruptions};
+use crate::{Exit, Failure, signals::until_interrupted};
+
+/// After a signal, the server binary is killed if it has not ended within this time.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The path of the server binary: `named`, or `holdfast` in the directory of this program.
 pub(crate) fn find(named: &str) -> Result<PathBuf, Failure> {
@@ -53,19 +57,15 @@ pub(crate) async fn run(
         let program = program.display();
         Failure::new(Exit::Error, format!("cannot start {program}: {error}"))
     };
-    let mut interruptions = Interruptions::new()?;
     let child = command.spawn().map_err(failed)?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
     let mut ended = pin!(child.wait_with_output());
-    let ended = tokio::select! {
-        ended = &mut ended => ended.map_err(failed)?,
-        failure = interruptions.next() => {
-            // Unlike SIGKILL, this lets it remove decrypted files. A second signal does not wait.
+    let ended = match until_interrupted(async { Ok((&mut ended).await) }).await {
+        Ok(ended) => ended.map_err(failed)?,
+        Err(failure) => {
+            // Unlike SIGKILL, this lets it remove decrypted files.
             if pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok()) {
-                tokio::select! {
-                    _ = ended => {}
-                    _ = interruptions.next() => {}
-                }
+                let _ = tokio::time::timeout(CLEANUP_TIMEOUT, ended).await;
             }
             return Err(failure);
         }

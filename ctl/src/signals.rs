@@ -29,37 +29,22 @@ impl Signals {
     }
 }
 
-/// Receives SIGINT and SIGTERM. SIGHUP keeps its effect, which under `nohup` is none.
-pub(crate) struct Interruptions([unix::Signal; 2]);
-
-impl Interruptions {
-    pub(crate) fn new() -> Result<Interruptions, Failure> {
-        Ok(Interruptions([
-            listen(SignalKind::interrupt())?,
-            listen(SignalKind::terminate())?,
-        ]))
-    }
-
-    /// Waits for the next signal.
-    pub(crate) async fn next(&mut self) -> Failure {
-        let [interrupt, terminate] = &mut self.0;
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-        Failure::new(Exit::Interrupted, "interrupted by a signal")
-    }
-}
-
-/// Runs `work`, and drops it at SIGINT or SIGTERM, so that it can clean up.
+/// Runs `work`, and drops it at SIGINT, SIGTERM or SIGHUP, so that it can clean up. Under `nohup`,
+/// SIGHUP stays ignored.
 pub(crate) async fn until_interrupted<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let mut interruptions = Interruptions::new()?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let hangup = (!holdfast_terminal::ignores_hangup()).then(|| listen(SignalKind::hangup()));
+    let mut hangup = hangup.transpose()?;
     tokio::select! {
-        result = work => result,
-        failure = interruptions.next() => Err(failure),
+        result = work => return result,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+        Some(()) = async { hangup.as_mut()?.recv().await } => {}
     }
+    Err(Failure::new(Exit::Interrupted, "interrupted by a signal"))
 }
 
 fn listen(kind: SignalKind) -> Result<unix::Signal, Failure> {

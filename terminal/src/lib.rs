@@ -3,12 +3,14 @@
 //!
 //! This crate must not know what the texts say, and prints nothing.
 
+mod hangup;
 mod layout;
 pub mod markdown;
 pub mod shell;
 mod spelling;
 mod table;
 
+pub use hangup::ignores_hangup;
 pub use layout::{DEFAULT_WIDTH, definitions, hanging, width_of, wrap};
 pub use spelling::nearest;
 pub use table::table;

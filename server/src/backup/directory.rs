@@ -1,17 +1,14 @@
 //! The data directory of a restore: it is locked and marked first, and cleaned up after a failure.
 
+use super::owner::Owner;
 use super::{CommandError, failed_at};
 use holdfast_config::Config;
 use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
-use rustix::process::{Gid, Uid};
-use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
 /// How the crate `tempfile` names its files.
@@ -29,25 +26,32 @@ pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
 }
 
 /// Opens the data directory for `fill`, which must write the identity last. If that fails, what was
-/// added is removed. If the process is killed, no member starts in the directory.
+/// added is removed, if that is safe. If the process is killed, no member starts in the directory.
 pub(super) fn in_new_directory(
     config: &Config,
-    fill: impl FnOnce(&DataDir) -> Result<String, CommandError>,
+    fill: impl FnOnce(&DataDir, Owner) -> Result<String, CommandError>,
 ) -> Result<String, CommandError> {
+    let (root, owner) = (&config.data_dir, Owner::of(&config.data_dir));
+    let mut folders = std::iter::once(root).chain(&config.wal_dir);
+    let may_remove = folders.clone().all(|folder| owner.may_remove_in(folder));
     let before = Before::of(config);
-    let filled = as_owner(&config.data_dir, || open(config)).and_then(|data_dir| {
-        let filled = fill(&data_dir);
+    let filled = owner.run(root, || open(config)).and_then(|data_dir| {
+        let filled = fill(&data_dir, owner);
         // Neither result matters. With an identity the mark has no effect, and a directory keeps
         // its identity only if it is complete.
-        let _ = match filled {
-            Ok(_) => data_dir.note_restoring(false),
-            Err(_) => data_dir.remove_identity(),
-        };
+        let _ = owner.run(root, || {
+            data_dir.check_in_place()?;
+            match filled {
+                Ok(_) => data_dir.note_restoring(false)?,
+                Err(_) => data_dir.remove_identity()?,
+            }
+            Ok(())
+        });
         filled
     });
-    if filled.is_err() {
+    if filled.is_err() && may_remove && folders.all(|folder| owner.may_remove_in(folder)) {
         // The error of the restore matters more than those that occur here.
-        let _ = as_owner(&config.data_dir, || {
+        let _ = owner.run(root, || {
             before.remove_additions();
             Ok(())
         });
@@ -69,35 +73,6 @@ fn open(config: &Config) -> Result<DataDir, CommandError> {
         }
     }
     Ok(data_dir)
-}
-
-/// Runs `work` on another thread. When root restores, that thread and those that it starts have the
-/// IDs of the folder's owner, so that the server's user can write to the files. The calling thread
-/// can still read backups and keys.
-pub(super) fn as_owner<T: Send>(
-    folder: &Path,
-    work: impl FnOnce() -> Result<T, CommandError> + Send,
-) -> Result<T, CommandError> {
-    std::thread::scope(|scope| {
-        let run = || become_owner(folder).and_then(|()| work());
-        let thread = std::thread::Builder::new().spawn_scoped(scope, run);
-        let thread = thread.map_err(|error| failed_at(folder, error))?;
-        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
-    })
-}
-
-fn become_owner(folder: &Path) -> Result<(), CommandError> {
-    let (Ok(found), true) = (folder.metadata(), rustix::process::geteuid().is_root()) else {
-        return Ok(());
-    };
-    if found.uid() == 0 {
-        return Ok(());
-    }
-    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
-    set_thread_groups(&[])
-        .and_then(|()| set_thread_gid(group))
-        .and_then(|()| set_thread_uid(user))
-        .map_err(|error| failed_at(folder, std::io::Error::from(error)))
 }
 
 /// Rejects a folder that contains an old raft log: its entries belong to another cluster and would

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tempfile::TempDir;
 
-/// It is removed when this is dropped, and at SIGINT or SIGTERM.
+/// It is removed when this is dropped, and at SIGINT, SIGTERM or SIGHUP.
 pub(super) struct Downloads {
     directory: TempDir,
     _at_signal: EarlyStop,
@@ -22,7 +22,7 @@ impl Downloads {
             .tempdir_in(parent)
             .map_err(|error| failed_at(parent, error))?;
         let path = directory.path().to_owned();
-        let at_signal = EarlyStop::after(move || {
+        let at_signal = EarlyStop::after(!holdfast_terminal::ignores_hangup(), move || {
             // The command adds files until the directory is gone.
             while fs::remove_dir_all(&path).is_err_and(|e| e.kind() == ErrorKind::DirectoryNotEmpty)
             {

@@ -4,6 +4,7 @@
 mod continuous;
 mod directory;
 mod downloads;
+mod owner;
 mod recover;
 mod restore;
 
@@ -153,9 +154,9 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
                     registry: Vec::new(),
                 })
             };
-            let restored = directory::in_new_directory(&config, |data_dir| {
+            let restored = directory::in_new_directory(&config, |data_dir, owner| {
                 with_progress("restoring", |progress| {
-                    restore::restore(&config, data_dir, |rows| read(progress, rows))
+                    restore::restore(&config, data_dir, owner, |rows| read(progress, rows))
                 })
             });
             Ok(restored? + &said)

@@ -3,6 +3,7 @@
 
 use super::directory::in_new_directory;
 use super::downloads::Downloads;
+use super::owner::Owner;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
 use holdfast_archive::{Archive, Chain, Recovered, Recovery, Target};
@@ -141,8 +142,8 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
         ("restore", None) => {
             let flags = Flags::parse(&flags)?;
             let config = member_config(program, flags.server.clone())?;
-            in_new_directory(&config, |data_dir| {
-                runtime.block_on(restore_member(&config, data_dir, &selection, &flags))
+            in_new_directory(&config, |data_dir, owner| {
+                runtime.block_on(restore_member(&config, data_dir, owner, &selection, &flags))
             })
         }
         _ => Err(CommandError::ArchiveUsage),
@@ -338,6 +339,7 @@ async fn write_snapshot(
 async fn restore_member(
     config: &Config,
     data_dir: &DataDir,
+    owner: Owner,
     selection: &Selection,
     flags: &Flags,
 ) -> Result<String, CommandError> {
@@ -379,7 +381,7 @@ async fn restore_member(
         Ok(restored)
     };
     let restored = with_progress("restoring", |progress| {
-        restore::restore(config, data_dir, |rows| read(progress, rows))
+        restore::restore(config, data_dir, owner, |rows| read(progress, rows))
     });
     Ok(said + &restored?)
 }

@@ -1,6 +1,6 @@
 //! Fills the data directory of a new member from backups.
 
-use super::directory::as_owner;
+use super::owner::Owner;
 use super::{CommandError, failed_at};
 use crate::boot::FOUNDING_INDEX;
 use bytes::Bytes;
@@ -69,6 +69,7 @@ impl Rows {
 pub(super) fn restore(
     config: &Config,
     data_dir: &DataDir,
+    owner: Owner,
     read: impl FnOnce(&mut Rows) -> Result<Restored, CommandError> + Send,
 ) -> Result<String, CommandError> {
     let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
@@ -86,7 +87,7 @@ pub(super) fn restore(
     std::thread::scope(|scope| {
         let reading = std::thread::Builder::new().spawn_scoped(scope, read);
         let reading = reading.map_err(|error| failed_at(data_dir.root(), error))?;
-        as_owner(data_dir.root(), move || {
+        owner.run(data_dir.root(), move || {
             let mut builder =
                 StoreBuilder::begin(&data_dir.store_dir(), StoreOptions::default(), POSITION)?;
             builder.add(received.into_iter().flatten())?;

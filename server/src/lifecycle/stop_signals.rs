@@ -43,21 +43,29 @@ impl EarlyStop {
         if config.discovery_service.is_none() || DataDir::is_founded(&config.data_dir) {
             return Ok(None);
         }
-        EarlyStop::after(|| 0).map(Some)
+        EarlyStop::after(false, || 0).map(Some)
     }
 
-    /// `last_work` runs on another thread, and returns the exit status.
-    pub(crate) fn after(last_work: impl FnOnce() -> i32 + Send + 'static) -> io::Result<Self> {
+    /// `last_work` runs on another thread, and returns the exit status. SIGHUP counts as a signal
+    /// to stop only with `at_hangup`.
+    pub(crate) fn after(
+        at_hangup: bool,
+        last_work: impl FnOnce() -> i32 + Send + 'static,
+    ) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
         let mut stop = runtime.block_on(async { Stop::new() })?;
+        let hangup = at_hangup.then(|| runtime.block_on(async { signal(SignalKind::hangup()) }));
+        let mut hangup = hangup.transpose()?;
         let (_until_dropped, dropped) = oneshot::channel();
         let wait = async move {
             tokio::select! {
-                () = stop.asked() => std::process::exit(last_work()),
-                _ = dropped => {}
+                () = stop.asked() => {}
+                Some(()) = async { hangup.as_mut()?.recv().await } => {}
+                _ = dropped => return,
             }
+            std::process::exit(last_work());
         };
         std::thread::Builder::new()
             .name("hf-early-stop".to_owned())

@@ -6,13 +6,34 @@ use holdfast_tests::{
     holdfast_only, outcome, server_binary,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use std::{fs, net::TcpListener, process::Command};
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpListener,
+    os::unix::fs::{chown, symlink},
+    process::Command,
+};
 
 async fn terminate(running: &mut Running) {
     kill_process(Pid::from_child(&running.process), Signal::TERM).unwrap();
+    fails(running).await;
+}
+
+async fn fails(running: &mut Running) {
     let has_ended = || std::future::ready(running.process.try_wait().unwrap());
     let status = eventually(PATIENCE, "the command ends", has_ended).await;
     assert!(!status.success());
+}
+
+/// The tests may run under `nohup`.
+fn with_default_signals(command: &Command) -> Command {
+    let mut env = Command::new("env");
+    env.arg("--default-signal").arg(command.get_program());
+    env.args(command.get_args());
+    env.current_dir(command.get_current_dir().unwrap());
+    let set = command.get_envs();
+    env.envs(set.filter_map(|(name, value)| Some((name, value?))));
+    env
 }
 
 /// Makes `listener` the command's S3 server.
@@ -29,7 +50,8 @@ fn with_store<'a>(command: &'a mut Command, listener: &TcpListener) -> &'a mut C
 #[tokio::test]
 async fn an_interrupted_reading_of_the_archive_leaves_no_download() {
     holdfast_only!();
-    for command in ["verify", "restore --output=backup.db"] {
+    let output = "restore --output=backup.db";
+    for (command, signal) in [("verify", Signal::TERM), (output, Signal::HUP)] {
         let folder = tempfile::tempdir().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         silent.set_nonblocking(true).unwrap();
@@ -38,12 +60,16 @@ async fn an_interrupted_reading_of_the_archive_leaves_no_download() {
             &format!("backup {command} --backup-url=s3://b"),
         );
         let command = with_store(&mut command, &silent).env("TMPDIR", folder.path());
-        let mut running = Running::start(command);
+        let mut running = Running::start(&mut with_default_signals(command));
         let _connection = eventually(PATIENCE, "it connects", async || silent.accept().ok()).await;
         let entries = || fs::read_dir(folder.path()).unwrap().flatten();
         let downloads = entries().next().expect("a directory for downloads").path();
         fs::write(downloads.join("download"), "secret").unwrap();
-        terminate(&mut running).await;
+        // `timeout` sends two.
+        for _ in 0..2 {
+            kill_process(Pid::from_child(&running.process), signal).unwrap();
+        }
+        fails(&mut running).await;
         assert_eq!(entries().count(), 0);
     }
 }
@@ -99,4 +125,36 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     assert!(!data.join("restoring").exists() && !download.path().exists());
     assert!(folder.join(FILE).exists());
     Server::start_with(ServerOptions::new().data(data));
+}
+
+/// The owner of the parent can replace the data directory by a link at any time.
+#[tokio::test]
+async fn the_cleanup_of_root_follows_no_link_of_another_user() {
+    const SOMEBODY: Option<u32> = Some(65_534);
+    holdfast_only!();
+    for owner in [SOMEBODY, None] {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, data) = (folder.path(), folder.path().join("data"));
+        fs::create_dir(&data).unwrap();
+        if chown(folder, SOMEBODY, SOMEBODY).is_err() {
+            return eprintln!("skipped: only root can give a directory away");
+        }
+        chown(&data, owner, owner).unwrap();
+        let of_root = tempfile::tempdir().unwrap();
+        fs::write(of_root.path().join("file"), "").unwrap();
+
+        let store = TcpListener::bind("127.0.0.1:0").unwrap();
+        store.set_nonblocking(true).unwrap();
+        let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");
+        let mut restore = Running::start(with_store(&mut restore, &store));
+        let accepted = eventually(PATIENCE, "it connects", async || store.accept().ok());
+        let (mut connection, _) = accepted.await;
+        fs::rename(&data, folder.join("moved")).unwrap();
+        symlink(of_root.path(), &data).unwrap();
+        assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
+        let refusal = b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n";
+        connection.write_all(refusal).unwrap();
+        fails(&mut restore).await;
+        assert!(of_root.path().join("file").exists());
+    }
 }
