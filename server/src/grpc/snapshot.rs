@@ -15,7 +15,7 @@ use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::disk::is_disk_full;
 use holdfast_tenant::give_way;
-use holdfast_threads::with_yield_points;
+use holdfast_threads::{CpuYielder, with_yield_points};
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -32,6 +32,8 @@ const QUEUED_PIECES: usize = 16;
 const WAIT_FACTOR: u32 = 4;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const WAIT_STEP: Duration = Duration::from_micros(500);
+/// Takes about as long to hash as a row takes to write.
+const HASH_STEP_BYTES: usize = 2 << 10;
 /// Bytes in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Number of messages read from the file at once and queued for the client.
@@ -227,6 +229,7 @@ fn write(
         wait: Some((begun.elapsed() * WAIT_FACTOR).min(WAIT_MAX)),
         rest,
         hash: Sha256::new(),
+        yielder: CpuYielder::default(),
     };
     layout.write(&mut out).map_err(failed)?;
     out.rest.rewind()?;
@@ -243,6 +246,7 @@ struct Outlet<'a> {
     wait: Option<Duration>,
     rest: SpareFile<'a>,
     hash: Sha256,
+    yielder: CpuYielder,
 }
 
 impl Write for Outlet<'_> {
@@ -250,7 +254,10 @@ impl Write for Outlet<'_> {
         if self.pieces.is_closed() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        self.hash.update(bytes);
+        for step in bytes.chunks(HASH_STEP_BYTES) {
+            self.hash.update(step);
+            self.yielder.tick();
+        }
         while let Some(wait) = self.wait {
             if let Ok(room) = self.pieces.try_reserve() {
                 room.send(Bytes::copy_from_slice(bytes));
