@@ -159,10 +159,13 @@ async fn compactions_force_only_one_full_backup_an_hour() {
             let request = CompactionRequest { revision, physical };
             raw.compaction(request).await.unwrap();
         }
-        (metric(&server, "holdfast_backup_age_seconds").await > 7.0).then_some(())
+        // On a busy machine, the one permitted full backup may be just as late.
+        let chains = wait_for_revision(list(folder, &url), 2).await.len();
+        let age = metric(&server, "holdfast_backup_age_seconds").await;
+        (age > 7.0 && chains > 1).then_some(chains)
     };
-    eventually(6 * PATIENCE, "the backups pause", is_paused).await;
-    assert_eq!(wait_for_revision(list(folder, &url), 2).await.len(), 2);
+    let chains = eventually(6 * PATIENCE, "the backups pause", is_paused).await;
+    assert_eq!(chains, 2);
 }
 
 #[tokio::test]
