@@ -36,6 +36,17 @@ pub struct Recovered {
     pub time_ms: u64,
     /// Why it may be older than was asked for.
     pub warning: Option<String>,
+    closed: ClosedFile<PathBuf>,
+}
+
+impl Recovered {
+    /// Opens the file for reading and writing.
+    ///
+    /// # Errors
+    /// It cannot be opened, or was replaced.
+    pub fn open_writable(&self) -> io::Result<File> {
+        self.closed.open(OFlags::RDWR)
+    }
 }
 
 /// The backups of one cluster.
@@ -48,6 +59,7 @@ pub struct Recovery {
 }
 
 /// A file that is open only while it is read. There may be more than a process can open.
+#[derive(Clone)]
 struct ClosedFile<P> {
     path: P,
     /// Device and inode. Root may restore in a directory whose owner replaces the file by a link.
@@ -61,8 +73,8 @@ impl<P: AsRef<Path>> ClosedFile<P> {
         Ok(ClosedFile { path, id })
     }
 
-    fn open(&self) -> io::Result<File> {
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    fn open(&self, access: OFlags) -> io::Result<File> {
+        let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(self.path.as_ref(), flags, Mode::empty())?);
         let found = file.metadata()?;
         match (found.dev(), found.ino()) == self.id {
@@ -74,11 +86,11 @@ impl<P: AsRef<Path>> ClosedFile<P> {
 
 impl<P: AsRef<Path> + Send + Sync> ReadAt for ClosedFile<P> {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.open()?.metadata()?.len())
+        Ok(self.open(OFlags::RDONLY)?.metadata()?.len())
     }
 
     fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.open()?.fill(buffer, offset)
+        self.open(OFlags::RDONLY)?.fill(buffer, offset)
     }
 }
 
@@ -246,12 +258,14 @@ impl Recovery {
         })?;
         drop(files);
         let (file, path) = merged.into_parts();
-        let source = Box::new(ClosedFile::new(&file, path.to_path_buf())?);
+        let closed = ClosedFile::new(&file, path.to_path_buf())?;
+        let source = Box::new(closed.clone());
         Ok(Some(Recovered {
             backup: Backup::verify(source, HashCheck::Skipped, &Progress::default())?,
             path,
             time_ms: parts.iter().map(|part| part.time_ms).max().unwrap_or(0),
             warning,
+            closed,
         }))
     }
 

@@ -26,20 +26,22 @@ pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
 }
 
 /// Opens the data directory for `fill`, which must write the identity last. If that fails, what was
-/// added is removed, if that is safe. If the process is killed, no member starts in the directory.
+/// added is removed. If the process is killed, no member starts in the directory.
 pub(super) fn in_new_directory(
     config: &Config,
     fill: impl FnOnce(&DataDir, Owner) -> Result<String, CommandError>,
 ) -> Result<String, CommandError> {
     let (root, owner) = (&config.data_dir, Owner::of(&config.data_dir));
-    let mut folders = std::iter::once(root).chain(&config.wal_dir);
-    let may_remove = folders.clone().all(|folder| owner.may_remove_in(folder));
     let before = Before::of(config);
+    let mut folders = std::iter::once(root).chain(&config.wal_dir);
+    folders.try_for_each(|folder| owner.check_path(folder))?;
     let filled = owner.run(root, || open(config)).and_then(|data_dir| {
         let filled = fill(&data_dir, owner);
+        let filled = filled.and_then(|said| Ok(data_dir.check_in_place().map(|()| said)?));
         // Neither result matters. With an identity the mark has no effect, and a directory keeps
         // its identity only if it is complete.
         let _ = owner.run(root, || {
+            // Another directory at this path may be that of a running member.
             data_dir.check_in_place()?;
             match filled {
                 Ok(_) => data_dir.note_restoring(false)?,
@@ -49,7 +51,7 @@ pub(super) fn in_new_directory(
         });
         filled
     });
-    if filled.is_err() && may_remove && folders.all(|folder| owner.may_remove_in(folder)) {
+    if filled.is_err() {
         // The error of the restore matters more than those that occur here.
         let _ = owner.run(root, || {
             before.remove_additions();

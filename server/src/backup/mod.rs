@@ -54,6 +54,11 @@ pub(crate) enum CommandError {
     Founded { path: PathBuf },
     #[error("{} has the raft log of another member: remove it, or move it away", path.display())]
     OldLog { path: PathBuf },
+    #[error(
+        "root does not restore into {}, because {} belongs to another user: create the directory and give it to the server's user, or run this as that user",
+        path.display(), part.display()
+    )]
+    ForeignPath { path: PathBuf, part: PathBuf },
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]

@@ -3,9 +3,10 @@
 use super::{CommandError, failed_at};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-use std::os::unix::fs::MetadataExt;
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::panic::resume_unwind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// When root restores, the owner of the data directory, so that the server's user can write to the
 /// files. It is determined once, because that user may be able to replace the directory.
@@ -42,23 +43,39 @@ impl Owner {
         })
     }
 
-    /// Root removes nothing by a path that another user can point elsewhere.
-    pub(super) fn may_remove_in(self, folder: &Path) -> bool {
-        let is_root = self.0.is_none() && geteuid().is_root();
-        !is_root || std::path::absolute(folder).is_ok_and(|path| is_only_roots(&path))
+    /// Refuses a folder that root would write to, if another user can point its path elsewhere. Root
+    /// would then overwrite and remove files of that user's choice.
+    pub(super) fn check_path(self, folder: &Path) -> Result<(), CommandError> {
+        if self.0.is_some() || !geteuid().is_root() {
+            return Ok(());
+        }
+        let whole = std::path::absolute(folder).map_err(|error| failed_at(folder, error))?;
+        let check = || match foreign_part(&whole) {
+            None => Ok(()),
+            Some(part) => Err(CommandError::ForeignPath {
+                path: folder.to_owned(),
+                part,
+            }),
+        };
+        check()?;
+        // In a directory like /tmp, another user could still create it. Its opening reports errors.
+        let _ = DirBuilder::new().recursive(true).mode(0o700).create(&whole);
+        check()
     }
 }
 
-/// Whether only root can change the parts of this path that exist, and the targets of its links.
-fn is_only_roots(path: &Path) -> bool {
-    const STICKY: u32 = 0o1000;
-    const WRITABLE_BY_OTHERS: u32 = 0o022;
-    let existing = |part| Some((part, Path::symlink_metadata(part).ok()?));
-    path.ancestors().filter_map(existing).all(|(part, found)| {
-        let is_protected = match found.is_symlink() {
-            true => part.canonicalize().is_ok_and(|real| is_only_roots(&real)),
-            false => found.mode() & WRITABLE_BY_OTHERS == 0 || found.mode() & STICKY != 0,
-        };
-        found.uid() == 0 && is_protected
+/// A part of this path, or of the target of one of its links, that belongs to another user than root
+/// and the one who ran sudo.
+fn foreign_part(path: &Path) -> Option<PathBuf> {
+    let caller = std::env::var("SUDO_UID").ok();
+    let caller = caller.and_then(|id| id.parse().ok()).unwrap_or(0);
+    path.ancestors().find_map(|part| {
+        let found = part.symlink_metadata().ok()?;
+        if ![0, caller].contains(&found.uid()) {
+            return Some(part.to_owned());
+        }
+        // Only a link that can be resolved is followed, so this ends.
+        let target = part.canonicalize().and_then(|_| part.read_link()).ok()?;
+        foreign_part(&part.parent()?.join(target))
     })
 }

@@ -14,6 +14,8 @@ use holdfast_storage::datadir::DataDir;
 use holdfast_tenant::{Registry, registry_record_tenant};
 use serde_json::{Value, json};
 use std::fmt::Write;
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -230,7 +232,7 @@ fn table(chains: &[Value]) -> String {
         format!("{}\n", cells.collect::<String>().trim_end())
     };
     let plain: String = rows.iter().map(line).collect();
-    let width = holdfast_terminal::width_of(std::io::stdout());
+    let width = holdfast_terminal::width_of(io::stdout());
     if plain.lines().all(|line| line.chars().count() <= width) {
         return plain;
     }
@@ -321,19 +323,25 @@ async fn write_snapshot(
 ) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
     let (registry, mut said) = (recovery.registry(selection.target).await?.0, String::new());
-    let mut paths = Vec::new();
-    recover_each(selection, (&recovery, &registry), &mut said, |_, one| {
-        paths.push(one.path)
-    })
-    .await?;
-    for path in paths {
-        let file = std::fs::File::options().read(true).write(true).open(&path);
-        file.and_then(|file| holdfast_backup::append_hash(&file).and_then(|()| file.sync_all()))
-            .and_then(|()| Ok(path.persist_noclobber(output)?))
-            .and_then(|()| std::fs::File::open(directory_for(output))?.sync_all())
-            .map_err(|error| failed_at(output, error))?;
+    let mut all = Vec::new();
+    let keep = |_, one| all.push(one);
+    recover_each(selection, (&recovery, &registry), &mut said, keep).await?;
+    for one in all {
+        save(one, output).map_err(|error| failed_at(output, error))?;
     }
     Ok(format!("{said}Snapshot saved at {}\n", output.display()))
+}
+
+fn save(recovered: Recovered, output: &Path) -> io::Result<()> {
+    let file = recovered.open_writable()?;
+    holdfast_backup::append_hash(&file)?;
+    file.sync_all()?;
+    recovered.path.persist_noclobber(output)?;
+    match File::open(directory_for(output)) {
+        // Writing to a directory does not need the permission to read it, but syncing does.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        directory => directory?.sync_all(),
+    }
 }
 
 async fn restore_member(

@@ -60,7 +60,8 @@ impl Store {
             return Ok(None);
         }
         tracing::info!(path = %self.home.path().display(), "reopened the store: writing to disk again");
-        // Without space for a copy, the opening cannot make up for a failed sync.
+        // Without space for a copy, the opening cannot make up for a failed sync. The next checkpoint
+        // cannot either, but it succeeds only when there is space again, and must come some time.
         let (Writer::Fjall(writer), false) = (&persister.writer, persister.has_failed_sync) else {
             return Ok(Some(Reopened { checkpoint: None }));
         };

@@ -129,32 +129,32 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
 
 /// The owner of the parent can replace the data directory by a link at any time.
 #[tokio::test]
-async fn the_cleanup_of_root_follows_no_link_of_another_user() {
+async fn a_restore_by_root_follows_no_link_of_another_user() {
     const SOMEBODY: Option<u32> = Some(65_534);
     holdfast_only!();
-    for owner in [SOMEBODY, None] {
-        let folder = tempfile::tempdir().unwrap();
-        let (folder, data) = (folder.path(), folder.path().join("data"));
-        fs::create_dir(&data).unwrap();
-        if chown(folder, SOMEBODY, SOMEBODY).is_err() {
-            return eprintln!("skipped: only root can give a directory away");
-        }
-        chown(&data, owner, owner).unwrap();
-        let of_root = tempfile::tempdir().unwrap();
-        fs::write(of_root.path().join("file"), "").unwrap();
-
-        let store = TcpListener::bind("127.0.0.1:0").unwrap();
-        store.set_nonblocking(true).unwrap();
-        let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");
-        let mut restore = Running::start(with_store(&mut restore, &store));
-        let accepted = eventually(PATIENCE, "it connects", async || store.accept().ok());
-        let (mut connection, _) = accepted.await;
-        fs::rename(&data, folder.join("moved")).unwrap();
-        symlink(of_root.path(), &data).unwrap();
-        assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
-        let refusal = b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n";
-        connection.write_all(refusal).unwrap();
-        fails(&mut restore).await;
-        assert!(of_root.path().join("file").exists());
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, data) = (folder.path(), folder.path().join("data"));
+    if chown(folder, SOMEBODY, SOMEBODY).is_err() {
+        return eprintln!("skipped: only root can give a directory away");
     }
+    let refusal = outcome(&mut ctl(folder, "snapshot restore file --data-dir=data")).unwrap_err();
+    assert!(refusal.contains("belongs to another user"), "{refusal}");
+    fs::create_dir(&data).unwrap();
+    chown(&data, SOMEBODY, SOMEBODY).unwrap();
+    let of_root = tempfile::tempdir().unwrap();
+    fs::write(of_root.path().join("file"), "").unwrap();
+
+    let store = TcpListener::bind("127.0.0.1:0").unwrap();
+    store.set_nonblocking(true).unwrap();
+    let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");
+    let mut restore = Running::start(with_store(&mut restore, &store));
+    let accepted = eventually(PATIENCE, "it connects", async || store.accept().ok());
+    let (mut connection, _) = accepted.await;
+    fs::rename(&data, folder.join("moved")).unwrap();
+    symlink(of_root.path(), &data).unwrap();
+    assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
+    let refusal = b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n";
+    connection.write_all(refusal).unwrap();
+    fails(&mut restore).await;
+    assert!(of_root.path().join("file").exists());
 }
