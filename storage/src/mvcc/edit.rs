@@ -130,6 +130,8 @@ impl Child {
 
 impl Leaf {
     fn insert(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
+        self.entries.preload_heads();
+        self.entries.preload_records();
         match self.keys.search(key) {
             Ok(at) => {
                 let before = self.entries.current(at);

@@ -7,7 +7,7 @@
 //! [`History`] as a whole, and a new one begins.
 
 use super::history::{CHUNK_MAX, History, Run, chain_due, prune_chain, rounded};
-use super::keys::CAPACITY;
+use super::keys::{CAPACITY, preload};
 use super::packed::{Chain, Head, LINK_MAX, Scratch};
 use super::version::{Version, due};
 use crate::Revision;
@@ -65,6 +65,19 @@ impl Entries {
 
     pub(super) fn len(&self) -> usize {
         self.heads.len()
+    }
+
+    /// Begins to fetch what reading a current version needs.
+    #[inline]
+    pub(super) fn preload_heads(&self) {
+        preload(&self.heads);
+    }
+
+    /// Begins to fetch what a change needs besides the heads.
+    #[inline]
+    pub(super) fn preload_records(&self) {
+        preload(&self.lengths);
+        preload(&self.records);
     }
 
     /// Whether the current version is not a tombstone.

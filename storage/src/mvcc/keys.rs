@@ -74,6 +74,8 @@ impl Keys {
 
     /// The position of `key`, or the position at which it would be inserted.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        preload(&self.ends);
+        preload(&self.bytes);
         let (mut low, mut high) = (0, self.len);
         while low < high {
             let middle = low.midpoint(high);
@@ -181,6 +183,19 @@ impl Keys {
     /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
+    }
+}
+
+/// Reads one item of each cache line, unless there are very many. The processor then fetches all
+/// lines at once, while a binary search would wait for one after the other.
+#[inline]
+pub(super) fn preload<T: Copy>(items: &[T]) {
+    const LINE_BYTES: usize = 64;
+    const BYTES_MAX: usize = 48 * LINE_BYTES;
+    if size_of_val(items) <= BYTES_MAX {
+        for item in items.iter().step_by((LINE_BYTES / size_of::<T>()).max(1)) {
+            std::hint::black_box(*item);
+        }
     }
 }
 

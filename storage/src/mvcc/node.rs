@@ -152,7 +152,10 @@ impl Child {
         loop {
             match node {
                 Node::Inner(inner) => node = &inner.children[inner.child_of(key)].node,
-                Node::Leaf(leaf) => return Some((leaf, leaf.keys.search(key).ok()?)),
+                Node::Leaf(leaf) => {
+                    leaf.entries.preload_heads();
+                    return Some((leaf, leaf.keys.search(key).ok()?));
+                }
             }
         }
     }
