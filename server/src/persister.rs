@@ -16,6 +16,12 @@ const PERSIST_AT_BYTES: usize = 512 << 10;
 const BATCH_BYTES: u32 = 64 << 10;
 /// Minimum interval between two batches below [`PERSIST_AT_BYTES`].
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
+/// Staged rows are gathered for one direct table while they grow by this many bytes a second.
+const GATHER_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
+/// Size of staged rows at which the gathering ends.
+const GATHER_BYTES_MAX: usize = 12 << 20;
+/// How often the thread looks at the rows that it gathers.
+const GATHER_INTERVAL: Duration = Duration::from_millis(20);
 /// See [`Writeback::is_active`].
 const WRITEBACK_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum interval between two batches.
@@ -59,17 +65,28 @@ impl Persister {
         let mut offered_at = None;
         let mut writeback = Writeback::default();
         let (mut interval, begun) = (PERSIST_INTERVAL, Instant::now());
+        let (mut persisted_at, mut gathers) = (begun, false);
         loop {
-            let stopped = self.wait(node, &checkpointer, &mut writeback, interval);
-            let bytes = persist(node, &mut checkpointer)?;
-            let moved = u32::try_from(bytes).unwrap_or(u32::MAX).max(1);
-            interval = (interval * BATCH_BYTES / moved)
-                .min(interval * 2)
-                .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
-            // Additional syncs cost throughput, so they are made only for the latency target.
-            match node.accounts.ledger.throttled_cpus() {
-                Some(_) => writeback.persisted(node.tenants.store(), bytes),
-                None => writeback = Writeback::default(),
+            let stopped = match gathers {
+                true => self.pause(GATHER_INTERVAL),
+                false => self.wait(node, &checkpointer, &mut writeback, interval),
+            };
+            // Under the latency target, small steps matter more than throughput.
+            let is_throttled = node.accounts.ledger.throttled_cpus().is_some();
+            let is_short_of_room = checkpointer.full().is_some() || node.disks.is_low();
+            gathers = !(stopped || is_throttled || is_short_of_room)
+                && is_gathering(node.tenants.store().staged_bytes(), persisted_at.elapsed());
+            if !gathers {
+                persisted_at = Instant::now();
+                let bytes = persist(node, &mut checkpointer)?;
+                let moved = u32::try_from(bytes).unwrap_or(u32::MAX).max(1);
+                interval = (interval * BATCH_BYTES / moved)
+                    .min(interval * 2)
+                    .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
+                match is_throttled {
+                    true => writeback.persisted(node.tenants.store(), bytes),
+                    false => writeback = Writeback::default(),
+                }
             }
             checkpoint(node, &mut checkpointer, stopped)?;
             node.tenants.store().adapt_cache(begun.elapsed());
@@ -81,6 +98,15 @@ impl Persister {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns whether to stop.
+    fn pause(&self, time: Duration) -> bool {
+        let mut stopped = self.stopped.lock();
+        if !*stopped {
+            self.wake.wait_for(&mut stopped, time);
+        }
+        *stopped
     }
 
     /// Waits for the next batch. Returns whether to stop.
@@ -105,6 +131,12 @@ impl Persister {
         }
         *stopped
     }
+}
+
+/// Whether to wait for more rows, when `staged_bytes` were staged within `time`.
+fn is_gathering(staged_bytes: usize, time: Duration) -> bool {
+    staged_bytes < GATHER_BYTES_MAX
+        && staged_bytes as f64 > GATHER_BYTES_PER_SECOND * time.as_secs_f64()
 }
 
 /// Returns the bytes that were moved.

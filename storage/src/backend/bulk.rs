@@ -23,23 +23,19 @@ type Finish<'a> = Box<dyn FnOnce() -> Result<(), fjall::Error> + 'a>;
 
 /// Whether these rows can be written to a table. fjall asserts their order, and a failed assertion
 /// would end the process.
-pub(super) fn is_ascending(rows: &[BatchRow]) -> bool {
+pub(super) fn is_table(rows: &[BatchRow]) -> bool {
     let key = |(tenant, revision, _): &BatchRow| (*tenant, *revision);
-    rows.is_sorted_by(|a, b| key(a) < key(b))
+    !rows.is_empty() && rows.is_sorted_by(|a, b| key(a) < key(b))
 }
 
 /// Writes and syncs a table of rows in ascending order, and leaves CPU and disk to a running
 /// member. After a crash, the table is complete or missing.
 pub(super) fn write_table(
     keyspace: &Keyspace,
-    rows: &[BatchRow],
+    rows: impl Iterator<Item = BatchRow>,
     yielder: &mut CpuYielder,
 ) -> Result<(), fjall::Error> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let rows = rows.iter().cloned().inspect(|_| yielder.tick());
-    fill_table(keyspace, rows, SHORT_STEP_BYTES)?()
+    fill_table(keyspace, rows.inspect(|_| yielder.tick()), SHORT_STEP_BYTES)?()
 }
 
 /// Writes and syncs tables while their rows arrive, as fast as CPU and disk can. No two rows may

@@ -234,6 +234,11 @@ impl RowCache {
         self.records.load().as_deref().map_or(0, Cache::weight)
     }
 
+    /// Whether many single rows are being read.
+    pub(super) fn is_grown(&self) -> bool {
+        self.is_grown.load(Relaxed)
+    }
+
     pub(super) fn enabled(&self) -> bool {
         self.bytes > 0
     }

@@ -4,15 +4,19 @@ use super::{
     StoreOptions,
     anchor::shown,
     bulk,
+    direct::TableRows,
     engine::FjallEngine,
     errors::PersistError,
     journal_sync::{JournalSync, SyncFault},
-    keys::{applied_key, meta_key, row_key},
+    keys::{
+        FORMAT_KEY, FORMAT_VERSION, FORMAT_VERSION_PENDING, PENDING_KEY, applied_key, meta_key,
+        row_key,
+    },
     mark::{JournalMark, Mark},
     persist::{Batch, BatchRow},
 };
 use crate::{
-    disk::{Purpose, has_no_room_for, is_disk_full, space_at},
+    disk::{DiskSpace, Purpose, has_no_room_for, is_disk_full, space_at},
     types::LogPosition,
 };
 use fjall::{AbstractTree, OwnedWriteBatch, PersistMode};
@@ -32,6 +36,9 @@ const ENGINE_BUSY_PAUSE: Duration = Duration::from_millis(2);
 const TABLE_BYTES: u64 = 64 << 20;
 /// If the engine stops again within this time and the disk is not full, the disk is failing.
 const UNEXPLAINED_INTERVAL: Duration = Duration::from_secs(5);
+/// After a failure, rows go through the journal for this long. Its small batches still fit if a
+/// quota is nearly used up, which the disk's figures do not show.
+const JOURNAL_ONLY_TIME: Duration = Duration::from_secs(60);
 
 /// The only writer of its engine.
 pub(super) struct FjallWriter {
@@ -39,6 +46,14 @@ pub(super) struct FjallWriter {
     pub(super) mark_path: PathBuf,
     /// The number of the last batch (see [`super::keys::APPLIED_PREFIX`]).
     pub(super) batch: u64,
+    /// The position in the last batch.
+    pub(super) applied: LogPosition,
+    /// Whether there is a pending record, which the next batch must remove.
+    pub(super) is_pending: bool,
+    /// Whether the opening has removed the rows of that record, so far only in memory.
+    pub(super) has_unflushed_removals: bool,
+    /// Whether rows went directly to a table since the meta keyspace was last flushed.
+    pub(super) has_new_tables: bool,
     pub(super) journals: JournalSync,
     /// The newest journal when the meta keyspace was last flushed.
     pub(super) tidied: u64,
@@ -68,13 +83,66 @@ impl FjallWriter {
     ) -> Result<usize, PersistError> {
         self.check_space(changes, options)?;
         self.wait_until_ready()?;
+        self.write_unchecked(changes)
+    }
 
+    /// Whether [`FjallWriter::write_directly`] may be used for `rows`.
+    pub(super) fn takes_directly(&self, rows: &TableRows<'_>, options: &StoreOptions) -> bool {
+        let has_room = |space: DiskSpace| {
+            let reserve = options.reserve_bytes;
+            let reserve = reserve.unwrap_or_else(|| space.reserve(Purpose::Optional));
+            space.free >= reserve.saturating_add(2 * rows.bytes as u64)
+        };
+        self.filling.is_none()
+            && self
+                .reopened_at
+                .is_none_or(|at| at.elapsed() > JOURNAL_ONLY_TIME)
+            && self.is_worker_idle()
+            && space_at(self.engine.dir()).is_ok_and(has_room)
+    }
+
+    /// A direct table needs this. Otherwise it would queue further work without waiting for any, and
+    /// two threads would write manifests: after a failed sync, one could overwrite the other's.
+    fn is_worker_idle(&self) -> bool {
+        let FjallEngine { db, rows, meta, .. } = &*self.engine;
+        rows.sealed_memtable_count() + meta.sealed_memtable_count() + db.active_compactions() == 0
+    }
+
+    /// Writes `rows` directly to a table, and then `others`, the remaining changes of their segments.
+    pub(super) fn write_directly(
+        &mut self,
+        rows: &TableRows<'_>,
+        others: &Batch<'_>,
+    ) -> Result<(), PersistError> {
+        self.write_pending_table(rows)?;
+        self.write_unchecked(others).map(drop)
+    }
+
+    /// Until the next batch, opening the store removes these rows again.
+    pub(super) fn write_pending_table(&mut self, rows: &TableRows<'_>) -> Result<(), PersistError> {
+        self.wait_until_ready()?;
         let engine = Arc::clone(&self.engine);
-        let mut batch = OwnedWriteBatch::with_capacity(engine.db.clone(), changes.items() + 2)
-            .durability(Some(PersistMode::Buffer));
+        let mut batch = engine.db.batch();
+        batch.insert(
+            &engine.meta,
+            FORMAT_KEY,
+            FORMAT_VERSION_PENDING.to_be_bytes(),
+        );
+        batch.insert(&engine.meta, PENDING_KEY, rows.pending_record());
+        self.commit(batch, self.applied)?;
+        (self.is_pending, self.has_new_tables) = (true, true);
+        // With the table, fjall also flushes its buffer of rows, without syncing their batches.
+        self.sync_journal()?;
+        bulk::write_table(&engine.rows, rows.encoded(), &mut CpuYielder::default())
+            .map_err(|e| self.stop(&e))
+    }
+
+    fn write_unchecked(&mut self, changes: &Batch<'_>) -> Result<usize, PersistError> {
+        let engine = Arc::clone(&self.engine);
+        let mut batch = OwnedWriteBatch::with_capacity(engine.db.clone(), changes.items() + 4);
         match &mut self.filling {
-            Some(yielder) if changes.drops.is_empty() && bulk::is_ascending(&changes.rows) => {
-                bulk::write_table(&engine.rows, &changes.rows, yielder)
+            Some(yielder) if changes.drops.is_empty() && bulk::is_table(&changes.rows) => {
+                bulk::write_table(&engine.rows, changes.rows.iter().cloned(), yielder)
                     .map_err(|e| self.stop(&e))?;
             }
             _ => {
@@ -92,19 +160,32 @@ impl FjallWriter {
                 None => batch.remove(&engine.meta, meta_key(key)),
             }
         }
-        batch.remove(&engine.meta, applied_key(self.batch));
-        batch.insert(
-            &engine.meta,
-            applied_key(self.batch + 1),
-            position_bytes(changes.position),
-        );
+        if self.is_pending {
+            batch.insert(&engine.meta, FORMAT_KEY, FORMAT_VERSION.to_be_bytes());
+            batch.remove(&engine.meta, PENDING_KEY);
+        }
+        self.commit(batch, changes.position)?;
+        (self.had_no_room, self.is_pending) = (false, false);
+        Ok(changes.rows.len() + changes.drops.len())
+    }
+
+    /// Adds the applied record, and writes the batch to the operating system.
+    fn commit(
+        &mut self,
+        batch: OwnedWriteBatch,
+        position: LogPosition,
+    ) -> Result<(), PersistError> {
+        let mut batch = batch.durability(Some(PersistMode::Buffer));
+        let meta = &self.engine.meta;
+        batch.remove(meta, applied_key(self.batch));
+        batch.insert(meta, applied_key(self.batch + 1), position_bytes(position));
         batch.commit().map_err(|e| self.stop(&e))?;
         self.journals
             .follow_rotation()
             .map_err(|e| self.stop(&fjall::Error::Io(e)))?;
-        self.had_no_room = false;
         self.batch += 1;
-        Ok(changes.rows.len() + changes.drops.len())
+        self.applied = position;
+        Ok(())
     }
 
     /// Writes rows directly to tables. The next [`FjallWriter::write`] checks the disk's reserve.
@@ -142,10 +223,11 @@ impl FjallWriter {
         self.write_mark(persisted, journals)?;
         // fjall deletes a sealed journal only when all its data is in tables. Rows get there by
         // themselves, but the few records of the meta keyspace would stay in memory and keep every
-        // journal. So they are flushed once per journal.
-        if newest > self.tidied {
+        // journal. So they are flushed once per journal. fjall also needs a flush to begin a new
+        // journal and to forget old lists of tables, and direct tables cause none.
+        if newest > self.tidied || self.has_new_tables {
             self.rotate_meta()?;
-            self.tidied = newest;
+            (self.tidied, self.has_new_tables) = (newest, false);
         }
         Ok(())
     }
@@ -229,9 +311,21 @@ impl FjallWriter {
     }
 
     fn wait_until_ready(&mut self) -> Result<(), PersistError> {
-        while self.engine.rows.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
-            || self.engine.rows.tree.l0_run_count() >= LEVEL_0_RUNS_MAX
-        {
+        if self.has_unflushed_removals {
+            let rotated = self.engine.rows.rotate_memtable();
+            rotated.map_err(|e| self.stop(&e))?;
+            self.wait_while(|engine| engine.rows.sealed_memtable_count() > 0)?;
+            self.has_unflushed_removals = false;
+        }
+        self.wait_while(|engine| {
+            engine.rows.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
+                || engine.meta.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
+                || engine.rows.tree.l0_run_count() >= LEVEL_0_RUNS_MAX
+        })
+    }
+
+    fn wait_while(&mut self, is_busy: impl Fn(&FjallEngine) -> bool) -> Result<(), PersistError> {
+        while is_busy(&self.engine) {
             self.hand_over()?;
             std::thread::sleep(ENGINE_BUSY_PAUSE);
         }

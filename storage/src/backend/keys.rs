@@ -22,6 +22,15 @@ pub(super) const FORMAT_KEY: [u8; 1] = [0];
 pub(super) const APPLIED_PREFIX: u8 = 1;
 /// First byte of the state machine's small records.
 pub(super) const META_PREFIX: u8 = 2;
+/// Key of the pending record: the row key of each tenant's first row in a table that the applied
+/// position does not cover yet, ascending.
+pub(super) const PENDING_KEY: [u8; 1] = [3];
+
+/// The version of the store's format: keys, records, applied records.
+pub(super) const FORMAT_VERSION: u32 = 1;
+/// The version while there is a pending record. Releases that do not know it must not open the store
+/// then, but can after a clean stop.
+pub(super) const FORMAT_VERSION_PENDING: u32 = 2;
 
 /// fjall's keys are at most 65,535 bytes, one of which is [`META_PREFIX`].
 pub(super) const META_KEY_MAX_BYTES: usize = 65_534;

@@ -3,7 +3,8 @@
 //! A change passes through three places. First it is *staged*: in memory and visible at once. Then
 //! it is written to the engine, fjall, with a buffered write that survives the process. At last a
 //! *checkpoint* syncs it, and the raft log may be cut up to there. The raft log is what makes a
-//! change durable; this store is always behind it and is brought up to date by replay.
+//! change durable; this store is always behind it and is brought up to date by replay. If many rows
+//! are staged, they skip fjall's journal: see [`StoreOptions::direct_bytes`].
 //!
 //! One thread, the persister, calls [`Store::persist`] and [`Store::checkpoint`]; nothing else
 //! writes to fjall. fjall syncs under its journal lock (tens of milliseconds), so threads that
@@ -18,6 +19,7 @@
 mod anchor;
 mod bulk;
 mod cache;
+mod direct;
 mod engine;
 mod errors;
 mod fjall_writer;
@@ -85,6 +87,9 @@ pub struct StoreOptions {
     /// Bytes after which staged changes become one fjall batch. One [`Store::stage`] call is never
     /// split.
     pub max_batch_bytes: usize,
+    /// Bytes of staged rows from which [`Store::persist`] writes them directly to a table. That
+    /// takes several syncs, but less CPU time for each row.
+    pub direct_bytes: usize,
     /// Free bytes that must remain on the disk. Below that, [`Store::persist`] returns an error
     /// before the engine meets the full disk, which would stop it until [`Store::reopen`]. `None`
     /// means the share of the disk that [`crate::disk::DiskSpace::reserve`] returns.
@@ -104,6 +109,7 @@ impl Default for StoreOptions {
             memtable_bytes: 8 << 20,
             journal_bytes: 64 << 20,
             max_batch_bytes: 1 << 20,
+            direct_bytes: 4 << 20,
             reserve_bytes: None,
             may_set_aside: true,
         }
@@ -406,9 +412,9 @@ impl Store {
         self.staged.engine().disk_bytes()
     }
 
-    /// Writes everything staged so far to the engine, with the applied position in the same atomic
-    /// batch as the rows that it covers. Then unpins the changes and leaves the rows in the cache.
-    /// Only for the persister thread; waits if fjall is behind.
+    /// Writes everything staged so far to the engine, and unpins it. After a crash, the store has
+    /// exactly the changes up to its applied position. Only for the persister thread; waits if fjall
+    /// is behind.
     ///
     /// # Errors
     /// See [`PersistError`]: what was not moved stays staged.

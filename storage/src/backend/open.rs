@@ -3,13 +3,17 @@
 use super::{
     JournalCut, Opened, StoreOptions,
     anchor::{Anchor, shown},
+    direct,
     engine::FjallEngine,
     errors::OpenError,
     fjall_writer::{FjallWriter, parse_position, position_bytes},
     generations::{self, Current, ENGINE_DIR, ENGINE_DIR_NEW, MARK_FILE, Unreadable},
     home::Home,
     journal_sync::JournalSync,
-    keys::{APPLIED_PREFIX, FORMAT_KEY, applied_key},
+    keys::{
+        APPLIED_PREFIX, FORMAT_KEY, FORMAT_VERSION, FORMAT_VERSION_PENDING, PENDING_KEY,
+        applied_key,
+    },
     manifests::check_manifests,
     mark::Mark,
     repair::{check_journals, cut_to_mark, make_durable},
@@ -24,10 +28,6 @@ use std::{
     sync::Arc,
     time::Instant,
 };
-
-/// The version of the store's format: keys, records, applied records. A store of a newer format is
-/// left unchanged.
-const FORMAT_VERSION: u32 = 1;
 
 const ENGINE_VERSION_FILE: &str = "version";
 
@@ -217,7 +217,7 @@ fn open_generation(
         }
         Err(error) => return Err(classify(&engine_dir, error)),
     };
-    check_format(dir, &engine)?;
+    let format = check_format(dir, &engine)?;
     let (batch, applied) = read_applied(&engine)?;
     if let Some(mark) = &mark
         && applied.index < mark.position.index
@@ -237,11 +237,17 @@ fn open_generation(
             "cut an incomplete, unsynced tail off the store's journal; the raft log still has its entries"
         );
     }
+    let is_pending = format == FORMAT_VERSION_PENDING;
+    let has_unflushed_removals = is_pending && remove_pending_rows(&engine)?;
     let journals = JournalSync::new(&engine_dir, walked).map_err(OpenError::io(&engine_dir))?;
     let mut writer = FjallWriter {
         engine: Arc::new(engine),
         mark_path,
         batch,
+        applied,
+        is_pending,
+        has_unflushed_removals,
+        has_new_tables: false,
         journals,
         tidied: 0,
         filling: None,
@@ -294,22 +300,41 @@ fn create(home: &Path, options: &StoreOptions, anchor: &Arc<Anchor>) -> Result<(
     sync_dir(home)
 }
 
-fn check_format(dir: &Path, engine: &FjallEngine) -> Result<(), Failure> {
+/// Returns the version. A store of a newer format is left unchanged.
+fn check_format(dir: &Path, engine: &FjallEngine) -> Result<u32, Failure> {
     let format = engine
         .meta
         .get(FORMAT_KEY)
         .map_err(|e| classify(engine.dir(), e))?
         .and_then(|v| Some(u32::from_be_bytes(v.as_ref().try_into().ok()?)));
     match format {
-        Some(found) if found > FORMAT_VERSION => Err(OpenError::NewerFormat {
+        Some(found) if found > FORMAT_VERSION_PENDING => Err(OpenError::NewerFormat {
             path: dir.to_owned(),
             found,
-            supported: FORMAT_VERSION,
+            supported: FORMAT_VERSION_PENDING,
         }
         .into()),
-        Some(FORMAT_VERSION) => Ok(()),
+        Some(found @ (FORMAT_VERSION | FORMAT_VERSION_PENDING)) => Ok(found),
         _ => Err(damaged(engine.dir(), "has no format version")),
     }
+}
+
+/// Removes the rows of a table that the applied position does not cover, and returns whether there
+/// were any. The next batch removes the pending record.
+fn remove_pending_rows(engine: &FjallEngine) -> Result<bool, Failure> {
+    let failure = |e| classify(engine.dir(), e);
+    let record = engine.meta.get(PENDING_KEY).map_err(failure)?;
+    let firsts = record
+        .and_then(|record| direct::parse_pending(&record))
+        .ok_or_else(|| damaged(engine.dir(), "pending record is missing or malformed"))?;
+    let rows = direct::remove_rows_from(engine, &firsts).map_err(failure)?;
+    if rows > 0 {
+        tracing::info!(
+            rows,
+            "removed rows that are ahead of the store's position; the raft log still has their entries"
+        );
+    }
+    Ok(rows > 0)
 }
 
 /// The number and position of the last batch.

@@ -3,6 +3,7 @@
 use super::{
     StoreOptions,
     cache::RowCache,
+    direct::TableRows,
     engine::{Engine, MemoryBatch, MemoryEngine},
     errors::PersistError,
     fjall_writer::FjallWriter,
@@ -71,11 +72,7 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    fn new(
-        group: &'a [Arc<Segment>],
-        persisted: LogPosition,
-        mut filling: Option<&mut CpuYielder>,
-    ) -> Batch<'a> {
+    fn without_rows(group: &'a [Arc<Segment>], persisted: LogPosition) -> Batch<'a> {
         let mut batch = Batch {
             rows: Vec::new(),
             drops: HashSet::new(),
@@ -92,6 +89,15 @@ impl<'a> Batch<'a> {
             batch.bytes += segment.bytes;
         }
         batch.position.index += u64::from(is_planted(Defect::AppliedAhead));
+        batch
+    }
+
+    fn new(
+        group: &'a [Arc<Segment>],
+        persisted: LogPosition,
+        mut filling: Option<&mut CpuYielder>,
+    ) -> Batch<'a> {
+        let mut batch = Batch::without_rows(group, persisted);
         let of_tenants = || group.iter().flat_map(|segment| &segment.rows);
         batch.rows.reserve_exact(
             of_tenants()
@@ -238,37 +244,96 @@ impl Persister {
             position: self.persisted,
             ..Persisted::default()
         };
-        let generation = self.writer.engine().generation();
+        if let Writer::Fjall(writer) = &mut self.writer
+            && writer.is_pending
+            && segments.is_empty()
+        {
+            // An idle member must not keep the format that older releases refuse.
+            writer.write(&Batch::without_rows(&[], writer.applied), options)?;
+        }
         let mut rest = segments.as_slice();
-        while let Some(first) = rest.first() {
-            let mut bytes = first.bytes;
-            let more = rest[1..]
-                .iter()
-                .take_while(|s| {
-                    bytes += s.bytes;
-                    bytes <= options.max_batch_bytes
-                })
-                .count();
-            let (group, later) = rest.split_at(1 + more);
-            let batch = Batch::new(group, self.persisted, self.writer.filling());
-            batch.check()?;
-            moved.rows += self.writer.write(&batch, options)?;
-            moved.bytes += batch.bytes;
-            self.persisted = batch.position;
+        while !rest.is_empty() {
+            let (count, rows) = match self.write_directly(rest, cache, options)? {
+                Some(written) => written,
+                None => self.write_batch(rest, cache, options)?,
+            };
+            let (group, later) = rest.split_at(count);
+            moved.rows += rows;
+            moved.bytes += group.iter().map(|segment| segment.bytes).sum::<usize>();
             moved.position = self.persisted;
-            settle_cache(&batch, cache, generation);
-            staged.unpin(group.len());
+            staged.unpin(count);
             rest = later;
         }
         Ok(moved)
     }
 
+    /// The engine's position, if a write that seemed to fail has arrived before it was reopened.
+    fn engine_ahead(&self) -> Option<LogPosition> {
+        match &self.writer {
+            Writer::Fjall(writer) => Some(writer.applied).filter(|at| *at > self.persisted),
+            Writer::Memory(_) | Writer::Closed { .. } => None,
+        }
+    }
+
+    /// Writes the first of `segments` with a direct table, if that is possible and worthwhile.
+    /// Returns the numbers of segments and rows.
+    fn write_directly(
+        &mut self,
+        segments: &[Arc<Segment>],
+        cache: &RowCache,
+        options: &StoreOptions,
+    ) -> Result<Option<(usize, usize)>, PersistError> {
+        // A pending record must not name rows that the engine's position covers.
+        let (None, Writer::Fjall(writer)) = (self.engine_ahead(), &mut self.writer) else {
+            return Ok(None);
+        };
+        let rows = TableRows::of(segments, options.direct_bytes);
+        let Some(rows) = rows.filter(|rows| writer.takes_directly(rows, options)) else {
+            return Ok(None);
+        };
+        let others = Batch::without_rows(&segments[..rows.segments], self.persisted);
+        others.check()?;
+        writer.write_directly(&rows, &others)?;
+        self.persisted = others.position;
+        // So many rows would only replace the contents of the small cache.
+        if cache.is_grown() {
+            for (tenant, revision, record) in rows.encoded() {
+                cache.insert(writer.engine.generation(), tenant, revision, record);
+            }
+        }
+        Ok(Some((rows.segments, rows.count())))
+    }
+
+    /// Writes at least one of `segments` as one batch. Returns the numbers of segments and rows.
+    fn write_batch(
+        &mut self,
+        segments: &[Arc<Segment>],
+        cache: &RowCache,
+        options: &StoreOptions,
+    ) -> Result<(usize, usize), PersistError> {
+        // The engine's position must not go back behind the changes that it has.
+        let ahead = self.engine_ahead();
+        let mut bytes = 0;
+        let fitting = segments.iter().take_while(|segment| {
+            bytes += segment.bytes;
+            bytes <= options.max_batch_bytes || Some(segment.position) <= ahead
+        });
+        let count = fitting.count().max(1);
+        let batch = Batch::new(&segments[..count], self.persisted, self.writer.filling());
+        batch.check()?;
+        let rows = self.writer.write(&batch, options)?;
+        self.persisted = batch.position;
+        settle_cache(&batch, cache, self.writer.engine().generation());
+        Ok((count, rows))
+    }
+
     /// Makes fjall remove the files of replaced tables. It does that when it rotates a buffer, and
     /// only for tables that were replaced before the last writes.
     pub(super) fn forget_old_tables(&mut self, options: &StoreOptions) -> Result<(), PersistError> {
+        let position = self.engine_ahead().unwrap_or(self.persisted);
         for _ in 0..2 {
             self.writer
-                .write(&Batch::new(&[], self.persisted, None), options)?;
+                .write(&Batch::without_rows(&[], position), options)?;
         }
         match &mut self.writer {
             Writer::Fjall(writer) => writer.rotate_meta(),

@@ -41,6 +41,8 @@ pub(super) struct Segment {
     /// `None` removes the record.
     pub(super) meta: BTreeMap<Bytes, Option<Bytes>>,
     pub(super) bytes: usize,
+    /// The part of `bytes` that the rows take.
+    pub(super) row_bytes: usize,
 }
 
 /// One tenant's rows of a segment, in revision order.
@@ -100,7 +102,9 @@ impl Segment {
         for change in changes {
             match change {
                 Change::PutRow(tenant, row) => {
-                    added += ROW_OVERHEAD_BYTES + row.key.len() + row.value.len();
+                    let bytes = ROW_OVERHEAD_BYTES + row.key.len() + row.value.len();
+                    added += bytes;
+                    self.row_bytes += bytes;
                     self.push(tenant, row);
                 }
                 Change::DropRow(tenant, revision) => {

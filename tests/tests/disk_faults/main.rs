@@ -7,6 +7,7 @@
 
 mod backups;
 mod cluster;
+mod direct_tables;
 mod failed_sync;
 mod full_disk;
 mod full_members;

@@ -299,6 +299,7 @@ fn journals_are_sealed_deleted_and_cut_as_the_store_grows() {
     let options = StoreOptions {
         memtable_bytes: 4 << 20,
         cache_bytes: 0,
+        direct_bytes: usize::MAX,
         ..small()
     };
     let (store, _) = Store::open(&live, options.clone()).unwrap();

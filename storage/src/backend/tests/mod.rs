@@ -1,6 +1,7 @@
 //! Tests of the store's public interface.
 
 mod damage;
+mod direct;
 mod filling;
 mod memory;
 mod reclaiming;
@@ -310,14 +311,14 @@ fn a_second_opener_and_a_newer_format_are_refused() {
     ));
     fjall(&store)
         .meta
-        .insert(FORMAT_KEY, 2u32.to_be_bytes())
+        .insert(FORMAT_KEY, 3u32.to_be_bytes())
         .unwrap();
     drop(store);
     assert!(matches!(
         Store::open(&path, small()),
         Err(OpenError::NewerFormat {
-            found: 2,
-            supported: 1,
+            found: 3,
+            supported: 2,
             ..
         })
     ));

@@ -1,0 +1,91 @@
+//! Faults under writes that are so heavy that rows go directly to the store's tables.
+
+use holdfast_tests::{
+    PATIENCE, Raw, Server,
+    fault_disk::{Fault, FaultDisk},
+    wire::{get, put},
+};
+use rustix::io::Errno;
+
+const WRITERS: usize = 8;
+const VALUE_BYTES: usize = 256 << 10;
+/// Far more than it takes to meet a fault.
+const PUTS_MAX: usize = 100;
+const REMOVED: &str = "removed rows that are ahead of the store's position";
+
+/// The acknowledged keys, with their revisions.
+type Acknowledged = Vec<(String, i64)>;
+
+fn value(key: &str) -> String {
+    key.repeat(VALUE_BYTES / key.len())
+}
+
+/// Each writer puts `puts` new keys, or stops at its first error.
+async fn flood(server: &Server, part: &str, puts: usize) -> Acknowledged {
+    let raw = server.raw().await;
+    let write = async |writer| {
+        let mut acknowledged = Vec::new();
+        for key in (0..puts).map(|index| format!("{part}/{writer}/{index}")) {
+            let Ok(answer) = raw.put(put(&key, &value(&key))).await else {
+                break;
+            };
+            acknowledged.push((key, answer.header.unwrap().revision));
+        }
+        acknowledged
+    };
+    let written = futures::future::join_all((0..WRITERS).map(write)).await;
+    written.concat()
+}
+
+async fn check(raw: &Raw, acknowledged: &Acknowledged) {
+    for (key, revision) in acknowledged {
+        let found = &raw.range(get(key)).await.unwrap().kvs[0];
+        assert_eq!((found.mod_revision, found.version), (*revision, 1), "{key}");
+        assert!(found.value == value(key).as_bytes(), "{key}");
+    }
+}
+
+/// Returns whether the restart had to remove rows.
+async fn survives(fault: Fault, power_cut: Option<u64>) -> Option<bool> {
+    eprintln!("{fault:?}, power cut: {power_cut:?}");
+    let disk = FaultDisk::new()?;
+    let mut server = Server::start_with(disk.options());
+    let injected = disk.inject(&fault);
+    let mut acknowledged = flood(&server, "before", PUTS_MAX).await;
+    assert!(disk.hits(injected) > 0);
+    assert!(server.wait_exit(PATIENCE).is_some());
+    disk.heal();
+    if let Some(seed) = power_cut {
+        disk.power_cut(seed);
+    }
+
+    server.restart();
+    let has_removed = server.log().contains(REMOVED);
+    check(&server.raw().await, &acknowledged).await;
+    acknowledged.extend(flood(&server, "after", 4).await);
+    server.terminate();
+    server.kill();
+    assert_eq!(disk.unseen_changes(), [""; 0]);
+    disk.power_cut(0);
+
+    server.restart();
+    check(&server.raw().await, &acknowledged).await;
+    Some(has_removed)
+}
+
+#[tokio::test]
+async fn a_failure_at_any_step_of_a_table_loses_nothing() {
+    let syncs = (0..6).map(|after| Fault::failed_sync("/keyspaces/").after(after));
+    let writes = (1..4).map(|after| Fault::failed_write(".jnl", Errno::IO).after(after));
+    let mut has_removed = false;
+    for (seed, fault) in (0..).zip(syncs.chain(writes)) {
+        let Some(removed) = survives(fault, (seed % 3 > 0).then_some(seed)).await else {
+            return;
+        };
+        has_removed |= removed;
+    }
+    assert!(
+        has_removed,
+        "no fault came between a table and its position"
+    );
+}
