@@ -25,8 +25,9 @@ const USUAL_FACTOR: f64 = 1.25;
 const USUAL_STEP: f64 = 1.05;
 /// How long accounts stay throttled after the last request of a modest one, and the longest delay.
 const PERIOD_NANOS: u64 = 1_000_000_000;
-/// An account may be this far ahead of its rate, because timers have a resolution of a millisecond.
-const AHEAD_NANOS: u64 = 2_000_000;
+/// A throttled account sends its commands for this time at once. Sent one by one, each would need a
+/// sync of its own, and keep the disk busy however few they are.
+const BATCH_NANOS: u64 = 20_000_000;
 
 /// The state of a [`Ledger`].
 #[derive(Default)]
@@ -142,9 +143,9 @@ impl Account {
     /// How long its next command has to wait because it is throttled: at most a second.
     pub fn delay(&self) -> Option<Duration> {
         self.ledger().throttled_cpus()?;
-        let ahead = self.ledger().nanos() + AHEAD_NANOS;
-        let nanos = self.paced_until.load(Relaxed).checked_sub(ahead)?;
-        Some(Duration::from_nanos(nanos))
+        let batch_begin = self.paced_until.load(Relaxed) / BATCH_NANOS * BATCH_NANOS;
+        let nanos = batch_begin.saturating_sub(self.ledger().nanos());
+        (nanos > 0).then(|| Duration::from_nanos(nanos))
     }
 }
 
@@ -201,6 +202,35 @@ mod tests {
             ledger.observe_latency(9 * MILLI);
             assert_eq!(ledger.throttled_cpus(), None);
         }
+    }
+
+    #[test]
+    fn throttled_commands_go_in_batches() {
+        let millis = Arc::new(AtomicU64::new(0));
+        let clock = millis.clone();
+        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
+        ledger.set_latency_target(5 * MILLI, 1);
+        let busy = Account::new(
+            TenantAccount::new(ledger.clone()),
+            Class::User,
+            "alice".into(),
+        );
+        millis.store(100, Relaxed);
+        busy.worked(100 * MILLI);
+        ledger.observe_latency(40 * MILLI);
+        let mut batches = Vec::new();
+        for now in 100..200 {
+            millis.store(now, Relaxed);
+            let write = || {
+                busy.delay()
+                    .is_none()
+                    .then(|| busy.wrote(MILLI / 10, false))
+            };
+            let count = std::iter::from_fn(write).take(1_000).count();
+            batches.extend((count > 0).then_some(count));
+        }
+        // A quarter of a CPU.
+        assert_eq!(batches, [51; 5]);
     }
 
     #[test]

@@ -209,32 +209,37 @@ impl Worker {
         };
         let (mut kept, mut cost) = measure()?;
         let is_busy = account.is_busy();
-        // It is kept until the command is counted, so that the next one waits for that.
-        let mut turn = None;
-        if is_busy && account.ledger().throttled_cpus().is_some() {
-            turn = Some(Box::pin(self.wait_for(self.throttled_turn(account))).await?);
-            (kept, cost) = measure()?;
-        }
-        self.count_write(account, cost);
-        drop(turn);
-
+        let is_throttled = || is_busy && account.ledger().throttled_cpus().is_some();
         let mut is_observed = cost <= LONG_COMMAND_UNITS && !is_busy;
-        let place = match self
-            .node
-            .log_window
-            .try_enter(account.flow(), cost, is_busy, begun)
-        {
-            Ok(place) => place,
-            Err(turn) => {
-                let mut place = Box::pin(self.wait_for(async { turn.await.ok() })).await?;
-                // The account's earlier commands may have made this one more expensive.
-                let before = cost;
+        let place = loop {
+            // It is kept until the command is counted, so that the next one waits for that.
+            let mut turn = None;
+            if is_throttled() {
+                turn = Some(Box::pin(self.wait_for(self.throttled_turn(account))).await?);
                 (kept, cost) = measure()?;
-                self.count_write(account, cost.saturating_sub(before));
-                place.grow(cost);
-                is_observed = false;
-                place
             }
+            self.count_write(account, cost);
+            let was_throttled = turn.map(drop).is_some();
+
+            let window = &self.node.log_window;
+            let turn = match window.try_enter(account.flow(), cost, is_busy, begun) {
+                Ok(place) => break place,
+                Err(turn) => turn,
+            };
+            let mut place = Box::pin(self.wait_for(async { turn.await.ok() })).await?;
+            // The account's earlier commands may have made this one more expensive.
+            let before = cost;
+            (kept, cost) = measure()?;
+            // Otherwise all that an account has queued before the throttling began would escape it.
+            if !was_throttled && is_throttled() {
+                continue;
+            }
+            if cost > before {
+                self.count_write(account, cost - before);
+            }
+            place.grow(cost);
+            is_observed = false;
+            break place;
         };
         account.spend(cost);
         let expected = self.submit(tenant, caller, command, kept, begun)?;
@@ -271,6 +276,7 @@ impl Worker {
         let is_long = units > LONG_COMMAND_UNITS;
         if is_long || account.ledger().is_contended() {
             let members = self.node.tenants.members().len() as u64;
+            let units = units.saturating_add(units::REQUEST);
             let micros = units.saturating_mul(WRITE_FACTOR * members);
             account.wrote(Duration::from_micros(micros), is_long);
         }
@@ -420,6 +426,11 @@ impl Worker {
             };
             if let Err(failure) = submitted {
                 self.complete(tickets, failure);
+            }
+            if self.node.accounts.ledger.is_contended() {
+                // This thread may have synced the log. Throttled commands arrive one by one, and
+                // would keep it syncing for milliseconds before it serves any connection again.
+                tokio::task::yield_now().await;
             }
         }
     }
