@@ -105,10 +105,8 @@ pub(super) fn parse_pending(record: &[u8]) -> Option<Vec<(TenantId, Revision)>> 
 }
 
 /// Removes each tenant's rows from the given one on, and returns their number. The tombstones are
-/// only in the engine's buffer, which must be flushed before the pending record is replaced.
-///
-/// So a start needs no disk space for this. The journal is no place for them either: fjall replays
-/// it into its buffer at each start, where they would hide the same rows in a later table.
+/// only in the engine's buffer, so that a start needs no disk space for this. The buffer must be
+/// flushed before the pending record is replaced.
 pub(super) fn remove_rows_from(
     engine: &FjallEngine,
     firsts: &[(TenantId, Revision)],

@@ -97,6 +97,7 @@ impl FjallWriter {
             && self
                 .reopened_at
                 .is_none_or(|at| at.elapsed() > JOURNAL_ONLY_TIME)
+            && !self.has_unflushed_removals
             && self.is_worker_idle()
             && space_at(self.engine.dir()).is_ok_and(has_room)
     }
@@ -109,17 +110,24 @@ impl FjallWriter {
     }
 
     /// Writes `rows` directly to a table, and then `others`, the remaining changes of their segments.
+    /// Returns `false` if neither was written, because the engine's worker has become busy.
     pub(super) fn write_directly(
         &mut self,
         rows: &TableRows<'_>,
         others: &Batch<'_>,
-    ) -> Result<(), PersistError> {
-        self.write_pending_table(rows)?;
-        self.write_unchecked(others).map(drop)
+    ) -> Result<bool, PersistError> {
+        let is_written = self.write_pending_table(rows)?;
+        if is_written {
+            self.write_unchecked(others)?;
+        }
+        Ok(is_written)
     }
 
     /// Until the next batch, opening the store removes these rows again.
-    pub(super) fn write_pending_table(&mut self, rows: &TableRows<'_>) -> Result<(), PersistError> {
+    pub(super) fn write_pending_table(
+        &mut self,
+        rows: &TableRows<'_>,
+    ) -> Result<bool, PersistError> {
         self.wait_until_ready()?;
         let engine = Arc::clone(&self.engine);
         let mut batch = engine.db.batch();
@@ -133,8 +141,14 @@ impl FjallWriter {
         (self.is_pending, self.has_new_tables) = (true, true);
         // With the table, fjall also flushes its buffer of rows, without syncing their batches.
         self.sync_journal()?;
+        // The worker's queue is not visible, but it has very likely begun its next job by now.
+        if !self.is_worker_idle() {
+            return Ok(false);
+        }
+        self.hand_over()?;
         bulk::write_table(&engine.rows, rows.encoded(), &mut CpuYielder::default())
-            .map_err(|e| self.stop(&e))
+            .map_err(|e| self.stop(&e))?;
+        Ok(true)
     }
 
     fn write_unchecked(&mut self, changes: &Batch<'_>) -> Result<usize, PersistError> {

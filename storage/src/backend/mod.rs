@@ -226,7 +226,7 @@ impl Store {
     }
 
     /// Stages the changes of the log entries up to `position`, in memory only. One thread must make
-    /// these calls, in log order. A call's changes reach the disk in one atomic batch, so spread a
+    /// these calls, in log order. A crash keeps all of a call's changes or none, so spread a
     /// large compaction over many calls (dropping rows late is harmless).
     pub fn stage(&self, position: LogPosition, changes: Vec<Change>) {
         if self.cache.enabled() {

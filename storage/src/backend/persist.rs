@@ -293,7 +293,9 @@ impl Persister {
         };
         let others = Batch::without_rows(&segments[..rows.segments], self.persisted);
         others.check()?;
-        writer.write_directly(&rows, &others)?;
+        if !writer.write_directly(&rows, &others)? {
+            return Ok(None);
+        }
         self.persisted = others.position;
         // So many rows would only replace the contents of the small cache.
         if cache.is_grown() {

@@ -28,7 +28,9 @@ fn with_writer(store: &Store, work: impl FnOnce(&mut FjallWriter)) {
 fn write_pending_table(store: &Store) {
     let segments = store.staged.seal();
     let rows = TableRows::of(&segments, 0).unwrap();
-    with_writer(store, |writer| writer.write_pending_table(&rows).unwrap());
+    with_writer(store, |writer| {
+        assert!(writer.write_pending_table(&rows).unwrap())
+    });
 }
 
 /// Persists at a moment at which a direct table is possible.
@@ -70,7 +72,7 @@ fn many_rows_skip_the_journal() {
 
 #[test]
 fn rows_without_their_position_are_removed_and_can_be_written_again() {
-    // Replay writes them through the journal, or to a table.
+    // Replay writes them all through the journal, or most to a table.
     for last in [30, 600] {
         let ground = directory();
         let (store, _) = open(&ground);
@@ -87,7 +89,9 @@ fn rows_without_their_position_are_removed_and_can_be_written_again() {
             check(&store, 20);
         }
         let (store, _) = open(&ground);
-        stage(&store, 21..=last);
+        stage(&store, 21..=25);
+        store.persist().unwrap();
+        stage(&store, 26..=last);
         persist_when_idle(&store);
         assert_eq!(format(&store), 1);
         drop(store);
