@@ -26,6 +26,8 @@ const GATHERED_BYTES_MAX: usize = 64 << 20;
 const LONG_COMMAND_UNITS: u64 = 100;
 /// Microseconds that each member spends for a unit of a write: in log, store and compactions.
 const WRITE_FACTOR: u64 = 3;
+/// A queued command is throttled again if the permitted rate has fallen below this part.
+const STRICTER_FACTOR: f64 = 0.6;
 /// A command counts as this many microseconds for each unit of its account's backlog.
 const BACKLOG_FACTOR: u64 = 10;
 /// The CPU time of a worker after which [`Worker::release_places`] no longer waits for it.
@@ -209,34 +211,36 @@ impl Worker {
         };
         let (mut kept, mut cost) = measure()?;
         let is_busy = account.is_busy();
-        let is_throttled = || is_busy && account.ledger().throttled_cpus().is_some();
+        let throttled_cpus = || is_busy.then(|| account.ledger().throttled_cpus()).flatten();
         let mut is_observed = cost <= LONG_COMMAND_UNITS && !is_busy;
+        let mut now = begun;
         let place = loop {
             // It is kept until the command is counted, so that the next one waits for that.
             let mut turn = None;
-            if is_throttled() {
-                turn = Some(Box::pin(self.wait_for(self.throttled_turn(account))).await?);
+            if throttled_cpus().is_some() {
+                turn = Some(Box::pin(self.wait_for(self.throttled_turn(account), begun)).await?);
                 (kept, cost) = measure()?;
+                now = Instant::now();
             }
-            self.count_write(account, cost);
-            let was_throttled = turn.map(drop).is_some();
+            self.count_write(account, cost, units::REQUEST);
+            let passed_cpus = throttled_cpus().unwrap_or(f64::INFINITY);
+            drop(turn);
 
             let window = &self.node.log_window;
-            let turn = match window.try_enter(account.flow(), cost, is_busy, begun) {
+            let turn = match window.try_enter(account.flow(), cost, is_busy, now) {
                 Ok(place) => break place,
                 Err(turn) => turn,
             };
-            let mut place = Box::pin(self.wait_for(async { turn.await.ok() })).await?;
+            let mut place = Box::pin(self.wait_for(async { turn.await.ok() }, begun)).await?;
             // The account's earlier commands may have made this one more expensive.
             let before = cost;
             (kept, cost) = measure()?;
-            // Otherwise all that an account has queued before the throttling began would escape it.
-            if !was_throttled && is_throttled() {
+            // Otherwise all that an account has queued would escape a stricter throttling.
+            if throttled_cpus().is_some_and(|cpus| cpus < passed_cpus * STRICTER_FACTOR) {
+                now = Instant::now();
                 continue;
             }
-            if cost > before {
-                self.count_write(account, cost - before);
-            }
+            self.count_write(account, cost.saturating_sub(before), 0);
             place.grow(cost);
             is_observed = false;
             break place;
@@ -271,12 +275,13 @@ impl Worker {
         }
     }
 
-    /// Counts what a command of `units` costs all members, if that can matter.
-    fn count_write(&self, account: &Account, units: u64) {
+    /// Counts what a command of `units` costs all members, if that can matter. `call_units` are
+    /// added, but do not make it long.
+    fn count_write(&self, account: &Account, units: u64, call_units: u64) {
         let is_long = units > LONG_COMMAND_UNITS;
         if is_long || account.ledger().is_contended() {
             let members = self.node.tenants.members().len() as u64;
-            let units = units.saturating_add(units::REQUEST);
+            let units = units.saturating_add(call_units);
             let micros = units.saturating_mul(WRITE_FACTOR * members);
             account.wrote(Duration::from_micros(micros), is_long);
         }
@@ -301,9 +306,14 @@ impl Worker {
         Some(turn)
     }
 
-    /// Waits for a command's turn, at most for the request timeout.
-    async fn wait_for<T>(&self, turn: impl Future<Output = Option<T>>) -> Result<T, ProposeError> {
-        let turn = tokio::time::timeout(request_timeout(&self.node.config), turn);
+    /// Waits for a command's turn, at most until the request timeout after `begun`.
+    async fn wait_for<T>(
+        &self,
+        turn: impl Future<Output = Option<T>>,
+        begun: Instant,
+    ) -> Result<T, ProposeError> {
+        let left = request_timeout(&self.node.config).saturating_sub(begun.elapsed());
+        let turn = tokio::time::timeout(left, turn);
         let turn = during(Phase::Queue, turn).await;
         let turn = turn.ok().flatten().ok_or(ProposeError::TimedOut);
         self.node.count_failed(&turn);
@@ -428,7 +438,7 @@ impl Worker {
                 self.complete(tickets, failure);
             }
             if self.node.accounts.ledger.is_contended() {
-                // This thread may have synced the log. Throttled commands arrive one by one, and
+                // This thread may have synced the log. Each throttled command wakes the next one, which
                 // would keep it syncing for milliseconds before it serves any connection again.
                 tokio::task::yield_now().await;
             }
