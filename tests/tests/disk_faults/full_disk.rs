@@ -6,6 +6,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, Server, ServerOptions, SmallDisk, eventually,
     fault_disk::{Fault, FaultDisk},
+    security::{Dial, get as get_page, sample},
     wire::{Against, IntoOp, b, cmp, del, get, put, txn},
 };
 use pb::compare::CompareResult::Equal;
@@ -276,6 +277,11 @@ async fn the_log_is_cut_while_the_store_stops_again_and_again() {
     let mut server = Server::start_with(disk.options());
     // More than one segment, and too little for a checkpoint.
     let (taken, _) = fill(&server, vec![], 40).await;
+    eventually(RECOVERY, "the store has all rows", async || {
+        let page = get_page(&Dial::plain(server.port()), "/metrics").await;
+        (sample(page.unwrap().body(), "holdfast_staged_bytes") == Some(0.0)).then_some(())
+    })
+    .await;
     // The rows that remain in memory make the reopened store write a table. That fails before the
     // journal is synced.
     disk.inject(&Fault::failed_write("/tables/", Errno::NOSPC));
