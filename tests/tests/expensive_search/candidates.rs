@@ -1,0 +1,261 @@
+//! The requests that are tried: known expensive ones, and random ones.
+
+use crate::{Keys, Request};
+use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
+use holdfast_tests::{
+    Call, all_methods,
+    wire::{Against, IntoOp, always, b, cmp, del, del_range, put, range, txn},
+};
+use rand::{RngExt, rngs::StdRng};
+
+/// A transaction of nested transactions with these operations.
+pub(crate) fn nested(outer: usize, ops: impl Fn(usize) -> Vec<pb::RequestOp>) -> Request {
+    let inner = (0..outer).map(|at| always(ops(at)).op());
+    Request::Keys(Call::Txn(always(inner.collect())))
+}
+
+/// Requests on `[from, to)` that are known to be expensive.
+pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
+    let all = range(from, to);
+    let in_order = |target: pb::range_request::SortTarget| pb::RangeRequest {
+        sort_order: pb::range_request::SortOrder::Descend.into(),
+        sort_target: target.into(),
+        ..all.clone()
+    };
+    let gone = |prev_kv| pb::DeleteRangeRequest {
+        prev_kv,
+        ..del_range(from, to)
+    };
+    let unequal = |value: Against| {
+        let one = cmp(from, CompareResult::NotEqual, value);
+        pb::Compare {
+            range_end: b(to),
+            ..one
+        }
+    };
+    let compares = vec![unequal(Against::Value(b("w"))); 120];
+    vec![
+        Request::Keys(Call::Delete(gone(false))),
+        Request::Keys(Call::Delete(gone(true))),
+        Request::Keys(Call::Range(in_order(pb::range_request::SortTarget::Value))),
+        Request::Keys(Call::Stream(all.clone())),
+        // As many operations as allowed, which is 128 for both levels together: puts of new keys,
+        // puts that return the previous value, deletes, reads together with a write, compares.
+        nested(64, |outer| {
+            let new = |inner| put(&format!("{from}/{outer}/{inner}"), "").op();
+            (0..64).map(new).collect()
+        }),
+        nested(8, |outer| {
+            let known = |inner| pb::PutRequest {
+                prev_kv: true,
+                ..put(&format!("{from}{:03}", outer * 120 + inner), "")
+            };
+            (0..120).map(|inner| known(inner).op()).collect()
+        }),
+        nested(64, |_| vec![gone(true).op(); 64]),
+        nested(64, |outer| {
+            let mut ops = vec![all.clone().op(); 63];
+            ops.push(put(&format!("{from}/{outer}"), "").op());
+            ops
+        }),
+        Request::Keys(Call::Txn(txn(
+            compares.clone(),
+            vec![put(from, "v").op()],
+            vec![put(from, "v").op()],
+        ))),
+        Request::Keys(Call::Txn(txn(compares, vec![all.op()], vec![]))),
+        Request::Revoke,
+        Request::History,
+    ]
+}
+
+/// Requests on the keys in `[from, to)` of an old revision.
+pub(crate) fn of_the_past(from: &str, to: &str, revision: i64) -> Vec<Request> {
+    let all = pb::RangeRequest {
+        revision,
+        ..range(from, to)
+    };
+    let first = pb::RangeRequest {
+        limit: 1,
+        ..all.clone()
+    };
+    let count = pb::RangeRequest {
+        count_only: true,
+        ..all.clone()
+    };
+    let sorted = pb::RangeRequest {
+        keys_only: true,
+        limit: 10,
+        sort_order: pb::range_request::SortOrder::Descend.into(),
+        sort_target: pb::range_request::SortTarget::Mod.into(),
+        ..all
+    };
+    let mut requests = Vec::new();
+    for read in [&first, &count] {
+        requests.push(Request::Repeated(Call::Stream(read.clone())));
+        // With a write, they are read while all writes wait. Alone, they are read by one thread.
+        let reads = vec![read.clone().op(); 100];
+        requests.push(Request::Keys(Call::Txn(always(reads.clone()))));
+        let reads = [reads, vec![put(from, "v").op()]].concat();
+        requests.push(Request::Keys(Call::Txn(always(reads))));
+    }
+    for read in [first, count, sorted] {
+        requests.push(Request::Repeated(Call::Range(read)));
+    }
+    requests
+}
+
+/// Messages of one megabyte with only empty fields, for every method. They are much larger in
+/// memory when decoded.
+pub(crate) fn empty_fields() -> Vec<Request> {
+    let mut found = Vec::new();
+    for path in all_methods() {
+        for field in 1..=6_u8 {
+            let mut message = BytesMut::new();
+            while message.len() < 1_400_000 {
+                message.put_slice(&[field << 3 | 2, 0]);
+            }
+            found.push(Request::Any {
+                path: path.clone(),
+                message: message.freeze(),
+            });
+        }
+    }
+    found
+}
+
+/// Generates random requests for the keys of a user.
+pub(crate) struct Source {
+    pub(crate) random: StdRng,
+    pub(crate) keys: Keys,
+    pub(crate) end: &'static str,
+}
+
+impl Source {
+    pub(crate) fn request(&mut self) -> Request {
+        match self.random.random_range(0..10) {
+            0 => Request::Keys(Call::Range(self.range())),
+            1 => Request::Keys(Call::Stream(self.range())),
+            2 => Request::Keys(Call::Delete(self.delete())),
+            3 => Request::Keys(Call::Put(self.put(1_400_000))),
+            _ => {
+                // Limits the total number of operations, so that the message stays below the
+                // maximum request size.
+                let mut left = 10_u32.pow(self.random.random_range(1..=4)) * 2;
+                Request::Keys(Call::Txn(self.txn(&mut left, 0)))
+            }
+        }
+    }
+
+    fn one_in(&mut self, times: u32) -> bool {
+        self.random.random_range(0..times) == 0
+    }
+
+    fn key(&mut self) -> String {
+        let index = self.random.random_range(0..self.keys.count);
+        self.keys.key(index)
+    }
+
+    fn end(&mut self) -> Bytes {
+        match self.random.random_range(0..4) {
+            0 => Bytes::new(),
+            1 => b(&self.key()),
+            _ => b(self.end),
+        }
+    }
+
+    /// A random limit, mostly 0, which means no limit.
+    fn some(&mut self, most: i64) -> i64 {
+        if self.one_in(4) {
+            self.random.random_range(0..most)
+        } else {
+            0
+        }
+    }
+
+    fn range(&mut self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: b(&self.key()),
+            range_end: self.end(),
+            limit: self.some(2_000),
+            revision: self.some(2_000),
+            sort_order: self.random.random_range(0..3),
+            sort_target: self.random.random_range(0..5),
+            serializable: self.one_in(2),
+            keys_only: self.one_in(4),
+            count_only: self.one_in(4),
+            min_mod_revision: self.some(2_000),
+            max_mod_revision: self.some(1_000_000),
+            min_create_revision: self.some(2_000),
+            max_create_revision: self.some(1_000_000),
+        }
+    }
+
+    fn delete(&mut self) -> pb::DeleteRangeRequest {
+        pb::DeleteRangeRequest {
+            key: b(&self.key()),
+            range_end: self.end(),
+            prev_kv: self.one_in(2),
+        }
+    }
+
+    fn put(&mut self, most_bytes: usize) -> pb::PutRequest {
+        // Mostly unique names, because a transaction must not write a key twice.
+        let name = format!("{}/{}", self.key(), self.random.random::<u32>());
+        let length = self.random.random_range(0..=most_bytes);
+        pb::PutRequest {
+            prev_kv: self.one_in(2),
+            ..put(&name, &"v".repeat(length))
+        }
+    }
+
+    fn compare(&mut self) -> pb::Compare {
+        let against = match self.random.random_range(0..4) {
+            0 => Against::Version(self.random.random_range(0..3)),
+            1 => Against::Mod(self.random.random_range(0..2_000)),
+            2 => Against::Lease(0),
+            _ => Against::Value(b("v")),
+        };
+        let result = match self.random.random_range(0..3) {
+            0 => CompareResult::Equal,
+            1 => CompareResult::NotEqual,
+            _ => CompareResult::Less,
+        };
+        pb::Compare {
+            range_end: self.end(),
+            ..cmp(&self.key(), result, against)
+        }
+    }
+
+    fn txn(&mut self, left: &mut u32, depth: u32) -> pb::TxnRequest {
+        let compares = if self.one_in(3) {
+            self.random.random_range(0..120)
+        } else {
+            0
+        };
+        let compares = (0..compares).map(|_| self.compare()).collect();
+        // Mostly one type of operation, so that its cost accumulates.
+        let kind = self.random.random_range(0..4);
+        let mut arms = [Vec::new(), Vec::new()];
+        for arm in &mut arms {
+            for _ in 0..self.random.random_range(0..=120) {
+                if *left == 0 {
+                    break;
+                }
+                *left -= 1;
+                arm.push(match self.random.random_range(0..8) {
+                    0..3 if depth < 4 => self.txn(left, depth + 1).op(),
+                    _ => match kind {
+                        0 => self.range().op(),
+                        1 => self.delete().op(),
+                        2 => del(&self.key()).op(),
+                        _ => self.put(20).op(),
+                    },
+                });
+            }
+        }
+        let [success, failure] = arms;
+        txn(compares, success, failure)
+    }
+}
