@@ -22,7 +22,22 @@ thread_local! {
 /// Lowers the priority of this thread. On Linux, the niceness applies to a single thread.
 pub(crate) fn enter() -> io::Result<()> {
     YIELDED.set(Some(Instant::now()));
-    Ok(setpriority_process(None, NICENESS)?)
+    setpriority_process(None, NICENESS)?;
+    #[cfg(target_os = "linux")]
+    enter_idle_class()?;
+    Ok(())
+}
+
+/// With niceness alone, Linux counts this thread's CPU as occupied, and queues the server's threads
+/// on the others.
+#[cfg(target_os = "linux")]
+fn enter_idle_class() -> io::Result<()> {
+    use thread_priority::{
+        NormalThreadSchedulePolicy::Idle, ThreadPriority, ThreadSchedulePolicy::Normal,
+        set_thread_priority_and_policy, thread_native_id,
+    };
+    set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, Normal(Idle))
+        .map_err(io::Error::other)
 }
 
 /// Lowers the priority of all threads of another process by the same amount.
