@@ -7,6 +7,7 @@ use super::version::Version;
 use super::view::{KeySpan, View};
 use crate::Revision;
 use bytes::Bytes;
+use std::ops::Bound;
 
 /// The result of a put.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +98,11 @@ impl<'a> WriteTxn<'a> {
 
     /// Deletes all existing keys of a span, in key order. Changes nothing if there are none.
     pub fn delete_range(&mut self, span: KeySpan<'_>) -> Vec<Deleted> {
+        if let (Bound::Included(key), Bound::Included(end)) = (span.start, span.end)
+            && key == end
+        {
+            return self.delete(key).into_iter().collect();
+        }
         let root = &mut self.mvcc.root;
         let ranks = span.ranks(root);
         let count = root.count(ranks.clone(), i64::MAX);
@@ -107,6 +113,21 @@ impl<'a> WriteTxn<'a> {
             self.mvcc.revision = self.next.main;
         }
         deleted
+    }
+
+    /// Needs no ranks and counts, which take most of the time for one key.
+    fn delete(&mut self, key: &[u8]) -> Option<Deleted> {
+        let (previous, revision) = (self.get(key)?, self.next);
+        let tombstone = |_: Option<&Version>| Version::tombstone(revision);
+        self.mvcc.root.put(key, tombstone);
+        self.mvcc.superseded += 1;
+        self.next.sub += 1;
+        self.mvcc.revision = revision.main;
+        Some(Deleted {
+            key: Bytes::copy_from_slice(key),
+            revision,
+            previous,
+        })
     }
 
     /// Adds a row that [`super::ImportCheck`] has accepted, and returns the version that it replaces.
