@@ -97,6 +97,11 @@ impl Account {
         self.is_busy_at(self.ledger().nanos())
     }
 
+    /// Whether it is busy while modest accounts send requests.
+    pub fn delays_others(&self) -> bool {
+        self.ledger().is_contended() && self.is_busy()
+    }
+
     fn is_busy_at(&self, now: u64) -> bool {
         self.rested_at.load(Relaxed) > now + BURST_NANOS * BUSY_PARTS
     }
@@ -171,6 +176,17 @@ impl Pauses {
     pub fn pause(&mut self, ledger: &Ledger, sleep: impl FnOnce(Duration)) {
         let begun = ledger.nanos();
         sleep(PAUSE_STEP);
-        self.earned_at = self.earned_at.max(begun) + (ledger.nanos() - begun) * PAUSE_PARTS;
+        self.count(begun, ledger.nanos() - begun);
+    }
+
+    /// Counts the time for which the thread has served others instead of sleeping. Otherwise a
+    /// thread that modest accounts keep occupied would never serve a busy one.
+    pub fn skipped(&mut self, ledger: &Ledger, time: Duration) {
+        let nanos = time.as_nanos() as u64;
+        self.count(ledger.nanos().saturating_sub(nanos), nanos);
+    }
+
+    fn count(&mut self, begun: u64, nanos: u64) {
+        self.earned_at = self.earned_at.max(begun) + nanos * PAUSE_PARTS;
     }
 }

@@ -429,6 +429,17 @@ fn only_busy_accounts_pause_for_modest_ones_and_only_for_a_third_of_the_time() {
 }
 
 #[test]
+fn a_thread_that_only_serves_modest_accounts_has_no_pauses_left() {
+    let tenant = TenantAccount::new(ledger());
+    let (alice, bob) = (user_of(&tenant), user_of(&tenant));
+    alice.worked(Duration::from_millis(100));
+    let (mut pauses, _request) = (Pauses::default(), bob.precedence());
+    assert!(pauses.is_due(&alice));
+    pauses.skipped(alice.ledger(), Duration::from_millis(20));
+    assert!(!pauses.is_due(&alice));
+}
+
+#[test]
 fn exclusive_work_is_spaced_for_each_user_and_each_tenant() {
     let tenant = TenantAccount::new(ledger());
     let (alice, seconds) = (user_of(&tenant), Duration::from_secs);

@@ -6,7 +6,7 @@
 //! used: for TLS, HTTP/2, decoding, short reads and encoding alike.
 
 use async_task::{Runnable, Task};
-use holdfast_accounts::{Account, FairQueue, Flow, Ledger, Pauses};
+use holdfast_accounts::{Account, Class, FairQueue, Flow, Ledger, Pauses, TenantAccount};
 use holdfast_threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -24,8 +24,8 @@ const LONE_ROUND: Duration = Duration::from_millis(1);
 const LONE_POLLS_UNTIMED: u64 = 8;
 /// How long a worker counts as shared after it has served two accounts.
 const SHARED_FOR: Duration = Duration::from_secs(1);
-/// Handshakes make an address busy this many times as fast: one client often has several.
-const HANDSHAKE_FACTOR: u32 = 8;
+/// Handshakes make a worker busy this many times as fast: the connections' first requests follow.
+const HANDSHAKE_FACTOR: u32 = 2;
 /// A connection with more tasks left after its turn has a backlog.
 const MODEST_TASKS: usize = 4;
 /// Each of them then counts as this much work.
@@ -57,6 +57,8 @@ struct Ready {
 /// What a scheduler keeps from round to round.
 struct Rounds {
     ledger: Arc<Ledger>,
+    /// Counts the time of all handshakes together: one client may have many addresses.
+    handshakes: Arc<Account>,
     last_account: Option<u64>,
     shared_until: Instant,
     pauses: Pauses,
@@ -69,8 +71,7 @@ pub struct Tasks(Arc<Mutex<Queue>>);
 struct Queue {
     scheduler: Arc<Scheduler>,
     account: Arc<Account>,
-    /// The first account, until the connection is established.
-    handshake: Option<Arc<Account>>,
+    is_established: bool,
     ready: VecDeque<Runnable>,
     /// Whether the connection waits for its turn, or has it.
     is_scheduled: bool,
@@ -81,7 +82,7 @@ impl Scheduler {
     pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> Tasks {
         Tasks(Arc::new(Mutex::new(Queue {
             scheduler: self.clone(),
-            handshake: Some(account.clone()),
+            is_established: false,
             account,
             ready: VecDeque::new(),
             is_scheduled: false,
@@ -90,7 +91,9 @@ impl Scheduler {
 
     /// Runs as one task of the worker's runtime, and never returns.
     pub async fn run(self: Arc<Self>, ledger: Arc<Ledger>) {
+        let nobody = TenantAccount::new(ledger.clone());
         let mut state = Rounds {
+            handshakes: Account::new(nobody, Class::Address, "handshakes".into()),
             ledger,
             last_account: None,
             shared_until: Instant::now(),
@@ -131,8 +134,12 @@ impl Scheduler {
             let Some((flow, tasks)) = self.next(waker) else {
                 return Poll::Pending;
             };
-            let handshake = tasks.0.lock().handshake.clone();
-            if handshake.is_none()
+            let is_established = tasks.0.lock().is_established;
+            let with_account = |is_true: &dyn Fn(&Account) -> bool| match is_established {
+                true => is_true(&tasks.0.lock().account),
+                false => is_true(&state.handshakes),
+            };
+            if is_established
                 && state
                     .last_account
                     .replace(flow.user)
@@ -142,13 +149,14 @@ impl Scheduler {
             }
             let is_shared = is_contended || now < state.shared_until;
             let end = begun + if is_shared { ROUND } else { LONE_ROUND };
-            if is_contended && state.pauses.is_due(&tasks.0.lock().account) {
+            if is_contended && with_account(&|account| state.pauses.is_due(account)) {
                 // A pause counts as a turn, so that the modest accounts come next.
                 self.end_turn(&tasks, flow, ROUND);
                 // Other work of this round must be submitted first. Tokio's timers are too coarse
                 // for such a short sleep.
-                if now == begun {
-                    state.pauses.pause(&state.ledger, std::thread::sleep);
+                match now == begun {
+                    true => state.pauses.pause(&state.ledger, std::thread::sleep),
+                    false => state.pauses.skipped(&state.ledger, now - begun),
                 }
                 return Poll::Ready(());
             }
@@ -160,13 +168,13 @@ impl Scheduler {
                 }
                 _ => now - turn,
             };
-            match handshake {
-                Some(source) => source.worked(time * HANDSHAKE_FACTOR),
-                None => tasks.0.lock().account.worked(time),
+            match is_established {
+                true => tasks.0.lock().account.worked(time),
+                false => state.handshakes.worked(time * HANDSHAKE_FACTOR),
             }
             self.end_turn(&tasks, flow, time);
             if now >= end {
-                if is_contended && tasks.0.lock().account.is_busy() {
+                if is_contended && with_account(&Account::is_busy) {
                     std::thread::yield_now();
                 }
                 return Poll::Ready(());
@@ -218,7 +226,7 @@ impl Tasks {
     /// Charges another account from the next turn on.
     pub fn move_to(&self, account: &Arc<Account>) {
         let mut queue = self.0.lock();
-        (queue.account, queue.handshake) = (account.clone(), None);
+        (queue.account, queue.is_established) = (account.clone(), true);
     }
 
     /// Starts a task, which is cancelled when the result is dropped.
@@ -269,5 +277,33 @@ impl Tasks {
 impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks {
     fn execute(&self, future: F) {
         self.spawn(future).detach();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn handshakes_from_many_addresses_are_busy_together() {
+        // This clock stands still, so nobody rests.
+        let ledger = Ledger::new(|_| 1, Duration::default);
+        let tenant = TenantAccount::new(ledger.clone());
+        let account = |class| Account::new(tenant.clone(), class, "somebody".into());
+        let scheduler = Arc::new(Scheduler::default());
+        tokio::spawn(scheduler.clone().run(ledger));
+        let modest = account(Class::User);
+        assert!(modest.precedence().is_none());
+        for _ in 0..200 {
+            let handshake = async {
+                let end = thread_time() + Duration::from_micros(200);
+                while thread_time() < end {}
+            };
+            scheduler
+                .tasks(account(Class::Address))
+                .spawn(handshake)
+                .await;
+        }
+        assert!(modest.precedence().is_some());
     }
 }
