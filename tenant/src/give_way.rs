@@ -20,7 +20,7 @@ pub fn give_way(account: Arc<Account>) -> impl FnMut() {
         let before = std::mem::replace(&mut used, thread_time());
         account.worked(used.saturating_sub(before));
         // On a busy machine, each yield may cost a whole slice, and the work would hardly progress.
-        if account.ledger().is_contended() && account.is_busy() && given <= begun.elapsed() / 2 {
+        if account.delays_others() && given <= begun.elapsed() / 2 {
             let yielded = Instant::now();
             std::thread::yield_now();
             PAUSES.with_borrow_mut(|pauses| {

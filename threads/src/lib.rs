@@ -8,4 +8,4 @@ mod yield_points;
 pub use cpu_time::thread_time;
 pub use cpu_yielder::CpuYielder;
 pub use priority::{Priority, lower_thread_priority};
-pub use yield_points::{rare_yield_point, with_yield_points, yield_point};
+pub use yield_points::{ByteSteps, rare_yield_point, with_yield_points, yield_point};

@@ -31,3 +31,25 @@ pub fn rare_yield_point() -> impl FnMut() {
         }
     }
 }
+
+/// Has a [`yield_point`] about every 100 µs in work on rows of any size.
+#[derive(Debug, Default)]
+pub struct ByteSteps {
+    bytes: usize,
+}
+
+impl ByteSteps {
+    /// Bytes between two yield points. They may each need a page fault, a copy and a checksum.
+    const STEP_BYTES: usize = 64 << 10;
+    /// Each row takes as long as this many bytes.
+    const ROW_BYTES: usize = 256;
+
+    /// Counts a row of this many bytes.
+    pub fn count_row(&mut self, bytes: usize) {
+        self.bytes += Self::ROW_BYTES + bytes;
+        if self.bytes >= Self::STEP_BYTES {
+            self.bytes = 0;
+            yield_point();
+        }
+    }
+}

@@ -6,12 +6,15 @@ use crate::watch::permission::UNREADABLE;
 use crate::watch::{EncodeEvent, History};
 use bytes::Bytes;
 use holdfast_storage::{Row, TenantId};
+use holdfast_threads::ByteSteps;
 use std::collections::HashMap;
 
 /// Maximum distinct revisions in one catch-up answer (etcd's limit).
 const CATCH_UP_REVISIONS: usize = 1000;
 /// Maximum bytes of rows read in one catch-up round: limits its memory and the size of its answers.
 const CATCH_UP_BYTES: usize = 2 << 20;
+/// The same for an account that delays others: a worker copies an answer in one turn.
+const CONTENDED_CATCH_UP_BYTES: usize = 128 << 10;
 /// Maximum bytes of events encoded in one catch-up round, for all its watches: with previous rows,
 /// events are longer than their own rows.
 const ROUND_BYTES: usize = 8 * CATCH_UP_BYTES;
@@ -20,7 +23,7 @@ const ROUND_VISITS: u64 = 1 << 19;
 /// Maximum watches served by one catch-up round (etcd's limit).
 const CATCH_UP_WATCHES: usize = 512;
 
-const ROWS_BETWEEN_YIELDS: usize = 128;
+const VISITS_BETWEEN_YIELDS: usize = 1_024;
 
 impl Shard {
     /// One round: serves the watch that has waited longest, and those that need the same part of
@@ -28,7 +31,11 @@ impl Shard {
     pub(super) fn catch_up(&mut self) {
         let (tenant, readable) = (self.tenant, self.readable);
         let (from, chosen) = self.choose();
-        let read = read_history(&*self.history, tenant, from, readable);
+        let bytes_max = match &self.charges {
+            Some(charges) if charges.account().delays_others() => CONTENDED_CATCH_UP_BYTES,
+            _ => CATCH_UP_BYTES,
+        };
+        let read = read_history(&*self.history, tenant, from, readable, bytes_max);
         let compacted = self.history.compacted(tenant);
         let (rows, through) = match read {
             Ok(read) => read,
@@ -163,6 +170,9 @@ impl Round<'_> {
         let (mut bytes, mut last, mut earlier) = (0, watch.next, 0);
         for (at, row) in self.rows.iter().enumerate().skip(first) {
             self.visits += 1;
+            if at % VISITS_BETWEEN_YIELDS == VISITS_BETWEEN_YIELDS - 1 {
+                holdfast_threads::yield_point();
+            }
             if row.revision.main > last {
                 if bytes >= CATCH_UP_BYTES {
                     return (events, last);
@@ -209,28 +219,47 @@ fn read_history(
     tenant: TenantId,
     from: i64,
     readable: i64,
+    bytes_max: usize,
 ) -> Result<(Vec<Row>, i64), String> {
     if from > readable {
         return Ok((Vec::new(), readable));
     }
+    // A scan begins by sorting all staged rows of its range, however few of them are read.
+    let near = readable.min(from.saturating_add(CATCH_UP_REVISIONS as i64 - 1));
+    match scan(history, tenant, from, near, bytes_max)? {
+        // After an import, any number of revisions may have no rows.
+        (rows, _) if rows.is_empty() && near < readable => {
+            scan(history, tenant, from, readable, bytes_max)
+        }
+        read => Ok(read),
+    }
+}
+
+/// The same as [`read_history`], without regard to the time that this takes.
+fn scan(
+    history: &dyn History,
+    tenant: TenantId,
+    from: i64,
+    readable: i64,
+    bytes_max: usize,
+) -> Result<(Vec<Row>, i64), String> {
     let mut rows: Vec<Row> = Vec::new();
     let (mut bytes, mut revisions, mut cut) = (0usize, 0usize, false);
+    let mut steps = ByteSteps::default();
     history.scan(tenant, from, readable, &mut |row| {
         let is_new = rows
             .last()
             .is_none_or(|last| last.revision.main != row.revision.main);
         if is_new {
-            if revisions >= CATCH_UP_REVISIONS || bytes >= CATCH_UP_BYTES {
+            if revisions >= CATCH_UP_REVISIONS || bytes >= bytes_max {
                 cut = true;
                 return false;
             }
             revisions += 1;
         }
         bytes += size_of::<Row>() + row.key.len() + row.value.len();
+        steps.count_row(row.key.len() + row.value.len());
         rows.push(row);
-        if rows.len().is_multiple_of(ROWS_BETWEEN_YIELDS) {
-            holdfast_threads::yield_point();
-        }
         true
     })?;
     let through = match rows.last() {

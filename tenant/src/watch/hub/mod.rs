@@ -159,6 +159,8 @@ pub struct Hub {
     /// The shards that wait for the slow lane, and whether it has one.
     slow: FairQueue<Lent>,
     is_lane_busy: bool,
+    /// [`Account::delays_others`] of the last turn.
+    delays_others: bool,
     next_tick: Instant,
     next_inline_turn: Instant,
     stopped: bool,
@@ -200,6 +202,7 @@ impl Hub {
             slow_lane: None,
             slow: FairQueue::default(),
             is_lane_busy: false,
+            delays_others: false,
             next_tick: now + limits.progress_interval,
             next_inline_turn: now,
             stopped: false,
@@ -229,7 +232,8 @@ impl Hub {
         loop {
             let mut hub = shared.lock();
             let more = hub.step(Instant::now());
-            let (stopped, next_tick, is_shared) = (hub.stopped, hub.next_tick, hub.slots.len() > 1);
+            let (stopped, next_tick) = (hub.stopped, hub.next_tick);
+            let is_shared = hub.slots.len() > 1 || hub.delays_others;
             drop(hub);
             if stopped {
                 return;
@@ -298,7 +302,7 @@ impl Hub {
     }
 
     /// `is_alone`: nobody else waits for this thread.
-    fn work(&mut self, is_alone: bool) {
+    fn work(&mut self, mut is_alone: bool) {
         let mut left = if is_alone {
             LONE_TURN_NANOS
         } else {
@@ -321,6 +325,11 @@ impl Hub {
             let Some(mut shard) = slot.shard.take() else {
                 continue;
             };
+            self.delays_others = slot.account.as_deref().is_some_and(Account::delays_others);
+            if self.delays_others {
+                // Those who wait for the CPU may have no watches here.
+                (is_alone, left) = (false, left.min(TURN_NANOS));
+            }
             let leaves_slow = self.slow_lane.is_some() && !is_alone;
             self.backlog_bytes -= slot.backlog.bytes();
             let is_slow = shard.work(&mut slot.backlog, left, leaves_slow);
