@@ -1,6 +1,7 @@
 //! The KV service.
 
 use super::call::Call;
+use super::long_message::{LongMessage, encoded_in_steps};
 use super::range_stream::Pages;
 use super::report::{count_keys, count_keys_of_txn, encoded};
 use super::work::{LONG_RANGE_BYTES, Work, returns_rows};
@@ -373,7 +374,7 @@ impl Connection {
         // Also encode off the runtime, which takes as long as the read.
         let read = |connection: Arc<Self>, most| {
             let range = range.clone();
-            move || connection.read_now(&range, most).map(encoded)
+            move || connection.read_now(&range, most).map(encoded_in_steps)
         };
         let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
@@ -466,7 +467,7 @@ impl Connection {
         let txn = Arc::new(txn);
         let read = |connection: Arc<Self>, most| {
             let txn = txn.clone();
-            move || connection.read_txn_now(&txn, most).map(encoded)
+            move || connection.read_txn_now(&txn, most).map(encoded_in_steps)
         };
         let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
@@ -626,7 +627,7 @@ impl Connection {
     }
 
     /// Encodes a response that may have reserved memory; large ones are encoded off the runtime.
-    async fn answer<M: prost::Message + 'static>(
+    async fn answer<M: LongMessage + 'static>(
         &self,
         answer: M,
         share: Option<RowsShare>,
@@ -645,7 +646,7 @@ impl Connection {
         share.shrink(bytes);
         let encode = || {
             enter(Phase::Encoding, Instant::now());
-            encoded(answer)
+            encoded_in_steps(answer)
         };
         let reply = match bytes > LONG_RANGE_BYTES {
             true => self.in_turn(Resource::ReadThreads, encode).await?,
