@@ -517,6 +517,11 @@ impl CountedRequest {
         Ok(())
     }
 
+    /// The request is refused and freed: only its call counts from now on.
+    pub fn refused(&self) {
+        self.shrink(CALL_BYTES);
+    }
+
     /// A message of the request is complete: starts to count the next one at zero.
     pub(crate) fn reset(&self) {
         self.shrink(0);

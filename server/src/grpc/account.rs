@@ -9,9 +9,11 @@ use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
 use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
 use holdfast_traces::{Phase, Timeline, enter};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tonic::Status;
+use tokio::time::{Sleep, sleep};
+use tonic::{Code, Status};
 
 /// Commands that cost more keys take several milliseconds to apply.
 const UNPACED_KEYS_MAX: u64 = 2_000;
@@ -19,6 +21,8 @@ const UNPACED_KEYS_MAX: u64 = 2_000;
 const GAP_MICROS_PER_KEY: u64 = 250;
 /// Less than the 5 s for which etcdctl waits, so that one command after the other always works.
 const GAP_MAX: Duration = Duration::from_millis(4_500);
+/// How long a refusal is delayed for an account that delays others.
+const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 /// A read of so many keys takes about one turn of a worker.
 const CONTENDED_RANGE_KEYS: u64 = 128;
 
@@ -139,8 +143,22 @@ impl Connection {
             let reason = format!("{account} sends too many writes that each change or read thousands of keys: send smaller ones");
             retry_after(wait, &reason)
         })?;
-        Box::pin(tokio::time::sleep(wait)).await;
+        Box::pin(sleep(wait)).await;
         Ok(())
+    }
+
+    /// The wait before an error is sent. Otherwise a client that repeats refused requests at once
+    /// would keep CPUs and audit log busy for nothing.
+    pub(super) fn delay_of(&self, error: &Status) -> Option<Pin<Box<Sleep>>> {
+        let is_refusal = matches!(
+            error.code(),
+            Code::InvalidArgument
+                | Code::PermissionDenied
+                | Code::ResourceExhausted
+                | Code::Unauthenticated
+                | Code::Unavailable
+        );
+        (is_refusal && self.delays_others()).then(|| Box::pin(sleep(REFUSAL_DELAY)))
     }
 
     /// Whether a read must leave the runtime. Those of a busy account do so sooner if others wait.

@@ -97,10 +97,15 @@ impl Connection {
                 if !memory.has_room(Kind::Short) {
                     memory.room(Kind::Short).await;
                 }
-                match $request {
+                let answer = match $request {
                     Ok(request) => connection.$handler(request).await,
                     Err(status) => Err(status),
+                };
+                if let Some(delay) = answer.as_ref().err().and_then(|e| connection.delay_of(e)) {
+                    inbound.refused();
+                    delay.await;
                 }
+                answer
             }};
         }
         macro_rules! unary {

@@ -1,6 +1,7 @@
 //! What one user takes of the server leaves room for the others, and administrators can see it.
 
 use super::{Owner, create, look, tenants};
+use futures::future::join_all;
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
 use holdfast_proto::etcdserverpb::{
@@ -12,6 +13,7 @@ use holdfast_tests::{
     watch_key, watch_prefix,
     wire::{IntoOp, always, del, get, put, put_leased},
 };
+use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
 const SMALL_BUDGET: &str = "--memory-budget-bytes=16777216";
@@ -258,4 +260,35 @@ async fn checks_of_the_keys_of_other_users_leases_are_charged() {
     alice.put(put_leased("k", "", 1)).await.unwrap();
     let attached = units().await;
     assert!(attached - renewed >= KEYS / 2, "{renewed} {attached}");
+}
+
+#[tokio::test]
+async fn a_flood_of_refused_requests_is_slowed_down_while_others_are_served() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    let refuse = || async {
+        let begun = Instant::now();
+        let status = alice.range(get("denied")).await.unwrap_err();
+        assert_eq!(status.code(), Code::PermissionDenied);
+        begun.elapsed()
+    };
+    // A slow machine would also delay the permitted reads.
+    let are_delayed = || async {
+        join_all((0..200).map(|_| alice.range(get("k")))).await;
+        bob.range(get("k")).await.unwrap();
+        let begun = Instant::now();
+        let permitted = async { alice.range(get("k")).await.map(|_| begun.elapsed()) };
+        let (refused, permitted) = tokio::join!(refuse(), permitted);
+        refused >= permitted.unwrap() + Duration::from_millis(80)
+    };
+    let deadline = Instant::now() + PATIENCE;
+    while !(are_delayed().await && are_delayed().await && are_delayed().await) {
+        assert!(Instant::now() < deadline, "refusals are not delayed");
+    }
+    let is_prompt = || async { (refuse().await < Duration::from_millis(50)).then_some(()) };
+    eventually(PATIENCE, "a refusal without delay", is_prompt).await;
 }
