@@ -87,7 +87,8 @@ pub(super) struct Shard {
     pub(super) charges: Option<WatchCharges>,
     pub(super) watches: Slab<Watch>,
     pub(super) streams: HashMap<StreamId, Stream>,
-    pub(super) points: HashMap<Bytes, Vec<u32>>,
+    /// A tree, because a hash table would stop the hub for tens of milliseconds when it grows.
+    pub(super) points: BTreeMap<Bytes, Vec<u32>>,
     pub(super) ranges: Intervals,
     /// The number of watches of each holder.
     pub(super) holders: BTreeMap<Holder, usize>,
@@ -130,7 +131,7 @@ impl Shard {
             charges: account.map(WatchCharges::new),
             watches: Slab::default(),
             streams: HashMap::new(),
-            points: HashMap::new(),
+            points: BTreeMap::new(),
             ranges: Intervals::default(),
             holders: BTreeMap::new(),
             fanned_out: 0,
