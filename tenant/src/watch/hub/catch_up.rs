@@ -57,6 +57,7 @@ impl Shard {
             encoded: HashMap::new(),
             bytes: 0,
             visits: 0,
+            bytes_max,
             delivery_bytes_max: self.delivery_bytes_max(),
         };
         for index in chosen {
@@ -148,6 +149,8 @@ struct Round<'a> {
     encoded: HashMap<(usize, bool), Bytes>,
     bytes: usize,
     visits: u64,
+    /// An answer ends with the revision in which it reaches this size.
+    bytes_max: usize,
     delivery_bytes_max: usize,
 }
 
@@ -174,7 +177,7 @@ impl Round<'_> {
                 holdfast_threads::yield_point();
             }
             if row.revision.main > last {
-                if bytes >= CATCH_UP_BYTES {
+                if bytes >= self.bytes_max {
                     return (events, last);
                 }
                 (last, earlier) = (row.revision.main, events.len());
