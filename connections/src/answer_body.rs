@@ -4,6 +4,7 @@ use crate::connection_memory::{
     COUNTED_MIN, ConnectionMemory, CountedAnswer, CountedRequest, Kind, PendingAnswer,
     SMALL_ANSWER_BYTES, TOO_MANY_REQUESTS,
 };
+use crate::large_buffer;
 use crate::long_answers::Share;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::Stream;
@@ -70,7 +71,7 @@ impl<T: Message> Reply<T> {
         put_prefix(&mut message, length);
         encode(&mut message);
         Reply {
-            message: message.into(),
+            message: large_buffer::into_bytes(message),
             share: None,
             pending: None,
             of: PhantomData,

@@ -10,6 +10,7 @@ pub mod hang_up;
 pub mod header_timer;
 pub mod headers;
 pub mod http2;
+mod large_buffer;
 pub mod listen;
 pub mod long_answers;
 pub mod metered;
