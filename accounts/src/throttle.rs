@@ -25,6 +25,8 @@ const USUAL_FACTOR: f64 = 1.25;
 const USUAL_STEP: f64 = 1.05;
 /// How long accounts stay throttled after the last request of a modest one, and the longest delay.
 const PERIOD_NANOS: u64 = 1_000_000_000;
+/// No command that the limits of profile `strict` admit takes longer, whatever its estimate is.
+const EXCUSE_MAX: Duration = Duration::from_millis(100);
 /// A throttled account sends its commands for this time at once. Sent one by one, each would need a
 /// sync of its own, and keep the disk busy however few they are.
 const BATCH_NANOS: u64 = 20_000_000;
@@ -124,7 +126,7 @@ impl Account {
         let (ledger, is_busy) = (self.ledger(), self.is_busy());
         self.worked(time);
         if is_long && !is_busy {
-            let end = ledger.nanos().saturating_add(time.as_nanos() as u64);
+            let end = ledger.nanos() + time.min(EXCUSE_MAX).as_nanos() as u64;
             ledger.throttle.excused_until.fetch_max(end, Relaxed);
         }
         let Some(cpus) = ledger.throttled_cpus().filter(|_| is_busy) else {
@@ -202,6 +204,19 @@ mod tests {
             ledger.observe_latency(9 * MILLI);
             assert_eq!(ledger.throttled_cpus(), None);
         }
+    }
+
+    #[test]
+    fn an_overestimated_command_does_not_suspend_throttling_for_long() {
+        let millis = Arc::new(AtomicU64::new(0));
+        let clock = millis.clone();
+        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
+        ledger.set_latency_target(5 * MILLI, 4);
+        let tenant = TenantAccount::new(ledger.clone());
+        Account::new(tenant, Class::User, "mallory".into()).wrote(3_000 * MILLI, true);
+        millis.store(200, Relaxed);
+        ledger.observe_latency(9 * MILLI);
+        assert!(ledger.throttled_cpus().is_some());
     }
 
     #[test]
