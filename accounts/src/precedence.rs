@@ -134,7 +134,8 @@ impl Account {
         let own = reserve(&self.node.exclusive_at, gap)?;
         Ok(own.max(reserve(
             &self.tenant.node.exclusive_at,
-            gap / EXCLUSIVE_USERS,
+            // One user must not cause refusals for the others.
+            gap.min(wait_max) / EXCLUSIVE_USERS,
         )?))
     }
 

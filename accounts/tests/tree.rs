@@ -450,3 +450,15 @@ fn exclusive_work_is_spaced_for_each_user_and_each_tenant() {
     );
     assert_eq!(reserve(&user_of(&tenant)), Ok(seconds(2)));
 }
+
+#[test]
+fn one_long_gap_gets_only_its_own_user_refused() {
+    let tenant = TenantAccount::new(ledger());
+    let (alice, seconds) = (user_of(&tenant), Duration::from_secs);
+    let reserve = |user: &Account| user.reserve_exclusive(seconds(25), seconds(4));
+    assert_eq!(
+        [(); 2].map(|()| reserve(&alice)),
+        [Ok(seconds(0)), Err(seconds(25))]
+    );
+    assert_eq!(reserve(&user_of(&tenant)), Ok(seconds(1)));
+}

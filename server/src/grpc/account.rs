@@ -17,9 +17,12 @@ use tonic::{Code, Status};
 
 /// Commands that cost more keys take several milliseconds to apply.
 const UNPACED_KEYS_MAX: u64 = 2_000;
-/// A key takes about a microsecond, so an account's long commands get under 1 % of the time.
+/// A unit of cost takes about half a microsecond, so an account's long commands get 0.2 % of the
+/// time, and stay out of the p99 of others.
 const GAP_MICROS_PER_KEY: u64 = 250;
-/// Less than the 5 s for which etcdctl waits, so that one command after the other always works.
+/// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
+const TXN_CHANGE_FACTOR: u64 = 3;
+/// Less than the 5 s for which etcdctl waits, so that one deletion after the other always works.
 const GAP_MAX: Duration = Duration::from_millis(4_500);
 /// How long a refusal is delayed for an account that delays others.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
@@ -133,8 +136,9 @@ impl Connection {
         if keys <= UNPACED_KEYS_MAX || !self.node().log_window.is_shared(Instant::now()) {
             return Ok(());
         }
-        let gap = Duration::from_micros(keys.saturating_mul(GAP_MICROS_PER_KEY)).min(GAP_MAX);
-        let reserved = account.reserve_exclusive(gap, GAP_MAX);
+        // A client that is told to read less must be able to do so at once.
+        self.check_reads(command)?;
+        let reserved = account.reserve_exclusive(self.gap_after(command, keys), GAP_MAX);
         if reserved == Ok(Duration::ZERO) {
             return Ok(());
         }
@@ -145,6 +149,20 @@ impl Connection {
         })?;
         Box::pin(sleep(wait)).await;
         Ok(())
+    }
+
+    /// The time that an account leaves to others after a long command of this cost. The part for
+    /// reads may exceed [`GAP_MAX`]: unlike a deletion, they can be repeated without writing keys first.
+    fn gap_after(&self, command: &Authorized<Command>, cost: u64) -> Duration {
+        let gap = |cost: u64| Duration::from_micros(cost.saturating_mul(GAP_MICROS_PER_KEY));
+        let (caller, command) = (command.caller(), command.request());
+        let reads = self.tenant.read_cost_for(caller, command);
+        let factor = match command {
+            // Each member spaces only the commands of its own clients.
+            Command::Txn(_) => TXN_CHANGE_FACTOR * self.node().tenants.members().len() as u64,
+            _ => 1,
+        };
+        gap(cost.saturating_sub(reads).saturating_mul(factor)).min(GAP_MAX) + gap(reads)
     }
 
     /// The wait before an error is sent. Otherwise a client that repeats refused requests at once

@@ -192,15 +192,7 @@ impl Connection {
             false => None,
         };
         valid.map_err(refuse)?;
-        if let Command::Txn(txn) = command.request() {
-            let tenants = &self.node().tenants;
-            let checked = tenants.check_admitted_reads(&self.tenant, txn);
-            checked.map_err(refuse)?;
-            let checked = self
-                .tenant
-                .check_lease_cost(command.caller(), command.request());
-            checked.map_err(refuse)?;
-        }
+        self.check_reads(&command)?;
         let reserved = self.check_limits(command.request(), space)?;
         let committed = self.commit_rows(call, command, reserved).await?;
         let (Answer::Txn(answer), share) = committed else {
@@ -343,6 +335,18 @@ impl Connection {
         Ok((keys, checked.map_err(refuse)?, space))
     }
 
+    /// Rejects a transaction that would read too much while it is applied.
+    pub(super) fn check_reads(&self, command: &Authorized<Command>) -> Result<(), Status> {
+        let (caller, command) = (command.caller(), command.request());
+        let Command::Txn(txn) = command else {
+            return Ok(());
+        };
+        let checked = self.node().tenants.check_admitted_reads(&self.tenant, txn);
+        checked
+            .and_then(|()| self.tenant.check_lease_cost(caller, command))
+            .map_err(refuse)
+    }
+
     /// The size up to which a response is built on the runtime, without reserving memory.
     fn short_read_bytes(&self) -> u64 {
         match self.memory.is_crowded() {
@@ -381,7 +385,7 @@ impl Connection {
     }
 
     /// Reads and encodes a list other than a range, off the runtime if it is long.
-    pub(super) async fn read_list<M: prost::Message + 'static>(
+    pub(super) async fn read_list<M: LongMessage + 'static>(
         self: &Arc<Self>,
         work: Work,
         read: impl Fn(&Connection) -> Result<M, Status> + Clone + Send + 'static,
@@ -392,7 +396,7 @@ impl Connection {
         }
         let read = |connection: Arc<Self>, _| {
             let read = read.clone();
-            move || Ok(encoded(read(&connection)?))
+            move || Ok(encoded_in_steps(read(&connection)?))
         };
         let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))

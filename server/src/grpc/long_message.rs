@@ -13,12 +13,13 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 const RANGE_KVS: u32 = 2;
 const DELETE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
+const LEASES: u32 = 2;
 const OP_RANGE: u32 = 1;
 const OP_PUT: u32 = 2;
 const OP_DELETE: u32 = 3;
 const OP_TXN: u32 = 4;
 
-/// Keys whose length is computed in one step.
+/// Keys or leases whose length is computed in one step.
 const MEASURED_AT_ONCE: usize = 4_096;
 
 /// A message that may have many keys. Those that do not are encoded at once.
@@ -56,12 +57,12 @@ fn write_field(field: u32, value: impl LongMessage, buffer: &mut Vec<u8>, steps:
     value.write(buffer, steps);
 }
 
-fn keys_length(field: u32, kvs: &[KeyValue]) -> usize {
-    let lengths = kvs.chunks(MEASURED_AT_ONCE).map(|kvs| {
-        if kvs.len() == MEASURED_AT_ONCE {
+fn list_length(field: u32, list: &[impl Message]) -> usize {
+    let lengths = list.chunks(MEASURED_AT_ONCE).map(|part| {
+        if part.len() == MEASURED_AT_ONCE {
             yield_point();
         }
-        message::encoded_len_repeated(field, kvs)
+        message::encoded_len_repeated(field, part)
     });
     lengths.sum()
 }
@@ -70,10 +71,34 @@ impl LongMessage for KeyValue {}
 
 impl LongMessage for pb::PutResponse {}
 
+impl LongMessage for pb::AuthUserGetResponse {}
+
+impl LongMessage for pb::AuthUserListResponse {}
+
+impl LongMessage for pb::AuthRoleGetResponse {}
+
+impl LongMessage for pb::AuthRoleListResponse {}
+
+impl LongMessage for pb::LeaseLeasesResponse {
+    fn length(&self) -> usize {
+        let leases = Vec::new();
+        Self { leases, ..*self }.encoded_len() + list_length(LEASES, &self.leases)
+    }
+
+    fn write(mut self, buffer: &mut Vec<u8>, _: &mut ByteSteps) {
+        let leases = std::mem::take(&mut self.leases);
+        self.encode_raw(buffer);
+        for part in leases.chunks(MEASURED_AT_ONCE) {
+            message::encode_repeated(LEASES, part, buffer);
+            yield_point();
+        }
+    }
+}
+
 impl LongMessage for pb::RangeResponse {
     fn length(&self) -> usize {
         let kvs = Vec::new();
-        Self { kvs, ..*self }.encoded_len() + keys_length(RANGE_KVS, &self.kvs)
+        Self { kvs, ..*self }.encoded_len() + list_length(RANGE_KVS, &self.kvs)
     }
 
     fn write(mut self, buffer: &mut Vec<u8>, steps: &mut ByteSteps) {
@@ -92,7 +117,7 @@ impl LongMessage for pb::RangeResponse {
 impl LongMessage for pb::DeleteRangeResponse {
     fn length(&self) -> usize {
         let prev_kvs = Vec::new();
-        Self { prev_kvs, ..*self }.encoded_len() + keys_length(DELETE_PREV_KVS, &self.prev_kvs)
+        Self { prev_kvs, ..*self }.encoded_len() + list_length(DELETE_PREV_KVS, &self.prev_kvs)
     }
 
     fn write(mut self, buffer: &mut Vec<u8>, steps: &mut ByteSteps) {
@@ -186,16 +211,26 @@ mod tests {
         ])
     }
 
+    /// Checks that the bytes are those of prost. Returns the number of yield points.
+    fn yield_points_of(message: impl LongMessage) -> usize {
+        let (expected, mut buffer) = (message.encode_to_vec(), Vec::new());
+        assert_eq!(message.length(), expected.len());
+        let (point, points) = std::sync::mpsc::channel();
+        let write = || message.write(&mut buffer, &mut ByteSteps::default());
+        with_yield_points(move || point.send(()).unwrap(), write);
+        assert!(buffer == expected);
+        points.try_iter().count()
+    }
+
     #[test]
     fn the_bytes_are_those_of_prost_with_yield_points_between() {
         for count in [0, 1, 2 * MEASURED_AT_ONCE + 1] {
-            let (expected, mut buffer) = (txn(count).encode_to_vec(), Vec::new());
-            assert_eq!(txn(count).length(), expected.len());
-            let (point, points) = std::sync::mpsc::channel();
-            let write = || txn(count).write(&mut buffer, &mut ByteSteps::default());
-            with_yield_points(move || point.send(()).unwrap(), write);
-            assert!(buffer == expected);
-            assert!(points.try_iter().count() > 2 * count / 256);
+            assert!(yield_points_of(txn(count)) > 2 * count / 256);
+            let leases = pb::LeaseLeasesResponse {
+                header: Some(pb::ResponseHeader::default()),
+                leases: (0..count as i64).map(|id| pb::LeaseStatus { id }).collect(),
+            };
+            assert!(yield_points_of(leases) > count / MEASURED_AT_ONCE);
         }
     }
 }

@@ -28,6 +28,9 @@ const ROW_COST: u64 = 5;
 /// some 0.1 µs, whether or not the key existed then.
 const OLD_KEYS_PER_COST: u64 = 5;
 
+/// The number of keys that can be filtered and sorted in the index at a cost of 1.
+const SORTED_KEYS_PER_COST: u64 = 2;
+
 /// The number of a lease's keys whose permission can be checked at a cost of 1.
 const CHECKED_KEYS_PER_COST: u64 = 5;
 
@@ -177,6 +180,17 @@ impl Tenant {
             .saturating_add(self.cost_of_leases(caller, command))
     }
 
+    /// The part of [`Tenant::cost_for`] that changes nothing, and so can be repeated at once. It is
+    /// at most what a command may read.
+    pub fn read_cost_for(&self, caller: &Caller, command: &Command) -> u64 {
+        let reads = match command {
+            Command::Txn(txn) => self.index().map_or(0, |mvcc| of_reads(mvcc.view(), txn)),
+            _ => 0,
+        };
+        let leases = self.cost_of_leases(caller, command);
+        reads.saturating_add(leases).min(READ_COST_MAX)
+    }
+
     /// Checks the work of deciding whether a command may attach keys to its leases.
     ///
     /// # Errors
@@ -256,13 +270,22 @@ fn of_range(view: View<'_>, range: &Range) -> u64 {
     } else {
         (keys(view, &range.keys), 0)
     };
-    let stops_early = range.order == Order::Natural && !range.filter.is_set() && range.limit > 0;
-    let rows = match (range.count_only, stops_early) {
-        (true, _) => 0,
-        (false, true) => all.min(range.limit),
-        (false, false) => all,
+    if range.count_only {
+        return visits.max(1);
+    }
+    let returned = match range.limit {
+        0 => all,
+        limit => all.min(limit),
     };
-    (rows * ROW_COST + visits).max(1)
+    let selection = if read::needs_rows(range) {
+        (all - returned) * ROW_COST
+    } else if range.order != Order::Natural || range.filter.is_set() {
+        // A lock's waiters do this: they sort all keys of the lock, and read the first.
+        (all - returned).div_ceil(SORTED_KEYS_PER_COST)
+    } else {
+        0
+    };
+    (returned * ROW_COST + selection + visits).max(1)
 }
 
 fn of_delete(view: View<'_>, delete: &DeleteRange) -> u64 {

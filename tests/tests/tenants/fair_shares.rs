@@ -5,13 +5,14 @@ use futures::future::join_all;
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
 use holdfast_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest,
+    range_request::{SortOrder, SortTarget},
 };
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
-    wire::{IntoOp, always, del, get, put, put_leased},
+    wire::{IntoOp, always, del, get, put, put_leased, range},
 };
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -291,4 +292,52 @@ async fn a_flood_of_refused_requests_is_slowed_down_while_others_are_served() {
     }
     let is_prompt = || async { (refuse().await < Duration::from_millis(50)).then_some(()) };
     eventually(PATIENCE, "a refusal without delay", is_prompt).await;
+}
+
+#[tokio::test]
+async fn long_reads_in_writes_are_spaced_but_those_of_a_lock_are_not() {
+    const KEYS: usize = 3_000;
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    for first in (0..KEYS).step_by(100) {
+        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
+        root.txn(always(puts.collect())).await.unwrap();
+    }
+    let write_and = async |reads: Vec<RangeRequest>| {
+        bob.put(put("m", "")).await?;
+        let steps = reads.into_iter().map(IntoOp::op);
+        alice
+            .txn(always(steps.chain([put("m", "").op()]).collect()))
+            .await
+    };
+
+    let owner_of_lock = RangeRequest {
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..range("k", "l")
+    };
+    for result in join_all((0..10).map(|_| write_and(vec![owner_of_lock.clone()]))).await {
+        result.unwrap();
+    }
+
+    let too_many = write_and(vec![range("k", "l"); 100]).await.unwrap_err();
+    assert_eq!(too_many.code(), Code::InvalidArgument);
+    write_and(vec![range("k", "l"); 6]).await.unwrap();
+    let status = write_and(vec![range("k", "l")]).await.unwrap_err();
+    assert_eq!(status.code(), Code::ResourceExhausted);
+    assert!(
+        status
+            .message()
+            .contains("user alice sends too many writes")
+    );
+    let wait = status.metadata().get("retry-after-ms").unwrap();
+    assert!((4_500..=23_000).contains(&wait.to_str().unwrap().parse::<u32>().unwrap()));
+    write_and(vec![get("k0")]).await.unwrap();
+    let of_other_user = always(vec![range("k", "l").op(), put("m", "").op()]);
+    bob.txn(of_other_user).await.unwrap();
 }
