@@ -30,8 +30,8 @@ pub use crate::core::{
 pub use failure::{CoreError, Failure};
 pub use group::{Completions, Group, GroupOptions, Peers};
 pub use machine::{
-    APPLY_COST_MAX, Admission, Done, MemberChange, Members, Observer, Outgoing, Progress,
-    StateMachine,
+    APPLY_COST_MAX, Admission, Done, LONG_ENTRY_COST, MemberChange, Members, Observer, Outgoing,
+    Progress, StateMachine,
 };
 pub use message::MessageFault;
 pub use status::Status;

@@ -8,6 +8,10 @@ use std::time::Duration;
 /// raft: some 0.1 s, a heartbeat interval.
 pub const APPLY_COST_MAX: u64 = 100_000;
 
+/// A single entry of this cost, some 10 ms, is never applied on the thread that drives raft. That
+/// may be a worker, whose clients' reads would wait.
+pub const LONG_ENTRY_COST: u64 = 10_000;
+
 /// The members of a group, by id, ascending.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
@@ -87,7 +91,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Estimates the cost of applying an entry: about the number of keys that are written, deleted
     /// or read. Raft waits while entries of up to [`APPLY_COST_MAX`] in total are applied. Those
-    /// that cost more are applied on another thread.
+    /// that cost more, or [`LONG_ENTRY_COST`] alone, are applied on another thread.
     fn cost(&self, data: &Bytes) -> u64 {
         let _ = data;
         0

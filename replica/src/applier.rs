@@ -2,16 +2,12 @@
 
 use crate::admission::LogAdmission;
 use bytes::Bytes;
-use holdfast_consensus::{Members, StateMachine};
+use holdfast_consensus::{LONG_ENTRY_COST, Members, StateMachine};
 use holdfast_storage::LogPosition;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_tenant::{ApplyError, Command, IncomingState, Machine, Membership, Outcome};
-
-/// Minimum cost of entries that are applied in the background. They would hold locks for about ten
-/// milliseconds.
-const ASIDE_COST: u64 = 10_000;
 
 /// Notified of changes to the state, on the thread that applies them. Also provides the time.
 pub trait Observer: Send + 'static {
@@ -153,7 +149,7 @@ impl<O: Observer> StateMachine for Applier<O> {
         is_awaited: bool,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), String> {
-        if self.cost(&data) < ASIDE_COST {
+        if self.cost(&data) < LONG_ENTRY_COST {
             // A cheap entry that was queued behind an expensive one.
             return self.apply(position, data, is_awaited, outcomes);
         }

@@ -10,7 +10,7 @@
 
 use super::{Completed, Core, Io, Stalled, fail};
 use crate::failure::{CoreError, Failure};
-use crate::machine::{APPLY_COST_MAX, Admission, Done, StateMachine};
+use crate::machine::{APPLY_COST_MAX, Admission, Done, LONG_ENTRY_COST, StateMachine};
 use crate::proposals::Origin;
 use bytes::Bytes;
 use holdfast_storage::LogPosition;
@@ -339,7 +339,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             return true;
         }
         let cost = machine.cost(&entry.data);
-        let fits = cost <= self.applying.cost_left;
+        let fits = cost < LONG_ENTRY_COST && cost <= self.applying.cost_left;
         self.applying.cost_left = self.applying.cost_left.saturating_sub(cost);
         fits
     }

@@ -1,7 +1,9 @@
 //! A state machine whose commands are numbers, and the other inputs of a core.
 
 use bytes::Bytes;
-use holdfast_consensus::{Admission, CoreOptions, Members, Observer, StateMachine};
+use holdfast_consensus::{
+    Admission, CoreOptions, LONG_ENTRY_COST, Members, Observer, StateMachine,
+};
 use holdfast_storage::LogPosition;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -133,7 +135,7 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
 
     fn cost(&self, data: &Bytes) -> u64 {
         if numbers(data).any(|number| number == LONG) {
-            u64::MAX
+            LONG_ENTRY_COST
         } else {
             0
         }
