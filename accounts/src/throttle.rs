@@ -25,7 +25,7 @@ const USUAL_FACTOR: f64 = 1.25;
 const USUAL_STEP: f64 = 1.05;
 /// How long accounts stay throttled after the last request of a modest one, and the longest delay.
 const PERIOD_NANOS: u64 = 1_000_000_000;
-/// No command that the limits of profile `strict` admit takes longer, whatever its estimate is.
+/// Within the limits of profile `strict`, a command seldom takes longer, whatever its estimate is.
 const EXCUSE_MAX: Duration = Duration::from_millis(100);
 /// A throttled account sends its commands for this time at once. Sent one by one, each would need a
 /// sync of its own, and keep the disk busy however few they are.

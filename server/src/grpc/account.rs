@@ -17,8 +17,8 @@ use tonic::{Code, Status};
 
 /// Commands that cost more keys take several milliseconds to apply.
 const UNPACED_KEYS_MAX: u64 = 2_000;
-/// A unit of cost takes about half a microsecond, so an account's long commands get 0.2 % of the
-/// time, and stay out of the p99 of others.
+/// A unit of cost takes 0.5 to 2 µs, so an account's long reads get about 0.2 % of the time. With
+/// [`GAP_MAX`], its largest deletions can get 1 %.
 const GAP_MICROS_PER_KEY: u64 = 250;
 /// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
 const TXN_CHANGE_FACTOR: u64 = 3;
