@@ -159,13 +159,19 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
-    /// A busy account works whenever it may, and a modest one writes 100 times a second. `latency`
-    /// gets the CPUs that the busy one may use. Returns the part of each second in which it worked.
-    fn run(seconds: u64, latency: impl Fn(u64, f64) -> Option<Duration>) -> Vec<f64> {
+    /// A ledger with a target of 5 ms, and its clock in milliseconds.
+    fn ledger_with_clock(cpus: usize) -> (Arc<Ledger>, Arc<AtomicU64>) {
         let millis = Arc::new(AtomicU64::new(0));
         let clock = millis.clone();
         let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
-        ledger.set_latency_target(5 * MILLI, 4);
+        ledger.set_latency_target(5 * MILLI, cpus);
+        (ledger, millis)
+    }
+
+    /// A busy account works whenever it may, and a modest one writes 100 times a second. `latency`
+    /// gets the CPUs that the busy one may use. Returns the part of each second in which it worked.
+    fn run(seconds: u64, latency: impl Fn(u64, f64) -> Option<Duration>) -> Vec<f64> {
+        let (ledger, millis) = ledger_with_clock(4);
         let account =
             |name: &str| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into());
         let (busy, modest) = (account("alice"), account("bob"));
@@ -190,10 +196,7 @@ mod tests {
 
     #[test]
     fn a_modest_account_throttles_nobody_by_delaying_itself() {
-        let millis = Arc::new(AtomicU64::new(0));
-        let clock = millis.clone();
-        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
-        ledger.set_latency_target(5 * MILLI, 4);
+        let (ledger, millis) = ledger_with_clock(4);
         let [busy, hostile] = ["alice", "mallory"]
             .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));
         for _ in 0..10 {
@@ -208,10 +211,7 @@ mod tests {
 
     #[test]
     fn an_overestimated_command_does_not_suspend_throttling_for_long() {
-        let millis = Arc::new(AtomicU64::new(0));
-        let clock = millis.clone();
-        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
-        ledger.set_latency_target(5 * MILLI, 4);
+        let (ledger, millis) = ledger_with_clock(4);
         let tenant = TenantAccount::new(ledger.clone());
         Account::new(tenant, Class::User, "mallory".into()).wrote(3_000 * MILLI, true);
         millis.store(200, Relaxed);
@@ -221,10 +221,7 @@ mod tests {
 
     #[test]
     fn throttled_commands_go_in_batches() {
-        let millis = Arc::new(AtomicU64::new(0));
-        let clock = millis.clone();
-        let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
-        ledger.set_latency_target(5 * MILLI, 1);
+        let (ledger, millis) = ledger_with_clock(1);
         let busy = Account::new(
             TenantAccount::new(ledger.clone()),
             Class::User,
