@@ -141,6 +141,8 @@ pub struct Account {
     counters: Counters,
     /// When its CPU time so far is that of a modest account: see [`Account::worked`].
     pub(crate) rested_at: AtomicU64,
+    /// When the gaps end that [`Account::count_exclusive`] has added up.
+    pub(crate) gaps_end_at: AtomicU64,
     /// When its CPU time so far is that of a throttled account.
     pub(crate) paced_until: AtomicU64,
     /// What it alone uses of its tenant's rate.
@@ -168,6 +170,7 @@ impl Account {
             name,
             counters: Counters::default(),
             rested_at: AtomicU64::new(0),
+            gaps_end_at: AtomicU64::new(0),
             paced_until: AtomicU64::new(0),
             of_tenant_rate: Rate::default(),
         })

@@ -139,6 +139,16 @@ impl Account {
         )?))
     }
 
+    /// Counts such work when it is done, whether it was reserved here or elsewhere. Gaps add up to
+    /// at most `sum_max`, and the next reservation waits for them. Only one thread may call this.
+    pub fn count_exclusive(&self, gap: Duration, sum_max: Duration) {
+        let now = self.ledger().nanos();
+        let left = Duration::from_nanos(self.gaps_end_at.load(Relaxed).saturating_sub(now));
+        let end = now + (left + gap).min(sum_max).max(left).as_nanos() as u64;
+        self.gaps_end_at.store(end, Relaxed);
+        self.node.exclusive_at.fetch_max(end, Relaxed);
+    }
+
     /// Gives a request precedence, if this account is modest and another one is busy.
     pub fn precedence(&self) -> Option<Precedence<'_>> {
         let (ledger, all) = (self.ledger(), &self.ledger().precedences);

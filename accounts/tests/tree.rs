@@ -462,3 +462,19 @@ fn one_long_gap_gets_only_its_own_user_refused() {
     );
     assert_eq!(reserve(&user_of(&tenant)), Ok(seconds(1)));
 }
+
+#[test]
+fn exclusive_work_from_elsewhere_adds_up_to_a_limit_and_the_own_counts_once() {
+    let tenant = TenantAccount::new(ledger());
+    let (alice, seconds) = (user_of(&tenant), Duration::from_secs);
+    let reserve = || alice.reserve_exclusive(seconds(5), seconds(4));
+    assert_eq!(reserve(), Ok(seconds(0)));
+    let count = |sum_max| {
+        alice.count_exclusive(seconds(5), seconds(sum_max));
+        reserve()
+    };
+    assert_eq!(
+        [12, 12, 12, 6].map(count),
+        [5, 10, 12, 12].map(|wait| Err(seconds(wait)))
+    );
+}

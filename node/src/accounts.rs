@@ -169,6 +169,18 @@ impl Accounts {
         self.find(Some(tenant), Class::User, name, caller)
     }
 
+    /// The account of an authenticated caller, if it has used this member of late.
+    pub(crate) fn of_known_user(&self, tenant: &Tenant, caller: &Caller) -> Option<Arc<Account>> {
+        let (name, id) = match caller {
+            Caller::User { id, .. } => (tenant.auth().user_by_id(*id)?.name.clone(), Some(*id)),
+            Caller::External { subject, .. } => (subject.clone(), None),
+            Caller::Server | Caller::Anonymous => return None,
+        };
+        let group = self.group(Some(tenant.id))?;
+        let group = group.lock();
+        Some(group.entries.get(&(Class::User, name, id))?.account.clone())
+    }
+
     /// The account of a client that is no user, by the name in its certificate and its address.
     /// Many clients may have the same certificate, and log in with passwords.
     pub fn of_client(

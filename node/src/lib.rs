@@ -14,6 +14,7 @@ pub mod lease_expiry;
 pub mod lease_renewal;
 pub mod log_observer;
 pub mod log_window;
+pub mod long_commands;
 pub mod mailbox;
 pub mod propose;
 pub mod readiness;
@@ -124,7 +125,7 @@ pub struct Node {
     /// The free space on the disks.
     pub disks: Disks,
     /// The accounts of tenants and users.
-    pub accounts: Accounts,
+    pub accounts: Arc<Accounts>,
     /// Large responses that clients have not read yet.
     pub long_answers: Arc<LongAnswers>,
     /// The queue of clients' commands before the log.

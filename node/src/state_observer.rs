@@ -1,8 +1,10 @@
 //! Notifies the rest of the server about changes of the replicated state.
 
+use crate::accounts::Accounts;
 use crate::clock::Clock;
 use crate::compaction::Compaction;
 use crate::log_window::LogWindow;
+use crate::long_commands;
 use bytes::Bytes;
 use holdfast_metrics::Metrics;
 use holdfast_replica::Observer;
@@ -38,6 +40,8 @@ pub struct StateObserver {
     pub compactions: u64,
     /// Is told when several clients write.
     pub log_window: Arc<LogWindow>,
+    /// Are charged for long commands.
+    pub accounts: Arc<Accounts>,
     /// The last known value of [`Machine::writer_changes`].
     pub writer_changes: u64,
     /// When the current entry or snapshot was started.
@@ -74,6 +78,21 @@ impl StateObserver {
             self.compaction.requested_for(tenants.take_compacted());
         }
     }
+
+    /// Makes a user's long commands through other members delay those through this one.
+    fn count_long_commands(&self, machine: &Machine) {
+        let tenants = machine.tenants();
+        for command in machine.long_commands() {
+            let members = tenants.members().len();
+            if members > 1
+                && self.log_window.is_shared(self.begun)
+                && let Some(tenant) = tenants.get(command.tenant)
+                && let Some(account) = self.accounts.of_known_user(&tenant, &command.caller)
+            {
+                long_commands::count(&account, command, members);
+            }
+        }
+    }
 }
 
 impl Observer for StateObserver {
@@ -97,6 +116,7 @@ impl Observer for StateObserver {
         self.activity.apply.stop(self.begun + took);
         self.metrics.applied(took, outcomes);
         self.tell(machine);
+        self.count_long_commands(machine);
         if took > self.slow_apply {
             self.metrics.slow_apply();
             tracing::warn!(

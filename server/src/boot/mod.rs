@@ -122,7 +122,8 @@ pub(crate) fn boot(
     let net = start_peer_net(&config, &identity, is_new, security, &metrics)?;
     let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
     let compaction = Arc::new(Compaction::default());
-    let (observer, changes) = observer(&config, &tenants, &metrics, clock, &compaction);
+    let accounts = Arc::new(Accounts::new(&config, identity.profile, workers));
+    let (observer, changes) = observer(&config, &tenants, &metrics, clock, &compaction, &accounts);
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));
     let audit = peer_audit.clone();
@@ -152,7 +153,7 @@ pub(crate) fn boot(
     let data_dir = directory.data_dir;
     let node = Arc::new(Node {
         lease_expiry: LeaseExpiry::default(),
-        accounts: Accounts::new(&config, identity.profile, workers),
+        accounts,
         long_answers: LongAnswers::new(),
         log_window,
         hashes: Semaphore::new(1),
@@ -231,6 +232,7 @@ fn observer(
     metrics: &Arc<Metrics>,
     clock: Clock,
     compaction: &Arc<Compaction>,
+    accounts: &Arc<Accounts>,
 ) -> (StateObserver, Changes) {
     let (auth_changes, auth) = watch::channel(tenants.auth_changes());
     let (tenant_changes, changed_tenants) = watch::channel(tenants.registry().changes());
@@ -238,6 +240,7 @@ fn observer(
     let observer = StateObserver {
         compactions: tenants.compactions(),
         log_window: LogWindow::new(),
+        accounts: accounts.clone(),
         writer_changes: 0,
         auth_changes,
         tenant_changes,

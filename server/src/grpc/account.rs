@@ -6,6 +6,7 @@ use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_authn::{How, Identified};
 use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
+use holdfast_node::long_commands;
 use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
 use holdfast_traces::{Phase, Timeline, enter};
@@ -15,15 +16,6 @@ use std::time::{Duration, Instant};
 use tokio::time::{Sleep, sleep};
 use tonic::{Code, Status};
 
-/// Commands that cost more keys take several milliseconds to apply.
-const UNPACED_KEYS_MAX: u64 = 2_000;
-/// A unit of cost takes 0.5 to 2 µs, so an account's long reads get about 0.2 % of the time. With
-/// [`GAP_MAX`], its largest deletions can get 1 %.
-const GAP_MICROS_PER_KEY: u64 = 250;
-/// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
-const TXN_CHANGE_FACTOR: u64 = 3;
-/// Less than the 5 s for which etcdctl waits, so that one deletion after the other always works.
-const GAP_MAX: Duration = Duration::from_millis(4_500);
 /// How long a refusal is delayed for an account that delays others.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 /// A read of so many keys takes about one turn of a worker.
@@ -132,13 +124,15 @@ impl Connection {
         if self.node().settings().max_deleted_keys.is_none() {
             return Ok(());
         }
-        let keys = self.tenant.cost_for(command.caller(), command.request());
-        if keys <= UNPACED_KEYS_MAX || !self.node().log_window.is_shared(Instant::now()) {
+        let long = self.tenant.as_long(command.caller(), command.request());
+        let Some(long) = long.filter(|_| self.node().log_window.is_shared(Instant::now())) else {
             return Ok(());
-        }
+        };
         // A client that is told to read less must be able to do so at once.
         self.check_reads(command)?;
-        let reserved = account.reserve_exclusive(self.gap_after(command, keys), GAP_MAX);
+        // The previous command may have gone through a member that is ahead of this one.
+        Box::pin(self.linearizable()).await?;
+        let reserved = long_commands::reserve(account, &long);
         if reserved == Ok(Duration::ZERO) {
             return Ok(());
         }
@@ -149,20 +143,6 @@ impl Connection {
         })?;
         Box::pin(sleep(wait)).await;
         Ok(())
-    }
-
-    /// The time that an account leaves to others after a long command of this cost. The part for
-    /// reads may exceed [`GAP_MAX`]: unlike a deletion, they can be repeated without writing keys first.
-    fn gap_after(&self, command: &Authorized<Command>, cost: u64) -> Duration {
-        let gap = |cost: u64| Duration::from_micros(cost.saturating_mul(GAP_MICROS_PER_KEY));
-        let (caller, command) = (command.caller(), command.request());
-        let reads = self.tenant.read_cost_for(caller, command);
-        let factor = match command {
-            // Each member spaces only the commands of its own clients.
-            Command::Txn(_) => TXN_CHANGE_FACTOR * self.node().tenants.members().len() as u64,
-            _ => 1,
-        };
-        gap(cost.saturating_sub(reads).saturating_mul(factor)).min(GAP_MAX) + gap(reads)
     }
 
     /// The wait before an error is sent. Otherwise a client that repeats refused requests at once

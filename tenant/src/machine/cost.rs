@@ -41,6 +41,25 @@ pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
 /// in memory.
 const READ_COST_MAX: u64 = 20_000 * ROW_COST;
 
+/// Commands that cost more take several milliseconds to apply.
+const SHORT_COMMAND_COST_MAX: u64 = 2_000;
+
+/// A command that all other writes notice while it is applied.
+#[derive(Clone, Debug)]
+pub struct LongCommand {
+    /// The tenant that it is for.
+    pub tenant: TenantId,
+    /// Who sent it.
+    pub caller: Caller,
+    /// Whether it is a transaction.
+    pub is_txn: bool,
+    /// The cost of what it changes.
+    pub change_cost: u64,
+    /// The cost of what changes nothing, and so can be repeated at once. It is at most what a
+    /// command may read.
+    pub read_cost: u64,
+}
+
 /// Checks how much a client's transaction that writes would read, before it enters the log.
 pub(crate) fn check_admitted_reads(view: View<'_>, txn: &Txn) -> Result<(), Refusal> {
     // Refuse here what would be refused when it is applied.
@@ -156,7 +175,9 @@ impl Machine {
                 // Applying it reports the error.
                 break;
             };
-            cost = cost.saturating_add(self.cost_of(tenant, &command));
+            let (own, long) = self.cost_of(tenant, &caller, &command);
+            cost = cost.saturating_add(own);
+            commands.long.extend(long);
             let place = at..entry.len() - rest.len();
             at = place.end;
             commands.keep(place, (tenant, caller, command));
@@ -165,11 +186,25 @@ impl Machine {
         cost
     }
 
-    fn cost_of(&self, tenant: TenantId, command: &Command) -> u64 {
+    /// The long commands of the last applied entry, if [`Machine::cost`] was asked for it just
+    /// before. Those whose only work is to check the keys of a lease are missing.
+    pub fn long_commands(&self) -> &[LongCommand] {
+        &self.long_commands
+    }
+
+    fn cost_of(
+        &self,
+        tenant: TenantId,
+        caller: &Caller,
+        command: &Command,
+    ) -> (u64, Option<LongCommand>) {
         let Some(tenant) = self.tenants.get(tenant) else {
-            return 1;
+            return (1, None);
         };
-        tenant.cost_of(command)
+        match tenant.cost_of(command) {
+            cost @ ..=SHORT_COMMAND_COST_MAX => (cost, None),
+            cost => (cost, tenant.as_long(caller, command)),
+        }
     }
 }
 
@@ -180,15 +215,25 @@ impl Tenant {
             .saturating_add(self.cost_of_leases(caller, command))
     }
 
-    /// The part of [`Tenant::cost_for`] that changes nothing, and so can be repeated at once. It is
-    /// at most what a command may read.
-    pub fn read_cost_for(&self, caller: &Caller, command: &Command) -> u64 {
+    /// What a client's command costs, if it is a long one.
+    pub fn as_long(&self, caller: &Caller, command: &Command) -> Option<LongCommand> {
+        let cost = self.cost_for(caller, command);
+        if cost <= SHORT_COMMAND_COST_MAX {
+            return None;
+        }
         let reads = match command {
             Command::Txn(txn) => self.index().map_or(0, |mvcc| of_reads(mvcc.view(), txn)),
             _ => 0,
         };
         let leases = self.cost_of_leases(caller, command);
-        reads.saturating_add(leases).min(READ_COST_MAX)
+        let read_cost = reads.saturating_add(leases).min(READ_COST_MAX);
+        Some(LongCommand {
+            tenant: self.id,
+            caller: caller.clone(),
+            is_txn: matches!(command, Command::Txn(_)),
+            change_cost: cost.saturating_sub(read_cost),
+            read_cost,
+        })
     }
 
     /// Checks the work of deciding whether a command may attach keys to its leases.

@@ -21,6 +21,7 @@ mod tenants;
 mod unload;
 
 pub use alarm::ALARMS_MAX;
+pub use cost::LongCommand;
 pub use install::{IncomingState, InstallFault};
 pub use members::found_anew;
 pub use restore::RestoreError;
@@ -134,6 +135,7 @@ pub struct Machine {
     writer_changes: u64,
     /// What [`Machine::cost`] has decoded of its last entry.
     decoded: Mutex<Commands>,
+    long_commands: Vec<LongCommand>,
 }
 
 impl Machine {
@@ -226,6 +228,7 @@ impl Machine {
         self.leave_given_up(position.term);
         let mut touched: Vec<Arc<Tenant>> = Vec::new();
         let mut commands = std::mem::take(self.decoded.get_mut()).or_those_of(entry);
+        self.long_commands = std::mem::take(&mut commands.long);
         while let Some((id, caller, command)) = commands.next()? {
             let Some(tenant) = touched
                 .iter()

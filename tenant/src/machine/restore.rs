@@ -126,6 +126,7 @@ impl Machine {
             last_writer: None,
             writer_changes: 0,
             decoded: Default::default(),
+            long_commands: Vec::new(),
         })
     }
 }

@@ -9,7 +9,9 @@ use holdfast_proto::etcdserverpb::{
     range_request::{SortOrder, SortTarget},
 };
 use holdfast_tests::{
-    PATIENCE, Raw, RawWatch, eventually,
+    PATIENCE, Raw, RawWatch,
+    cluster::{Cluster, ClusterOptions},
+    eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
     wire::{IntoOp, always, del, get, put, put_leased, range},
@@ -340,4 +342,37 @@ async fn long_reads_in_writes_are_spaced_but_those_of_a_lock_are_not() {
     write_and(vec![get("k0")]).await.unwrap();
     let of_other_user = always(vec![range("k", "l").op(), put("m", "").op()]);
     bob.txn(of_other_user).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_command_through_one_member_delays_the_next_through_all() {
+    let options = ClusterOptions::new().tls().flag("--max-deleted-keys=25000");
+    let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let bob = cluster.raw_as(1, "bob");
+    let alice = [0, 1, 2].map(|member| cluster.raw_as(member, "alice"));
+    for first in (0..3_000).step_by(100) {
+        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
+        bob.txn(always(puts.collect())).await.unwrap();
+    }
+    for member in &alice {
+        member.put(put("k", "")).await.unwrap();
+    }
+    let long = || {
+        let reads = std::iter::repeat_with(|| range("k0", "k:").op()).take(6);
+        always(reads.chain([put("k", "").op()]).collect())
+    };
+
+    bob.put(put("k", "")).await.unwrap();
+    alice[0].txn(long()).await.unwrap();
+    for member in &alice {
+        bob.put(put("k", "")).await.unwrap();
+        member.put(put("k", "")).await.unwrap();
+        let status = member.txn(long()).await.unwrap_err();
+        assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        // One gap is 22.5 s.
+        let wait = status.metadata().get("retry-after-ms").unwrap();
+        assert!(wait.to_str().unwrap().parse::<u32>().unwrap() < 23_000);
+    }
+    bob.txn(long()).await.unwrap();
 }

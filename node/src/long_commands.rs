@@ -1,0 +1,37 @@
+//! The gaps that an account leaves to others after its long commands (docs/accounts.md).
+
+use holdfast_accounts::Account;
+use holdfast_tenant::LongCommand;
+use std::time::Duration;
+
+/// A unit of cost takes 0.5 to 2 µs, so an account's long reads get about 0.2 % of the time. With
+/// [`GAP_MAX`], its largest deletions can get 1 %.
+const GAP_MICROS_PER_COST: u64 = 250;
+/// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
+const TXN_CHANGE_FACTOR: u64 = 3;
+/// Less than the 5 s for which etcdctl waits, so that one deletion after the other always works.
+const GAP_MAX: Duration = Duration::from_millis(4_500);
+
+/// The part for reads may exceed [`GAP_MAX`]: unlike a deletion, they can be repeated without
+/// writing keys first.
+fn gap_after(command: &LongCommand) -> Duration {
+    let gap = |cost: u64| Duration::from_micros(cost.saturating_mul(GAP_MICROS_PER_COST));
+    let factor = if command.is_txn { TXN_CHANGE_FACTOR } else { 1 };
+    gap(command.change_cost.saturating_mul(factor)).min(GAP_MAX) + gap(command.read_cost)
+}
+
+/// Reserves a time for a command of this member's client. Returns the wait until then.
+///
+/// # Errors
+/// The wait, if a client would not wait so long.
+pub fn reserve(account: &Account, command: &LongCommand) -> Result<Duration, Duration> {
+    account.reserve_exclusive(gap_after(command), GAP_MAX)
+}
+
+/// Counts a command that was applied, through whichever of the `members` it came.
+pub(crate) fn count(account: &Account, command: &LongCommand, members: usize) {
+    let gap = gap_after(command);
+    // Each member can have admitted this much before it saw the commands of the others. More is
+    // only seen by a member that catches up, and those gaps have passed.
+    account.count_exclusive(gap, (gap + GAP_MAX) * members as u32);
+}
