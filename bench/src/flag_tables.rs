@@ -621,6 +621,12 @@ pub(crate) const HOSTILE: &[Group] = &[
                 default: "1024",
                 help: "for weights: puts in flight of each user or tenant",
             },
+            Flag {
+                name: "apart",
+                placeholder: "",
+                default: "",
+                help: "with --members 3: B uses only one follower, and A the other two members",
+            },
         ],
     },
     Group {

@@ -93,6 +93,8 @@ struct Settings {
     server_flags: Vec<String>,
     memory_budget_bytes: u64,
     members: usize,
+    /// Whether A and B use different members.
+    are_apart: bool,
     /// Length of an attack at its full size.
     duration: Duration,
     scale: Scale,
@@ -105,11 +107,14 @@ impl Settings {
         let server_flags = flags.text("server-flags");
         let seconds: f64 = flags.number("seconds", 2.0, "at least 2 seconds")?;
         let scale: f64 = flags.number("scale", 0.001, "a factor of at least 0.001")?;
+        let are_apart = flags.switch("apart");
         Ok(Self {
+            are_apart,
             binary: holdfast_binary(flags)?,
             server_flags: server_flags.split_whitespace().map(str::to_owned).collect(),
             memory_budget_bytes: memory_budget_bytes(server_flags)?,
             members: match flags.text("members") {
+                "1" if are_apart => return Err(invalid("members", "1", "3, with --apart")),
                 "1" => 1,
                 "3" => 3,
                 other => return Err(invalid("members", other, "1 or 3")),

@@ -59,8 +59,12 @@ pub(super) fn print_heading(settings: &Settings, mode: Mode) {
         Mode::Users => "two users of one tenant",
         Mode::Tenants => "two tenants",
     };
+    let place = match settings.are_apart {
+        true => ", on different members",
+        false => "",
+    };
     println!(
-        "\nA and B are {parties}. Members: {}, seconds: {}, scale: {}, RSS limit: {} MiB.",
+        "\nA and B are {parties}{place}. Members: {}, seconds: {}, scale: {}, RSS limit: {} MiB.",
         settings.members,
         settings.duration.as_secs_f64(),
         settings.scale.0,

@@ -82,7 +82,7 @@ fn create_clients(
     };
     let alice = deployment.add_user(a, "alice", Some(PASSWORD))?;
     attack.data.store(deployment, &alice, settings.scale)?;
-    let attacker = match (attack.privilege, mode) {
+    let mut attacker = match (attack.privilege, mode) {
         (Privilege::Nobody, Mode::Users) => deployment.nobody()?,
         (Privilege::Nobody, Mode::Tenants) => deployment.certificate(a, "nobody")?,
         (Privilege::User, _) => alice,
@@ -92,9 +92,14 @@ fn create_clients(
         }
     };
     administration::prepare(deployment, &platform.root)?;
+    let mut victim = deployment.add_user(b, "bob", None)?;
+    if settings.are_apart {
+        attacker.dialers.pop();
+        victim.dialers.drain(..attacker.dialers.len());
+    }
     Ok(Clients {
         attacker,
-        victim: deployment.add_user(b, "bob", None)?,
+        victim,
         platform_root: platform.root.clone(),
         tenant_root: a.root.clone(),
     })
