@@ -27,4 +27,5 @@ pub use precedence::{Pauses, Precedence};
 pub use resource::{Pool, Resource};
 pub use stepped::SteppedCharge;
 pub use threshold::Threshold;
+pub use throttle::LoadReport;
 pub use waiting::Take;

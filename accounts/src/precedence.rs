@@ -22,6 +22,8 @@ const AFTER_NANOS: u64 = MILLI / 4;
 const PAUSE_PARTS: u64 = 3;
 /// A tenant gets as much exclusive time as this many users.
 const EXCLUSIVE_USERS: u32 = 4;
+/// Stands for the ID of another member's account.
+const ELSEWHERE: u64 = u64::MAX;
 /// How long a thread sleeps before it looks again.
 const PAUSE_STEP: Duration = Duration::from_micros(50);
 
@@ -30,6 +32,8 @@ const PAUSE_STEP: Duration = Duration::from_micros(50);
 pub(crate) struct Precedences {
     /// Until when some account is busy.
     busy_until: AtomicU64,
+    /// Until when an account of another member is.
+    busy_elsewhere_until: AtomicU64,
     /// The account that was last found busy. Its requests need not look at the clock.
     last_busy: AtomicU64,
     requests: AtomicU64,
@@ -53,8 +57,25 @@ impl Ledger {
         self.now().as_nanos() as u64
     }
 
+    /// Whether an account of this or another member is busy.
     pub(crate) fn has_busy(&self, now: u64) -> bool {
+        self.has_own_busy(now) || now < self.precedences.busy_elsewhere_until.load(Relaxed)
+    }
+
+    pub(crate) fn has_own_busy(&self, now: u64) -> bool {
         now < self.precedences.busy_until.load(Relaxed)
+    }
+
+    pub(crate) fn note_busy_elsewhere(&self, now: u64) {
+        let all = &self.precedences;
+        all.busy_elsewhere_until
+            .store(now + BUSY_NANOS_MAX, Relaxed);
+        all.last_busy.store(ELSEWHERE, Relaxed);
+    }
+
+    /// Notes that a modest account of another member competes with a busy one.
+    pub(crate) fn note_contended(&self, now: u64) {
+        self.precedences.until.fetch_max(now, Relaxed);
     }
 
     /// Whether a request had precedence within the last second. Long work should then yield the CPU

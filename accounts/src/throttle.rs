@@ -4,6 +4,8 @@
 //! compactions, other members. So their effect is measured, and the load is reduced until it ends.
 //! Linux's `io.latency` controller works in a similar way. Only commands wait, so the reads and
 //! keep-alives of a throttled account go on.
+//!
+//! The modest and the busy account may use different members, so these exchange [`LoadReport`]s.
 
 use crate::{Account, Ledger, Weight};
 use parking_lot::Mutex;
@@ -30,6 +32,20 @@ const EXCUSE_MAX: Duration = Duration::from_millis(100);
 /// A throttled account sends its commands for this time at once. Sent one by one, each would need a
 /// sync of its own, and keep the disk busy however few they are.
 const BATCH_NANOS: u64 = 20_000_000;
+/// The shortest time between two reports, and that before one with a late write.
+const REPORT_NANOS: u64 = 100_000_000;
+const LATE_REPORT_NANOS: u64 = 10_000_000;
+
+/// What a member tells the others about its clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LoadReport {
+    /// Writes of modest accounts since the last report that were in time.
+    pub timely_writes: u64,
+    /// The latency of a write that was not.
+    pub late: Option<Duration>,
+    /// Whether the member has a busy account.
+    pub has_busy: bool,
+}
 
 /// The state of a [`Ledger`].
 #[derive(Default)]
@@ -55,10 +71,15 @@ struct Controller {
     observed_at: f64,
     /// When the last slow request ended. Those that began before were slow for the same reason.
     slow_at: f64,
+    unreported_timely_writes: u64,
+    /// When the last report was made, and the last reply to one, in nanoseconds.
+    reported_at: u64,
+    replied_at: u64,
 }
 
 impl Controller {
-    fn observe(&mut self, now: f64, latency: f64, has_busy: bool) {
+    /// Counts `writes` that ended now.
+    fn observe(&mut self, now: f64, latency: f64, writes: f64, has_busy: bool) {
         let passed = (now - std::mem::replace(&mut self.observed_at, now)).max(0.0);
         let mut doublings = passed / DOUBLING_SECONDS;
         let is_usual = !has_busy || self.cpus < 2.0 * CPUS_MIN;
@@ -68,12 +89,16 @@ impl Controller {
             self.slow_at = now;
         }
         if !is_late {
-            doublings += 1.0 / TIMELY_PER_LATE;
+            doublings += writes / TIMELY_PER_LATE;
         } else if is_new && has_busy {
             doublings -= if latency > 2.0 * self.usual { 2.0 } else { 1.0 };
         }
         if is_usual {
-            let steps = if is_new { 1.0 } else { -1.0 / TIMELY_PER_LATE };
+            let steps = if is_new {
+                1.0
+            } else {
+                -writes / TIMELY_PER_LATE
+            };
             self.usual = (self.usual * USUAL_STEP.powf(steps)).max(self.target / USUAL_FACTOR);
         }
         self.cpus = (self.cpus * doublings.exp2()).clamp(CPUS_MIN, self.cpus_max);
@@ -91,23 +116,86 @@ impl Ledger {
             usual: target / USUAL_FACTOR,
             observed_at: 0.0,
             slow_at: 0.0,
+            unreported_timely_writes: 0,
+            reported_at: 0,
+            replied_at: 0,
         });
     }
 
-    /// Reports how long the log took for a small request of a modest account.
-    pub fn observe_latency(&self, latency: Duration) {
-        let Some(controller) = &mut *self.throttle.controller.lock() else {
-            return;
-        };
-        let now = self.nanos();
-        if now.saturating_sub(latency.as_nanos() as u64) < self.throttle.excused_until.load(Relaxed)
-        {
-            return;
+    /// Counts how long the log took for a small request of a modest account. Returns a report for
+    /// the other members, if one is due.
+    pub fn observe_latency(&self, latency: Duration) -> Option<LoadReport> {
+        let mut controller = self.throttle.controller.lock();
+        let (controller, now) = (controller.as_mut()?, self.nanos());
+        let is_late = latency.as_secs_f64() > controller.usual;
+        if !self.observe(controller, now, latency, 1) {
+            return None;
         }
-        controller.observe(now as f64 / 1e9, latency.as_secs_f64(), self.has_busy(now));
+        controller.unreported_timely_writes += u64::from(!is_late);
+        let interval = if is_late {
+            LATE_REPORT_NANOS
+        } else {
+            REPORT_NANOS
+        };
+        if now < controller.reported_at + interval {
+            return None;
+        }
+        controller.reported_at = now;
+        Some(LoadReport {
+            timely_writes: std::mem::take(&mut controller.unreported_timely_writes),
+            late: is_late.then_some(latency),
+            has_busy: self.has_own_busy(now),
+        })
+    }
+
+    /// Counts the writes of another member like those of this one. Returns a reply for all members,
+    /// if they have to learn of a busy account.
+    pub fn observe_report(&self, report: LoadReport) -> Option<LoadReport> {
+        let mut controller = self.throttle.controller.lock();
+        let (controller, now) = (controller.as_mut()?, self.nanos());
+        if report.has_busy {
+            self.note_busy_elsewhere(now);
+        }
+        if report.timely_writes == 0 && report.late.is_none() {
+            return None;
+        }
+        if report.timely_writes > 0 {
+            self.observe(controller, now, Duration::ZERO, report.timely_writes);
+        }
+        if let Some(latency) = report.late {
+            self.observe(controller, now, latency, 1);
+        }
+        if self.has_busy(now) {
+            self.note_contended(now);
+        }
+        if !self.has_own_busy(now) || now < controller.replied_at + REPORT_NANOS {
+            return None;
+        }
+        controller.replied_at = now;
+        Some(LoadReport {
+            has_busy: true,
+            ..LoadReport::default()
+        })
+    }
+
+    /// Returns `false` if the writes do not count.
+    fn observe(
+        &self,
+        controller: &mut Controller,
+        now: u64,
+        latency: Duration,
+        writes: u64,
+    ) -> bool {
+        let begun = Duration::from_nanos(now).saturating_sub(latency);
+        if begun < Duration::from_nanos(self.throttle.excused_until.load(Relaxed)) {
+            return false;
+        }
+        let (seconds, has_busy) = (now as f64 / 1e9, self.has_busy(now));
+        controller.observe(seconds, latency.as_secs_f64(), writes as f64, has_busy);
         self.throttle.cpus.store(controller.cpus.to_bits(), Relaxed);
         let until = (controller.cpus < controller.cpus_max).then_some(now + PERIOD_NANOS);
         self.throttle.until.store(until.unwrap_or(0), Relaxed);
+        true
     }
 
     /// The CPUs that a busy account of default weight may use, if such accounts are throttled.
@@ -217,6 +305,35 @@ mod tests {
         millis.store(200, Relaxed);
         ledger.observe_latency(9 * MILLI);
         assert!(ledger.throttled_cpus().is_some());
+    }
+
+    #[test]
+    fn a_late_write_on_one_member_throttles_a_busy_account_of_another() {
+        let [(of_modest, modest_millis), (of_busy, busy_millis)] = [4, 4].map(ledger_with_clock);
+        let user = |ledger: &Arc<Ledger>| {
+            Account::new(TenantAccount::new(ledger.clone()), Class::User, "a".into())
+        };
+        let (modest, busy) = (user(&of_modest), user(&of_busy));
+        modest_millis.store(1_000, Relaxed);
+        busy_millis.store(1_000, Relaxed);
+        busy.worked(100 * MILLI);
+        assert!(modest.precedence().is_none());
+
+        let report = of_modest.observe_latency(40 * MILLI).unwrap();
+        assert_eq!(of_modest.observe_latency(40 * MILLI), None);
+        let reply = of_busy.observe_report(report).unwrap();
+        assert_eq!(of_busy.throttled_cpus(), Some(1.0));
+        assert!(busy.delays_others());
+        assert_eq!(of_modest.observe_report(reply), None);
+        assert!(modest.precedence().is_some());
+
+        let extreme = LoadReport {
+            timely_writes: u64::MAX,
+            late: Some(Duration::MAX),
+            has_busy: true,
+        };
+        assert_eq!(of_busy.observe_report(extreme), None);
+        assert_eq!(of_busy.throttled_cpus(), None);
     }
 
     #[test]

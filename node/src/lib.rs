@@ -12,6 +12,7 @@ pub mod disk_space;
 pub mod errors;
 pub mod lease_expiry;
 pub mod lease_renewal;
+mod load_reports;
 pub mod log_observer;
 pub mod log_window;
 pub mod long_commands;

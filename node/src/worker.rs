@@ -259,7 +259,7 @@ impl Worker {
             self.place_used.notify_one();
         }
         if is_observed {
-            account.ledger().observe_latency(begun.elapsed());
+            self.node.observe_write(begun);
         }
         Ok((answer, held))
     }

@@ -131,13 +131,16 @@ async fn read(
             // measured.
             tokio::task::yield_now().await;
         }
+        if let Some(report) = batch.load {
+            handler.load_reported(report);
+        }
         if !batch.messages.is_empty() {
             let shared = &served.shared;
             let age = shared.clocks.age(from, batch.clock_ms);
             let are_late = age.is_some_and(|age| served.interruptions.made_late(age));
             handler.receive(from, batch.messages, are_late);
-            let_others_go().await;
         }
+        let_others_go().await;
     }
 }
 
