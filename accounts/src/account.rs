@@ -143,6 +143,8 @@ pub struct Account {
     pub(crate) rested_at: AtomicU64,
     /// When the gaps end that [`Account::count_exclusive`] has added up.
     pub(crate) gaps_end_at: AtomicU64,
+    /// The same for [`Account::count_unforeseen`].
+    pub(crate) unforeseen_gaps_end_at: AtomicU64,
     /// When its CPU time so far is that of a throttled account.
     pub(crate) paced_until: AtomicU64,
     /// What it alone uses of its tenant's rate.
@@ -171,6 +173,7 @@ impl Account {
             counters: Counters::default(),
             rested_at: AtomicU64::new(0),
             gaps_end_at: AtomicU64::new(0),
+            unforeseen_gaps_end_at: AtomicU64::new(0),
             paced_until: AtomicU64::new(0),
             of_tenant_rate: Rate::default(),
         })

@@ -163,11 +163,35 @@ impl Account {
     /// Counts such work when it is done, whether it was reserved here or elsewhere. Gaps add up to
     /// at most `sum_max`, and the next reservation waits for them. Only one thread may call this.
     pub fn count_exclusive(&self, gap: Duration, sum_max: Duration) {
-        let now = self.ledger().nanos();
-        let left = Duration::from_nanos(self.gaps_end_at.load(Relaxed).saturating_sub(now));
-        let end = now + (left + gap).min(sum_max).max(left).as_nanos() as u64;
-        self.gaps_end_at.store(end, Relaxed);
+        let end = self.add_gap(&self.gaps_end_at, gap, sum_max);
         self.node.exclusive_at.fetch_max(end, Relaxed);
+    }
+
+    /// Like [`Account::count_exclusive`], for work that was not known to be exclusive beforehand.
+    /// Reservations do not wait for these gaps.
+    pub fn count_unforeseen(&self, gap: Duration, sum_max: Duration) {
+        self.add_gap(&self.unforeseen_gaps_end_at, gap, sum_max);
+    }
+
+    /// What is left of the gaps from [`Account::count_exclusive`].
+    pub fn exclusive_gaps(&self) -> Duration {
+        self.time_until(&self.gaps_end_at)
+    }
+
+    /// What is left of the gaps from [`Account::count_unforeseen`].
+    pub fn unforeseen_gaps(&self) -> Duration {
+        self.time_until(&self.unforeseen_gaps_end_at)
+    }
+
+    fn add_gap(&self, end_at: &AtomicU64, gap: Duration, sum_max: Duration) -> u64 {
+        let left = self.time_until(end_at);
+        let end = self.ledger().nanos() + (left + gap).min(sum_max).max(left).as_nanos() as u64;
+        end_at.store(end, Relaxed);
+        end
+    }
+
+    fn time_until(&self, end_at: &AtomicU64) -> Duration {
+        Duration::from_nanos(end_at.load(Relaxed).saturating_sub(self.ledger().nanos()))
     }
 
     /// Gives a request precedence, if this account is modest and another one is busy.

@@ -1,7 +1,7 @@
 //! The gaps that an account leaves to others after its long commands (docs/accounts.md).
 
 use holdfast_accounts::Account;
-use holdfast_tenant::LongCommand;
+use holdfast_tenant::{LongCommand, SHORT_COMMAND_COST_MAX, SMALL_COMMAND_COST};
 use std::time::Duration;
 
 /// A unit of cost takes 0.5 to 2 µs, so an account's long reads get about 0.2 % of the time. With
@@ -33,5 +33,17 @@ pub(crate) fn count(account: &Account, command: &LongCommand, members: usize) {
     let gap = gap_after(command);
     // Each member can have admitted this much before it saw the commands of the others. More is
     // only seen by a member that catches up, and those gaps have passed.
-    account.count_exclusive(gap, (gap + GAP_MAX) * members as u32);
+    let sum_max = (gap + GAP_MAX) * members as u32;
+    match command.is_unforeseen {
+        true => account.count_unforeseen(gap, sum_max),
+        false => account.count_exclusive(gap, sum_max),
+    }
+}
+
+/// Whether a command of this estimated cost may enter the log now. It may have had no reservation:
+/// the account's earlier commands can make it long while it waits, and so can large values.
+pub(crate) fn may_enter(account: &Account, cost: u64) -> bool {
+    cost < SMALL_COMMAND_COST
+        || account.unforeseen_gaps() <= GAP_MAX
+            && (cost <= SHORT_COMMAND_COST_MAX || account.exclusive_gaps() <= GAP_MAX)
 }

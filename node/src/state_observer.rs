@@ -79,17 +79,15 @@ impl StateObserver {
         }
     }
 
-    /// Makes a user's long commands through other members delay those through this one.
+    /// Charges users for their long commands, also for those through other members.
     fn count_long_commands(&self, machine: &Machine) {
         let tenants = machine.tenants();
         for command in machine.long_commands() {
-            let members = tenants.members().len();
-            if members > 1
-                && self.log_window.is_shared(self.begun)
+            if self.log_window.is_shared(self.begun)
                 && let Some(tenant) = tenants.get(command.tenant)
                 && let Some(account) = self.accounts.of_known_user(&tenant, &command.caller)
             {
-                long_commands::count(&account, command, members);
+                long_commands::count(&account, command, tenants.members().len());
             }
         }
     }

@@ -3,7 +3,7 @@
 use crate::log_window::{MODEST_UNITS, Place};
 use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
-use crate::{Node, request_timeout};
+use crate::{Node, long_commands, request_timeout};
 use holdfast_accounts::{Account, Resource, units};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
@@ -197,6 +197,7 @@ impl Worker {
         tenant
             .check_importing(caller, command)
             .map_err(Refusal::from)?;
+        let is_spaced = is_shared && self.node.settings().max_deleted_keys.is_some();
         // A put that keeps its value is short, but writes the whole value again.
         let mut charge = None;
         let mut measure = || {
@@ -207,6 +208,10 @@ impl Worker {
                 charged.map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
             }
             let keys = tenant.cost_for(caller, command);
+            if is_spaced && !long_commands::may_enter(account, keys) {
+                account.count_throttled();
+                return Err(ProposeError::Failure(Failure::Overloaded));
+            }
             Ok::<_, ProposeError>((kept, units::of_write(command.payload_bytes() + kept, keys)))
         };
         let (mut kept, mut cost) = measure()?;

@@ -46,7 +46,8 @@ pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
     ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, LongCommand, Machine,
-    MachineOptions, Outcome, PurgedData, RestoreError, TenantRecords, found_anew, stored_revision,
+    MachineOptions, Outcome, PurgedData, RestoreError, SHORT_COMMAND_COST_MAX, SMALL_COMMAND_COST,
+    TenantRecords, found_anew, stored_revision,
 };
 pub use membership::{
     IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL,

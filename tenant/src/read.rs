@@ -28,6 +28,7 @@ pub(crate) trait Rows {
 pub(crate) struct AnswerLimit {
     limit: u64,
     left: Cell<u64>,
+    rows: Cell<u64>,
 }
 
 impl AnswerLimit {
@@ -35,7 +36,13 @@ impl AnswerLimit {
         AnswerLimit {
             limit,
             left: Cell::new(limit),
+            rows: Cell::new(0),
         }
+    }
+
+    /// The rows that were counted, and their bytes.
+    pub(crate) fn taken(&self) -> (u64, u64) {
+        (self.rows.get(), self.limit - self.left.get())
     }
 
     /// Counts rows, and returns their bytes.
@@ -44,6 +51,7 @@ impl AnswerLimit {
         match self.left.get().checked_sub(bytes) {
             Some(left) => {
                 self.left.set(left);
+                self.rows.update(|count| count + rows.len() as u64);
                 Ok(bytes)
             }
             None => Err(Refusal::AnswerTooLarge { limit: self.limit }),

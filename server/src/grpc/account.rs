@@ -121,15 +121,20 @@ impl Connection {
         account: &Account,
         command: &Authorized<Command>,
     ) -> Result<(), Status> {
-        if self.node().settings().max_deleted_keys.is_none() {
+        let Some(max_deleted_keys) = self.node().settings().max_deleted_keys else {
             return Ok(());
-        }
+        };
         let long = self.tenant.as_long(command.caller(), command.request());
         let Some(long) = long.filter(|_| self.node().log_window.is_shared(Instant::now())) else {
             return Ok(());
         };
-        // A client that is told to read less must be able to do so at once.
+        // A client that is told to read or delete less must be able to do so at once.
         self.check_reads(command)?;
+        if let Command::DeleteRange(_) = command.request()
+            && long.change_cost > max_deleted_keys.get()
+        {
+            self.check_limits(command.request(), None)?;
+        }
         // The previous command may have gone through a member that is ahead of this one.
         Box::pin(self.linearizable()).await?;
         let reserved = long_commands::reserve(account, &long);

@@ -11,7 +11,7 @@ use crate::answer::Refusal;
 use crate::command::Command;
 use crate::import::ImportStep;
 use crate::lease_reservation::LeaseReservation;
-use crate::read;
+use crate::read::{self, AnswerLimit};
 use crate::request::{Compare, DeleteRange, Op, Operand, Order, Put, Range, Txn};
 use crate::state::Tenant;
 use bytes::Bytes;
@@ -42,7 +42,14 @@ pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
 const READ_COST_MAX: u64 = 20_000 * ROW_COST;
 
 /// Commands that cost more take several milliseconds to apply.
-const SHORT_COMMAND_COST_MAX: u64 = 2_000;
+pub const SHORT_COMMAND_COST_MAX: u64 = 2_000;
+
+/// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
+/// counts only afterwards.
+const READ_BYTES_PER_COST: u64 = 2_048;
+
+/// A command that is estimated below this reads at most two rows, and so cannot turn out long.
+pub const SMALL_COMMAND_COST: u64 = 3 * ROW_COST;
 
 /// A command that all other writes notice while it is applied.
 #[derive(Clone, Debug)]
@@ -58,6 +65,14 @@ pub struct LongCommand {
     /// The cost of what changes nothing, and so can be repeated at once. It is at most what a
     /// command may read.
     pub read_cost: u64,
+    /// Whether it has read far more than was estimated.
+    pub is_unforeseen: bool,
+}
+
+/// The cost of what was really read within a limit.
+pub(super) fn of_taken(limit: &AnswerLimit) -> u64 {
+    let (rows, bytes) = limit.taken();
+    (rows * ROW_COST).max(bytes / READ_BYTES_PER_COST)
 }
 
 /// Checks how much a client's transaction that writes would read, before it enters the log.
@@ -192,6 +207,29 @@ impl Machine {
         &self.long_commands
     }
 
+    /// Notes the command that was just applied, if it has read far more than was estimated.
+    pub(super) fn note_reads(&mut self, tenant: TenantId, caller: &Caller) {
+        let read_cost = std::mem::take(&mut self.read_cost);
+        if read_cost <= SHORT_COMMAND_COST_MAX {
+            return;
+        }
+        let has_foreseen = |long: &LongCommand| {
+            let estimate = long.change_cost.saturating_add(long.read_cost);
+            let is_own = long.tenant == tenant && long.caller == *caller;
+            is_own && !long.is_unforeseen && estimate >= read_cost / 2
+        };
+        if !self.long_commands.iter().any(has_foreseen) {
+            self.long_commands.push(LongCommand {
+                tenant,
+                caller: caller.clone(),
+                is_txn: false,
+                change_cost: 0,
+                read_cost: read_cost.min(READ_COST_MAX),
+                is_unforeseen: true,
+            });
+        }
+    }
+
     fn cost_of(
         &self,
         tenant: TenantId,
@@ -233,6 +271,7 @@ impl Tenant {
             is_txn: matches!(command, Command::Txn(_)),
             change_cost: cost.saturating_sub(read_cost),
             read_cost,
+            is_unforeseen: false,
         })
     }
 

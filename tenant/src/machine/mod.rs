@@ -21,7 +21,7 @@ mod tenants;
 mod unload;
 
 pub use alarm::ALARMS_MAX;
-pub use cost::LongCommand;
+pub use cost::{LongCommand, SHORT_COMMAND_COST_MAX, SMALL_COMMAND_COST};
 pub use install::{IncomingState, InstallFault};
 pub use members::found_anew;
 pub use restore::RestoreError;
@@ -136,6 +136,8 @@ pub struct Machine {
     /// What [`Machine::cost`] has decoded of its last entry.
     decoded: Mutex<Commands>,
     long_commands: Vec<LongCommand>,
+    /// The cost of the rows that the current command has read.
+    read_cost: u64,
 }
 
 impl Machine {
@@ -245,6 +247,7 @@ impl Machine {
                 return Err(ApplyError::Unreadable(reason));
             }
             outcomes.push(outcome);
+            self.note_reads(id, &caller);
             self.note_writer(id, caller);
             if !touched.iter().any(|other| other.id == id) {
                 touched.push(tenant);
@@ -399,9 +402,9 @@ impl Machine {
                 members.bounds_kept_values(),
             )
         };
-        self.write(tenant, |execution| {
+        let values = AnswerLimit::new(VALUES_BYTES_MAX);
+        let outcome = self.write(tenant, |execution| {
             execution.writer = writer;
-            let values = AnswerLimit::new(VALUES_BYTES_MAX);
             let pending = PendingRows {
                 store: execution.store,
                 tenant: execution.tenant,
@@ -424,7 +427,9 @@ impl Machine {
                 txn::count_kept(view, &pending, txn, &verdict).map_err(txn::of_values)?;
             }
             execution.run(txn, &verdict).map(Answer::Txn)
-        })
+        });
+        self.read_cost += cost::of_taken(&values);
+        outcome
     }
 
     /// Runs one transaction on a tenant's state.
@@ -470,6 +475,7 @@ impl Machine {
             });
         }
         self.kept_bytes += execution.kept_bytes;
+        self.read_cost += cost::of_taken(&execution.limit);
         let main = execution.txn.finish();
         if main > before && !events.is_empty() {
             self.transactions.push(Transaction {

@@ -127,6 +127,7 @@ impl Machine {
             writer_changes: 0,
             decoded: Default::default(),
             long_commands: Vec::new(),
+            read_cost: 0,
         })
     }
 }

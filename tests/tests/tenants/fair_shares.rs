@@ -5,7 +5,9 @@ use futures::future::join_all;
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
 use holdfast_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
+    WatchCreateRequest,
+    compare::{CompareResult, CompareTarget, TargetUnion},
     range_request::{SortOrder, SortTarget},
 };
 use holdfast_tests::{
@@ -14,7 +16,7 @@ use holdfast_tests::{
     eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
-    wire::{IntoOp, always, del, get, put, put_leased, range},
+    wire::{IntoOp, always, del, del_range, get, put, put_leased, range},
 };
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -375,4 +377,57 @@ async fn a_long_command_through_one_member_delays_the_next_through_all() {
         assert!(wait.to_str().unwrap().parse::<u32>().unwrap() < 23_000);
     }
     bob.txn(long()).await.unwrap();
+}
+
+#[tokio::test]
+async fn reads_of_large_values_in_writes_are_spaced_afterwards() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    root.put(put("k", &"v".repeat(1 << 20))).await.unwrap();
+    let write_and_compare = async |times: usize| {
+        bob.put(put("m", "")).await?;
+        let mut txn = always(vec![put("m", "").op()]);
+        let is_not_empty = Compare {
+            key: "k".into(),
+            result: CompareResult::NotEqual.into(),
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value(Default::default())),
+            ..Compare::default()
+        };
+        txn.compare = vec![is_not_empty; times];
+        alice.txn(txn).await
+    };
+
+    // Each earns a gap of 1.9 s.
+    let deadline = Instant::now() + PATIENCE;
+    let status = loop {
+        assert!(Instant::now() < deadline, "nothing is refused");
+        if let Err(status) = write_and_compare(15).await {
+            break status;
+        }
+    };
+    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+    write_and_compare(1).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_refused_deletion_earns_no_gap() {
+    let site = Site::new();
+    let server = site.strict(&["--max-deleted-keys=3000"]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    for first in (0..4_000).step_by(100) {
+        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
+        root.txn(always(puts.collect())).await.unwrap();
+    }
+    alice.put(put("m", "")).await.unwrap();
+    let deletions = (0..10).map(|_| alice.delete(del_range("k", "l")));
+    for result in join_all(deletions).await {
+        assert_eq!(result.unwrap_err().code(), Code::InvalidArgument);
+    }
 }
