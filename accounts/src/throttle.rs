@@ -21,6 +21,8 @@ const TIMELY_PER_LATE: f64 = 400.0;
 const DOUBLING_SECONDS: f64 = 4.0;
 /// The part of the target for the log. The rest is for receiving the request and responding.
 const LOG_PART: f64 = 0.4;
+/// The same in a cluster, where the log's time includes the ways between members.
+const CLUSTER_LOG_PART: f64 = 0.5;
 /// A request is never late below this multiple of the usual latency.
 const USUAL_FACTOR: f64 = 1.25;
 /// The factor by which one slower request raises the usual latency.
@@ -43,6 +45,8 @@ pub struct LoadReport {
     pub timely_writes: u64,
     /// The latency of a write that was not.
     pub late: Option<Duration>,
+    /// Whether it took more than twice as long as is usual for the member.
+    pub is_very_late: bool,
     /// Whether the member has a busy account.
     pub has_busy: bool,
 }
@@ -63,6 +67,7 @@ pub(crate) struct Throttle {
 /// Times are in seconds.
 struct Controller {
     target: f64,
+    log_part: f64,
     /// What a busy account may use.
     cpus: f64,
     cpus_max: f64,
@@ -77,29 +82,50 @@ struct Controller {
     replied_at: u64,
 }
 
+fn seconds(nanos: u64) -> f64 {
+    nanos as f64 / 1e9
+}
+
 impl Controller {
-    /// Counts `writes` that ended now.
-    fn observe(&mut self, now: f64, latency: f64, writes: f64, has_busy: bool) {
-        let passed = (now - std::mem::replace(&mut self.observed_at, now)).max(0.0);
-        let mut doublings = passed / DOUBLING_SECONDS;
-        let is_usual = !has_busy || self.cpus < 2.0 * CPUS_MIN;
-        let is_late = latency > self.usual * USUAL_FACTOR;
-        let is_new = latency > self.usual && now - latency >= self.slow_at;
+    /// Judges a write of this member by the usual latency, and learns that.
+    fn judge(&mut self, now: f64, latency: Duration, has_busy: bool) -> LoadReport {
+        let seconds = latency.as_secs_f64();
+        let is_late = seconds > self.usual * USUAL_FACTOR;
+        let is_new = seconds > self.usual && self.is_new(now, latency);
+        let writes = LoadReport {
+            timely_writes: u64::from(!is_late),
+            late: (is_late && is_new).then_some(latency),
+            is_very_late: seconds > 2.0 * self.usual,
+            has_busy: false,
+        };
+        if !has_busy || self.cpus < 2.0 * CPUS_MIN {
+            let steps = if is_new { 1.0 } else { -1.0 / TIMELY_PER_LATE };
+            self.set_usual(self.usual * USUAL_STEP.powf(steps));
+        }
+        writes
+    }
+
+    fn set_usual(&mut self, usual: f64) {
+        self.usual = usual.max(self.target * self.log_part / USUAL_FACTOR);
+    }
+
+    /// Whether a slow write that ends now has another reason than the last one. It is the last one
+    /// from then on.
+    fn is_new(&mut self, now: f64, latency: Duration) -> bool {
+        let is_new = now - latency.as_secs_f64() >= self.slow_at;
         if is_new {
             self.slow_at = now;
         }
-        if !is_late {
-            doublings += writes / TIMELY_PER_LATE;
-        } else if is_new && has_busy {
-            doublings -= if latency > 2.0 * self.usual { 2.0 } else { 1.0 };
-        }
-        if is_usual {
-            let steps = if is_new {
-                1.0
-            } else {
-                -writes / TIMELY_PER_LATE
-            };
-            self.usual = (self.usual * USUAL_STEP.powf(steps)).max(self.target / USUAL_FACTOR);
+        is_new
+    }
+
+    /// Changes the rate of busy accounts for judged writes, of this or another member.
+    fn adjust(&mut self, now: f64, writes: &LoadReport, has_busy: bool) {
+        let passed = (now - std::mem::replace(&mut self.observed_at, now)).max(0.0);
+        let mut doublings =
+            passed / DOUBLING_SECONDS + writes.timely_writes as f64 / TIMELY_PER_LATE;
+        if writes.late.is_some() && has_busy {
+            doublings -= if writes.is_very_late { 2.0 } else { 1.0 };
         }
         self.cpus = (self.cpus * doublings.exp2()).clamp(CPUS_MIN, self.cpus_max);
     }
@@ -108,12 +134,13 @@ impl Controller {
 impl Ledger {
     /// Switches throttling on, for a server with this many CPUs.
     pub fn set_latency_target(&self, target: Duration, cpus: usize) {
-        let (target, cpus) = (target.as_secs_f64() * LOG_PART, cpus.max(1) as f64);
+        let (target, cpus) = (target.as_secs_f64(), cpus.max(1) as f64);
         *self.throttle.controller.lock() = Some(Controller {
             target,
+            log_part: LOG_PART,
             cpus,
             cpus_max: cpus,
-            usual: target / USUAL_FACTOR,
+            usual: target * LOG_PART / USUAL_FACTOR,
             observed_at: 0.0,
             slow_at: 0.0,
             unreported_timely_writes: 0,
@@ -122,17 +149,30 @@ impl Ledger {
         });
     }
 
+    /// Sets the number of members that share the log.
+    pub fn set_members(&self, members: usize) {
+        if let Some(controller) = &mut *self.throttle.controller.lock() {
+            controller.log_part = if members > 1 {
+                CLUSTER_LOG_PART
+            } else {
+                LOG_PART
+            };
+            controller.set_usual(controller.usual);
+        }
+    }
+
     /// Counts how long the log took for a small request of a modest account. Returns a report for
     /// the other members, if one is due.
     pub fn observe_latency(&self, latency: Duration) -> Option<LoadReport> {
         let mut controller = self.throttle.controller.lock();
         let (controller, now) = (controller.as_mut()?, self.nanos());
-        let is_late = latency.as_secs_f64() > controller.usual;
-        if !self.observe(controller, now, latency, 1) {
+        if self.is_excused(now, latency) {
             return None;
         }
-        controller.unreported_timely_writes += u64::from(!is_late);
-        let interval = if is_late {
+        let writes = controller.judge(seconds(now), latency, self.has_busy(now));
+        self.adjust(controller, now, &writes);
+        controller.unreported_timely_writes += writes.timely_writes;
+        let interval = if writes.late.is_some() {
             LATE_REPORT_NANOS
         } else {
             REPORT_NANOS
@@ -143,8 +183,8 @@ impl Ledger {
         controller.reported_at = now;
         Some(LoadReport {
             timely_writes: std::mem::take(&mut controller.unreported_timely_writes),
-            late: is_late.then_some(latency),
             has_busy: self.has_own_busy(now),
+            ..writes
         })
     }
 
@@ -159,12 +199,11 @@ impl Ledger {
         if report.timely_writes == 0 && report.late.is_none() {
             return None;
         }
-        if report.timely_writes > 0 {
-            self.observe(controller, now, Duration::ZERO, report.timely_writes);
-        }
-        if let Some(latency) = report.late {
-            self.observe(controller, now, latency, 1);
-        }
+        let counts = |latency: &Duration| {
+            !self.is_excused(now, *latency) && controller.is_new(seconds(now), *latency)
+        };
+        let late = report.late.filter(counts);
+        self.adjust(controller, now, &LoadReport { late, ..report });
         if self.has_busy(now) {
             self.note_contended(now);
         }
@@ -178,24 +217,16 @@ impl Ledger {
         })
     }
 
-    /// Returns `false` if the writes do not count.
-    fn observe(
-        &self,
-        controller: &mut Controller,
-        now: u64,
-        latency: Duration,
-        writes: u64,
-    ) -> bool {
+    fn is_excused(&self, now: u64, latency: Duration) -> bool {
         let begun = Duration::from_nanos(now).saturating_sub(latency);
-        if begun < Duration::from_nanos(self.throttle.excused_until.load(Relaxed)) {
-            return false;
-        }
-        let (seconds, has_busy) = (now as f64 / 1e9, self.has_busy(now));
-        controller.observe(seconds, latency.as_secs_f64(), writes as f64, has_busy);
+        begun < Duration::from_nanos(self.throttle.excused_until.load(Relaxed))
+    }
+
+    fn adjust(&self, controller: &mut Controller, now: u64, writes: &LoadReport) {
+        controller.adjust(seconds(now), writes, self.has_busy(now));
         self.throttle.cpus.store(controller.cpus.to_bits(), Relaxed);
         let until = (controller.cpus < controller.cpus_max).then_some(now + PERIOD_NANOS);
         self.throttle.until.store(until.unwrap_or(0), Relaxed);
-        true
     }
 
     /// The CPUs that a busy account of default weight may use, if such accounts are throttled.
@@ -330,10 +361,28 @@ mod tests {
         let extreme = LoadReport {
             timely_writes: u64::MAX,
             late: Some(Duration::MAX),
+            is_very_late: true,
             has_busy: true,
         };
         assert_eq!(of_busy.observe_report(extreme), None);
         assert_eq!(of_busy.throttled_cpus(), None);
+    }
+
+    #[test]
+    fn what_is_usual_for_a_distant_member_throttles_nobody() {
+        let [(distant, distant_millis), (near, near_millis)] = [4, 4].map(ledger_with_clock);
+        let busy = Account::new(TenantAccount::new(near.clone()), Class::User, "a".into());
+        for step in 1..1_000 {
+            distant_millis.store(step * 50, Relaxed);
+            near_millis.store(step * 50, Relaxed);
+            let report = distant.observe_latency(40 * MILLI);
+            // The near member joins when the other has learned its latency.
+            if let Some(report) = report.filter(|_| step > 200) {
+                busy.worked(100 * MILLI);
+                near.observe_report(report);
+                assert_eq!(near.throttled_cpus(), None);
+            }
+        }
     }
 
     #[test]

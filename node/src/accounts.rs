@@ -290,6 +290,7 @@ impl Accounts {
             });
         }
         *self.reviewed.lock() = (sums, now);
+        self.ledger.set_members(tenants.members().len());
         let indexes = tenants.index_bytes().min(self.memory_bytes / 4);
         self.ledger
             .set_capacity(Pool::Memory, self.memory_bytes - indexes);

@@ -21,6 +21,7 @@ impl Node {
         let reply = self.accounts.ledger.observe_report(LoadReport {
             timely_writes: report.timely_writes,
             late: (report.late_micros > 0).then(|| Duration::from_micros(report.late_micros)),
+            is_very_late: report.is_very_late,
             has_busy: report.has_busy,
         });
         if let Some(reply) = reply {
@@ -32,6 +33,7 @@ impl Node {
         self.cluster.net.report_load(holdfast_peer::LoadReport {
             timely_writes: report.timely_writes,
             late_micros: report.late.map_or(0, |late| late.as_micros() as u64),
+            is_very_late: report.is_very_late,
             has_busy: report.has_busy,
         });
     }

@@ -11,6 +11,8 @@ const GAP_MICROS_PER_COST: u64 = 250;
 const TXN_CHANGE_FACTOR: u64 = 3;
 /// Less than the 5 s for which etcdctl waits, so that one deletion after the other always works.
 const GAP_MAX: Duration = Duration::from_millis(4_500);
+/// Commands without a reservation can be in the log together, so many of their gaps must add up.
+const UNFORESEEN_GAPS_MAX: Duration = Duration::from_secs(30);
 
 /// The part for reads may exceed [`GAP_MAX`]: unlike a deletion, they can be repeated without
 /// writing keys first.
@@ -31,12 +33,11 @@ pub fn reserve(account: &Account, command: &LongCommand) -> Result<Duration, Dur
 /// Counts a command that was applied, through whichever of the `members` it came.
 pub(crate) fn count(account: &Account, command: &LongCommand, members: usize) {
     let gap = gap_after(command);
-    // Each member can have admitted this much before it saw the commands of the others. More is
-    // only seen by a member that catches up, and those gaps have passed.
-    let sum_max = (gap + GAP_MAX) * members as u32;
     match command.is_unforeseen {
-        true => account.count_unforeseen(gap, sum_max),
-        false => account.count_exclusive(gap, sum_max),
+        true => account.count_unforeseen(gap, UNFORESEEN_GAPS_MAX),
+        // Each member can have admitted this much before it saw the commands of the others. More is
+        // only seen by a member that catches up, and those gaps have passed.
+        false => account.count_exclusive(gap, (gap + GAP_MAX) * members as u32),
     }
 }
 

@@ -359,6 +359,7 @@ mod tests {
                     timely_writes: probe,
                     late_micros: probe / 2,
                     has_busy: true,
+                    is_very_late: true,
                 }),
             };
             assert_eq!(

@@ -132,6 +132,7 @@ impl Outbox {
             let load = state.load.get_or_insert_default();
             load.timely_writes = load.timely_writes.saturating_add(report.timely_writes);
             load.late_micros = load.late_micros.max(report.late_micros);
+            load.is_very_late |= report.is_very_late;
             load.has_busy = report.has_busy;
         }
     }

@@ -58,6 +58,7 @@ fn a_load_report_arrives_without_any_message() {
         timely_writes: 7,
         late_micros: 9_000,
         has_busy: true,
+        is_very_late: true,
     };
     one.net.report_load(report);
     two.wait("the report", |told| {

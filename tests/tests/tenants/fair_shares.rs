@@ -379,6 +379,30 @@ async fn a_long_command_through_one_member_delays_the_next_through_all() {
     bob.txn(long()).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_user_is_throttled_for_a_modest_one_on_another_member() {
+    // No write is that fast.
+    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
+    let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let [root, alice] = ["root", "alice"].map(|name| cluster.raw_as(0, name));
+    let bob = cluster.raw_as(2, "bob");
+    let value = "v".repeat(10_000);
+    let is_throttled = async || {
+        for result in join_all((0..100).map(|_| alice.put(put("k", &value)))).await {
+            result.unwrap();
+        }
+        bob.put(put("k", "")).await.unwrap();
+        let rows = top(&root).await.unwrap().accounts;
+        rows.iter()
+            .any(|row| row.name == "alice" && row.throttled_per_second > 0)
+    };
+    let deadline = Instant::now() + PATIENCE;
+    while !is_throttled().await {
+        assert!(Instant::now() < deadline, "alice is not throttled");
+    }
+}
+
 #[tokio::test]
 async fn reads_of_large_values_in_writes_are_spaced_afterwards() {
     let site = Site::new();
