@@ -353,7 +353,8 @@ mod tests {
         let report = of_modest.observe_latency(40 * MILLI).unwrap();
         assert_eq!(of_modest.observe_latency(40 * MILLI), None);
         let reply = of_busy.observe_report(report).unwrap();
-        assert_eq!(of_busy.throttled_cpus(), Some(1.0));
+        // Four CPUs are halved twice, and the first second is a quarter of a doubling.
+        assert!((1.18..1.19).contains(&of_busy.throttled_cpus().unwrap()));
         assert!(busy.delays_others());
         assert_eq!(of_modest.observe_report(reply), None);
         assert!(modest.precedence().is_some());
