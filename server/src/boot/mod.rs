@@ -149,8 +149,7 @@ pub(crate) fn boot(
     let links = Arc::new(Links::new(net.clone(), identity.cluster));
     let options = group_options(&config);
     let group = NodeGroup::new(replica.core, mailboxes.clone(), links, options);
-    let group = Arc::new(group);
-    let data_dir = directory.data_dir;
+    let (group, data_dir) = (Arc::new(group), directory.data_dir);
     let node = Arc::new(Node {
         lease_expiry: LeaseExpiry::default(),
         accounts,
