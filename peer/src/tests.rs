@@ -32,7 +32,7 @@ const NO_ANSWER: u32 = 8;
 #[derive(Debug, PartialEq)]
 enum Told {
     Received(u64, Vec<Bytes>),
-    Load(pb::LoadReport),
+    Load(LoadReport),
     Met(u64),
     RefusedInbound(Option<u64>),
     Connected(u64),
@@ -64,7 +64,7 @@ impl PeerHandler for Recorder {
         self.tell(Told::Received(from, messages));
     }
 
-    fn load_reported(&self, report: pb::LoadReport) {
+    fn load_reported(&self, report: LoadReport) {
         self.tell(Told::Load(report));
     }
 

@@ -54,7 +54,7 @@ fn a_load_report_arrives_without_any_message() {
     let [one, two] = pair([plain(), plain()]);
     one.net.send([(2, Bytes::from_static(b"first"))]);
     two.received(1, 1);
-    let report = pb::LoadReport {
+    let report = LoadReport {
         timely_writes: 7,
         late_micros: 9_000,
         has_busy: true,
