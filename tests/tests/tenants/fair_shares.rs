@@ -388,18 +388,24 @@ async fn a_busy_user_is_throttled_for_a_modest_one_on_another_member() {
     let [root, alice] = ["root", "alice"].map(|name| cluster.raw_as(0, name));
     let bob = cluster.raw_as(2, "bob");
     let value = "v".repeat(10_000);
-    let is_throttled = async || {
+    // Returns how often alice was throttled in a recent second of such floods.
+    let flood = async || {
         for result in join_all((0..100).map(|_| alice.put(put("k", &value)))).await {
             result.unwrap();
         }
-        bob.put(put("k", "")).await.unwrap();
         let rows = top(&root).await.unwrap().accounts;
-        rows.iter()
-            .any(|row| row.name == "alice" && row.throttled_per_second > 0)
+        let row = rows.into_iter().find(|row| row.name == "alice")?;
+        (row.requests_per_second > 0).then_some(row.throttled_per_second)
     };
+    // Her own first writes are those of a modest account.
     let deadline = Instant::now() + PATIENCE;
-    while !is_throttled().await {
+    while flood().await != Some(0) {
+        assert!(Instant::now() < deadline, "alice is throttled alone");
+    }
+    let deadline = Instant::now() + PATIENCE;
+    while flood().await.unwrap_or(0) == 0 {
         assert!(Instant::now() < deadline, "alice is not throttled");
+        bob.put(put("k", "")).await.unwrap();
     }
 }
 
