@@ -48,7 +48,8 @@ pub const SHORT_COMMAND_COST_MAX: u64 = 2_000;
 /// counts only afterwards.
 const READ_BYTES_PER_COST: u64 = 2_048;
 
-/// A command that is estimated below this reads at most two rows, and so cannot turn out long.
+/// A command that is estimated below this compares or gets at most two rows. With the default size
+/// of requests, these are too few bytes to make it long.
 pub const SMALL_COMMAND_COST: u64 = 3 * ROW_COST;
 
 /// A command that all other writes notice while it is applied.
