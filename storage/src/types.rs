@@ -103,6 +103,8 @@ pub struct LogPosition {
 pub enum Change {
     /// Write a row.
     PutRow(TenantId, Row),
+    /// Write rows, in revision order. For thousands, this saves copying them.
+    PutRows(TenantId, Vec<Row>),
     /// Remove a row (compaction).
     DropRow(TenantId, Revision),
     /// Write a small state record (leases, alarms, compaction marks, membership) under a key of the

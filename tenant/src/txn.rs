@@ -10,7 +10,7 @@ use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::Store;
 use holdfast_storage::lease::LeaseTable;
-use holdfast_storage::mvcc::{Version, View, WriteTxn};
+use holdfast_storage::mvcc::{Deleted, Version, View, WriteTxn};
 use holdfast_storage::{Revision, Row, TenantId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -447,10 +447,29 @@ impl Execution<'_, '_> {
             previous = self.or_cut(read)?;
         }
         let count = deleted.len() as u64;
+        for item in deleted.iter().filter(|item| item.previous.lease != 0) {
+            self.leases.detach(item.previous.lease, &item.key);
+        }
+        self.write_tombstones(deleted);
+        Ok(DeleteAnswer {
+            revision: self.txn.revision(),
+            deleted: count,
+            previous,
+        })
+    }
+
+    /// Deletes the keys of a lease that was revoked. They must be ascending.
+    pub(crate) fn delete_revoked(&mut self, keys: &[Bytes]) {
+        let deleted = self.txn.delete_keys(keys);
+        self.write_tombstones(deleted);
+    }
+
+    fn write_tombstones(&mut self, deleted: Vec<Deleted>) {
+        self.rows.reserve(deleted.len());
+        if let Some(events) = &mut self.events {
+            events.reserve(deleted.len());
+        }
         for item in deleted {
-            if item.previous.lease != 0 {
-                self.leases.detach(item.previous.lease, &item.key);
-            }
             self.write(
                 Row {
                     revision: item.revision,
@@ -466,11 +485,6 @@ impl Execution<'_, '_> {
                 Some(item.previous.modified),
             );
         }
-        Ok(DeleteAnswer {
-            revision: self.txn.revision(),
-            deleted: count,
-            previous,
-        })
     }
 
     /// Adds a row of another store, which [`holdfast_storage::mvcc::ImportCheck`] has accepted. Its

@@ -95,6 +95,10 @@ pub(super) enum Seen {
     Ask(Engine),
 }
 
+fn row_bytes(row: &Row) -> usize {
+    ROW_OVERHEAD_BYTES + row.key.len() + row.value.len()
+}
+
 impl Segment {
     /// Adds changes, and returns the memory that they take.
     fn take(&mut self, changes: Vec<Change>) -> usize {
@@ -102,10 +106,16 @@ impl Segment {
         for change in changes {
             match change {
                 Change::PutRow(tenant, row) => {
-                    let bytes = ROW_OVERHEAD_BYTES + row.key.len() + row.value.len();
+                    let bytes = row_bytes(&row);
                     added += bytes;
                     self.row_bytes += bytes;
                     self.push(tenant, row);
+                }
+                Change::PutRows(tenant, rows) => {
+                    let bytes: usize = rows.iter().map(row_bytes).sum();
+                    added += bytes;
+                    self.row_bytes += bytes;
+                    self.push_all(tenant, rows);
                 }
                 Change::DropRow(tenant, revision) => {
                     added += DROP_OVERHEAD_BYTES;
@@ -123,6 +133,17 @@ impl Segment {
         }
         self.bytes += added;
         added
+    }
+
+    fn push_all(&mut self, tenant: TenantId, mut rows: Vec<Row>) {
+        let is_first = self.drops.is_empty() && !self.rows.contains_key(&tenant);
+        if let (true, [first, .., last]) = (is_first, &rows[..]) {
+            let (first, last) = (first.revision, last.revision);
+            rows.shrink_to_fit();
+            self.rows.insert(tenant, TenantRows { first, last, rows });
+        } else {
+            rows.into_iter().for_each(|row| self.push(tenant, row));
+        }
     }
 
     fn push(&mut self, tenant: TenantId, row: Row) {
@@ -246,7 +267,8 @@ impl Staged {
     }
 
     pub(super) fn stage(&self, position: LogPosition, changes: Vec<Change>) {
-        if changes.len() > CHANGES_UNDER_LOCK_MAX {
+        let has_many_rows = |change: &Change| matches!(change, Change::PutRows(..));
+        if changes.len() > CHANGES_UNDER_LOCK_MAX || changes.iter().any(has_many_rows) {
             return self.stage_many(position, changes);
         }
         let mut state = self.state.write();

@@ -95,20 +95,7 @@ impl Child {
                 }
                 let leaf = Arc::make_mut(leaf);
                 for at in window {
-                    let Some(previous) = leaf.entries.current(at).if_alive() else {
-                        continue;
-                    };
-                    let tombstone = Version::tombstone(*next);
-                    let due = leaf.entries.supersede(at, &previous, &tombstone);
-                    deleted.push(Deleted {
-                        key: Bytes::copy_from_slice(leaf.keys.get(at)),
-                        revision: *next,
-                        previous,
-                    });
-                    next.sub += 1;
-                    self.sum.live -= 1;
-                    self.sum.newest = next.main;
-                    self.sum.due = self.sum.due.min(due);
+                    leaf.delete(at, &mut self.sum, next, deleted);
                 }
             }
             Node::Inner(inner) => {
@@ -126,9 +113,63 @@ impl Child {
             }
         }
     }
+
+    /// Like [`Child::delete`], for the live ones of these keys, which must be ascending.
+    pub(super) fn delete_keys(
+        &mut self,
+        mut keys: &[Bytes],
+        next: &mut Revision,
+        deleted: &mut Vec<Deleted>,
+    ) {
+        match &mut self.node {
+            Node::Leaf(leaf) => {
+                let leaf = Arc::make_mut(leaf);
+                for key in keys {
+                    if let Ok(at) = leaf.keys.search(key) {
+                        leaf.delete(at, &mut self.sum, next, deleted);
+                    }
+                }
+            }
+            Node::Inner(inner) => {
+                let inner = Arc::make_mut(inner);
+                while let Some(first) = keys.first() {
+                    let at = inner.child_of(first);
+                    let count = keys.partition_point(|key| inner.child_of(key) == at);
+                    let (of_child, rest) = keys.split_at(count);
+                    inner.children[at].delete_keys(of_child, next, deleted);
+                    keys = rest;
+                }
+                self.sum = inner.summary();
+            }
+        }
+    }
 }
 
 impl Leaf {
+    /// Deletes the key at a position, if it is live, and updates `sum`, the leaf's summary.
+    fn delete(
+        &mut self,
+        at: usize,
+        sum: &mut Summary,
+        next: &mut Revision,
+        deleted: &mut Vec<Deleted>,
+    ) {
+        let Some(previous) = self.entries.current(at).if_alive() else {
+            return;
+        };
+        let tombstone = Version::tombstone(*next);
+        let due = self.entries.supersede(at, &previous, &tombstone);
+        deleted.push(Deleted {
+            key: Bytes::copy_from_slice(self.keys.get(at)),
+            revision: *next,
+            previous,
+        });
+        next.sub += 1;
+        sum.live -= 1;
+        sum.newest = next.main;
+        sum.due = sum.due.min(due);
+    }
+
     fn insert(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
         self.entries.preload_heads();
         self.entries.preload_records();

@@ -115,6 +115,17 @@ impl<'a> WriteTxn<'a> {
         deleted
     }
 
+    /// Deletes the existing ones of these keys, which must be ascending, in one pass.
+    pub fn delete_keys(&mut self, keys: &[Bytes]) -> Vec<Deleted> {
+        let mut deleted = Vec::with_capacity(keys.len());
+        (self.mvcc.root).delete_keys(keys, &mut self.next, &mut deleted);
+        if !deleted.is_empty() {
+            self.mvcc.superseded += deleted.len();
+            self.mvcc.revision = self.next.main;
+        }
+        deleted
+    }
+
     /// Needs no ranks and counts, which take most of the time for one key.
     fn delete(&mut self, key: &[u8]) -> Option<Deleted> {
         let (previous, revision) = (self.get(key)?, self.next);

@@ -3,10 +3,9 @@
 use super::records::{OWNED_LEASES, lease_key, record_key};
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
-use crate::request::DeleteRange;
 use crate::state::Tenant;
 use bytes::Bytes;
-use holdfast_auth::{Caller, KeyRange};
+use holdfast_auth::Caller;
 use holdfast_storage::Change;
 use holdfast_storage::lease::{Millis, Owner};
 use std::sync::atomic::Ordering;
@@ -56,12 +55,7 @@ impl Machine {
             return Ok(Answer::LeaseRevoked { revision });
         }
         self.write(tenant, |execution| {
-            for key in keys {
-                execution.delete(&DeleteRange {
-                    keys: KeyRange::Point(key),
-                    previous: false,
-                })?;
-            }
+            execution.delete_revoked(&keys);
             Ok(Answer::LeaseRevoked {
                 revision: execution.txn.revision(),
             })

@@ -69,6 +69,9 @@ pub(crate) const KEPT_BYTES_MAX: u64 = 2 << 20;
 /// Members distribute such puts to several entries.
 pub(crate) const ENTRY_KEPT_BYTES_MAX: u64 = 16 << 20;
 
+/// If an entry has more rows for a tenant, the store gets their buffer instead of copies.
+const COPIED_ROWS_MAX: usize = 4_096;
+
 /// The result of an applied command.
 pub type Outcome = Result<Answer, Refusal>;
 
@@ -300,7 +303,11 @@ impl Machine {
             let bytes: u64 = rows.iter().map(row_bytes).sum();
             tenant.bytes.fetch_add(bytes, Ordering::Relaxed);
             tenant.space.add(rows);
-            changes.extend(rows.drain(..).map(|row| Change::PutRow(tenant.id, row)));
+            if rows.len() > COPIED_ROWS_MAX {
+                changes.push(Change::PutRows(tenant.id, std::mem::take(rows)));
+            } else {
+                changes.extend(rows.drain(..).map(|row| Change::PutRow(tenant.id, row)));
+            }
         }
         changes.extend(skipped);
         changes

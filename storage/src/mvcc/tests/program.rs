@@ -1,9 +1,11 @@
 //! Random programs against the model.
 
 use super::model::{Model, Rows, Span};
-use crate::mvcc::{Mvcc, Snapshot, Version};
+use crate::Revision;
+use crate::mvcc::{Deleted, Mvcc, Snapshot, Version};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 #[derive(Clone, Debug)]
@@ -25,6 +27,7 @@ enum Step {
 enum Write {
     Put(u8, i64),
     Delete(Span),
+    DeleteKeys(Vec<u8>),
 }
 
 /// Keys that share prefixes, contain the extremes of a byte, and are longer than what a node packs.
@@ -63,6 +66,7 @@ fn write() -> impl Strategy<Value = Write> {
         // A few keys that are written again and again.
         3 => (0..4u8, 0..3i64).prop_map(|(number, lease)| Write::Put(number, lease)),
         2 => span().prop_map(Write::Delete),
+        1 => vec(any::<u8>(), 0..60).prop_map(Write::DeleteKeys),
     ]
 }
 
@@ -83,6 +87,27 @@ struct Run {
     model: Model,
     rows: Rows,
     held: Vec<(Snapshot, Model)>,
+}
+
+/// Also makes the deletions in the model and the rows. The first one has the revision `next`.
+fn check_deleted(
+    model: &mut Model,
+    rows: &mut Rows,
+    next: Revision,
+    deleted: Vec<Deleted>,
+    expected: &[(Vec<u8>, Version)],
+) {
+    let found: Vec<(Vec<u8>, Version)> = deleted
+        .iter()
+        .map(|deleted| (deleted.key.to_vec(), deleted.previous))
+        .collect();
+    assert_eq!(found, expected);
+    for (sub, deleted) in (next.sub..).zip(deleted) {
+        assert_eq!(deleted.revision, Revision { sub, ..next });
+        model.delete(&deleted.key, deleted.revision);
+        rows.0
+            .insert(deleted.revision, (deleted.key.to_vec(), None));
+    }
 }
 
 impl Run {
@@ -111,21 +136,15 @@ impl Run {
                 Write::Delete(span) => {
                     let expected = self.model.range(span, i64::MAX);
                     let deleted = txn.delete_range(span.borrow());
-                    let found: Vec<(Vec<u8>, Version)> = deleted
-                        .iter()
-                        .map(|deleted| (deleted.key.to_vec(), deleted.previous))
-                        .collect();
-                    assert_eq!(found, expected);
-                    for (sub, deleted) in (next.sub..).zip(deleted) {
-                        assert_eq!(
-                            (deleted.revision.main, deleted.revision.sub),
-                            (next.main, sub)
-                        );
-                        self.model.delete(&deleted.key, deleted.revision);
-                        self.rows
-                            .0
-                            .insert(deleted.revision, (deleted.key.to_vec(), None));
-                    }
+                    check_deleted(&mut self.model, &mut self.rows, next, deleted, &expected);
+                }
+                Write::DeleteKeys(numbers) => {
+                    let keys = BTreeSet::from_iter(numbers.iter().copied().map(key));
+                    let current = |key: &Vec<u8>| Some((key.clone(), self.model.current(key)?));
+                    let expected: Vec<_> = keys.iter().filter_map(current).collect();
+                    let deleted =
+                        txn.delete_keys(&Vec::from_iter(keys.into_iter().map(Into::into)));
+                    check_deleted(&mut self.model, &mut self.rows, next, deleted, &expected);
                 }
             }
             assert_eq!(txn.revision(), self.model.revision);
