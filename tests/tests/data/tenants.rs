@@ -6,7 +6,8 @@ use super::{
 };
 use holdfast_tests::{
     PATIENCE, Running, default_tenant_only, eventually, holdfast_only, outcome,
-    security::{Secured, Site},
+    security::{Secured, Site, sample},
+    wire::{IntoOp, always, put},
 };
 use std::time::{Duration, Instant};
 
@@ -240,4 +241,33 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     let is_deleted = || async { files(&directory, "db").is_empty().then_some(()) };
     eventually(3 * PATIENCE, "the backup is deleted", is_deleted).await;
     assert!(removed_at.elapsed() >= AGE);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_needs_no_gaps_while_others_write() {
+    holdfast_only!();
+    default_tenant_only!();
+    let site = Site::new();
+    let server = site.strict(&["--latency-target=0"]);
+    let root = server.root().await;
+    for first in (0..15_000).step_by(100) {
+        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
+        root.txn(always(puts.collect())).await.unwrap();
+    }
+    run(&site, &server, "default", "snapshot save all.db");
+    run(&site, &server, "default", "tenant create copy --out=copy");
+
+    let mut restore = ctl_of(
+        &site,
+        &server,
+        "copy",
+        "snapshot restore all.db --to-tenant=copy",
+    );
+    let restoring = std::thread::spawn(move || outcome(&mut restore));
+    while !restoring.is_finished() {
+        root.put(put("other", "")).await.unwrap();
+    }
+    restoring.join().unwrap().unwrap();
+    let waits = "holdfast_account_throttled_total{class=\"user\"}";
+    assert_eq!(sample(&server.metrics().await, waits), Some(0.0));
 }
