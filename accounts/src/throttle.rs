@@ -9,6 +9,7 @@
 
 use crate::{Account, Ledger, Weight};
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ const EXCUSE_MAX: Duration = Duration::from_millis(100);
 /// A throttled account sends its commands for this time at once. Sent one by one, each would need a
 /// sync of its own, and keep the disk busy however few they are.
 const BATCH_NANOS: u64 = 20_000_000;
-/// The shortest time between two reports, and that before one with a late write.
+/// The shortest time between two reports, and that between two with a late write.
 const REPORT_NANOS: u64 = 100_000_000;
 const LATE_REPORT_NANOS: u64 = 10_000_000;
 
@@ -60,8 +61,6 @@ pub(crate) struct Throttle {
     cpus: AtomicU64,
     /// Until when accounts are throttled, in nanoseconds; 0 if they are not.
     until: AtomicU64,
-    /// Until when the log is slow because of a long command that throttling would not delay.
-    excused_until: AtomicU64,
 }
 
 /// Times are in seconds.
@@ -76,9 +75,14 @@ struct Controller {
     observed_at: f64,
     /// When the last slow request ended. Those that began before were slow for the same reason.
     slow_at: f64,
+    /// The last time in which the log was slow because of long commands that throttling would not
+    /// delay.
+    excused: Range<f64>,
     unreported_timely_writes: u64,
-    /// When the last report was made, and the last reply to one, in nanoseconds.
+    /// When the last report was made, the last with a late write, and the last reply to one, in
+    /// nanoseconds.
     reported_at: u64,
+    late_reported_at: u64,
     replied_at: u64,
 }
 
@@ -119,6 +123,23 @@ impl Controller {
         is_new
     }
 
+    /// Notes a long command of a modest account that enters the log now.
+    fn excuse(&mut self, now: f64, time: Duration) {
+        if now > self.excused.end {
+            self.excused.start = now;
+        }
+        let end = now + time.min(EXCUSE_MAX).as_secs_f64();
+        self.excused.end = self.excused.end.max(end);
+    }
+
+    /// Whether such commands explain most of a write's latency. Otherwise a stream of them would
+    /// excuse every delay, however short they are.
+    fn is_excused(&self, now: f64, latency: Duration) -> bool {
+        let latency = latency.as_secs_f64();
+        let overlap = self.excused.end.min(now) - self.excused.start.max(now - latency);
+        overlap > latency / 2.0
+    }
+
     /// Changes the rate of busy accounts for judged writes, of this or another member.
     fn adjust(&mut self, now: f64, writes: &LoadReport, has_busy: bool) {
         let passed = (now - std::mem::replace(&mut self.observed_at, now)).max(0.0);
@@ -144,7 +165,9 @@ impl Ledger {
             observed_at: 0.0,
             slow_at: 0.0,
             unreported_timely_writes: 0,
+            excused: 0.0..0.0,
             reported_at: 0,
+            late_reported_at: 0,
             replied_at: 0,
         });
     }
@@ -166,18 +189,15 @@ impl Ledger {
     pub fn observe_latency(&self, latency: Duration) -> Option<LoadReport> {
         let mut controller = self.throttle.controller.lock();
         let (controller, now) = (controller.as_mut()?, self.nanos());
-        if self.is_excused(now, latency) {
+        if controller.is_excused(seconds(now), latency) {
             return None;
         }
         let writes = controller.judge(seconds(now), latency, self.has_busy(now));
         self.adjust(controller, now, &writes);
         controller.unreported_timely_writes += writes.timely_writes;
-        let interval = if writes.late.is_some() {
-            LATE_REPORT_NANOS
-        } else {
-            REPORT_NANOS
-        };
-        if now < controller.reported_at + interval {
+        if writes.late.is_some() && now >= controller.late_reported_at + LATE_REPORT_NANOS {
+            controller.late_reported_at = now;
+        } else if now < controller.reported_at + REPORT_NANOS {
             return None;
         }
         controller.reported_at = now;
@@ -200,7 +220,8 @@ impl Ledger {
             return None;
         }
         let counts = |latency: &Duration| {
-            !self.is_excused(now, *latency) && controller.is_new(seconds(now), *latency)
+            !controller.is_excused(seconds(now), *latency)
+                && controller.is_new(seconds(now), *latency)
         };
         let late = report.late.filter(counts);
         self.adjust(controller, now, &LoadReport { late, ..report });
@@ -215,11 +236,6 @@ impl Ledger {
             has_busy: true,
             ..LoadReport::default()
         })
-    }
-
-    fn is_excused(&self, now: u64, latency: Duration) -> bool {
-        let begun = Duration::from_nanos(now).saturating_sub(latency);
-        begun < Duration::from_nanos(self.throttle.excused_until.load(Relaxed))
     }
 
     fn adjust(&self, controller: &mut Controller, now: u64, writes: &LoadReport) {
@@ -244,9 +260,11 @@ impl Account {
     pub fn wrote(&self, time: Duration, is_long: bool) {
         let (ledger, is_busy) = (self.ledger(), self.is_busy());
         self.worked(time);
-        if is_long && !is_busy {
-            let end = ledger.nanos() + time.min(EXCUSE_MAX).as_nanos() as u64;
-            ledger.throttle.excused_until.fetch_max(end, Relaxed);
+        if is_long
+            && !is_busy
+            && let Some(controller) = &mut *ledger.throttle.controller.lock()
+        {
+            controller.excuse(seconds(ledger.nanos()), time);
         }
         let Some(cpus) = ledger.throttled_cpus().filter(|_| is_busy) else {
             return;
@@ -336,6 +354,30 @@ mod tests {
         millis.store(200, Relaxed);
         ledger.observe_latency(9 * MILLI);
         assert!(ledger.throttled_cpus().is_some());
+    }
+
+    #[test]
+    fn short_commands_of_a_modest_account_excuse_no_long_delay() {
+        let (ledger, millis) = ledger_with_clock(4);
+        let [busy, accomplice] = ["alice", "mallory"]
+            .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));
+        busy.wrote(700 * MILLI, false);
+        for _ in 0..10 {
+            millis.fetch_add(5, Relaxed);
+            accomplice.wrote(MILLI / 3, true);
+        }
+        assert!(!accomplice.is_busy());
+        ledger.observe_latency(20 * MILLI);
+        assert!(ledger.throttled_cpus().is_some());
+    }
+
+    #[test]
+    fn a_late_write_is_reported_right_after_a_timely_one() {
+        let (ledger, millis) = ledger_with_clock(4);
+        millis.store(1_000, Relaxed);
+        assert_eq!(ledger.observe_latency(MILLI).unwrap().timely_writes, 1);
+        millis.store(1_001, Relaxed);
+        assert!(ledger.observe_latency(40 * MILLI).unwrap().late.is_some());
     }
 
     #[test]
