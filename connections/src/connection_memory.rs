@@ -10,6 +10,7 @@ use crate::unread::UnreadBytes;
 use bytes::Bytes;
 use holdfast_accounts::{Account, OverShare, Resource, SteppedCharge};
 use parking_lot::Mutex;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -441,6 +442,16 @@ pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 /// The error for an account that has its whole share.
 pub fn over_share(over: OverShare) -> Status {
     Status::resource_exhausted(format!("{TOO_MANY_REQUESTS}: {over}"))
+}
+
+/// The error for a request that would be accepted after `wait`.
+pub fn retry_after(wait: Duration, reason: impl Display) -> Status {
+    let mut status = Status::resource_exhausted(format!("{TOO_MANY_REQUESTS}: {reason}"));
+    let millis = wait.as_millis() as u64 + 1;
+    status
+        .metadata_mut()
+        .insert("retry-after-ms", millis.into());
+    status
 }
 
 /// The memory of a request's headers.

@@ -14,6 +14,28 @@ const GAP_MAX: Duration = Duration::from_millis(4_500);
 /// Commands without a reservation can be in the log together, so many of their gaps must add up.
 const UNFORESEEN_GAPS_MAX: Duration = Duration::from_secs(30);
 
+/// An account's gaps end later than a client would wait.
+#[derive(Debug, thiserror::Error)]
+#[error("{account} sends too many writes that each {work}: send smaller ones")]
+pub struct TooEarly {
+    account: String,
+    work: &'static str,
+    /// The time after which the command would be accepted.
+    pub wait: Duration,
+}
+
+const MANY_KEYS: &str = "change or read thousands of keys";
+const MANY_BYTES: &str = "read megabytes of values or thousands of keys";
+
+fn too_early(account: &Account, work: &'static str, wait: Duration) -> TooEarly {
+    account.count_throttled();
+    TooEarly {
+        account: account.to_string(),
+        work,
+        wait,
+    }
+}
+
 /// The part for reads may exceed [`GAP_MAX`]: unlike a deletion, they can be repeated without
 /// writing keys first.
 fn gap_after(command: &LongCommand) -> Duration {
@@ -25,9 +47,10 @@ fn gap_after(command: &LongCommand) -> Duration {
 /// Reserves a time for a command of this member's client. Returns the wait until then.
 ///
 /// # Errors
-/// The wait, if a client would not wait so long.
-pub fn reserve(account: &Account, command: &LongCommand) -> Result<Duration, Duration> {
-    account.reserve_exclusive(gap_after(command), GAP_MAX)
+/// [`TooEarly`].
+pub fn reserve(account: &Account, command: &LongCommand) -> Result<Duration, TooEarly> {
+    let reserved = account.reserve_exclusive(gap_after(command), GAP_MAX);
+    reserved.map_err(|wait| too_early(account, MANY_KEYS, wait))
 }
 
 /// Counts a command that was applied, through whichever of the `members` it came.
@@ -41,10 +64,20 @@ pub(crate) fn count(account: &Account, command: &LongCommand, members: usize) {
     }
 }
 
-/// Whether a command of this estimated cost may enter the log now. It may have had no reservation:
-/// the account's earlier commands can make it long while it waits, and so can large values.
-pub(crate) fn may_enter(account: &Account, cost: u64) -> bool {
-    cost < SMALL_COMMAND_COST
-        || account.unforeseen_gaps() <= GAP_MAX
-            && (cost <= SHORT_COMMAND_COST_MAX || account.exclusive_gaps() <= GAP_MAX)
+/// Checks that a command of this estimated cost may enter the log now. It may have had no
+/// reservation: the account's earlier commands can make it long while it waits, and so can large
+/// values.
+pub(crate) fn check_entry(account: &Account, cost: u64) -> Result<(), TooEarly> {
+    if cost < SMALL_COMMAND_COST {
+        return Ok(());
+    }
+    let foreseen = match cost > SHORT_COMMAND_COST_MAX {
+        true => account.exclusive_gaps(),
+        false => Duration::ZERO,
+    };
+    let (gaps, work) = (foreseen, MANY_KEYS).max((account.unforeseen_gaps(), MANY_BYTES));
+    match gaps > GAP_MAX {
+        true => Err(too_early(account, work, gaps - GAP_MAX)),
+        false => Ok(()),
+    }
 }

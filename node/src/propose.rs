@@ -1,6 +1,8 @@
 //! Results of proposals and reads.
 
+use crate::long_commands::TooEarly;
 use crate::mailbox::Completion;
+use holdfast_accounts::OverShare;
 use holdfast_consensus::{Done, Failure};
 use holdfast_tenant::{Answer, Refusal};
 
@@ -19,6 +21,24 @@ pub enum ProposeError {
     /// It is longer than a request may be.
     #[error("request is larger than --max-request-bytes")]
     TooLarge,
+    /// The values that it keeps exceed its account's share of the memory.
+    #[error(transparent)]
+    OverShare(Box<OverShare>),
+    /// Its account has sent too many long commands.
+    #[error(transparent)]
+    TooEarly(Box<TooEarly>),
+}
+
+impl From<OverShare> for ProposeError {
+    fn from(over: OverShare) -> ProposeError {
+        ProposeError::OverShare(Box::new(over))
+    }
+}
+
+impl From<TooEarly> for ProposeError {
+    fn from(early: TooEarly) -> ProposeError {
+        ProposeError::TooEarly(Box::new(early))
+    }
 }
 
 impl From<Refusal> for ProposeError {

@@ -204,13 +204,11 @@ impl Worker {
             let kept = self.node.tenants.kept_bytes(tenant, command);
             if kept > 0 {
                 let charge = charge.get_or_insert_with(|| account.empty(Resource::KeptValues));
-                let charged = charge.resize(kept);
-                charged.map_err(|_| ProposeError::Failure(Failure::Overloaded))?;
+                charge.resize(kept)?;
             }
             let keys = tenant.cost_for(caller, command);
-            if is_spaced && !long_commands::may_enter(account, keys) {
-                account.count_throttled();
-                return Err(ProposeError::Failure(Failure::Overloaded));
+            if is_spaced {
+                long_commands::check_entry(account, keys)?;
             }
             Ok::<_, ProposeError>((kept, units::of_write(command.payload_bytes() + kept, keys)))
         };

@@ -5,7 +5,7 @@ use super::{Connection, off_runtime};
 use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_authn::{How, Identified};
-use holdfast_connections::connection_memory::{TOO_MANY_REQUESTS, over_share};
+use holdfast_connections::connection_memory::{over_share, retry_after};
 use holdfast_node::long_commands;
 use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
@@ -20,16 +20,6 @@ use tonic::{Code, Status};
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 /// A read of so many keys takes about one turn of a worker.
 const CONTENDED_RANGE_KEYS: u64 = 128;
-
-/// The error for a request that would be accepted after `wait`.
-fn retry_after(wait: Duration, reason: &str) -> Status {
-    let mut status = Status::resource_exhausted(format!("{TOO_MANY_REQUESTS}: {reason}"));
-    let millis = wait.as_millis() as u64 + 1;
-    status
-        .metadata_mut()
-        .insert("retry-after-ms", millis.into());
-    status
-}
 
 /// The account of a connection: that of the caller who was last authenticated on it.
 pub(crate) struct Payer {
@@ -121,32 +111,24 @@ impl Connection {
         account: &Account,
         command: &Authorized<Command>,
     ) -> Result<(), Status> {
-        let Some(max_deleted_keys) = self.node().settings().max_deleted_keys else {
+        if self.node().settings().max_deleted_keys.is_none() {
             return Ok(());
-        };
+        }
         let long = self.tenant.as_long(command.caller(), command.request());
         let Some(long) = long.filter(|_| self.node().log_window.is_shared(Instant::now())) else {
             return Ok(());
         };
         // A client that is told to read or delete less must be able to do so at once.
         self.check_reads(command)?;
-        if let Command::DeleteRange(_) = command.request()
-            && long.change_cost > max_deleted_keys.get()
-        {
-            self.check_limits(command.request(), None)?;
-        }
+        self.check_limits(command.request(), None)?;
         // The previous command may have gone through a member that is ahead of this one.
         Box::pin(self.linearizable()).await?;
-        let reserved = long_commands::reserve(account, &long);
-        if reserved == Ok(Duration::ZERO) {
-            return Ok(());
+        let wait = long_commands::reserve(account, &long);
+        let wait = wait.map_err(|early| self.unanswered(early.into()))?;
+        if !wait.is_zero() {
+            account.count_throttled();
+            Box::pin(sleep(wait)).await;
         }
-        account.count_throttled();
-        let wait = reserved.map_err(|wait| {
-            let reason = format!("{account} sends too many writes that each change or read thousands of keys: send smaller ones");
-            retry_after(wait, &reason)
-        })?;
-        Box::pin(sleep(wait)).await;
         Ok(())
     }
 

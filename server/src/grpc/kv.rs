@@ -186,7 +186,9 @@ impl Connection {
         }
         let cost = txn_cost(&txn);
         let command = call.authorize(Command::Txn(txn)).await?;
-        during(Phase::Queue, self.pace(call.account(), &command)).await?;
+        if valid.is_ok() {
+            during(Phase::Queue, self.pace(call.account(), &command)).await?;
+        }
         let space = match needs_space {
             true => Some(self.reserve_space(call, &command, cost).await?),
             false => None,

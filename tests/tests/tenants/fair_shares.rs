@@ -41,6 +41,11 @@ async fn top(raw: &Raw) -> Result<pb::TopResponse, Status> {
     Ok(admin.top(request).await?.into_inner())
 }
 
+fn retry_after_millis(status: &Status) -> u32 {
+    let wait = status.metadata().get("retry-after-ms").unwrap();
+    wait.to_str().unwrap().parse().unwrap()
+}
+
 /// Creates watches until one is refused. Returns their number and the reason.
 async fn take_all_watches(stream: &mut RawWatch) -> (u64, String) {
     let (mut count, mut reason) = (0, String::new());
@@ -339,8 +344,7 @@ async fn long_reads_in_writes_are_spaced_but_those_of_a_lock_are_not() {
             .message()
             .contains("user alice sends too many writes")
     );
-    let wait = status.metadata().get("retry-after-ms").unwrap();
-    assert!((4_500..=23_000).contains(&wait.to_str().unwrap().parse::<u32>().unwrap()));
+    assert!((4_500..=23_000).contains(&retry_after_millis(&status)));
     write_and(vec![get("k0")]).await.unwrap();
     let of_other_user = always(vec![range("k", "l").op(), put("m", "").op()]);
     bob.txn(of_other_user).await.unwrap();
@@ -373,8 +377,7 @@ async fn a_long_command_through_one_member_delays_the_next_through_all() {
         let status = member.txn(long()).await.unwrap_err();
         assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
         // One gap is 22.5 s.
-        let wait = status.metadata().get("retry-after-ms").unwrap();
-        assert!(wait.to_str().unwrap().parse::<u32>().unwrap() < 23_000);
+        assert!(retry_after_millis(&status) < 23_000);
     }
     bob.txn(long()).await.unwrap();
 }
@@ -441,11 +444,14 @@ async fn reads_of_large_values_in_writes_are_spaced_afterwards() {
         }
     };
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+    let text = "user alice sends too many writes that each read megabytes";
+    assert!(status.message().contains(text), "{status}");
+    assert!((1..=1_901).contains(&retry_after_millis(&status)));
     write_and_compare(1).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_refused_deletion_earns_no_gap() {
+async fn a_refused_command_earns_no_gap() {
     let site = Site::new();
     let server = site.strict(&["--max-deleted-keys=3000"]);
     let a = create(&server.root().await, "a").await;
@@ -459,5 +465,12 @@ async fn a_refused_deletion_earns_no_gap() {
     let deletions = (0..10).map(|_| alice.delete(del_range("k", "l")));
     for result in join_all(deletions).await {
         assert_eq!(result.unwrap_err().code(), Code::InvalidArgument);
+    }
+    let too_many_keys = vec![del_range("k", "l").op()];
+    let duplicate_key = vec![range("k", "l").op(), put("m", "").op(), put("m", "").op()];
+    for steps in [too_many_keys, duplicate_key] {
+        for result in join_all((0..10).map(|_| alice.txn(always(steps.clone())))).await {
+            assert_eq!(result.unwrap_err().code(), Code::InvalidArgument);
+        }
     }
 }
