@@ -1,6 +1,6 @@
 //! The leader's work for leases: renewals, expiry, and checkpoints of their remaining time.
 
-use holdfast_accounts::FairQueue;
+use holdfast_accounts::{FairQueue, Flow};
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Status;
 use holdfast_storage::TenantId;
@@ -17,13 +17,23 @@ const ENTRY_COST: usize = 256;
 /// tenant.
 const ENTRY_OWNERS: usize = 8;
 
+/// A turn of an owner costs more than this only if a lease has hundreds of keys.
+const SHORT_TURN_COST_MAX: usize = 2 * ENTRY_COST;
+
+/// After a longer turn, the owner waits a millisecond for so many keys. It takes about 2 % of that
+/// time to delete them.
+const KEYS_PER_GAP_MILLI: usize = 25;
+const GAP_MAX: Millis = Millis(1_000);
+
 /// The owners whose leases the leader of one term must revoke or checkpoint. It serves tenants in
 /// turn, and the owners in each.
 #[derive(Default)]
 pub struct Expiry {
     term: u64,
     queue: FairQueue<(TenantId, OwnerId)>,
-    /// The items of `queue`.
+    /// The owners that leave a gap to the others, with the time at which they return to `queue`.
+    resting: Vec<(Millis, Flow, (TenantId, OwnerId))>,
+    /// The items of `queue` and `resting`.
     queued: HashSet<(TenantId, OwnerId)>,
 }
 
@@ -63,11 +73,20 @@ impl Expiry {
 
     /// Whether nothing is left to do until the next [`Expiry::look`].
     pub fn is_done(&self) -> bool {
-        self.queue.is_empty()
+        self.queued.is_empty()
     }
 
-    /// The commands of the next entry. There are none if all examined leases were renewed.
-    pub fn next_entry(&mut self, tenants: &Tenants, now: Millis) -> Vec<(TenantId, Command)> {
+    /// The commands of the next entry. There are none if all examined leases were renewed, or all
+    /// owners leave a gap. With `is_spaced`, they do so after a lease with many keys.
+    pub fn next_entry(
+        &mut self,
+        tenants: &Tenants,
+        now: Millis,
+        is_spaced: bool,
+    ) -> Vec<(TenantId, Command)> {
+        for (_, flow, item) in self.resting.extract_if(.., |(end, ..)| *end <= now) {
+            self.queue.push(flow, item);
+        }
         let mut commands = Vec::new();
         let (mut cost_left, mut owners_left) = (ENTRY_COST, ENTRY_OWNERS);
         while cost_left > 0
@@ -83,7 +102,10 @@ impl Expiry {
             let due = due.unwrap_or_default();
             let cost = due.cost.max(1);
             cost_left = cost_left.saturating_sub(cost);
-            if cost_left == 0 {
+            if is_spaced && cost > SHORT_TURN_COST_MAX {
+                let gap = Millis((cost / KEYS_PER_GAP_MILLI) as u64).min(GAP_MAX);
+                self.resting.push((now.plus(gap), flow, (id, owner)));
+            } else if cost_left == 0 {
                 self.queue.push(flow, (id, owner));
             } else {
                 self.queued.remove(&(id, owner));

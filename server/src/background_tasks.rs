@@ -48,7 +48,8 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
             expiry.look(&node.status, &node.tenants, node.clock.now());
         }
         let begun = Instant::now();
-        let commands = expiry.next_entry(&node.tenants, node.clock.now());
+        let is_spaced = node.settings().max_deleted_keys.is_some();
+        let commands = expiry.next_entry(&node.tenants, node.clock.now(), is_spaced);
         match propose_for_leases(node, expiry.term(), &commands).await {
             Ok(()) => node.lease_expiry.made.notify_waiters(),
             Err(error) => {

@@ -156,7 +156,7 @@ impl World {
         }
         let term = process.expiry.term();
         let (mut data, mut tickets) = (Vec::new(), Vec::new());
-        for (tenant, command) in process.expiry.next_entry(tenants, now) {
+        for (tenant, command) in process.expiry.next_entry(tenants, now, false) {
             command.encode(tenant, &Caller::Server, &mut data);
             tickets.push(process.ticket(Waiting::Internal));
         }

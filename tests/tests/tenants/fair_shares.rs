@@ -474,3 +474,29 @@ async fn a_refused_command_earns_no_gap() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_owner_leaves_a_gap_after_the_end_of_each_large_lease() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    for id in 1..=4 {
+        alice
+            .grant(LeaseGrantRequest { id, ttl: 600 })
+            .await
+            .unwrap();
+        for first in (0..10_000).step_by(100) {
+            let puts = (first..first + 100).map(|n| put_leased(&format!("k{id}/{n}"), "", id).op());
+            alice.txn(always(puts.collect())).await.unwrap();
+        }
+    }
+    let begun = Instant::now();
+    root.user_delete("alice").await.unwrap();
+    let have_ended = async || (root.range(get("k4/0")).await.unwrap().count == 0).then_some(());
+    eventually(PATIENCE, "the leases end", have_ended).await;
+    let took = begun.elapsed();
+    assert!(took >= 3 * Duration::from_millis(399), "{took:?}");
+    assert_eq!(root.range(range("k", "l")).await.unwrap().count, 0);
+}
