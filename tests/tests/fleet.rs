@@ -53,13 +53,14 @@ fn one_etcd_for_each_tenant() {
     }
 }
 
-/// Runs `few` attacks, or all of them. Durations and the shares by weight are not judged, because
-/// other tests use the same CPUs.
+/// Runs `few` attacks, or at full size and without `flags` all of them. Durations and the shares by
+/// weight are not judged, because other tests use the same CPUs.
 #[track_caller]
-fn attack(mode: &str, few: &[&str]) {
+fn attack(mode: &str, flags: &[&str], few: &[&str]) {
     let mut command = bench();
     command.args(["hostile", "--mode", mode, "--seconds=2", "--ignore-latency"]);
-    if full_size() {
+    command.args(flags);
+    if full_size() && flags.is_empty() {
         let list = bench().args(["hostile", "--list"]).output().unwrap();
         let list = String::from_utf8(list.stdout).unwrap();
         let names = list.lines().filter_map(|line| line.split(' ').next());
@@ -75,11 +76,17 @@ fn attack(mode: &str, few: &[&str]) {
 #[test]
 fn a_hostile_user_causes_no_errors_for_others_and_can_be_removed() {
     holdfast_only!();
-    attack("users", &["fill-quota", "audit-flood"]);
+    attack("users", &[], &["fill-quota", "audit-flood"]);
 }
 
 #[test]
 fn a_hostile_tenant_causes_no_errors_for_others() {
     holdfast_only!();
-    attack("tenants", &["watches", "long-reads"]);
+    attack("tenants", &[], &["watches", "long-reads"]);
+}
+
+#[test]
+fn a_hostile_user_causes_no_errors_for_clients_of_another_member() {
+    holdfast_only!();
+    attack("users", &["--members=3", "--apart"], &["puts"]);
 }

@@ -1,6 +1,6 @@
 //! Attacks with leases.
 
-use super::LONG_TTL_SECONDS;
+use super::{LONG_TTL_SECONDS, WRITTEN};
 use crate::{
     grpc::{CallError, frame},
     hostile::{attacker::Attacker, requests::*},
@@ -40,6 +40,29 @@ pub(super) fn expire_together(attacker: &Attacker) {
         Ok(connection
             .execute(GRANT, frame(&grant(left.as_secs() as i64 + 1)))
             .await?)
+    });
+}
+
+/// Each lease stays just below the default of `--max-deleted-keys`.
+pub(super) fn expire_large(attacker: &Attacker) {
+    let end = Instant::now() + attacker.duration * 2;
+    let value = random_value(8);
+    attacker.set_building_up(true);
+    attacker.repeat(4, 4, async move |attacker, connection| {
+        let left = end.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            attacker.set_building_up(false);
+            return pending().await;
+        }
+        let prefix = numbered(WRITTEN, attacker.next_number());
+        let request = grant(left.as_secs() as i64 + 1);
+        let pb::LeaseGrantResponse { id, .. } = connection.unary(GRANT, &request).await?;
+        let firsts = (0..attacker.scale.of(24_000)).step_by(MAX_TXN_OPERATIONS);
+        for first in firsts.take_while(|_| Instant::now() < end) {
+            let request = put_all(&prefix, first..first + MAX_TXN_OPERATIONS, &value, id);
+            connection.execute(TXN, frame(&request)).await?;
+        }
+        Ok(())
     });
 }
 

@@ -161,6 +161,11 @@ pub(super) const ALL: &[Attack] = &[
         keys::mass_deletes,
     ),
     attack(
+        "mass-expiry",
+        "leases of 24,000 keys each that end together",
+        leases::expire_large,
+    ),
+    attack(
         "sorted-reads",
         "reads that sort 100,000 keys by value and return one",
         keys::sorted_reads,
