@@ -180,7 +180,7 @@ fn start_attacker(
     })
 }
 
-fn wait_until(timeout: Duration, holds: impl Fn() -> bool) {
+pub(super) fn wait_until(timeout: Duration, holds: impl Fn() -> bool) {
     let begin = Instant::now();
     while !holds() && begin.elapsed() < timeout {
         thread::sleep(POLL_INTERVAL);

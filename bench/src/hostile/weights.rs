@@ -7,6 +7,7 @@ use super::{
     deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity},
     report::readable,
     requests::{PUT, put, random_value},
+    trial::wait_until,
 };
 use crate::{
     cluster::Scratch, load::to_float, low_priority::lower_process, server_process::failed,
@@ -36,6 +37,11 @@ const CONNECTIONS_PER_USER: usize = 3;
 
 /// The permitted deviation, relative to the expected share.
 const TOLERANCE: f64 = 0.15;
+
+/// The warm-up lasts until each party has renewed its puts in flight this often. Under this load,
+/// the last handshakes and the first responses for low weights take seconds.
+const WARM_UP_ROUNDS: u64 = 3;
+const WARM_UP_MAX: Duration = Duration::from_secs(30);
 
 /// A user or tenant with a weight.
 #[derive(Clone)]
@@ -73,7 +79,8 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
         let _ = stop.await;
         Ok(())
     })?;
-    thread::sleep(settings.calm_duration());
+    let is_warm = |party: &Party| party.tally.ok.load(Relaxed) >= WARM_UP_ROUNDS * in_flight as u64;
+    wait_until(WARM_UP_MAX, || parties.iter().all(is_warm));
     let take_counts = || -> Vec<_> {
         let take = |tally: &Tally| (tally.ok.swap(0, Relaxed), tally.refused.swap(0, Relaxed));
         parties.iter().map(|party| take(&party.tally)).collect()
