@@ -30,8 +30,9 @@ const WRITE_FACTOR: u64 = 3;
 const STRICTER_FACTOR: f64 = 0.6;
 /// A command counts as this many microseconds for each unit of its account's backlog.
 const BACKLOG_FACTOR: u64 = 10;
-/// The CPU time of a worker after which [`Worker::release_places`] no longer waits for it.
-const PLACE_KEPT_MAX: Duration = Duration::from_millis(12);
+/// The CPU time of a worker after which [`Worker::release_places`] no longer waits for it. It must
+/// exceed the time that a slow worker needs for a full window.
+const PLACE_KEPT_MAX: Duration = Duration::from_millis(40);
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 
