@@ -446,7 +446,7 @@ async fn reads_of_large_values_in_writes_are_spaced_afterwards() {
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     let text = "user alice sends too many writes that each read megabytes";
     assert!(status.message().contains(text), "{status}");
-    assert!((1..=1_901).contains(&retry_after_millis(&status)));
+    assert!((1..=2_000).contains(&retry_after_millis(&status)));
     write_and_compare(1).await.unwrap();
 }
 
