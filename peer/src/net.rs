@@ -457,14 +457,23 @@ impl PeerNet {
     /// Asks a member for hashes of its state.
     ///
     /// # Errors
-    /// No response within `deadline`, or an error response.
-    pub async fn hash(&self, to: u64, at: HashAt, deadline: Duration) -> Result<Hashes, CallError> {
+    /// No stream to it within `stream_wait`, no response within `deadline`, or an error response.
+    pub async fn hash(
+        &self,
+        to: u64,
+        at: HashAt,
+        stream_wait: Duration,
+        deadline: Duration,
+    ) -> Result<Hashes, CallError> {
         let message = pb::HashRequest {
             hello: Some(self.shared.me.hello(to)),
             tenant: at.tenant,
             revision: at.revision,
         };
-        let answer: pb::HashResponse = self.call(to, "Hash", &message, deadline).await?;
+        let waited = tokio::time::sleep(stream_wait);
+        let answer: pb::HashResponse = self
+            .call_unless(waited, to, "Hash", &message, deadline)
+            .await?;
         Ok(Hashes {
             hash: answer.hash,
             hash_revision: answer.hash_revision,

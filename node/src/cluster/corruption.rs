@@ -12,6 +12,9 @@ use tonic::Status;
 /// How long another member may take to compute its hashes.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
+/// How long a check of all tenants waits for connections to members that may be down.
+const CONNECT_MAX: Duration = Duration::from_secs(3);
+
 /// How long a start waits for members that may decide whose data is damaged.
 const DECISION_MAX: Duration = Duration::from_secs(30);
 /// How often it asks them meanwhile.
@@ -123,10 +126,10 @@ impl Node {
         })
     }
 
-    /// Compares this member's data of a tenant with that of all others. Members that do not respond
-    /// or have another compacted revision are left out. `None` if this member's data cannot be
-    /// hashed.
-    async fn compare(&self, tenant: &Arc<Tenant>) -> Option<Comparison> {
+    /// Compares this member's data of a tenant with that of all others. Members that are not
+    /// connected by `connect_end`, do not respond or have another compacted revision are left out.
+    /// `None` if this member's data cannot be hashed.
+    async fn compare(&self, tenant: &Arc<Tenant>, connect_end: Instant) -> Option<Comparison> {
         let own = self.hashes_at(tenant.clone(), 0).await.ok()?;
         let at = HashAt {
             tenant: tenant.id.0,
@@ -136,7 +139,8 @@ impl Node {
         let is_voter = |id| members.get(id).is_some_and(|member| !member.is_learner);
         let mut others = Vec::new();
         for member in members.iter().filter(|m| m.id != self.identity.member) {
-            let theirs = match self.cluster.net.hash(member.id, at, ANSWER_MAX).await {
+            let wait = connect_end.saturating_duration_since(Instant::now());
+            let theirs = match self.cluster.net.hash(member.id, at, wait, ANSWER_MAX).await {
                 Ok(theirs) => theirs,
                 Err(error) => {
                     tracing::debug!(
@@ -174,16 +178,21 @@ impl Node {
     /// # Errors
     /// [`Corrupt`].
     pub async fn check_own_data(&self) -> Result<(), Corrupt> {
+        let connect_end = Instant::now() + CONNECT_MAX;
         for tenant in self.tenants.all() {
-            self.check_own_data_of(&tenant).await?;
+            self.check_own_data_of(&tenant, connect_end).await?;
         }
         Ok(())
     }
 
-    async fn check_own_data_of(&self, tenant: &Arc<Tenant>) -> Result<(), Corrupt> {
+    async fn check_own_data_of(
+        &self,
+        tenant: &Arc<Tenant>,
+        connect_end: Instant,
+    ) -> Result<(), Corrupt> {
         let begun = Instant::now();
         loop {
-            let Some(compared) = self.compare(tenant).await else {
+            let Some(compared) = self.compare(tenant, connect_end).await else {
                 return Ok(());
             };
             let Some(peer) = compared.different().next() else {
@@ -238,16 +247,17 @@ pub async fn watch_for_corruption(node: &Node) {
     interval.tick().await;
     loop {
         interval.tick().await;
+        let connect_end = Instant::now() + CONNECT_MAX;
         for tenant in node.tenants.all() {
             if node.status.leads() {
-                look_for_corruption(node, &tenant).await;
+                look_for_corruption(node, &tenant, connect_end).await;
             }
         }
     }
 }
 
-async fn look_for_corruption(node: &Node, tenant: &Arc<Tenant>) {
-    let Some(compared) = node.compare(tenant).await else {
+async fn look_for_corruption(node: &Node, tenant: &Arc<Tenant>, connect_end: Instant) {
+    let Some(compared) = node.compare(tenant, connect_end).await else {
         return;
     };
     if compared.different().next().is_none() {

@@ -55,7 +55,7 @@ fn calls_are_answered() {
             tenant: 0,
             revision: 17,
         };
-        let hashes = net.hash(2, at, SOON).await.expect("an answer");
+        let hashes = net.hash(2, at, SOON, SOON).await.expect("an answer");
         assert_eq!((hashes.hash_revision, hashes.applied_index), (17, 9));
     });
 }
@@ -69,15 +69,17 @@ fn a_call_has_a_deadline_and_a_member() {
         revision: 17,
     };
     client(async {
-        let silent = one.net.hash(2, at(NO_ANSWER), soon).await;
+        let silent = one.net.hash(2, at(NO_ANSWER), SOON, soon).await;
         assert!(matches!(silent, Err(CallError::Deadline)));
-        let nobody = one.net.hash(5, at(0), soon).await;
+        let nobody = one.net.hash(5, at(0), SOON, soon).await;
         assert!(matches!(nobody, Err(CallError::Unreachable(_))));
         // A member that cannot be reached.
         let urls = vec!["http://127.0.0.1:1".to_owned()];
         one.net.set_members(&[PeerAddress { id: 3, urls }]);
-        let away = one.net.hash(3, at(0), soon).await;
+        let away = one.net.hash(3, at(0), SOON, soon).await;
         assert!(matches!(away, Err(CallError::Deadline)));
+        let away = one.net.hash(3, at(0), soon, SOON).await;
+        assert!(matches!(away, Err(CallError::NobodyListens(_))));
     });
 }
 

@@ -12,7 +12,11 @@ use holdfast_tests::{
     copy_folder, holdfast_only,
     wire::{get, put, values},
 };
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 /// Backups of one server at the same position of the log, whose data differs in one value.
 async fn different_backups<const COUNT: usize>(folder: &Path, values: [&str; COUNT]) {
@@ -67,4 +71,16 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
     cluster.terminate(1);
     cluster.launch(2);
     cluster.restart_all(&[0, 1]);
+}
+
+#[test]
+fn a_member_that_is_down_does_not_hold_up_the_check_at_startup() {
+    holdfast_only!();
+    let options = ClusterOptions::new().flag("--feature-gates=InitialCorruptCheck=true");
+    let mut cluster = Cluster::start(3, options);
+    cluster.terminate(2);
+    cluster.terminate(0);
+    let begun = Instant::now();
+    cluster.restart(0);
+    assert!(begun.elapsed() < Duration::from_secs(30));
 }
