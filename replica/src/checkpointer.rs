@@ -114,6 +114,8 @@ pub struct Checkpointer {
     persisted: LogPosition,
     checkpointed: LogPosition,
     checkpointed_at: Millis,
+    /// Reopening the store made a checkpoint, and the log was not truncated since.
+    is_cut_due: bool,
     /// Size of the log after the last truncation.
     log_bytes: u64,
 }
@@ -130,6 +132,7 @@ impl Checkpointer {
             persisted: LogPosition::default(),
             checkpointed: LogPosition::default(),
             checkpointed_at: now,
+            is_cut_due: false,
             log_bytes: status.log_bytes(),
         }
     }
@@ -212,7 +215,7 @@ impl Checkpointer {
         };
         (self.is_stopped, self.reopen_attempts) = (false, 0);
         if let Some(position) = reopened.checkpoint {
-            self.checkpointed = position;
+            (self.checkpointed, self.is_cut_due) = (position, true);
         }
         Ok(true)
     }
@@ -232,10 +235,10 @@ impl Checkpointer {
         cut: impl FnOnce(&LogCut) -> Result<(), CoreError>,
     ) -> Result<(), CheckpointError> {
         let entries = self.persisted.index.saturating_sub(self.checkpointed.index);
-        if !(at_once || self.is_due(status, room, now, entries)) {
+        if !(at_once || self.is_cut_due || self.is_due(status, room, now, entries)) {
             return Ok(());
         }
-        self.checkpointed_at = now;
+        (self.checkpointed_at, self.is_cut_due) = (now, false);
         let mut has_failed = self.is_stopped;
         if !has_failed && (entries > 0 || self.full.is_some()) {
             match store.checkpoint() {

@@ -290,13 +290,17 @@ async fn the_log_is_cut_while_the_store_stops_again_and_again() {
         let has_stopped = async || server.log().contains("store stopped").then_some(());
         eventually(RECOVERY, "the store stops", has_stopped).await;
         disk.set_capacity(disk.used() + 10 * MIB);
+        let oldest = disk.data().join("log/0000000000000001.log");
+        let is_cut = async || {
+            // Counted first, so that it does not matter how late this test looks.
+            let reopenings = server.log().tail(usize::MAX).matches("reopened").count();
+            let exists = oldest.exists();
+            assert!(!exists || reopenings <= 1, "not cut after {reopenings}");
+            (!exists).then_some(())
+        };
+        eventually(RECOVERY, "the oldest segment is removed", is_cut).await;
     };
     let ((taken, _), ()) = tokio::join!(fill(&server, taken, 80), fill_up);
-    let oldest = disk.data().join("log/0000000000000001.log");
-    let is_cut = async || (!oldest.exists()).then_some(());
-    eventually(RECOVERY, "the oldest segment is removed", is_cut).await;
-    let attempts = server.log().tail(usize::MAX).matches("reopened").count();
-    assert!(attempts <= 1, "{attempts}");
     server.kill();
     disk.power_cut(1);
     disk.heal();
