@@ -4,6 +4,7 @@ use crate::Node;
 use crate::propose::ProposeError;
 use holdfast_config::Feature;
 use holdfast_peer::{HashAt, Hashes};
+use holdfast_storage::TenantId;
 use holdfast_tenant::{Alarm, AlarmKind, Command, Tenant};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -143,11 +144,13 @@ impl Node {
             let theirs = match self.cluster.net.hash(member.id, at, wait, ANSWER_MAX).await {
                 Ok(theirs) => theirs,
                 Err(error) => {
-                    tracing::debug!(
-                        member = format!("{:x}", member.id),
-                        %error,
-                        "cannot get a member's hash to compare"
-                    );
+                    let member = format!("{:x}", member.id);
+                    let text = "cannot get a member's hash: its data is not compared";
+                    // Each check covers this tenant, so there is one warning for all tenants.
+                    match tenant.id {
+                        TenantId::DEFAULT => tracing::warn!(member, %error, "{text}"),
+                        _ => tracing::debug!(member, tenant = &*tenant.name(), %error, "{text}"),
+                    }
                     continue;
                 }
             };
