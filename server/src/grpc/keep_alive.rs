@@ -180,6 +180,8 @@ impl Connection {
             }
             // While authentication is disabled, an expired token does not end the stream.
             let counts = auth.is_enabled();
+            // Otherwise the next change would have to copy all users and roles while it is applied.
+            drop(auth);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() {
                     // The state machine was dropped: the node is shutting down.
