@@ -160,7 +160,7 @@ impl Leaf {
         let tombstone = Version::tombstone(*next);
         let due = self.entries.supersede(at, &previous, &tombstone);
         deleted.push(Deleted {
-            key: Bytes::copy_from_slice(self.keys.get(at)),
+            key: self.keys.to_bytes(at),
             revision: *next,
             previous,
         });

@@ -7,6 +7,7 @@
 use super::history::rounded;
 use super::node::{INNER_MAX, LEAF_MAX};
 use super::prune::SCARCE;
+use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -51,14 +52,28 @@ impl Keys {
     }
 
     pub(super) fn get(&self, position: usize) -> &[u8] {
-        if !self.long.is_empty()
-            && let Ok(at) = self
-                .long
-                .binary_search_by_key(&position, |(position, _)| usize::from(*position))
-        {
-            return &self.long[at].1;
+        match self.long_at(position) {
+            Some(key) => key,
+            None => &self.bytes[self.packed(position)],
         }
-        &self.bytes[self.packed(position)]
+    }
+
+    /// The key as a value of its own. A long key is shared: copying those of a large delete would
+    /// take longer than deleting them.
+    pub(super) fn to_bytes(&self, position: usize) -> Bytes {
+        match self.long_at(position) {
+            Some(key) => Bytes::from_owner(Arc::clone(key)),
+            None => Bytes::copy_from_slice(&self.bytes[self.packed(position)]),
+        }
+    }
+
+    #[inline]
+    fn long_at(&self, position: usize) -> Option<&Arc<[u8]>> {
+        if self.long.is_empty() {
+            return None;
+        }
+        let found = (self.long).binary_search_by_key(&position, |(other, _)| usize::from(*other));
+        Some(&self.long[found.ok()?].1)
     }
 
     fn packed(&self, position: usize) -> Range<usize> {
