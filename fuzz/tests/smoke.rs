@@ -1,5 +1,5 @@
 //! Runs all targets on the committed inputs and on mutations of them, with `cargo test` and without
-//! libFuzzer.
+//! libFuzzer. `HOLDFAST_FULL=1` makes more mutations.
 
 #![expect(
     clippy::expect_used,
@@ -14,8 +14,10 @@ use std::path::{Path, PathBuf};
 
 /// Number of mutations of each committed input.
 const MUTATIONS: u64 = 400;
-/// The same for the HTTP/2 targets, which have more inputs and take longer for each.
-const HTTP2_MUTATIONS: u64 = 40;
+/// The same for the targets that take long for each input.
+const SLOW_MUTATIONS: u64 = 40;
+/// `HOLDFAST_FULL=1` multiplies both by this.
+const FULL_FACTOR: u64 = 10;
 
 /// Limits for the committed corpus. Larger ones belong on the fuzzing machine.
 const MAX_FILES: usize = 30;
@@ -114,10 +116,13 @@ fn smoke(name: &str) {
             .into_iter()
             .map(|(file, input)| (file.to_owned(), input)),
     );
-    let mutations = match name.starts_with("http2") {
-        true => HTTP2_MUTATIONS,
+    let mut mutations = match name.starts_with("http2") || name == "peer_messages" {
+        true => SLOW_MUTATIONS,
         false => MUTATIONS,
     };
+    if std::env::var("HOLDFAST_FULL").is_ok_and(|value| value == "1") {
+        mutations *= FULL_FACTOR;
+    }
     let mut accepted = 0;
     let mut numbers = Numbers(0x9e37_79b9_7f4a_7c15);
     for (file, input) in &corpus {

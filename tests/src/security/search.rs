@@ -17,14 +17,5 @@ pub async fn snapshot(raw: &Raw) -> Vec<u8> {
 
 /// Whether `bytes` contains `form`, which is not empty.
 pub fn holds(bytes: &[u8], form: &[u8]) -> bool {
-    // Search for the first byte first, which is faster.
-    let mut from = 0;
-    while let Some(at) = bytes[from..].iter().position(|byte| *byte == form[0]) {
-        let at = from + at;
-        if bytes[at..].starts_with(form) {
-            return true;
-        }
-        from = at + 1;
-    }
-    false
+    memchr::memmem::find(bytes, form).is_some()
 }

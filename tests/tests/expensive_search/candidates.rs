@@ -1,13 +1,13 @@
 //! The requests that are tried: known expensive ones, and random ones.
 
 use crate::{Keys, Request};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     Call, all_methods,
     wire::{Against, IntoOp, always, b, cmp, del, del_range, put, range, txn},
 };
-use rand::{RngExt, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 /// A transaction of nested transactions with these operations.
 pub(crate) fn nested(outer: usize, ops: impl Fn(usize) -> Vec<pb::RequestOp>) -> Request {
@@ -107,18 +107,16 @@ pub(crate) fn of_the_past(from: &str, to: &str, revision: i64) -> Vec<Request> {
 }
 
 /// Messages of one megabyte with only empty fields, for every method. They are much larger in
-/// memory when decoded.
-pub(crate) fn empty_fields() -> Vec<Request> {
+/// memory when decoded. Each method gets `per_method` of the first six fields.
+pub(crate) fn empty_fields(per_method: usize, random: &mut StdRng) -> Vec<Request> {
     let mut found = Vec::new();
     for path in all_methods() {
-        for field in 1..=6_u8 {
-            let mut message = BytesMut::new();
-            while message.len() < 1_400_000 {
-                message.put_slice(&[field << 3 | 2, 0]);
-            }
+        let mut fields = [1_u8, 2, 3, 4, 5, 6];
+        fields.shuffle(random);
+        for field in fields.into_iter().take(per_method) {
             found.push(Request::Any {
                 path: path.clone(),
-                message: message.freeze(),
+                message: [field << 3 | 2, 0].repeat(700_000).into(),
             });
         }
     }

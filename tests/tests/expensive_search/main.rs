@@ -2,7 +2,8 @@
 //! random requests. Also sends requests many at once that are short alone.
 //!
 //! `HOLDFAST_SEARCH_SECONDS` sets how long random requests are tried (6; 600 with
-//! `HOLDFAST_FULL=1`). `HOLDFAST_SEED` repeats them.
+//! `HOLDFAST_FULL=1`). From a minute on, all messages of empty fields are tried instead of a sixth.
+//! `HOLDFAST_SEED` repeats the random choices.
 
 #![expect(
     clippy::unwrap_used,
@@ -452,7 +453,8 @@ async fn no_single_request_holds_up_others() {
         }
         match *whose {
             "small" => {
-                for request in empty_fields() {
+                let per_method = if seconds < 60 { 1 } else { usize::MAX };
+                for request in empty_fields(per_method, &mut StdRng::seed_from_u64(seed)) {
                     costs.add(searcher, &bystander, &request).await;
                 }
             }
