@@ -5,7 +5,7 @@ use super::{Connection, Payer, StreamGuard};
 use holdfast_accounts::{Account, Charge, Resource, units};
 use holdfast_api::status;
 use holdfast_auth::{Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy};
-use holdfast_authn::{How, Identified};
+use holdfast_authn::{How, Identified, token_of};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_metrics::{Rpc, RpcKind};
@@ -15,7 +15,7 @@ use holdfast_tenant::{ImportError, IndexPin, TenantError};
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
 use std::future::Future;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
@@ -69,6 +69,8 @@ pub(super) struct Call<'a> {
     rpc: Rpc,
     begun: Instant,
     who: Result<Arc<Identified>, Denied>,
+    /// Replaces `who` if authentication was enabled during [`Call::linearize`].
+    certified: OnceLock<Arc<Identified>>,
     payer: Arc<Payer>,
     /// The charge for a stream.
     stream: Option<Arc<Charge>>,
@@ -77,6 +79,7 @@ pub(super) struct Call<'a> {
     failed: Option<Status>,
     /// Whether the caller's token was valid until its user or the membership changed.
     is_outdated: bool,
+    has_token: bool,
     wants_leader: bool,
     /// Whether learners serve the call, too.
     for_learners: bool,
@@ -189,6 +192,8 @@ impl Connection {
             rpc,
             begun,
             who,
+            certified: OnceLock::new(),
+            has_token: token_of(metadata.as_ref()) != Ok(None),
             failed,
             is_outdated,
             wants_leader: metadata
@@ -229,7 +234,8 @@ impl Call<'_> {
     /// # Errors
     /// The caller is not authenticated.
     pub(super) fn who(&self) -> Result<&Arc<Identified>, Status> {
-        self.who.as_ref().map_err(|denied| status::denied(*denied))
+        let who = self.certified.get().map_or(self.who.as_ref(), Ok);
+        who.map_err(|denied| status::denied(*denied))
     }
 
     /// Checks that a client's token is not outdated. Clients log in for each stream that they open.
@@ -414,6 +420,36 @@ impl Call<'_> {
         Ok(authorized)
     }
 
+    /// Waits until an authorized read is linearizable.
+    ///
+    /// This member may learn only then that authentication is enabled. The read is then of the user
+    /// whom the certificate names. A client with a token is refused later, and logs in again.
+    ///
+    /// # Errors
+    /// The wait failed, or that user may not make the request.
+    pub(super) async fn linearize<T: RequiredAccess>(
+        &self,
+        read: Authorized<T>,
+    ) -> Result<Authorized<T>, Status> {
+        self.connection.linearizable().await?;
+        let is_unchecked = *read.caller() == Caller::Anonymous && !self.has_token;
+        if !is_unchecked || !self.connection.tenant.auth().is_enabled() {
+            return Ok(read);
+        }
+        let who = self.connection.identify(&http::HeaderMap::new());
+        let who = who.map_err(|denied| self.deny(denied))?;
+        let who = self.certified.get_or_init(|| who);
+        let auth = self.connection.tenant.auth();
+        auth.authorize(&who.caller, policy_of(self.rpc), read.into_request())
+            .map_err(|denied| self.deny(denied))
+    }
+
+    /// Counts a denial, and returns its error.
+    fn deny(&self, denied: Denied) -> Status {
+        self.connection.node().metrics.denied(denied);
+        status::denied(denied)
+    }
+
     /// Refuses callers whom the RPC's policy excludes, before anything else in the request is
     /// checked: they should learn nothing from the errors.
     ///
@@ -432,10 +468,7 @@ impl Call<'_> {
         who.check(&auth).map_err(status::denied)?;
         auth.authorize(&who.caller, policy_of(self.rpc), Nothing)
             .map(drop)
-            .map_err(|denied| {
-                self.connection.node().metrics.denied(denied);
-                status::denied(denied)
-            })
+            .map_err(|denied| self.deny(denied))
     }
 
     fn is_refused(&self, request: &impl RequiredAccess) -> bool {
@@ -465,10 +498,7 @@ impl Call<'_> {
         let checked = self.who.as_ref().map_or(Ok(()), |who| who.check(&auth));
         checked
             .and_then(|()| auth.authorize(caller, policy_of(self.rpc), request))
-            .map_err(|denied| {
-                self.connection.node().metrics.denied(denied);
-                status::denied(denied)
-            })
+            .map_err(|denied| self.deny(denied))
     }
 
     /// Executes a unary call and records it in the audit log and the metrics.

@@ -63,9 +63,9 @@ impl Connection {
         // Pinned here, so that `run` does not copy it.
         call.run(pin!(async {
             let range = from_wire::range(wire).map_err(refuse)?;
-            let range = call.authorize(range).await?;
+            let mut range = call.authorize(range).await?;
             if !serializable {
-                self.linearizable().await?;
+                range = call.linearize(range).await?;
             }
             // Other responses may have used up the connection's limit during the wait.
             during(
@@ -169,12 +169,12 @@ impl Connection {
         };
         let valid = validate_txn(&txn);
         if txn.is_read_only() {
-            let txn = call.authorize(txn).await?;
+            let mut txn = call.authorize(txn).await?;
             valid.map_err(refuse)?;
             let checked = self.tenant.check_operations(txn.request());
             checked.map_err(refuse)?;
             if !serializable {
-                self.linearizable().await?;
+                txn = call.linearize(txn).await?;
             }
             // Other responses may have used up the connection's limit during the wait.
             during(
@@ -681,9 +681,9 @@ impl Connection {
                 "RangeStream does not support revision filters",
             ));
         }
-        let range = call.authorize(range).await?;
+        let mut range = call.authorize(range).await?;
         if !serializable {
-            self.linearizable().await?;
+            range = call.linearize(range).await?;
         }
         let who = call.who()?.clone();
         Pages::open(self.clone(), range, who).await

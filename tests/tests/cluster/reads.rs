@@ -302,3 +302,38 @@ async fn local_reads_catch_up() {
         assert_eq!(values(&found.await), ["v"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate() {
+    let cluster = Cluster::start(3, ClusterOptions::new().tls().links());
+    cluster.enable_auth(&[("worker", "k/")]).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let (root, worker) = (cluster.raw(leader), cluster.raw_as(follower, "worker"));
+    root.put(put("k/a", "v")).await.unwrap();
+    root.disable_auth().await.unwrap();
+    worker.range(get("k/a")).await.unwrap();
+
+    cluster.network().deafen(follower);
+    root.enable_auth().await.unwrap();
+    let heal = async {
+        // The follower has got the other reads before this one, with authentication still off.
+        let local = pb::RangeRequest {
+            serializable: true,
+            ..get("other")
+        };
+        worker.range(local).await.unwrap();
+        cluster.network().heal();
+    };
+    let (own, in_txn, chunks, other, ()) = tokio::join!(
+        worker.range(get("k/a")),
+        worker.txn(always(vec![get("k/a").op()])),
+        worker.range_chunks(get("k/a")),
+        worker.range(get("other")),
+        heal
+    );
+    assert_eq!(values(&own.unwrap()), ["v"]);
+    in_txn.unwrap();
+    assert_eq!(values(&chunks.unwrap()[0]), ["v"]);
+    let text = "etcdserver: permission denied";
+    refused(other, Code::PermissionDenied, text);
+}
