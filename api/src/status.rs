@@ -25,6 +25,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::TooManyOps
         | Refusal::RequestTooLarge
         | Refusal::TooManyReads { .. }
+        | Refusal::TooManyValues { .. }
         | Refusal::TooManyDeletes { .. }
         | Refusal::KeyTooLong { .. }
         | Refusal::ValuesTooLarge { .. }
@@ -58,7 +59,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::OlderMembers(_)
         | Refusal::MemberInstance => Code::FailedPrecondition,
         Refusal::UnhealthyCluster => Code::Unavailable,
-        Refusal::Storage(_) => Code::Internal,
+        Refusal::AnswerLost | Refusal::Storage(_) => Code::Internal,
     };
     with_source(code, refusal.clone())
 }

@@ -87,7 +87,7 @@ impl Applies {
         let mut sum = Operations::default();
         let mut txns = 0;
         for outcome in outcomes {
-            let histogram = match outcome {
+            let histogram = match outcome.as_ref().map(Answer::so_far) {
                 Err(_) => &self.durations.refused,
                 Ok(Answer::Put(_)) => {
                     sum.puts += 1;

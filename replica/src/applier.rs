@@ -7,7 +7,9 @@ use holdfast_storage::LogPosition;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{ApplyError, Command, IncomingState, Machine, Membership, Outcome};
+use holdfast_tenant::{
+    APPLIED_ROWS_MAX, ApplyError, Command, IncomingState, Machine, Membership, Outcome,
+};
 
 /// Notified of changes to the state, on the thread that applies them. Also provides the time.
 pub trait Observer: Send + 'static {
@@ -19,7 +21,8 @@ pub trait Observer: Send + 'static {
         let _ = (machine, position);
     }
 
-    /// Whether the outcomes must be complete even if no client waits for them.
+    /// Whether the outcomes must be complete when they are applied, even if no client waits for
+    /// them.
     fn needs_answers(&self) -> bool {
         false
     }
@@ -65,11 +68,14 @@ impl<O: Observer> Applier<O> {
     /// A new leader extends all leases by `lease_extension`, because the previous leader may have
     /// renewed some before it noticed the change.
     pub fn new(
-        machine: Machine,
+        mut machine: Machine,
         admission: LogAdmission,
         lease_extension: Millis,
         observer: O,
     ) -> Applier<O> {
+        if !observer.needs_answers() {
+            machine.defer_rows_after(APPLIED_ROWS_MAX);
+        }
         Applier {
             machine,
             admission,

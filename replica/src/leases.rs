@@ -4,10 +4,10 @@ use holdfast_accounts::{FairQueue, Flow};
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Status;
 use holdfast_storage::TenantId;
-use holdfast_storage::lease::{Millis, OwnerId};
+use holdfast_storage::lease::{Millis, OwnerId, SMALL_LEASE_KEYS_MAX};
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{AlarmKind, Command, LeaseUse, Tenant, Tenants};
-use std::collections::HashSet;
+use holdfast_tenant::{AlarmKind, Command, LeaseUse, SHORT_COMMAND_COST_MAX, Tenant, Tenants};
+use std::collections::{BTreeMap, HashSet};
 
 /// The number of leases and of their keys after which an entry is full. Writes of clients wait
 /// while it is applied, for less than a millisecond. The keys of one lease cannot be split.
@@ -17,13 +17,35 @@ const ENTRY_COST: usize = 256;
 /// tenant.
 const ENTRY_OWNERS: usize = 8;
 
-/// A turn of an owner costs more than this only if a lease has hundreds of keys.
-const SHORT_TURN_COST_MAX: usize = 2 * ENTRY_COST;
+/// Whether an owner's large leases expire with gaps between them (docs/accounts.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spacing {
+    /// No gaps.
+    None,
+    /// Short gaps, in which the reads of others proceed. Deleting takes about 3 % of the time.
+    Short,
+    /// Several accounts write. An expiry earns the same gap as a revocation by the owner.
+    Long,
+}
 
-/// After a longer turn, the owner waits a millisecond for so many keys. It takes about 2 % of that
-/// time to delete them.
-const KEYS_PER_GAP_MILLI: usize = 25;
-const GAP_MAX: Millis = Millis(1_000);
+impl Spacing {
+    /// The gap after a lease with this many keys, if any.
+    fn gap_after(self, keys: usize) -> Option<Millis> {
+        let (keys_per_milli, millis_max) = match self {
+            Spacing::Long if keys as u64 > SHORT_COMMAND_COST_MAX => (4, 4_500),
+            Spacing::Long | Spacing::Short if keys > SMALL_LEASE_KEYS_MAX => (25, 1_000),
+            _ => return None,
+        };
+        Some(Millis((keys as u64 / keys_per_milli).min(millis_max)))
+    }
+}
+
+/// A time in which an owner's large leases wait. Its small ones, such as locks, do not.
+struct Gap {
+    end: Millis,
+    flow: Flow,
+    owner: OwnerId,
+}
 
 /// The owners whose leases the leader of one term must revoke or checkpoint. It serves tenants in
 /// turn, and the owners in each.
@@ -31,10 +53,10 @@ const GAP_MAX: Millis = Millis(1_000);
 pub struct Expiry {
     term: u64,
     queue: FairQueue<(TenantId, OwnerId)>,
-    /// The owners that leave a gap to the others, with the time at which they return to `queue`.
-    resting: Vec<(Millis, Flow, (TenantId, OwnerId))>,
-    /// The items of `queue` and `resting`.
+    /// The items of `queue`.
     queued: HashSet<(TenantId, OwnerId)>,
+    /// By the owner's name, so that a gap also holds for leases that are created during it.
+    gaps: BTreeMap<(TenantId, Vec<u8>), Gap>,
 }
 
 impl Expiry {
@@ -73,19 +95,21 @@ impl Expiry {
 
     /// Whether nothing is left to do until the next [`Expiry::look`].
     pub fn is_done(&self) -> bool {
-        self.queued.is_empty()
+        self.queued.is_empty() && self.gaps.is_empty()
     }
 
-    /// The commands of the next entry. There are none if all examined leases were renewed, or all
-    /// owners leave a gap. With `is_spaced`, they do so after a lease with many keys.
+    /// The commands of the next entry. There are none if all examined leases were renewed, or wait
+    /// for the end of a gap.
     pub fn next_entry(
         &mut self,
         tenants: &Tenants,
         now: Millis,
-        is_spaced: bool,
+        spacing: Spacing,
     ) -> Vec<(TenantId, Command)> {
-        for (_, flow, item) in self.resting.extract_if(.., |(end, ..)| *end <= now) {
-            self.queue.push(flow, item);
+        for ((id, _), gap) in self.gaps.extract_if(.., |_, gap| gap.end <= now) {
+            if self.queued.insert((id, gap.owner)) {
+                self.queue.push(gap.flow, (id, gap.owner));
+            }
         }
         let mut commands = Vec::new();
         let (mut cost_left, mut owners_left) = (ENTRY_COST, ENTRY_OWNERS);
@@ -97,15 +121,19 @@ impl Expiry {
             let is_unloaded = tenant
                 .as_ref()
                 .is_some_and(|tenant| !tenant.is_index_loaded());
-            let due =
-                tenant.map(|tenant| tenant.take_due_leases(owner, expiry_time(now), cost_left));
+            let name = tenant.as_ref().map(|tenant| tenant.lease_owner_name(owner));
+            let key = (id, name.unwrap_or_default());
+            let gap_end = self.gaps.get(&key).map(|gap| gap.end);
+            let due = tenant
+                .map(|tenant| tenant.take_due_leases(owner, expiry_time(now), cost_left, gap_end));
             let due = due.unwrap_or_default();
+            if let Some(gap) = spacing.gap_after(due.keys_max) {
+                let end = now.plus(gap);
+                self.gaps.insert(key, Gap { end, flow, owner });
+            }
             let cost = due.cost.max(1);
             cost_left = cost_left.saturating_sub(cost);
-            if is_spaced && cost > SHORT_TURN_COST_MAX {
-                let gap = Millis((cost / KEYS_PER_GAP_MILLI) as u64).min(GAP_MAX);
-                self.resting.push((now.plus(gap), flow, (id, owner)));
-            } else if cost_left == 0 {
+            if cost_left == 0 {
                 self.queue.push(flow, (id, owner));
             } else {
                 self.queued.remove(&(id, owner));

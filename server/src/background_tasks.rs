@@ -7,7 +7,7 @@ use holdfast_consensus::Failure;
 use holdfast_node::Node;
 use holdfast_node::propose::ProposeError;
 use holdfast_node::worker::Worker;
-use holdfast_replica::Expiry;
+use holdfast_replica::{Expiry, Spacing};
 use holdfast_storage::TenantId;
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantChange};
 use std::collections::HashMap;
@@ -48,8 +48,12 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
             expiry.look(&node.status, &node.tenants, node.clock.now());
         }
         let begun = Instant::now();
-        let is_spaced = node.settings().max_deleted_keys.is_some();
-        let commands = expiry.next_entry(&node.tenants, node.clock.now(), is_spaced);
+        let spacing = match node.settings().max_deleted_keys {
+            None => Spacing::None,
+            Some(_) if node.log_window.is_shared(begun) => Spacing::Long,
+            Some(_) => Spacing::Short,
+        };
+        let commands = expiry.next_entry(&node.tenants, node.clock.now(), spacing);
         match propose_for_leases(node, expiry.term(), &commands).await {
             Ok(()) => node.lease_expiry.made.notify_waiters(),
             Err(error) => {

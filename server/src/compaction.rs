@@ -6,6 +6,7 @@ use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Reclaimed;
+use holdfast_tenant::Tenant;
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -17,6 +18,9 @@ const BATCH_COST: u64 = 1_000_000;
 const CONTENDED_PARTS: u32 = 10;
 /// On a nearly full disk, space is reclaimed this often even if compactions never end.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a deletion waits for responses that may need its rows. A user can delay its own ones.
+const PINNED_MAX: Duration = Duration::from_secs(5);
 
 /// What is to be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -33,6 +37,24 @@ struct Job {
     begun: Instant,
     batches: usize,
     rows: usize,
+    /// Since when it waits for pinned rows, and the compacted revision then.
+    pinned_since: Option<(Instant, i64)>,
+}
+
+impl Job {
+    /// Ends the pins that it has waited for too long. Later ones get their own time.
+    fn expire_pins(&mut self, tenant: &Tenant) {
+        if !tenant.has_pinned_rows() {
+            self.pinned_since = None;
+            return;
+        }
+        let now = (Instant::now(), tenant.compacted());
+        let (since, compacted) = *self.pinned_since.get_or_insert(now);
+        if since.elapsed() >= PINNED_MAX {
+            tenant.unpin_rows(compacted);
+            self.pinned_since = None;
+        }
+    }
 }
 
 /// The result of one turn of a job.
@@ -69,6 +91,7 @@ impl Jobs {
             begun: Instant::now(),
             batches: 0,
             rows: 0,
+            pinned_since: None,
         };
         self.queue.push(Flow::new(tenant, 0), job);
     }
@@ -155,6 +178,7 @@ fn remove_revisions(
     if job.batches == 0 && node.compaction.is_done(&tenant) {
         return Batch::NOTHING;
     }
+    job.expire_pins(&tenant);
     let generation = node.status.installed();
     let mark = tenant.compacted();
     let most = node.config.compaction_batch_limit.max(1);
@@ -191,7 +215,11 @@ fn remove_revisions(
         node.compaction.removed(id, mark);
     }
     let by_rows = BATCH_COST * pruned.rows as u64 / most as u64;
-    let cost = by_rows.max(BATCH_COST * pruned.bytes / PRUNE_BATCH_BYTES);
+    let cost = match pruned.rows == 0 && !pruned.is_done {
+        // Only pinned rows are left. This cost makes the thread pause.
+        true => BATCH_COST / u64::from(parts),
+        false => by_rows.max(BATCH_COST * pruned.bytes / PRUNE_BATCH_BYTES),
+    };
     Batch { cost, is_last }
 }
 

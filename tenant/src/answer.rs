@@ -1,5 +1,6 @@
 //! The answers to requests, in domain terms.
 
+use crate::deferred::DeferredAnswer;
 use crate::import::ImportError;
 use crate::machine::PREVIOUS_VALUE_COST;
 use crate::membership::Membership;
@@ -92,6 +93,8 @@ pub enum Answer {
     Delete(DeleteAnswer),
     /// To a transaction.
     Txn(TxnAnswer),
+    /// To one of these three, if some of its rows are still to be read.
+    Deferred(Box<DeferredAnswer>),
     /// To a compaction: the store's revision.
     Compacted {
         /// The store's current revision.
@@ -122,6 +125,16 @@ pub enum Answer {
     Members(Arc<Membership>),
     /// To a change of a tenant: its record after it, or before its data was removed.
     Tenant(TenantId, Arc<TenantRecord>),
+}
+
+impl Answer {
+    /// The answer itself, or what there is of a deferred one.
+    pub fn so_far(&self) -> &Answer {
+        match self {
+            Answer::Deferred(deferred) => &deferred.answer,
+            answer => answer,
+        }
+    }
 }
 
 /// Why a request was refused. The texts are etcd's; its clients match them.
@@ -157,6 +170,16 @@ pub enum Refusal {
         /// The limit.
         limit: u64,
         /// The approximate number of keys that it would read.
+        found: u64,
+    },
+    /// A transaction that writes would compare or sort too many values: all writes wait meanwhile.
+    #[error(
+        "etcdserver: a transaction that writes may compare or sort the values of {limit} keys, and this one has {found}"
+    )]
+    TooManyValues {
+        /// The limit.
+        limit: u64,
+        /// The number of keys in these ranges.
         found: u64,
     },
     /// The commands before it in the entry keep too many bytes of values. Another member has
@@ -207,6 +230,9 @@ pub enum Refusal {
         /// The limit in bytes.
         limit: u64,
     },
+    /// The command was executed, but rows of its answer were gone before they could be read.
+    #[error("etcdserver: the request was executed, but the keys of its response could not be read")]
+    AnswerLost,
     /// A transaction changes a key twice.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,

@@ -37,7 +37,7 @@ impl Rows for CommittedRows<'_> {
     }
 
     fn count(&self, rows: &[Row]) -> Result<(), Refusal> {
-        self.limit.take(rows).map(drop)
+        self.limit.take_bytes(rows)
     }
 }
 

@@ -7,6 +7,8 @@
 mod answer;
 mod command;
 mod committed;
+mod deferred;
+mod execution;
 mod give_way;
 mod hash;
 mod import;
@@ -35,6 +37,7 @@ pub use answer::{
 pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
 };
+pub use deferred::{APPLIED_ROWS_MAX, DeferredAnswer};
 pub use give_way::give_way;
 pub use hash::KvHash;
 pub use import::{

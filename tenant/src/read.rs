@@ -40,22 +40,25 @@ impl AnswerLimit {
         }
     }
 
-    /// The rows that were counted, and their bytes.
+    /// The rows that were read from the store, and the bytes of all.
     pub(crate) fn taken(&self) -> (u64, u64) {
         (self.rows.get(), self.limit - self.left.get())
     }
 
-    /// Counts rows, and returns their bytes.
-    pub(crate) fn take(&self, rows: &[Row]) -> Result<u64, Refusal> {
+    /// Counts rows of the store.
+    pub(crate) fn take(&self, rows: &[Row]) -> Result<(), Refusal> {
+        self.take_bytes(rows)?;
+        self.rows.update(|count| count + rows.len() as u64);
+        Ok(())
+    }
+
+    /// Counts rows that were made from the index alone.
+    pub(crate) fn take_bytes(&self, rows: &[Row]) -> Result<(), Refusal> {
         let bytes = rows.iter().map(row_bytes).fold(0, u64::saturating_add);
-        match self.left.get().checked_sub(bytes) {
-            Some(left) => {
-                self.left.set(left);
-                self.rows.update(|count| count + rows.len() as u64);
-                Ok(bytes)
-            }
-            None => Err(Refusal::AnswerTooLarge { limit: self.limit }),
-        }
+        let left = self.left.get().checked_sub(bytes);
+        self.left
+            .set(left.ok_or(Refusal::AnswerTooLarge { limit: self.limit })?);
+        Ok(())
     }
 }
 
@@ -133,6 +136,14 @@ impl Selection {
             more: self.more,
             count: self.count,
         })
+    }
+
+    /// Leaves the rows that are still to be read to the caller.
+    pub(crate) fn take_revisions(&mut self) -> Vec<Revision> {
+        match &mut self.found {
+            Found::Rows(revisions) => std::mem::take(revisions),
+            Found::Bare(_) | Found::Sorted(_) => Vec::new(),
+        }
     }
 
     /// The oldest revision of the rows to read.

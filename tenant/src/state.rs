@@ -1,6 +1,7 @@
 //! The state of the tenants, which readers and the watch hub share with the state machine.
 
 use crate::answer::{Alarm, AlarmKind};
+use crate::deferred::RowPins;
 use crate::import::{Import, phase_of};
 use crate::index::{Index, IndexUse, Indexes};
 use crate::lease_reservation::Reserved;
@@ -49,6 +50,8 @@ pub struct Tenant {
     /// while an entry is applied to a copy of it. Otherwise versions removed meanwhile would come
     /// back with the copy.
     pub(crate) pruning: Mutex<()>,
+    /// No other lock is taken while this one is held.
+    pub(crate) row_pins: Mutex<RowPins>,
     /// The number of open watch streams. A stream is counted before its first watch reads the
     /// revision, so that no event is missed: later changes are applied under the index's lock, and
     /// see the count.
@@ -160,6 +163,7 @@ impl Tenant {
             leases: Mutex::new(state.leases),
             reserved: Mutex::default(),
             pruning: Mutex::new(()),
+            row_pins: Mutex::default(),
             watch_streams: AtomicUsize::new(0),
             bytes: AtomicU64::new(state.bytes.total),
             space: Space::new(state.bytes),
@@ -234,6 +238,11 @@ impl Tenant {
             .store(false, Ordering::Relaxed);
         self.replaced.fetch_add(1, Ordering::Relaxed);
         state
+    }
+
+    /// How often a received state has replaced this one.
+    pub(crate) fn replacements(&self) -> u64 {
+        self.replaced.load(Ordering::Relaxed)
     }
 
     /// Whether the state is still the one that was last pruned. If not, that pass has removed
@@ -419,9 +428,10 @@ impl Tenant {
         self.leases.lock().key_count(id)
     }
 
-    /// Removes up to `max` versions from the index that are garbage at the compacted revision.
-    /// Returns their revisions, and whether nothing is left to remove. Their rows must be dropped
-    /// ([`crate::Machine::drop_rows`]) before the next call. Only one thread may do this.
+    /// Removes up to `max` versions from the index that are garbage at the compacted revision and
+    /// not [pinned](Tenant::has_pinned_rows). Returns their revisions, and whether no garbage is left.
+    /// Their rows must be dropped ([`crate::Machine::drop_rows`]) before the next call. Only one
+    /// thread may do this.
     pub fn prune(&self, max: usize) -> (Vec<Revision>, bool) {
         let _alone = self.pruning.lock();
         let mut index = self.mvcc.write();
@@ -431,7 +441,8 @@ impl Tenant {
             // Only pruned indexes are unloaded.
             return (Vec::new(), true);
         };
-        let pruned = mvcc.prune(max);
+        let mark = self.row_pins.lock().prunable();
+        let pruned = mvcc.prune_as_of(mark, max);
         if !pruned.dropped.is_empty() {
             self.index_use
                 .has_pruned_rows
@@ -449,7 +460,8 @@ impl Tenant {
         if self.pruned_after.load(Ordering::Relaxed) != self.replaced.load(Ordering::Relaxed) {
             return None;
         }
-        let pruned = mvcc.loaded_mut().ok()?.prune(max);
+        let mark = self.row_pins.lock().prunable();
+        let pruned = mvcc.loaded_mut().ok()?.prune_as_of(mark, max);
         Some((pruned.dropped, pruned.done))
     }
 }

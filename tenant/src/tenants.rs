@@ -253,12 +253,18 @@ impl Tenants {
 
     /// Refuses a client's transaction that writes if its reads would delay other writes for long.
     /// It uses what this member knows. A coarser check, with the same result on all members, follows
-    /// when the transaction is applied.
+    /// when the transaction is applied. `limits_values` adds a lower limit for values that are
+    /// compared or sorted.
     ///
     /// # Errors
-    /// [`Refusal::TooManyReads`]
-    pub fn check_admitted_reads(&self, tenant: &Tenant, txn: &Txn) -> Result<(), Refusal> {
-        check_admitted_reads(tenant.index()?.view(), txn)
+    /// [`Refusal::TooManyReads`], [`Refusal::TooManyValues`]
+    pub fn check_admitted_reads(
+        &self,
+        tenant: &Tenant,
+        txn: &Txn,
+        limits_values: bool,
+    ) -> Result<(), Refusal> {
+        check_admitted_reads(tenant.index()?.view(), txn, limits_values)
     }
 
     /// The bytes of the values that a command writes again, because its puts keep them. They are
@@ -304,7 +310,7 @@ impl Tenants {
         self.committed_within(tenant, u64::MAX)
     }
 
-    fn committed_within(&self, tenant: TenantId, most: u64) -> CommittedRows<'_> {
+    pub(crate) fn committed_within(&self, tenant: TenantId, most: u64) -> CommittedRows<'_> {
         CommittedRows {
             tenants: self,
             tenant,

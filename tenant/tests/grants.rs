@@ -282,7 +282,7 @@ fn revision_after(outcome: &Outcome) -> Option<i64> {
         | Answer::LeaseGranted { revision, .. }
         | Answer::LeaseRevoked { revision }
         | Answer::Done { revision, .. } => *revision,
-        Answer::Members(_) | Answer::Tenant(..) => return None,
+        Answer::Members(_) | Answer::Tenant(..) | Answer::Deferred(_) => return None,
     })
 }
 

@@ -10,8 +10,8 @@ use holdfast_storage::lease::{Millis, NotPrimary};
 use holdfast_storage::{LogPosition, TenantId};
 use holdfast_tenant::request::{DeleteRange, Order, Put, Range, RevisionFilter};
 use holdfast_tenant::{
-    Alarm, AlarmKind, Command, InstallFault, Machine, MachineOptions, Member, Outcome, Refusal,
-    Tenant,
+    Alarm, AlarmKind, Answer, Command, DeferredAnswer, InstallFault, Machine, MachineOptions,
+    Member, Outcome, Refusal, Tenant,
 };
 use replica::{received, replica, store_options};
 use std::sync::Arc;
@@ -445,4 +445,77 @@ fn how_long_a_million_rows_take() {
             );
         });
     }
+}
+
+/// Deletes a key and compacts its value away, which the deletion's answer still lacks.
+fn deferred_and_compacted(machine: &mut Machine) -> DeferredAnswer {
+    machine.defer_rows_after(0);
+    let delete = Command::DeleteRange(DeleteRange {
+        keys: point("a"),
+        previous: true,
+    });
+    let compact = Command::Compact { revision: 4 };
+    let commands = [put("a", "1", 0), delete, put("b", "2", 0), compact];
+    match apply(machine, &commands).swap_remove(1) {
+        Ok(Answer::Deferred(deferred)) => *deferred,
+        outcome => panic!("not deferred: {outcome:?}"),
+    }
+}
+
+#[test]
+fn the_rows_of_a_deferred_answer_are_pruned_only_after_it() {
+    let mut machine = open(&MemoryStore::default());
+    let deferred = deferred_and_compacted(&mut machine);
+    let tenant = tenant(&machine);
+    assert!(tenant.has_pinned_rows());
+    assert_eq!(tenant.prune(usize::MAX), (Vec::new(), false));
+    assert_eq!(tenant.prune_more(usize::MAX), Some((Vec::new(), false)));
+
+    let Ok(Answer::Delete(answer)) = machine.tenants().complete(&tenant, deferred) else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.previous[0].value, "1");
+    assert!(!tenant.has_pinned_rows());
+    assert_eq!(tenant.prune(usize::MAX).0.len(), 2);
+}
+
+#[test]
+fn a_deferred_answer_is_lost_if_its_rows_are_unpinned_and_pruned() {
+    let mut machine = open(&MemoryStore::default());
+    let deferred = deferred_and_compacted(&mut machine);
+    let tenant = tenant(&machine);
+    tenant.unpin_rows(4);
+    prune(&mut machine);
+    let answer = machine.tenants().complete(&tenant, deferred);
+    assert_eq!(answer, Err(Refusal::AnswerLost));
+}
+
+#[test]
+fn a_deferred_answer_takes_no_rows_from_a_received_state() {
+    let mut machine = open(&MemoryStore::default());
+    let deferred = deferred_and_compacted(&mut machine);
+    let mut ahead = replica(&machine);
+    apply(&mut ahead, &[put("c", "3", 0)]);
+    let incoming = received(machine.tenants().store(), ahead.tenants().store());
+    machine.install(incoming, Millis(0)).unwrap();
+    let answer = machine.tenants().complete(&tenant(&machine), deferred);
+    assert_eq!(answer, Err(Refusal::AnswerLost));
+}
+
+#[test]
+fn a_pin_keeps_only_what_was_compacted_after_it() {
+    let mut machine = open(&MemoryStore::default());
+    let _first = deferred_and_compacted(&mut machine);
+    let delete = Command::DeleteRange(DeleteRange {
+        keys: point("b"),
+        previous: true,
+    });
+    let compact = Command::Compact { revision: 6 };
+    let _second = apply(&mut machine, &[delete, put("c", "3", 0), compact]);
+    let tenant = tenant(&machine);
+    tenant.unpin_rows(4);
+    assert!(tenant.has_pinned_rows());
+    let (dropped, is_done) = tenant.prune(usize::MAX);
+    assert_eq!(Vec::from_iter(dropped.iter().map(|row| row.main)), [2, 3]);
+    assert!(!is_done);
 }

@@ -10,7 +10,7 @@ use holdfast_storage::{Change, Revision, TenantId};
 use holdfast_tenant::request::{
     DeleteRange, Op, Order, Put, Range, RevisionFilter, SortTarget, Txn,
 };
-use holdfast_tenant::{Answer, Command, Refusal};
+use holdfast_tenant::{APPLIED_ROWS_MAX, Answer, Command, Refusal};
 use node::{NOW, Node, TENANTS, position};
 
 /// etcd accepts any id but 0.
@@ -176,7 +176,7 @@ fn hostile_commands_leave_a_state_that_restores() {
     let (revision, leases) = (before.revision(), before.lease_count());
     assert_eq!(leases, extremes.len() - 1);
     for owner in before.due_lease_owners(Millis(u64::MAX)) {
-        before.take_due_leases(owner, Millis(u64::MAX), usize::MAX);
+        before.take_due_leases(owner, Millis(u64::MAX), usize::MAX, None);
     }
     node.machine()
         .promote_leases(Millis(u64::MAX), Millis(u64::MAX));
@@ -212,6 +212,7 @@ fn an_unreadable_row_stops_the_machine_instead_of_half_a_transaction() {
     };
     let mut entry = Vec::new();
     Command::Txn(txn).encode(TenantId::DEFAULT, &Caller::Server, &mut entry);
+    node.machine().defer_rows_after(APPLIED_ROWS_MAX);
     let result = node
         .machine()
         .apply(position(1), entry.into(), NOW, &mut Vec::new());
@@ -338,7 +339,7 @@ fn a_transaction_that_writes_may_not_count_many_old_keys_many_times() {
         }
         let check = |node: &mut Node, txn: &Txn| {
             let tenants = node.machine().tenants().clone();
-            tenants.check_admitted_reads(&tenant, txn)
+            tenants.check_admitted_reads(&tenant, txn, false)
         };
         let few = many_reads(2, &old);
         assert_eq!(check(&mut node, &few), Ok(()), "{is_deleted}");
@@ -354,4 +355,55 @@ fn a_transaction_that_writes_may_not_count_many_old_keys_many_times() {
         let outcomes = node.apply(&[(TenantId::DEFAULT, Command::Txn(many))]);
         assert!(matches!(outcomes[..], [Ok(Answer::Txn(_))]), "{outcomes:?}");
     }
+}
+
+#[test]
+fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
+    let mut node = Node::new();
+    let tenant = node.tenant(TenantId::DEFAULT);
+    let puts_and_reads = |times: usize, start: &'static str, end: &'static str| {
+        let range = Range {
+            keys: KeyRange::Span {
+                start: start.into(),
+                end: end.into(),
+            },
+            limit: 0,
+            revision: 0,
+            order: Order::Natural,
+            keys_only: false,
+            count_only: false,
+            filter: RevisionFilter::default(),
+        };
+        let puts = (1_000..3_000).filter_map(|n| match put_of(format!("k{n}").into()) {
+            Command::Put(put) => Some(Op::Put(put)),
+            _ => None,
+        });
+        let puts = Txn {
+            success: puts.collect(),
+            ..Txn::default()
+        };
+        let mut txn = many_reads(times, &range);
+        txn.success.insert(0, Op::Txn(puts));
+        txn
+    };
+    let tenants = node.machine().tenants().clone();
+    let check = |txn: Txn| tenants.check_admitted_reads(&tenant, &txn, false);
+    assert_eq!(check(puts_and_reads(19, "k2", "l")), Ok(()));
+    assert_eq!(check(puts_and_reads(600, "a", "k")), Ok(()));
+    assert_eq!(check(puts_and_reads(600, "k2", "k1")), Ok(()));
+    let refusal = check(puts_and_reads(21, "k2", "l")).unwrap_err();
+    assert!(matches!(refusal, Refusal::TooManyReads { .. }));
+
+    // A member of the previous release admits it. Its revisions must not pile up.
+    let mut entry = Vec::new();
+    let txn = Command::Txn(puts_and_reads(600, "k", "l"));
+    txn.encode(TenantId::DEFAULT, &Caller::Server, &mut entry);
+    let mut outcomes = Vec::new();
+    let machine = node.machine();
+    machine.defer_rows_after(0);
+    let applied = machine.apply(position(0), entry.into(), NOW, &mut outcomes);
+    applied.unwrap();
+    assert!(matches!(outcomes[..], [Err(Refusal::AnswerLeftOut { .. })]));
+    assert_eq!(tenant.keys(), 2_001);
+    assert!(machine.long_commands()[0].read_cost > 50_000);
 }

@@ -1,10 +1,11 @@
 //! The KV service.
 
 use super::call::Call;
+use super::commit::{Reserved, RowsShare};
 use super::long_message::{LongMessage, encoded_in_steps};
 use super::range_stream::Pages;
 use super::report::{count_keys, count_keys_of_txn, encoded};
-use super::work::{LONG_RANGE_BYTES, Work, returns_rows};
+use super::work::{LONG_RANGE_BYTES, Work};
 use super::{AnswerStream, Connection};
 use holdfast_accounts::Resource;
 use holdfast_api::{from_wire, status, to_wire};
@@ -16,8 +17,8 @@ use holdfast_metrics::Rpc;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tenant::request::{Order, Range, Txn};
 use holdfast_tenant::{
-    ANSWER_BYTES_MAX, Answer, Command, KeyReservation, LeaseReservation, Refusal, SpaceReservation,
-    check_key_lengths, put_cost, txn_cost, validate_put, validate_txn,
+    Answer, Command, Refusal, SpaceReservation, check_key_lengths, put_cost, txn_cost,
+    validate_put, validate_txn,
 };
 use holdfast_traces::{Phase, count, during, enter};
 use std::pin::pin;
@@ -28,21 +29,6 @@ use tonic::{Code, Request, Status};
 /// The error for a response of the wrong type, which is a bug in the server.
 pub(super) fn unexpected() -> Status {
     Status::internal("etcdserver: unexpected response from the state machine")
-}
-
-/// The store revision in a response.
-fn revision_of(answer: &Answer) -> i64 {
-    match answer {
-        Answer::Put(answer) => answer.revision,
-        Answer::Delete(answer) => answer.revision,
-        Answer::Txn(answer) => answer.revision,
-        Answer::Compacted { revision }
-        | Answer::LeaseGranted { revision, .. }
-        | Answer::LeaseRevoked { revision }
-        | Answer::Done { revision, .. } => *revision,
-        // Changes of members and tenants have no revision.
-        Answer::Members(_) | Answer::Tenant(..) => 0,
-    }
 }
 
 pub(super) fn refuse(refusal: Refusal) -> Status {
@@ -289,23 +275,6 @@ impl From<Status> for Unread {
     }
 }
 
-/// What a command may add to the tenant's keys, leases and size.
-type Reserved = (
-    Option<KeyReservation>,
-    Option<LeaseReservation>,
-    Option<SpaceReservation>,
-);
-
-/// The memory reserved for the rows that a command returns.
-enum RowsShare {
-    UntilMade(Share),
-    UntilRead(Share),
-}
-
-/// Commands that may return more rows have a lower concurrency limit per connection.
-const FEW_ROWS: u64 = 8;
-/// Assumed maximum length of a value, to reserve memory before it is read.
-const VALUE_BYTES_ASSUMED: u64 = 2 << 20;
 /// Smaller responses need no reservation after they are built.
 const SHORT_ANSWER_BYTES: u64 = 64 << 10;
 
@@ -343,7 +312,9 @@ impl Connection {
         let Command::Txn(txn) = command else {
             return Ok(());
         };
-        let checked = self.node().tenants.check_admitted_reads(&self.tenant, txn);
+        let limits_values = self.node().settings().max_deleted_keys.is_some();
+        let tenants = &self.node().tenants;
+        let checked = tenants.check_admitted_reads(&self.tenant, txn, limits_values);
         checked
             .and_then(|()| self.tenant.check_lease_cost(caller, command))
             .map_err(refuse)
@@ -526,101 +497,6 @@ impl Connection {
             .access(read.caller())
             .and_then(|access| access.permits(Policy::KeyScoped, read.request()))
             .map_err(status::denied)
-    }
-
-    /// Commits a command through the log and waits for its result.
-    ///
-    /// # Errors
-    /// The command was rejected, or its result is unknown.
-    pub(super) async fn commit(
-        &self,
-        call: &Call<'_>,
-        command: Authorized<Command>,
-    ) -> Result<Answer, Status> {
-        self.commit_reserved(call, command, ()).await
-    }
-
-    /// Like [`commit`](Self::commit), for commands that reserve a part of a limit.
-    pub(super) async fn commit_reserved<R: Send + 'static>(
-        &self,
-        call: &Call<'_>,
-        command: Authorized<Command>,
-        reserved: R,
-    ) -> Result<Answer, Status> {
-        let proposed = self
-            .worker
-            .propose(&self.tenant, call.account(), command, reserved);
-        let (answer, _reserved) = proposed.await.map_err(|error| self.unanswered(error))?;
-        call.entry().revision(revision_of(&answer));
-        Ok(answer)
-    }
-
-    /// Like [`commit`](Self::commit), for commands that may return rows. Such responses can be
-    /// large, so their number is limited. If there may be more than a few rows, memory stays
-    /// reserved until the client has read them.
-    async fn commit_rows(
-        self: &Arc<Self>,
-        call: &Call<'_>,
-        command: Authorized<Command>,
-        reserved: Reserved,
-    ) -> Result<(Answer, Option<RowsShare>), Status> {
-        if !returns_rows(command.request()) {
-            let answer = match reserved {
-                (None, None, None) => self.commit(call, command).await?,
-                reserved => self.commit_reserved(call, command, reserved).await?,
-            };
-            return Ok((answer, None));
-        }
-        let rows = self.rows_answered(command.request());
-        // A value is at most as long as a request. If that limit is above 2 MiB, assume that few
-        // values are longer.
-        let value = (self.node().config.max_request_bytes as u64).min(VALUE_BYTES_ASSUMED);
-        let most = rows.saturating_mul(value).min(ANSWER_BYTES_MAX);
-        let is_many = rows > FEW_ROWS;
-        let resource = match is_many {
-            true => Resource::ManyRows,
-            // A separate resource, so that these writes do not wait for other clients to read.
-            false => Resource::FewRows,
-        };
-        let mut waits = !self.memory.has_permits(is_many);
-        let _turn = during(Phase::Queue, self.memory.permit(is_many)).await;
-        let share = loop {
-            during(
-                Phase::Queue,
-                self.memory.room(connection_memory::Kind::Short),
-            )
-            .await;
-            let at_once = self
-                .node()
-                .long_answers
-                .try_take(resource, most, &self.memory);
-            waits |= at_once.is_none();
-            let share = match at_once {
-                Some(share) => share,
-                None => self.share_of(resource, most).await?,
-            };
-            // Other responses of the connection may have been built during the wait.
-            if self.memory.has_room(connection_memory::Kind::Short) {
-                break share;
-            }
-        };
-        if waits {
-            // Let a cancelled call be dropped here. Otherwise, of thousands of cancelled calls,
-            // each would still send its command.
-            tokio::task::yield_now().await;
-        }
-        let held = (share, reserved);
-        let proposed = self
-            .worker
-            .propose(&self.tenant, call.account(), command, held);
-        let (answer, (share, _reserved)) =
-            proposed.await.map_err(|error| self.unanswered(error))?;
-        call.entry().revision(revision_of(&answer));
-        let share = match is_many {
-            true => RowsShare::UntilRead(share),
-            false => RowsShare::UntilMade(share),
-        };
-        Ok((answer, Some(share)))
     }
 
     /// Encodes a response and, unless it is small, counts it as unsent from now on.

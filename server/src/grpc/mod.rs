@@ -6,6 +6,7 @@ mod audited;
 mod auth;
 mod call;
 mod cluster;
+mod commit;
 mod dispatch;
 mod election;
 mod health;

@@ -64,7 +64,7 @@ pub(super) fn returns_rows(command: &Command) -> bool {
 }
 
 impl Connection {
-    /// Maximum number of rows that a command returns.
+    /// Maximum number of rows that a command returns of the keys that exist now.
     pub(super) fn rows_answered(&self, command: &Command) -> u64 {
         match command {
             Command::Put(put) => u64::from(put.previous),

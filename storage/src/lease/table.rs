@@ -19,6 +19,30 @@ const RETRY: Millis = Millis(3_000);
 /// and a client that renews slightly late would find its lease expired. etcd has the same rate.
 const PROMOTED_PER_SEC: usize = 750;
 
+/// A lease with more keys is large: deleting them takes about a millisecond, or longer.
+pub const SMALL_LEASE_KEYS_MAX: usize = 500;
+
+/// Which expired leases [`LeaseTable::take_due`] returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revocable {
+    /// None: only checkpoints are returned.
+    None,
+    /// Those with up to [`SMALL_LEASE_KEYS_MAX`] keys. Larger ones are due again at this time.
+    SmallUntil(Millis),
+    /// All of them.
+    All,
+}
+
+impl Revocable {
+    /// The time until which a lease with this many keys has to wait, if any.
+    fn postpones(self, keys: usize) -> Option<Millis> {
+        match self {
+            Revocable::SmallUntil(end) if keys > SMALL_LEASE_KEYS_MAX => Some(end),
+            _ => None,
+        }
+    }
+}
+
 /// All leases of one tenant. A new table is not primary: it knows the leases, but expires none.
 pub struct LeaseTable {
     /// A tree, not a hash table: it grows without long pauses, and needs less memory for a million
@@ -60,6 +84,16 @@ pub struct DueLeases {
     pub checkpoints: Vec<(i64, i64)>,
     /// The number of leases that were examined, and of keys that will be deleted.
     pub cost: usize,
+    /// The number of keys of the largest lease in `expired`.
+    pub keys_max: usize,
+}
+
+impl DueLeases {
+    fn expire(&mut self, id: i64, keys: usize) {
+        self.expired.push(id);
+        self.cost += keys;
+        self.keys_max = self.keys_max.max(keys);
+    }
 }
 
 /// The id is already in use.
@@ -356,31 +390,35 @@ impl LeaseTable {
             .chain(self.deleted_owners.iter().copied().take(max))
     }
 
-    /// Examines an owner's due leases, until the cost reaches `cost_max` or none is left. Without
-    /// `may_revoke`, it only returns checkpoints. An expired lease that is not revoked is returned
-    /// again after a few seconds, or at once if its owner is deleted.
+    /// Examines an owner's due leases, until the cost reaches `cost_max` or none is left. An
+    /// expired lease that is not revoked is returned again after a few seconds, or at once if its
+    /// owner is deleted.
     pub fn take_due(
         &mut self,
         owner: OwnerId,
         now: Millis,
         cost_max: usize,
-        may_revoke: bool,
+        revocable: Revocable,
     ) -> DueLeases {
         let mut due = DueLeases::default();
+        let may_revoke = revocable != Revocable::None;
         if may_revoke && self.deleted_owners.contains(&owner) {
             let mut leases = self.owners.leases_after(owner, None);
             while due.cost < cost_max
                 && let Some(id) = leases.next()
             {
-                due.cost += 1 + self.key_count(id);
-                due.expired.push(id);
+                let keys = self.key_count(id);
+                if revocable.postpones(keys).is_none() {
+                    due.cost += 1;
+                    due.expire(id, keys);
+                }
             }
             return due;
         }
         while due.cost < cost_max {
             let before = due.cost;
             if may_revoke {
-                self.examine_expiry(owner, now, &mut due);
+                self.examine_expiry(owner, now, revocable, &mut due);
             }
             self.examine_checkpoint(owner, now, &mut due);
             if due.cost == before {
@@ -391,19 +429,26 @@ impl LeaseTable {
     }
 
     /// Examines an owner's first lease in the expiry queue, if it is due.
-    fn examine_expiry(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
+    fn examine_expiry(
+        &mut self,
+        owner: OwnerId,
+        now: Millis,
+        revocable: Revocable,
+        due: &mut DueLeases,
+    ) {
         let first = self.expiry.first_due(owner, now);
         let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
             return;
         };
         due.cost += 1;
         // A renewed lease is queued again by its new deadline.
-        let next = if lease.deadline <= lease.expiry_at {
-            due.cost += lease.keys.len();
-            due.expired.push(id);
-            now.plus(RETRY)
-        } else {
+        let next = if lease.deadline > lease.expiry_at {
             lease.deadline
+        } else if let Some(end) = revocable.postpones(lease.keys.len()) {
+            end
+        } else {
+            due.expire(id, lease.keys.len());
+            now.plus(RETRY)
         };
         self.expiry
             .reschedule(owner, id, &mut lease.expiry_at, next);
@@ -568,7 +613,7 @@ impl LeaseTable {
             let Some(owner) = self.expiry.due_owners(now).next() else {
                 break;
             };
-            self.examine_expiry(owner, now, &mut due);
+            self.examine_expiry(owner, now, Revocable::All, &mut due);
         }
         due.expired
     }

@@ -162,9 +162,14 @@ impl Mvcc {
     /// Removes at most `max_versions` versions that are garbage at the compaction mark. The time
     /// depends on the number of removed versions, not on the number of keys.
     pub fn prune(&mut self, max_versions: usize) -> Pruned {
+        self.prune_as_of(self.compacted, max_versions)
+    }
+
+    /// Like [`Self::prune`], but removes only what was garbage after the compaction at `mark`.
+    pub fn prune_as_of(&mut self, mark: i64, max_versions: usize) -> Pruned {
         let keys = self.root.sum.keys;
         let mut pass = Pass {
-            mark: self.compacted,
+            mark: mark.min(self.compacted),
             limit: max_versions,
             dropped: Vec::new(),
             key_bytes: 0,

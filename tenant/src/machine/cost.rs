@@ -4,15 +4,15 @@
 //! command, and on which thread it applies an entry, but never what an applied command does.
 
 use super::Machine;
-use super::applied_reads::check_applied_reads;
 use super::auth::collect_leases;
 use super::decoded::Commands;
+use super::read_cost::{READ_COST_MAX, ROW_COST, Reads, check_read_cost, keys, of_returned_rows};
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::import::ImportStep;
 use crate::lease_reservation::LeaseReservation;
 use crate::read::{self, AnswerLimit};
-use crate::request::{Compare, DeleteRange, Op, Operand, Order, Put, Range, Txn};
+use crate::request::{DeleteRange, Op, Operand, Put, Txn};
 use crate::state::Tenant;
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
@@ -21,25 +21,11 @@ use holdfast_storage::mvcc::View;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The cost of reading a row from the store. Changing a key in the index costs 1, some 0.5 µs.
-const ROW_COST: u64 = 5;
-
-/// The number of keys that can be visited at an old revision at a cost of 1. Such a visit takes
-/// some 0.1 µs, whether or not the key existed then.
-const OLD_KEYS_PER_COST: u64 = 5;
-
-/// The number of keys that can be filtered and sorted in the index at a cost of 1.
-const SORTED_KEYS_PER_COST: u64 = 2;
-
 /// The number of a lease's keys whose permission can be checked at a cost of 1.
 const CHECKED_KEYS_PER_COST: u64 = 5;
 
-/// The cost of deleting a key and returning its value. Deleting it alone costs 1.
+/// In the limit of deleted keys, a key whose value is returned counts as this many.
 pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
-
-/// Maximum cost of the reads and compares of a transaction that writes: some 50 ms if the rows are
-/// in memory.
-const READ_COST_MAX: u64 = 20_000 * ROW_COST;
 
 /// Commands that cost more take several milliseconds to apply.
 pub const SHORT_COMMAND_COST_MAX: u64 = 2_000;
@@ -74,23 +60,6 @@ pub struct LongCommand {
 pub(super) fn of_taken(limit: &AnswerLimit) -> u64 {
     let (rows, bytes) = limit.taken();
     (rows * ROW_COST).max(bytes / READ_BYTES_PER_COST)
-}
-
-/// Checks how much a client's transaction that writes would read, before it enters the log.
-pub(crate) fn check_admitted_reads(view: View<'_>, txn: &Txn) -> Result<(), Refusal> {
-    // Refuse here what would be refused when it is applied.
-    check_applied_reads(view, txn)?;
-    check_read_cost(of_reads(view, txn))
-}
-
-fn check_read_cost(cost: u64) -> Result<(), Refusal> {
-    if cost > READ_COST_MAX {
-        return Err(Refusal::TooManyReads {
-            limit: READ_COST_MAX / ROW_COST,
-            found: cost / ROW_COST,
-        });
-    }
-    Ok(())
 }
 
 /// Checks how many keys a command would delete, based on the state before it. Also checks how many
@@ -140,7 +109,12 @@ impl Deletes {
     }
 
     fn delete(&mut self, view: View<'_>, delete: &DeleteRange) {
-        self.deleted = self.deleted.saturating_add(of_delete(view, delete));
+        let each = if delete.previous {
+            PREVIOUS_VALUE_COST
+        } else {
+            1
+        };
+        self.deleted = self.deleted.saturating_add(keys(view, &delete.keys) * each);
     }
 
     /// Counts both arms: which one runs is known only after the compares.
@@ -154,19 +128,6 @@ impl Deletes {
             }
         }
     }
-}
-
-/// The cost of all reads and compares, at every level and in both arms: which one runs is known
-/// only after the compares.
-fn of_reads(view: View<'_>, txn: &Txn) -> u64 {
-    let compares = txn.compares.iter().map(|compare| of_compare(view, compare));
-    let reads = txn.arms().map(|op| match op {
-        Op::Range(range) => of_range(view, range),
-        Op::Txn(inner) => of_reads(view, inner),
-        // Each key is changed at most once.
-        Op::Put(_) | Op::DeleteRange(_) => 0,
-    });
-    compares.chain(reads).fold(0, u64::saturating_add)
 }
 
 impl Machine {
@@ -261,7 +222,9 @@ impl Tenant {
             return None;
         }
         let reads = match command {
-            Command::Txn(txn) => self.index().map_or(0, |mvcc| of_reads(mvcc.view(), txn)),
+            Command::Txn(txn) => self
+                .index()
+                .map_or(0, |mvcc| Reads::of_txn(mvcc.view(), txn).applied_cost),
             _ => 0,
         };
         let leases = self.cost_of_leases(caller, command);
@@ -326,68 +289,23 @@ impl Tenant {
 }
 
 fn of_txn(view: View<'_>, txn: &Txn) -> u64 {
-    let compares = txn.compares.iter().map(|compare| of_compare(view, compare));
-    // Which arm runs is not known yet.
+    of_changes(view, txn).saturating_add(Reads::of_txn(view, txn).applied_cost)
+}
+
+/// Which arm runs is not known yet.
+fn of_changes(view: View<'_>, txn: &Txn) -> u64 {
     let ops = txn.arms().map(|op| match op {
         Op::Put(_) => 1,
-        Op::Range(range) => of_range(view, range),
+        Op::Range(_) => 0,
         Op::DeleteRange(delete) => of_delete(view, delete),
-        Op::Txn(inner) => of_txn(view, inner),
+        Op::Txn(inner) => of_changes(view, inner),
     });
-    compares.chain(ops).fold(1, u64::saturating_add)
-}
-
-fn of_compare(view: View<'_>, compare: &Compare) -> u64 {
-    let each = match compare.operand {
-        Operand::Value(_) => ROW_COST,
-        _ => 1,
-    };
-    keys(view, &compare.keys) * each
-}
-
-fn of_range(view: View<'_>, range: &Range) -> u64 {
-    let is_old = range.revision > 0 && !matches!(range.keys, KeyRange::Point(_));
-    let (all, visits) = if is_old {
-        // Both the search for the first keys and the count may visit every key.
-        let stored = view.stored_keys(read::span(&range.keys)).max(1);
-        let visited = if range.count_only { stored } else { 2 * stored };
-        (stored, visited.div_ceil(OLD_KEYS_PER_COST))
-    } else {
-        (keys(view, &range.keys), 0)
-    };
-    if range.count_only {
-        return visits.max(1);
-    }
-    let returned = match range.limit {
-        0 => all,
-        limit => all.min(limit),
-    };
-    let selection = if read::needs_rows(range) {
-        (all - returned) * ROW_COST
-    } else if range.order != Order::Natural || range.filter.is_set() {
-        // A lock's waiters do this: they sort all keys of the lock, and read the first.
-        (all - returned).div_ceil(SORTED_KEYS_PER_COST)
-    } else {
-        0
-    };
-    (returned * ROW_COST + selection + visits).max(1)
+    ops.fold(1, u64::saturating_add)
 }
 
 fn of_delete(view: View<'_>, delete: &DeleteRange) -> u64 {
-    let each = if delete.previous {
-        PREVIOUS_VALUE_COST
-    } else {
-        1
-    };
-    keys(view, &delete.keys) * each
-}
-
-/// Keys in a range, at least 1.
-fn keys(view: View<'_>, range: &KeyRange) -> u64 {
-    match range {
-        KeyRange::Point(_) => 1,
-        _ => view.count_at(read::span(range), view.revision()).max(1),
-    }
+    let keys = keys(view, &delete.keys);
+    keys + u64::from(delete.previous) * of_returned_rows(keys)
 }
 
 impl Command {

@@ -14,6 +14,7 @@ mod index_copy;
 mod install;
 mod lease;
 mod members;
+mod read_cost;
 mod records;
 mod restore;
 mod tenant_records;
@@ -31,6 +32,8 @@ pub(crate) use tenants::PurgedTenants;
 
 use crate::answer::{Alarm, Answer, Refusal};
 use crate::command::{Command, DecodeError};
+use crate::deferred::DeferredAnswer;
+use crate::execution::{Execution, Leases};
 use crate::membership::Member;
 use crate::read::AnswerLimit;
 use crate::registry::TenantError;
@@ -38,24 +41,24 @@ use crate::request::{DeleteRange, Put, Txn};
 use crate::space::RowBytes;
 use crate::state::{ROW_OVERHEAD_BYTES, Tenant};
 use crate::tenants::Tenants;
-use crate::txn::{self, Execution, Leases, PendingRows};
+use crate::txn::{self, PendingRows};
 use crate::watch::{Deferred, Event, Message, Transaction};
 use applied_reads::check_applied_reads;
 use bytes::Bytes;
-pub(crate) use cost::{PREVIOUS_VALUE_COST, check_admitted_reads, check_deletes};
+pub(crate) use cost::{PREVIOUS_VALUE_COST, check_deletes};
 use decoded::Commands;
 use holdfast_auth::Caller;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use index_copy::IndexCopies;
 use parking_lot::Mutex;
+pub(crate) use read_cost::check_admitted_reads;
 use records::{COMPACTED, REVISION, record_key};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Maximum bytes of rows in the answer to a command. All members read them, though only one has the
-/// client.
+/// Maximum bytes of rows in the answer to a command.
 pub const ANSWER_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum bytes of values that a transaction which writes may compare and keep. All writes wait
@@ -131,6 +134,8 @@ pub struct Machine {
     has_unloaded: bool,
     /// See [`Machine::keep_answers`].
     keeps_answers: bool,
+    /// See [`Machine::defer_rows_after`].
+    applied_rows_max: Option<u64>,
     /// Bytes of the values that the current entry has kept so far: see [`ENTRY_KEPT_BYTES_MAX`].
     kept_bytes: u64,
     /// The client of the last command.
@@ -149,7 +154,8 @@ impl Machine {
         &self.tenants
     }
 
-    /// How often a command came from another client than the one before, through any member.
+    /// How often a command came from another client than the one before, through any member. The
+    /// expiry of a large lease counts as a command of its owner.
     pub fn writer_changes(&self) -> u64 {
         self.writer_changes
     }
@@ -193,6 +199,12 @@ impl Machine {
     /// useless where no client waits for them. The state is the same in both cases.
     pub fn keep_answers(&mut self, keeps_answers: bool) {
         self.keeps_answers = keeps_answers;
+    }
+
+    /// From now on a command reads at most this many rows for its answer, and fewer if they are
+    /// large. If it has more, its answer is [`Answer::Deferred`].
+    pub fn defer_rows_after(&mut self, rows: u64) {
+        self.applied_rows_max = Some(rows);
     }
 
     /// Applies one entry and appends one outcome per command, in order.
@@ -362,7 +374,7 @@ impl Machine {
             Command::Txn(txn) => self.txn(tenant, writer(tenant, caller), txn),
             Command::Compact { revision } => self.compact(tenant, *revision),
             Command::LeaseGrant { id, ttl } => self.grant(tenant, caller, *id, *ttl, now),
-            Command::LeaseRevoke { id } => self.revoke(tenant, *id),
+            Command::LeaseRevoke { id } => self.revoke(tenant, caller, *id),
             Command::LeaseCheckpoint(items) => self.checkpoint(tenant, items),
             Command::EnableLeaseOwnership => self.enable_lease_ownership(tenant),
             Command::RaiseAlarm(alarm) => self.raise(tenant, caller, *alarm),
@@ -472,6 +484,11 @@ impl Machine {
             leases: &mut leases,
             limit: AnswerLimit::new(ANSWER_BYTES_MAX),
             is_answer_cut: !self.keeps_answers,
+            applied_rows_max: self.applied_rows_max,
+            deferred: Vec::new(),
+            deferred_rows: 0,
+            bare_rows: 0,
+            step: 0,
             kept_bytes: 0,
             writer: 0,
         };
@@ -481,8 +498,22 @@ impl Machine {
                 limit: ANSWER_BYTES_MAX,
             });
         }
+        if !execution.deferred.is_empty() {
+            // Nothing is pruned meanwhile: the index or `Tenant::pruning` is locked.
+            let compacted = execution.txn.view().compacted();
+            outcome = outcome.map(|answer| {
+                Answer::Deferred(Box::new(DeferredAnswer {
+                    answer,
+                    rows: execution.deferred,
+                    bytes: execution.limit.taken().1,
+                    pin: tenant.row_pins.lock().pin(compacted),
+                    replacements: tenant.replacements(),
+                }))
+            });
+        }
         self.kept_bytes += execution.kept_bytes;
-        self.read_cost += cost::of_taken(&execution.limit);
+        self.read_cost += cost::of_taken(&execution.limit)
+            + read_cost::of_unread_rows(execution.deferred_rows, execution.bare_rows);
         let main = execution.txn.finish();
         if main > before && !events.is_empty() {
             self.transactions.push(Transaction {

@@ -122,6 +122,7 @@ impl Machine {
             copies: IndexCopies::new(),
             has_unloaded,
             keeps_answers: true,
+            applied_rows_max: None,
             kept_bytes: 0,
             last_writer: None,
             writer_changes: 0,

@@ -7,7 +7,9 @@ use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Row, TenantId};
-use holdfast_tenant::{Command, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant};
+use holdfast_tenant::{
+    Answer, Command, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant,
+};
 use std::sync::Arc;
 
 pub(crate) const TENANTS: [TenantId; 2] = [TenantId::DEFAULT, TenantId(7)];
@@ -88,10 +90,20 @@ impl Node {
         }
         let entry = Bytes::from(entry);
         let position = position(self.log.len());
+        // A replay defers no rows, and must give the same answers.
+        let applied_rows = self.log.len() as u64 % 3;
+        self.machine().defer_rows_after(applied_rows);
         let mut outcomes = Vec::new();
         self.machine()
             .apply(position, entry.clone(), NOW, &mut outcomes)
             .unwrap();
+        let tenants = self.machine().tenants().clone();
+        let complete = |(outcome, (id, ..)): (Outcome, &(TenantId, Caller, Command))| match outcome
+        {
+            Ok(Answer::Deferred(deferred)) => tenants.complete(&self.tenant(*id), *deferred),
+            outcome => outcome,
+        };
+        let outcomes: Vec<_> = outcomes.into_iter().zip(commands).map(complete).collect();
         self.log.push((entry, outcomes.clone()));
         outcomes
     }

@@ -6,7 +6,7 @@ use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
 use holdfast_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
-    WatchCreateRequest,
+    TxnRequest, WatchCreateRequest,
     compare::{CompareResult, CompareTarget, TargetUnion},
     range_request::{SortOrder, SortTarget},
 };
@@ -16,7 +16,9 @@ use holdfast_tests::{
     eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
-    wire::{IntoOp, always, del, del_range, get, put, put_leased, range},
+    wire::{
+        Against, IntoOp, always, cmp, del, del_range, exists, get, put, put_leased, range, txn,
+    },
 };
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -303,8 +305,17 @@ async fn a_flood_of_refused_requests_is_slowed_down_while_others_are_served() {
     eventually(PATIENCE, "a refusal without delay", is_prompt).await;
 }
 
+/// A put of `key` after a number of compares with all keys from `k0` to `k9…`.
+fn compare_all_and_put(times: usize, key: &str) -> TxnRequest {
+    let all_exist = Compare {
+        range_end: "k:".into(),
+        ..exists("k0")
+    };
+    txn(vec![all_exist; times], vec![put(key, "").op()], vec![])
+}
+
 #[tokio::test]
-async fn long_reads_in_writes_are_spaced_but_those_of_a_lock_are_not() {
+async fn long_compares_in_writes_are_spaced_but_reads_and_those_of_a_lock_are_not() {
     const KEYS: usize = 3_000;
     let site = Site::new();
     let server = site.strict(&[]);
@@ -336,8 +347,27 @@ async fn long_reads_in_writes_are_spaced_but_those_of_a_lock_are_not() {
 
     let too_many = write_and(vec![range("k", "l"); 100]).await.unwrap_err();
     assert_eq!(too_many.code(), Code::InvalidArgument);
-    write_and(vec![range("k", "l"); 6]).await.unwrap();
-    let status = write_and(vec![range("k", "l")]).await.unwrap_err();
+    for result in join_all((0..10).map(|_| write_and(vec![range("k", "l"); 3]))).await {
+        result.unwrap();
+    }
+
+    let compare_values = |end: &'static str| {
+        let are_empty = Compare {
+            range_end: end.into(),
+            ..cmp("k0", CompareResult::Equal, Against::Value("".into()))
+        };
+        txn(vec![are_empty], vec![put("m", "").op()], vec![])
+    };
+    let status = alice.txn(compare_values("k:")).await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument);
+    let text = "may compare or sort the values of 2000 keys, and this one has 3000";
+    assert!(status.message().ends_with(text), "{status}");
+    assert!(alice.txn(compare_values("k1")).await.unwrap().succeeded);
+
+    bob.put(put("m", "")).await.unwrap();
+    alice.txn(compare_all_and_put(30, "m")).await.unwrap();
+    bob.put(put("m", "")).await.unwrap();
+    let status = alice.txn(compare_all_and_put(1, "m")).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert!(
         status
@@ -346,8 +376,7 @@ async fn long_reads_in_writes_are_spaced_but_those_of_a_lock_are_not() {
     );
     assert!((4_500..=23_000).contains(&retry_after_millis(&status)));
     write_and(vec![get("k0")]).await.unwrap();
-    let of_other_user = always(vec![range("k", "l").op(), put("m", "").op()]);
-    bob.txn(of_other_user).await.unwrap();
+    bob.txn(compare_all_and_put(1, "m")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -364,10 +393,7 @@ async fn a_long_command_through_one_member_delays_the_next_through_all() {
     for member in &alice {
         member.put(put("k", "")).await.unwrap();
     }
-    let long = || {
-        let reads = std::iter::repeat_with(|| range("k0", "k:").op()).take(6);
-        always(reads.chain([put("k", "").op()]).collect())
-    };
+    let long = || compare_all_and_put(30, "k");
 
     bob.put(put("k", "")).await.unwrap();
     alice[0].txn(long()).await.unwrap();
@@ -499,4 +525,50 @@ async fn an_owner_leaves_a_gap_after_the_end_of_each_large_lease() {
     let took = begun.elapsed();
     assert!(took >= 3 * Duration::from_millis(399), "{took:?}");
     assert_eq!(root.range(range("k", "l")).await.unwrap().count, 0);
+}
+
+#[tokio::test]
+async fn large_leases_expire_with_the_gaps_of_revocations_but_a_lock_does_not_wait() {
+    const TTL: Duration = Duration::from_secs(10);
+    const LOCK: i64 = 5;
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    let ttl = TTL.as_secs() as i64;
+    for id in 1..=LOCK {
+        alice.grant(LeaseGrantRequest { id, ttl }).await.unwrap();
+    }
+    alice.put(put_leased("lock", "", LOCK)).await.unwrap();
+    let mut renewed_at = Instant::now();
+    for first in (0..6_000).step_by(100) {
+        for id in 1..LOCK {
+            let puts = (first..first + 100).map(|n| put_leased(&format!("k{id}/{n}"), "", id).op());
+            alice.txn(always(puts.collect())).await.unwrap();
+        }
+        renewed_at = Instant::now();
+        for id in 1..=LOCK {
+            assert_eq!(alice.keep_alive(id).await.unwrap(), ttl);
+        }
+    }
+
+    // Alice is silent from here on, so that only the expiry shows that two users write.
+    let count = async |from: &str, to: &str| {
+        let request = RangeRequest {
+            count_only: true,
+            ..range(from, to)
+        };
+        bob.put(put("m", "")).await.unwrap();
+        bob.range(request).await.unwrap().count
+    };
+    let is_unlocked = async || (count("l", "m").await == 0).then_some(());
+    eventually(TTL + PATIENCE, "the lock ends", is_unlocked).await;
+    assert!(count("k", "l").await > 0, "the lock has waited");
+    let have_ended = async || (count("k", "l").await == 0).then_some(());
+    eventually(PATIENCE, "the leases end", have_ended).await;
+    // The first gap is a short one.
+    let took = renewed_at.elapsed();
+    assert!(took >= TTL + 2 * Duration::from_millis(1_500), "{took:?}");
 }

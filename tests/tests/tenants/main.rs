@@ -17,6 +17,7 @@ mod leases;
 mod life_cycle;
 mod limits;
 mod login_floods;
+mod long_responses;
 mod metrics;
 mod scale;
 mod user_limits;

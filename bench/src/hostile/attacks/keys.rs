@@ -5,8 +5,10 @@ use crate::{
     grpc::frame,
     hostile::{attacker::Attacker, requests::*},
 };
+use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
     self as pb,
+    compare::{CompareResult, CompareTarget, TargetUnion},
     range_request::{SortOrder, SortTarget},
     request_op::Request,
 };
@@ -46,7 +48,8 @@ pub(super) fn sorted_reads(attacker: &Attacker) {
     attacker.flood(8, 200, RANGE, &request);
 }
 
-/// Both kinds are executed at apply, and stay just below the limits for one command.
+/// Many puts, a long read, and many compared values. Each stays just below the limits for one
+/// command that writes.
 pub(super) fn huge_txns(attacker: &Attacker) {
     let value = random_value(100);
     // A nested list can have as many operations as its parent leaves of `--max-txn-ops`.
@@ -65,6 +68,18 @@ pub(super) fn huge_txns(attacker: &Attacker) {
         Request::RequestRange(read),
     ];
     attacker.flood(4, 32, TXN, &txn(both));
+    let are_not_empty = pb::Compare {
+        result: CompareResult::NotEqual.into(),
+        target: CompareTarget::Value.into(),
+        key: STORED.into(),
+        range_end: numbered(STORED, 1_900).into(),
+        target_union: Some(TargetUnion::Value(Bytes::new())),
+    };
+    let compares = pb::TxnRequest {
+        compare: vec![are_not_empty],
+        ..txn([Request::RequestPut(put(HOT_KEY, &value))])
+    };
+    attacker.flood(4, 32, TXN, &compares);
 }
 
 /// Stays just below the default of `--max-deleted-keys`.
