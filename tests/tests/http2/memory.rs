@@ -18,7 +18,10 @@ const RENEWAL: [u8; 7] = [0, 0, 0, 0, 2, 0x08, 1];
 async fn a_stream_keeps_no_buffer_for_requests_that_have_piled_up() {
     const PILED_UP: usize = 500;
     holdfast_only!();
-    let target = Target::start().await;
+    // jemalloc does not reuse a free block for much smaller ones, and keeps its pages for a second.
+    // If each stream's chunks happen to merge into one block, they look like memory that is kept.
+    let options = ServerOptions::new().env("_RJEM_MALLOC_CONF", "dirty_decay_ms:0");
+    let target = Target::start_with(options).await;
     // The same with an unknown field of 3,995 bytes.
     let padded = [
         &[0, 0, 0, 0x0f, 0xa0, 0x08, 1, 0x7a, 0x9b, 0x1f],
