@@ -81,35 +81,47 @@ async fn long_read_transactions_do_not_hold_up_others() {
 /// The ranges of a transaction find the keys that it puts, although the index has none of them yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_that_reads_its_own_puts_reserves_their_memory() {
+    use pb::range_request::SortTarget;
     use pb::request_op::Request;
-    let mut server = Server::start(&["--workers=1", "--memory-budget-bytes=67108864"]);
-    let good = server.client().await;
     let txn = |requests: Vec<Request>| pb::TxnRequest {
         success: Vec::from_iter(requests.into_iter().map(|request| pb::RequestOp {
             request: Some(request),
         })),
         ..pb::TxnRequest::default()
     };
-    let before = server.rss();
-    let mut attacks = Vec::new();
-    for prefix in b'A'..b'U' {
-        let put = Request::RequestPut(pb::PutRequest {
-            key: vec![prefix].into(),
-            value: vec![7; 16 << 10].into(),
-            ..pb::PutRequest::default()
-        });
-        let read = Request::RequestRange(range(&[prefix], &[prefix + 1]));
-        let mut requests = vec![Request::RequestTxn(txn(vec![read; 40])); 40];
-        requests.insert(0, put);
-        let bad = Attacker::connect(server.port, &[(INITIAL_WINDOW_SIZE, 0)]).await;
-        attacks.push((bad, unary(1, "/etcdserverpb.KV/Txn", &txn(requests))));
+    // Only the rows of the first kind are read after the transaction is applied.
+    let kinds = [
+        (SortTarget::Key, false),
+        (SortTarget::Value, false),
+        (SortTarget::Key, true),
+    ];
+    for (sort_target, keys_only) in kinds {
+        let mut server = Server::start(&["--workers=1", "--memory-budget-bytes=67108864"]);
+        let good = server.client().await;
+        let before = server.rss();
+        let mut attacks = Vec::new();
+        for prefix in 1..=20 {
+            let put = Request::RequestPut(pb::PutRequest {
+                key: vec![prefix; 60 << 10].into(),
+                ..pb::PutRequest::default()
+            });
+            let read = Request::RequestRange(pb::RangeRequest {
+                sort_target: sort_target.into(),
+                keys_only,
+                ..range(&[prefix], &[prefix + 1])
+            });
+            let mut requests = vec![Request::RequestTxn(txn(vec![read; 20])); 20];
+            requests.insert(0, put);
+            let bad = Attacker::connect(server.port, &[(INITIAL_WINDOW_SIZE, 0)]).await;
+            attacks.push((bad, unary(1, "/etcdserverpb.KV/Txn", &txn(requests))));
+        }
+        for (bad, request) in &mut attacks {
+            assert!(bad.send(request, TOLERABLE).await);
+        }
+        assert!(good.slowest(30).await < TOLERABLE);
+        // All responses together have 470 MiB.
+        bounded(&mut server, before, 250 * MIB);
     }
-    for (bad, request) in &mut attacks {
-        assert!(bad.send(request, TOLERABLE).await);
-    }
-    assert!(good.slowest(30).await < TOLERABLE);
-    // All responses together have 500 MiB.
-    bounded(&mut server, before, 250 * MIB);
 }
 
 /// A client creates watches with long keys as fast as possible and does not read.

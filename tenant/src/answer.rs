@@ -2,11 +2,11 @@
 
 use crate::deferred::DeferredAnswer;
 use crate::import::ImportError;
-use crate::machine::PREVIOUS_VALUE_COST;
+use crate::machine::{PREVIOUS_VALUE_COST, row_bytes};
 use crate::membership::Membership;
 use crate::registry::{TenantError, TenantRecord};
 use holdfast_auth::{AuthError, Denied};
-use holdfast_storage::{Row, TenantId};
+use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
 
 /// The answer to a range.
@@ -135,6 +135,52 @@ impl Answer {
             answer => answer,
         }
     }
+
+    /// The rows that it returns.
+    pub fn size(&self) -> AnswerSize {
+        let mut size = AnswerSize::default();
+        match self {
+            Answer::Put(put) => size.add(put.previous.as_slice()),
+            Answer::Delete(delete) => size.add(&delete.previous),
+            Answer::Txn(txn) => size.add_steps(&txn.steps),
+            Answer::Deferred(deferred) => {
+                size = deferred.answer.size();
+                size.missing_rows = deferred.missing_rows();
+                size.bytes += size.missing_rows * size_of::<Revision>() as u64;
+            }
+            _ => {}
+        }
+        size
+    }
+}
+
+/// See [`Answer::size`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AnswerSize {
+    /// The number of rows that the answer has.
+    pub rows: u64,
+    /// The number of rows that are still to be read.
+    pub missing_rows: u64,
+    /// The memory of the rows that it has, and of the revisions of the others.
+    pub bytes: u64,
+}
+
+impl AnswerSize {
+    fn add(&mut self, rows: &[Row]) {
+        self.rows += rows.len() as u64;
+        self.bytes += rows.iter().map(row_bytes).sum::<u64>();
+    }
+
+    fn add_steps(&mut self, steps: &[StepAnswer]) {
+        for step in steps {
+            match step {
+                StepAnswer::Put(put) => self.add(put.previous.as_slice()),
+                StepAnswer::Delete(delete) => self.add(&delete.previous),
+                StepAnswer::Range(range) => self.add(&range.rows),
+                StepAnswer::Txn(txn) => self.add_steps(&txn.steps),
+            }
+        }
+    }
 }
 
 /// Why a request was refused. The texts are etcd's; its clients match them.
@@ -230,7 +276,7 @@ pub enum Refusal {
         /// The limit in bytes.
         limit: u64,
     },
-    /// The command was executed, but rows of its answer were gone before they could be read.
+    /// The command was executed, but rows of its answer were gone, or there was no memory for them.
     #[error("etcdserver: the request was executed, but the keys of its response could not be read")]
     AnswerLost,
     /// A transaction changes a key twice.

@@ -19,6 +19,7 @@ mod lease_rules;
 mod lease_shares;
 mod machine;
 mod membership;
+mod own_puts;
 mod read;
 mod registry;
 pub mod request;
@@ -32,7 +33,8 @@ mod validate;
 pub mod watch;
 
 pub use answer::{
-    Alarm, AlarmKind, Answer, DeleteAnswer, PutAnswer, RangeAnswer, Refusal, StepAnswer, TxnAnswer,
+    Alarm, AlarmKind, Answer, AnswerSize, DeleteAnswer, PutAnswer, RangeAnswer, Refusal,
+    StepAnswer, TxnAnswer,
 };
 pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
@@ -58,6 +60,7 @@ pub use membership::{
     MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault,
     TENANTS_LEVEL, USER_LIMITS_LEVEL,
 };
+pub use own_puts::OwnPuts;
 pub use registry::{
     CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registry, TENANT_NAME_BYTES_MAX,
     TENANTS_MAX, TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord,

@@ -9,8 +9,8 @@ use holdfast_auth::Authorized;
 use holdfast_connections::connection_memory;
 use holdfast_connections::long_answers::Share;
 use holdfast_tenant::{
-    ANSWER_BYTES_MAX, Answer, Command, DeferredAnswer, KeyReservation, LeaseReservation, Refusal,
-    SpaceReservation,
+    ANSWER_BYTES_MAX, Answer, AnswerSize, Command, DeferredAnswer, KeyReservation,
+    LeaseReservation, Refusal, SpaceReservation,
 };
 use holdfast_traces::{Phase, during, enter};
 use std::sync::Arc;
@@ -138,10 +138,14 @@ impl Connection {
         let (answer, (share, reserved)) = proposed.await.map_err(|error| self.unanswered(error))?;
         drop(reserved);
         call.entry().revision(revision_of(&answer));
-        let share = match is_many {
+        let mut share = match is_many {
             true => RowsShare::UntilRead(share),
             false => RowsShare::UntilMade(share),
         };
+        let size = answer.size();
+        if size.rows + size.missing_rows > rows {
+            share = Box::pin(self.enlarged(share, size)).await?;
+        }
         let (answer, share) = match answer {
             Answer::Deferred(deferred) => Box::pin(self.complete(*deferred, share)).await?,
             answer => (answer, share),
@@ -157,21 +161,30 @@ impl Connection {
         rows.saturating_mul(value).min(ANSWER_BYTES_MAX)
     }
 
-    /// Replaces a reservation that is too small for `rows`. It rests on the keys that existed before
-    /// the command, but the command and those before it in the log may have added keys.
-    async fn enlarged(&self, share: RowsShare, rows: u64) -> Result<RowsShare, Status> {
-        let bytes = self.bytes_of_rows(rows);
+    /// Replaces a reservation that is too small, because commands before this one in the log have
+    /// added keys.
+    async fn enlarged(&self, share: RowsShare, size: AnswerSize) -> Result<RowsShare, Status> {
+        let bytes = (size.bytes + self.bytes_of_rows(size.missing_rows)).min(ANSWER_BYTES_MAX);
         let (RowsShare::UntilMade(held) | RowsShare::UntilRead(held)) = &share;
         if held.is_for(bytes) {
             return Ok(share);
         }
-        // Calls that keep their memory while they wait for more could block each other.
-        drop(share);
-        match self.share_of(Resource::ManyRows, bytes).await {
-            Ok(share) => Ok(RowsShare::UntilRead(share)),
-            // `too many requests` would say that the command was not executed.
-            Err(_) => Err(refuse(Refusal::AnswerLost)),
-        }
+        // `too many requests` would say that the command was not executed.
+        let lost = || refuse(Refusal::AnswerLost);
+        // What the answer has already must count during the wait. As `ManyRows`, it could block
+        // the calls that wait for more of them.
+        let meanwhile = match share {
+            RowsShare::UntilMade(held) if held.is_for(size.bytes) => held,
+            other => {
+                drop(other);
+                let answers = &self.node().long_answers;
+                let taken = answers.try_take(Resource::FewRows, size.bytes, &self.memory);
+                taken.ok_or_else(lost)?
+            }
+        };
+        meanwhile.shrink(size.bytes);
+        let share = self.share_of(Resource::ManyRows, bytes).await;
+        share.map(RowsShare::UntilRead).map_err(|_| lost())
     }
 
     /// Reads the remaining rows of a command's response off the runtime, like a long read.
@@ -180,7 +193,6 @@ impl Connection {
         deferred: DeferredAnswer,
         share: RowsShare,
     ) -> Result<(Answer, RowsShare), Status> {
-        let share = self.enlarged(share, deferred.missing_rows()).await?;
         self.memory.spend(deferred.missing_rows());
         let connection = self.clone();
         // A cancelled call does not stop the read, so the read owns the reservation.

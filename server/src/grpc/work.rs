@@ -2,8 +2,8 @@
 
 use super::Connection;
 use holdfast_auth::KeyRange;
-use holdfast_tenant::Command;
 use holdfast_tenant::request::{Op, Order, Range, RevisionFilter, Txn};
+use holdfast_tenant::{Command, OwnPuts};
 
 /// Ranges of more keys are read and encoded off the connections' runtime, because that takes
 /// milliseconds.
@@ -64,12 +64,12 @@ pub(super) fn returns_rows(command: &Command) -> bool {
 }
 
 impl Connection {
-    /// Maximum number of rows that a command returns of the keys that exist now.
+    /// Maximum number of rows that a command returns of the keys that exist now, and of its own.
     pub(super) fn rows_answered(&self, command: &Command) -> u64 {
         match command {
             Command::Put(put) => u64::from(put.previous),
             Command::DeleteRange(delete) if delete.previous => self.rows_in(&delete.keys),
-            Command::Txn(txn) => self.rows_of(txn),
+            Command::Txn(txn) => self.rows_of(txn, &OwnPuts::of(txn)),
             _ => 0,
         }
     }
@@ -82,24 +82,26 @@ impl Connection {
     }
 
     /// Maximum number of rows that a range returns without its limit.
-    fn rows_of_range(&self, range: &Range) -> u64 {
-        match range.revision > 0 {
+    fn rows_of_range(&self, range: &Range, puts: &OwnPuts<'_>) -> u64 {
+        let stored = match range.revision > 0 {
             true => self.tenant.stored_keys(&range.keys),
             false => self.rows_in(&range.keys),
-        }
+        };
+        // Commands before it in the log may add keys to a range that is empty now.
+        stored.saturating_add(puts.count(&range.keys)).max(1)
     }
 
-    fn rows_of(&self, txn: &Txn) -> u64 {
+    fn rows_of(&self, txn: &Txn, puts: &OwnPuts<'_>) -> u64 {
         let rows = txn.arms().map(|op| match op {
             Op::Range(range) if range.count_only => 0,
             Op::Range(range) => match range.limit {
-                0 => self.rows_of_range(range),
-                limit => self.rows_of_range(range).min(limit),
+                0 => self.rows_of_range(range, puts),
+                limit => self.rows_of_range(range, puts).min(limit),
             },
             Op::Put(put) => u64::from(put.previous),
             Op::DeleteRange(delete) if delete.previous => self.rows_in(&delete.keys),
             Op::DeleteRange(_) => 0,
-            Op::Txn(txn) => self.rows_of(txn),
+            Op::Txn(txn) => self.rows_of(txn, puts),
         });
         rows.fold(0, u64::saturating_add)
     }

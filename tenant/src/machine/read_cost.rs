@@ -4,12 +4,11 @@
 use super::applied_reads::check_applied_reads;
 use crate::answer::Refusal;
 use crate::deferred::APPLIED_ROWS_MAX;
+use crate::own_puts::OwnPuts;
 use crate::read;
 use crate::request::{Compare, Op, Operand, Order, Range, Txn};
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::View;
-use std::cell::OnceCell;
-use std::ops::Bound;
 
 /// The cost of reading a row from the store. Changing a key in the index costs 1, some 0.5 µs.
 pub(super) const ROW_COST: u64 = 5;
@@ -46,8 +45,7 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn of_txn(view: View<'_>, txn: &Txn) -> Reads {
-        let keys = OnceCell::new();
-        Reads::of_level(view, txn, &OwnPuts { txn, keys })
+        Reads::of_level(view, txn, &OwnPuts::of(txn))
     }
 
     fn of_level(view: View<'_>, txn: &Txn, puts: &OwnPuts<'_>) -> Reads {
@@ -114,43 +112,6 @@ impl Reads {
             total_cost: returned * ROW_COST + sorting(all - returned) + visits,
             applied_cost: answering + sorting(all) + visits,
             examined_values: 0,
-        }
-    }
-}
-
-/// The keys that a transaction puts. Its ranges may find them, but its compares run before.
-struct OwnPuts<'a> {
-    txn: &'a Txn,
-    /// Sorted, on first use.
-    keys: OnceCell<Vec<&'a [u8]>>,
-}
-
-impl<'a> OwnPuts<'a> {
-    /// The most keys that the puts add to a range of several keys.
-    fn count(&self, range: &KeyRange) -> u64 {
-        if matches!(range, KeyRange::Point(_)) {
-            return 0;
-        }
-        let keys = self.keys.get_or_init(|| {
-            let mut keys = Vec::new();
-            OwnPuts::collect(self.txn, &mut keys);
-            keys.sort_unstable();
-            keys
-        });
-        let first = match range.bounds().0 {
-            Bound::Included(start) => keys.partition_point(|key| *key < start),
-            _ => 0,
-        };
-        keys[first..].partition_point(|key| range.contains(key)) as u64
-    }
-
-    fn collect(txn: &'a Txn, keys: &mut Vec<&'a [u8]>) {
-        for op in txn.arms() {
-            match op {
-                Op::Put(put) => keys.push(&put.key),
-                Op::Txn(inner) => OwnPuts::collect(inner, keys),
-                Op::Range(_) | Op::DeleteRange(_) => {}
-            }
         }
     }
 }
