@@ -4,7 +4,9 @@ use super::report::Ended;
 use super::{Connection, Payer, StreamGuard};
 use holdfast_accounts::{Account, Charge, Resource, units};
 use holdfast_api::status;
-use holdfast_auth::{Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy};
+use holdfast_auth::{
+    AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy,
+};
 use holdfast_authn::{How, Identified, token_of};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
@@ -69,7 +71,7 @@ pub(super) struct Call<'a> {
     rpc: Rpc,
     begun: Instant,
     who: Result<Arc<Identified>, Denied>,
-    /// Replaces `who` if authentication was enabled during [`Call::linearize`].
+    /// Replaces `who` if authentication was enabled since: see [`Call::identify_again`].
     certified: OnceLock<Arc<Identified>>,
     payer: Arc<Payer>,
     /// The charge for a stream.
@@ -432,16 +434,38 @@ impl Call<'_> {
         read: Authorized<T>,
     ) -> Result<Authorized<T>, Status> {
         self.connection.linearizable().await?;
-        let is_unchecked = *read.caller() == Caller::Anonymous && !self.has_token;
-        if !is_unchecked || !self.connection.tenant.auth().is_enabled() {
+        if *read.caller() != Caller::Anonymous {
             return Ok(read);
         }
-        let who = self.connection.identify(&http::HeaderMap::new());
-        let who = who.map_err(|denied| self.deny(denied))?;
-        let who = self.certified.get_or_init(|| who);
         let auth = self.connection.tenant.auth();
+        let Some(who) = self.identify_again(&auth)? else {
+            return Ok(read);
+        };
         auth.authorize(&who.caller, policy_of(self.rpc), read.into_request())
             .map_err(|denied| self.deny(denied))
+    }
+
+    /// Returns the user of the certificate, if authentication was enabled after the call began.
+    /// The audit record stays valid: it has the certificate's name already.
+    ///
+    /// # Errors
+    /// The certificate names no user.
+    fn identify_again(&self, auth: &AuthState) -> Result<Option<&Arc<Identified>>, Status> {
+        let Connection {
+            identity, tenant, ..
+        } = &**self.connection;
+        let is_unchecked = |who| Arc::ptr_eq(who, identity.unchecked());
+        if !auth.is_enabled()
+            || self.has_token
+            || !self.who.as_ref().is_ok_and(is_unchecked)
+            || policy_of(self.rpc) == Some(Policy::Public)
+        {
+            return Ok(None);
+        }
+        let tokens = &self.connection.node().tokens;
+        let who = identity.identify(auth, tenant, tokens, &http::HeaderMap::new());
+        let who = who.map_err(|denied| self.deny(denied))?;
+        Ok(Some(self.certified.get_or_init(|| who)))
     }
 
     /// Counts a denial, and returns its error.
@@ -494,6 +518,9 @@ impl Call<'_> {
         };
         self.entry.required_access(&request);
         let auth = self.connection.tenant.auth();
+        let caller = self
+            .identify_again(&auth)?
+            .map_or(caller, |who| &who.caller);
         // Authentication may have been switched off since the caller was identified.
         let checked = self.who.as_ref().map_or(Ok(()), |who| who.check(&auth));
         checked
