@@ -52,9 +52,12 @@ pub struct LeaseTable {
     /// Owners whose leases all count as expired. Empty unless this member is primary.
     deleted_owners: BTreeSet<OwnerId>,
     expiry: Queue,
+    /// Large leases that have expired and wait for their turn, by deadline. In `expiry`, they all
+    /// have the same time.
+    postponed: Queue,
     checkpoints: Queue,
     checkpoint_every: Millis,
-    /// Whether this member is the leader, which counts the time. Otherwise both queues are empty.
+    /// Whether this member is the leader, which counts the time. Otherwise all queues are empty.
     primary: bool,
 }
 
@@ -142,6 +145,7 @@ impl LeaseTable {
             owners: Owners::default(),
             deleted_owners: BTreeSet::new(),
             expiry: Queue::default(),
+            postponed: Queue::default(),
             checkpoints: Queue::default(),
             checkpoint_every: checkpoint_every.max(Millis(1)),
             primary: false,
@@ -212,6 +216,7 @@ impl LeaseTable {
                 .reschedule(owner, id, &mut lease.expiry_at, NEVER);
             self.checkpoints
                 .reschedule(owner, id, &mut lease.checkpoint_at, NEVER);
+            self.postponed.remove(owner, id, lease.deadline);
         }
         self.owners.remove(owner, id);
         if self.owners.lease_count(owner) == 0 {
@@ -254,6 +259,8 @@ impl LeaseTable {
         let checkpointed = ttl.since(lease.deadline.since(now)) >= self.checkpoint_every;
         let clear_checkpoint = (lease.checkpoint_secs != 0 || checkpointed)
             && !is_planted(Defect::CheckpointNotCleared);
+        // The caller may have read the clock just before the lease was postponed.
+        self.postponed.remove(lease.owner, id, lease.deadline);
         // The queue keeps the earlier time and checks the lease again then, because renewals are
         // far more frequent than expiries.
         lease.deadline = now.plus(ttl);
@@ -441,17 +448,28 @@ impl LeaseTable {
             return;
         };
         due.cost += 1;
-        // A renewed lease is queued again by its new deadline.
-        let next = if lease.deadline > lease.expiry_at {
-            lease.deadline
-        } else if let Some(end) = revocable.postpones(lease.keys.len()) {
-            end
-        } else {
-            due.expire(id, lease.keys.len());
-            now.plus(RETRY)
+        let has_expired = lease.deadline <= lease.expiry_at;
+        let is_large = lease.keys.len() > SMALL_LEASE_KEYS_MAX;
+        if has_expired && is_large {
+            self.postponed.insert(owner, id, lease.deadline);
+        }
+        let later = match has_expired {
+            true => revocable.postpones(lease.keys.len()),
+            // A renewed lease is queued again by its new deadline.
+            false => Some(lease.deadline),
         };
-        self.expiry
-            .reschedule(owner, id, &mut lease.expiry_at, next);
+        if let Some(at) = later {
+            return self.expiry.reschedule(owner, id, &mut lease.expiry_at, at);
+        }
+        // If another lease has waited longer, this one stays due.
+        let oldest = self.postponed.first_due(owner, now).filter(|_| is_large);
+        let id = oldest.unwrap_or(id);
+        if let Some(lease) = self.leases.get_mut(&id) {
+            due.expire(id, lease.keys.len());
+            self.postponed.remove(owner, id, lease.deadline);
+            self.expiry
+                .reschedule(owner, id, &mut lease.expiry_at, now.plus(RETRY));
+        }
     }
 
     /// Examines an owner's first lease in the checkpoint queue, if it is due.
@@ -515,6 +533,7 @@ impl LeaseTable {
     /// of one owner would expire together, the later ones get more time; none gets less.
     pub fn promote(&mut self, now: Millis, extend: Millis) {
         self.primary = true;
+        self.postponed = Queue::default();
         let mut by_owner: BTreeMap<OwnerId, Vec<(Millis, i64, &mut Lease)>> = BTreeMap::new();
         for (id, lease) in &mut self.leases {
             if !is_planted(Defect::LeasesNotExtended) {
@@ -549,6 +568,7 @@ impl LeaseTable {
         self.primary = false;
         self.deleted_owners.clear();
         self.expiry = Queue::default();
+        self.postponed = Queue::default();
         self.checkpoints = Queue::default();
     }
 
@@ -603,7 +623,7 @@ impl Lease {
 impl LeaseTable {
     /// Entries of both queues.
     pub(super) fn queued(&self) -> usize {
-        self.expiry.len() + self.checkpoints.len()
+        self.expiry.len() + self.postponed.len() + self.checkpoints.len()
     }
 
     /// At most `max` expired leases of all owners.
