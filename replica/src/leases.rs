@@ -93,9 +93,14 @@ impl Expiry {
         self.term
     }
 
-    /// Whether nothing is left to do until the next [`Expiry::look`].
+    /// Whether nothing is left to do until the next [`Expiry::look`], or the end of a gap.
     pub fn is_done(&self) -> bool {
-        self.queued.is_empty() && self.gaps.is_empty()
+        self.queued.is_empty()
+    }
+
+    /// When the next gap ends, if there is one.
+    pub fn gap_end(&self) -> Option<Millis> {
+        self.gaps.values().map(|gap| gap.end).min()
     }
 
     /// The commands of the next entry. There are none if all examined leases were renewed, or wait

@@ -35,10 +35,17 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut expiry = Expiry::default();
     loop {
+        let gap_end = async {
+            let end = expiry.gap_end()?;
+            let left = end.0.saturating_sub(node.clock.now().0);
+            tokio::time::sleep(Duration::from_millis(left)).await;
+            Some(())
+        };
         let must_look = tokio::select! {
             biased;
             _ = interval.tick() => true,
             () = std::future::ready(()), if !expiry.is_done() => false,
+            Some(()) = gap_end => false,
             () = node.lease_expiry.wanted.notified() => {
                 tokio::time::sleep(GATHER).await;
                 true
