@@ -622,6 +622,12 @@ pub(crate) const HOSTILE: &[Group] = &[
                 help: "for weights: puts in flight of each user or tenant",
             },
             Flag {
+                name: "keep-awake",
+                placeholder: "",
+                default: "",
+                help: "keep idle CPUs from sleeping: less noise on virtual machines",
+            },
+            Flag {
                 name: "apart",
                 placeholder: "",
                 default: "",

@@ -6,6 +6,8 @@ use std::{
     future::poll_fn,
     io,
     pin::pin,
+    sync::Arc,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -62,7 +64,7 @@ pub(crate) fn lower_process(pid: u32) -> io::Result<()> {
 /// Yields the CPU if this thread has a low priority, and has run for long enough.
 pub(crate) fn yield_if_due() {
     if YIELDED.get().is_some_and(|at| at.elapsed() > SLICE) {
-        std::thread::yield_now();
+        thread::yield_now();
         YIELDED.set(Some(Instant::now()));
     }
 }
@@ -75,4 +77,25 @@ pub(crate) async fn yielding<F: Future>(task: F) -> F::Output {
         task.as_mut().poll(context)
     })
     .await
+}
+
+/// Keeps all CPUs from sleeping until the result is dropped, like the kernel's `idle=poll`. A busy
+/// host may take milliseconds to wake a virtual CPU, which hides the delays of the server.
+pub(crate) fn keep_cpus_awake() -> io::Result<Arc<()>> {
+    let guard = Arc::new(());
+    for _ in 0..thread::available_parallelism()?.get() {
+        let guard = Arc::downgrade(&guard);
+        let (entered, result) = std::sync::mpsc::channel();
+        let spin = move || {
+            let _ = entered.send(enter());
+            while guard.strong_count() > 0 {
+                thread::yield_now();
+            }
+        };
+        thread::Builder::new()
+            .name("keep-awake".to_owned())
+            .spawn(spin)?;
+        result.recv().map_err(io::Error::other)??;
+    }
+    Ok(guard)
 }

@@ -17,7 +17,8 @@ use crate::{
     flag_tables,
     flags::{FlagError, Flags, help},
     grpc::CallError,
-    server_process::{Kind, ServerError},
+    low_priority::keep_cpus_awake,
+    server_process::{Kind, ServerError, failed},
     tenants::{holdfast_binary, invalid, raise_file_limit},
     tls::ConnectError,
 };
@@ -174,6 +175,9 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     };
     let settings = Settings::read(&flags)?;
     raise_file_limit();
+    let awake = flags.switch("keep-awake").then(keep_cpus_awake).transpose();
+    let awake = awake.map_err(failed("keep the CPUs awake"));
+    let _awake = awake.map_err(HostileError::from)?;
     let servers = [(Kind::Holdfast, settings.binary.clone())];
     let scratch = Scratch::open(Path::new(flags.text("dir")), &servers)?;
     let verdicts: Vec<_> = modes
