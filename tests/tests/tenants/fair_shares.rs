@@ -566,6 +566,8 @@ async fn large_leases_expire_with_the_gaps_of_revocations_but_a_lock_does_not_wa
     let is_unlocked = async || (count("l", "m").await == 0).then_some(());
     eventually(TTL + PATIENCE, "the lock ends", is_unlocked).await;
     assert!(count("k", "l").await > 0, "the lock has waited");
+    assert_eq!(alice.keep_alive(LOCK - 1).await.unwrap(), 0);
+    assert!(count("k", "l").await > 0, "the keep-alive has waited");
     let have_ended = async || (count("k", "l").await == 0).then_some(());
     eventually(PATIENCE, "the leases end", have_ended).await;
     // The first gap is a short one.
