@@ -489,6 +489,7 @@ impl Call<'_> {
         }
         let who = self.who()?;
         let auth = self.connection.tenant.auth();
+        let who = self.identify_again(&auth)?.unwrap_or(who);
         who.check(&auth).map_err(status::denied)?;
         auth.authorize(&who.caller, policy_of(self.rpc), Nothing)
             .map(drop)
