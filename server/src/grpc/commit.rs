@@ -169,6 +169,10 @@ impl Connection {
         if held.is_for(bytes) {
             return Ok(share);
         }
+        let answers = &self.node().long_answers;
+        if let Some(larger) = answers.try_take(Resource::ManyRows, bytes, &self.memory) {
+            return Ok(RowsShare::UntilRead(larger));
+        }
         // `too many requests` would say that the command was not executed.
         let lost = || refuse(Refusal::AnswerLost);
         // What the answer has already must count during the wait. As `ManyRows`, it could block
@@ -177,7 +181,6 @@ impl Connection {
             RowsShare::UntilMade(held) if held.is_for(size.bytes) => held,
             other => {
                 drop(other);
-                let answers = &self.node().long_answers;
                 let taken = answers.try_take(Resource::FewRows, size.bytes, &self.memory);
                 taken.ok_or_else(lost)?
             }
