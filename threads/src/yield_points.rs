@@ -45,8 +45,22 @@ impl ByteSteps {
     const ROW_BYTES: usize = 256;
 
     /// Counts a row of this many bytes.
+    #[inline]
     pub fn count_row(&mut self, bytes: usize) {
-        self.bytes += Self::ROW_BYTES + bytes;
+        self.count(Self::ROW_BYTES + bytes);
+    }
+
+    /// Passes the bytes of a row to `take`, in pieces if they are many.
+    pub fn in_pieces(&mut self, bytes: &[u8], mut take: impl FnMut(&[u8])) {
+        for piece in bytes.chunks(Self::STEP_BYTES) {
+            take(piece);
+            self.count(piece.len());
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, bytes: usize) {
+        self.bytes += bytes;
         if self.bytes >= Self::STEP_BYTES {
             self.bytes = 0;
             yield_point();

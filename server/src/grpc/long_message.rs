@@ -9,7 +9,9 @@ use holdfast_traces::count;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
 
-// Field numbers of `etcdserverpb`.
+// Field numbers of `mvccpb` and `etcdserverpb`.
+const KV_VALUE: u32 = 5;
+const KV_LEASE: u32 = 6;
 const RANGE_KVS: u32 = 2;
 const DELETE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
@@ -67,7 +69,22 @@ fn list_length(field: u32, list: &[impl Message]) -> usize {
     lengths.sum()
 }
 
-impl LongMessage for KeyValue {}
+impl LongMessage for KeyValue {
+    fn write(mut self, buffer: &mut Vec<u8>, steps: &mut ByteSteps) {
+        let value = std::mem::take(&mut self.value);
+        let lease = std::mem::take(&mut self.lease);
+        self.encode_raw(buffer);
+        steps.count_row(self.key.len());
+        if !value.is_empty() {
+            encode_key(KV_VALUE, WireType::LengthDelimited, buffer);
+            encode_varint(value.len() as u64, buffer);
+            steps.in_pieces(&value, |piece| buffer.extend_from_slice(piece));
+        }
+        if lease != 0 {
+            prost::encoding::int64::encode(KV_LEASE, &lease, buffer);
+        }
+    }
+}
 
 impl LongMessage for pb::PutResponse {}
 
@@ -179,6 +196,7 @@ mod tests {
         let kv = |number: usize| KeyValue {
             key: number.to_string().into(),
             value: vec![7; number % 300].into(),
+            lease: number as i64 % 3 - 1,
             ..KeyValue::default()
         };
         let of = |responses: Vec<Option<Response>>| pb::TxnResponse {
@@ -220,6 +238,19 @@ mod tests {
         with_yield_points(move || point.send(()).unwrap(), write);
         assert!(buffer == expected);
         points.try_iter().count()
+    }
+
+    #[test]
+    fn a_large_value_has_yield_points_within() {
+        let kv = KeyValue {
+            key: "key".into(),
+            create_revision: 1,
+            mod_revision: 2,
+            version: 3,
+            value: (0..1_400_000).map(|n| (n % 251) as u8).collect(),
+            lease: 4,
+        };
+        assert!(yield_points_of(kv) > 20);
     }
 
     #[test]
