@@ -98,15 +98,10 @@ impl FjallWriter {
                 .reopened_at
                 .is_none_or(|at| at.elapsed() > JOURNAL_ONLY_TIME)
             && !self.has_unflushed_removals
-            && self.is_worker_idle()
+            // Otherwise the table would queue further work without waiting for any, and two threads
+            // would write manifests: after a failed sync, one could overwrite the other's.
+            && self.engine.is_worker_idle()
             && space_at(self.engine.dir()).is_ok_and(has_room)
-    }
-
-    /// A direct table needs this. Otherwise it would queue further work without waiting for any, and
-    /// two threads would write manifests: after a failed sync, one could overwrite the other's.
-    fn is_worker_idle(&self) -> bool {
-        let FjallEngine { db, rows, meta, .. } = &*self.engine;
-        rows.sealed_memtable_count() + meta.sealed_memtable_count() + db.active_compactions() == 0
     }
 
     /// Writes `rows` directly to a table, and then `others`, the remaining changes of their segments.
@@ -142,7 +137,7 @@ impl FjallWriter {
         // With the table, fjall also flushes its buffer of rows, without syncing their batches.
         self.sync_journal()?;
         // The worker's queue is not visible, but it has very likely begun its next job by now.
-        if !self.is_worker_idle() {
+        if !self.engine.is_worker_idle() {
             return Ok(false);
         }
         self.hand_over()?;

@@ -15,12 +15,16 @@ use std::time::{Duration, Instant, SystemTime};
 const STEP_BYTES: u64 = 256 << 10;
 /// A file that has not grown by a step for this long counts as complete.
 const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The queue of the engine's worker is not visible. It counts as empty if the worker is found idle so
+/// many times in a row.
+const IDLE_POLLS: u8 = 2;
 
 /// What is known about the store's files. Only for the persister thread.
 #[derive(Debug, Default)]
 pub struct Writeback {
     journal_bytes: u64,
-    synced_at: Option<Instant>,
+    /// Calls of [`Writeback::sync_tables`] that are still due if the engine's worker stays idle.
+    polls_left: u8,
     /// For each directory of tables: when it was last changed, and the number of its next table.
     directories: HashMap<PathBuf, (SystemTime, u64)>,
     /// The tables that may still grow: their synced length, and when they had it.
@@ -32,10 +36,11 @@ impl Writeback {
     /// stops, and its next write or checkpoint reports why.
     pub fn persisted(&mut self, store: &Store, bytes: usize) {
         self.journal_bytes += bytes as u64;
+        self.polls_left = IDLE_POLLS;
         if self.journal_bytes >= STEP_BYTES
             && let Writer::Fjall(writer) = &mut store.persister.lock().writer
         {
-            (self.journal_bytes, self.synced_at) = (0, Some(Instant::now()));
+            self.journal_bytes = 0;
             let _ = writer.sync_journal();
         }
     }
@@ -43,13 +48,17 @@ impl Writeback {
     /// Whether tables may be written now. [`Writeback::sync_tables`] should then be called every
     /// millisecond.
     pub fn is_active(&self) -> bool {
-        self.synced_at.is_some_and(|at| at.elapsed() < QUIET_TIME)
+        self.polls_left > 0
     }
 
     /// Syncs the tables that have grown. Errors are left to fjall: it has opened each table
     /// earlier, so the kernel also reports them to its descriptor.
     pub fn sync_tables(&mut self, store: &Store) {
+        self.polls_left = self.polls_left.saturating_sub(1);
         if let Engine::Fjall(engine) = store.staged.engine() {
+            if !engine.is_worker_idle() {
+                self.polls_left = IDLE_POLLS;
+            }
             for keyspace in [&engine.rows, &engine.meta] {
                 let _ = self.find_new(&keyspace.path().join(TABLES_DIR));
             }
@@ -59,7 +68,6 @@ impl Writeback {
             if length >= *synced + STEP_BYTES {
                 let _ = File::open(path).and_then(|file| file.sync_data());
                 (*synced, *at) = (length, Instant::now());
-                self.synced_at = Some(*at);
             }
             at.elapsed() < QUIET_TIME
         });

@@ -102,6 +102,12 @@ impl FjallEngine {
         self.generation
     }
 
+    /// Whether no flush is due, and no compaction is running.
+    pub(in crate::backend) fn is_worker_idle(&self) -> bool {
+        let FjallEngine { db, rows, meta, .. } = self;
+        rows.sealed_memtable_count() + meta.sealed_memtable_count() + db.active_compactions() == 0
+    }
+
     pub(in crate::backend) fn disk_bytes(&self) -> u64 {
         let journals: u64 = journal::list(&self.dir)
             .unwrap_or_default()
