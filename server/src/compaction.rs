@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const BATCH_COST: u64 = 1_000_000;
 /// Batches and pauses are divided into this many parts while modest accounts compete with busy
 /// ones.
-const CONTENDED_PARTS: u32 = 10;
+const CONTENDED_PARTS: u32 = 40;
 /// On a nearly full disk, space is reclaimed this often even if compactions never end.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 

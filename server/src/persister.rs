@@ -4,7 +4,7 @@
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
 use holdfast_storage::backend::Writeback;
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::{Priority, lower_thread_priority, with_cpu_yields};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,6 +14,8 @@ const PERSIST_AT_BYTES: usize = 512 << 10;
 /// The intended size of a batch. Larger ones are long bursts of CPU use, which delay requests.
 /// Smaller ones cost mostly the wake-up of the thread.
 const BATCH_BYTES: u32 = 64 << 10;
+/// The same while accounts are throttled.
+const THROTTLED_BATCH_BYTES: u32 = 16 << 10;
 /// Minimum interval between two batches below [`PERSIST_AT_BYTES`].
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// Staged rows are gathered for one direct table while they grow by this many bytes a second.
@@ -78,9 +80,14 @@ impl Persister {
                 && is_gathering(node.tenants.store().staged_bytes(), persisted_at.elapsed());
             if !gathers {
                 persisted_at = Instant::now();
-                let bytes = persist(node, &mut checkpointer)?;
+                let bytes = yielding(node, || persist(node, &mut checkpointer))?;
+                let intended = if is_throttled {
+                    THROTTLED_BATCH_BYTES
+                } else {
+                    BATCH_BYTES
+                };
                 let moved = u32::try_from(bytes).unwrap_or(u32::MAX).max(1);
-                interval = (interval * BATCH_BYTES / moved)
+                interval = (interval * intended / moved)
                     .min(interval * 2)
                     .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
                 match is_throttled {
@@ -88,7 +95,7 @@ impl Persister {
                     false => writeback = Writeback::default(),
                 }
             }
-            checkpoint(node, &mut checkpointer, stopped)?;
+            yielding(node, || checkpoint(node, &mut checkpointer, stopped))?;
             node.tenants.store().adapt_cache(begun.elapsed());
             report(node, &checkpointer);
             node.measure_disks();
@@ -130,6 +137,14 @@ impl Persister {
             }
         }
         *stopped
+    }
+}
+
+/// Runs `work`, which yields the CPU often if modest accounts compete with busy ones.
+fn yielding<T>(node: &Node, work: impl FnOnce() -> T) -> T {
+    match node.accounts.ledger.is_contended() {
+        true => with_cpu_yields(work),
+        false => work(),
     }
 }
 
