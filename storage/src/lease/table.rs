@@ -621,7 +621,7 @@ impl Lease {
 
 #[cfg(test)]
 impl LeaseTable {
-    /// Entries of both queues.
+    /// Entries of all queues.
     pub(super) fn queued(&self) -> usize {
         self.expiry.len() + self.postponed.len() + self.checkpoints.len()
     }
