@@ -478,3 +478,27 @@ fn exclusive_work_from_elsewhere_adds_up_to_a_limit_and_the_own_counts_once() {
         [5, 10, 12, 12].map(|wait| Err(seconds(wait)))
     );
 }
+
+#[test]
+fn a_suspended_flow_keeps_its_items_in_order_and_stops_no_other() {
+    let drain = |queue: &mut FairQueue<u8>| -> Vec<u8> {
+        std::iter::from_fn(|| Some(queue.pop()?.1)).collect()
+    };
+    let alice = Flow::new(1, 1);
+    for other in [Flow::new(1, 2), Flow::new(2, 3)] {
+        for suspended_at in 0..4 {
+            let mut queue = FairQueue::default();
+            for (item, flow) in (0..).zip([alice, other, alice, other, alice]) {
+                if item == suspended_at {
+                    queue.suspend(alice);
+                }
+                queue.push(flow, item);
+            }
+            assert_eq!(drain(&mut queue), [1, 3]);
+            assert!(queue.is_empty());
+            queue.push(other, 5);
+            queue.resume(alice);
+            assert_eq!(drain(&mut queue), [5, 0, 2, 4]);
+        }
+    }
+}
