@@ -116,6 +116,11 @@ impl Ledger {
         self.pools[pool as usize].lock().has_newcomer()
     }
 
+    /// Whether any other account than this one waits for a pool.
+    pub fn is_awaited_besides(&self, pool: Pool, account: &Account) -> bool {
+        self.pools[pool as usize].lock().has_other(account)
+    }
+
     pub(crate) fn next_id(&self) -> u64 {
         self.ids.fetch_add(1, Relaxed)
     }

@@ -6,6 +6,7 @@
 
 mod account;
 mod charge;
+mod cpu_limit;
 mod fair_queue;
 mod flow;
 mod ledger;

@@ -1,12 +1,13 @@
-//! Slows the writes of busy accounts down while modest ones miss the latency target.
+//! Slows busy accounts down while modest ones miss the latency target.
 //!
 //! Queues cannot share what the server does not schedule: the disk, the kernel, the store's
 //! compactions, other members. So their effect is measured, and the load is reduced until it ends.
-//! Linux's `io.latency` controller works in a similar way. Only commands wait, so the reads and
-//! keep-alives of a throttled account go on.
+//! Linux's `io.latency` controller works in a similar way. Commands wait here; other work only
+//! if CPUs are short ([`Account::rest_after`]).
 //!
 //! The modest and the busy account may use different members, so these exchange [`LoadReport`]s.
 
+use crate::cpu_limit::FREE_YIELD_MAX;
 use crate::{Account, Ledger, Weight};
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -28,6 +29,16 @@ const CLUSTER_LOG_PART: f64 = 0.5;
 const USUAL_FACTOR: f64 = 1.25;
 /// The factor by which one slower request raises the usual latency.
 const USUAL_STEP: f64 = 1.05;
+/// The usual latency is known after so many writes while nobody was busy.
+const CALM_WRITES: u64 = 100;
+/// From then on, it rises at most once in this many seconds while somebody is busy. Otherwise the
+/// delays at the beginning of an attack would become usual, and end its throttling.
+const RAISE_SECONDS: f64 = 1.0;
+/// A stall is long if it exceeds this part of the usual latency. A write may meet one before the log
+/// and one after it.
+const STALL_PART: f64 = 0.5;
+/// Long stalls of this total count as a late write. That keeps them below half a percent of the time.
+const STALLED_SECONDS: f64 = 0.005;
 /// How long accounts stay throttled after the last request of a modest one, and the longest delay.
 const PERIOD_NANOS: u64 = 1_000_000_000;
 /// Within the limits of profile `strict`, a command seldom takes longer, whatever its estimate is.
@@ -72,6 +83,11 @@ struct Controller {
     cpus_max: f64,
     /// A high percentile of the latency that throttling does not improve, as with a slow disk.
     usual: f64,
+    /// When it last rose.
+    raised_at: f64,
+    calm_writes: u64,
+    /// The sum of long stalls since the last adjustment.
+    stalled: f64,
     observed_at: f64,
     /// When the last slow request ended. Those that began before were slow for the same reason.
     slow_at: f64,
@@ -103,10 +119,23 @@ impl Controller {
             has_busy: false,
         };
         if !has_busy || self.cpus < 2.0 * CPUS_MIN {
-            let steps = if is_new { 1.0 } else { -1.0 / TIMELY_PER_LATE };
-            self.set_usual(self.usual * USUAL_STEP.powf(steps));
+            self.learn(now, is_new, has_busy);
         }
         writes
+    }
+
+    /// Moves the usual latency after a write for which no more throttling was possible.
+    fn learn(&mut self, now: f64, is_slower: bool, has_busy: bool) {
+        self.calm_writes += u64::from(!has_busy);
+        if !is_slower {
+            self.set_usual(self.usual * USUAL_STEP.powf(-1.0 / TIMELY_PER_LATE));
+        } else if !has_busy
+            || self.calm_writes < CALM_WRITES
+            || now >= self.raised_at + RAISE_SECONDS
+        {
+            self.raised_at = now;
+            self.set_usual(self.usual * USUAL_STEP);
+        }
     }
 
     fn set_usual(&mut self, usual: f64) {
@@ -145,6 +174,7 @@ impl Controller {
         let passed = (now - std::mem::replace(&mut self.observed_at, now)).max(0.0);
         let mut doublings =
             passed / DOUBLING_SECONDS + writes.timely_writes as f64 / TIMELY_PER_LATE;
+        doublings -= (std::mem::take(&mut self.stalled) / STALLED_SECONDS).min(2.0);
         if writes.late.is_some() && has_busy {
             doublings -= if writes.is_very_late { 2.0 } else { 1.0 };
         }
@@ -162,6 +192,9 @@ impl Ledger {
             cpus,
             cpus_max: cpus,
             usual: target * LOG_PART / USUAL_FACTOR,
+            raised_at: 0.0,
+            calm_writes: 0,
+            stalled: 0.0,
             observed_at: 0.0,
             slow_at: 0.0,
             unreported_timely_writes: 0,
@@ -206,6 +239,17 @@ impl Ledger {
             has_busy: self.has_own_busy(now),
             ..writes
         })
+    }
+
+    /// Counts a stall: a thread that serves all accounts has waited this long for a CPU, after work
+    /// for a busy one. That delays requests and events outside of the log, where they are not timed.
+    pub fn observe_stall(&self, time: Duration) {
+        if time > FREE_YIELD_MAX
+            && let Some(controller) = &mut *self.throttle.controller.lock()
+            && time.as_secs_f64() > controller.usual * STALL_PART
+        {
+            controller.stalled += time.as_secs_f64().min(STALLED_SECONDS);
+        }
     }
 
     /// Counts the writes of another member like those of this one. Returns a reply for all members,
@@ -254,6 +298,15 @@ impl Ledger {
 }
 
 impl Account {
+    /// [`Ledger::throttled_cpus`] for its weights.
+    pub(crate) fn throttled_cpus(&self) -> Option<f64> {
+        let cpus = self.ledger().throttled_cpus()?;
+        let factor = |weight: Weight| weight.get() as f64 / Weight::DEFAULT.get() as f64;
+        // A tenant sets the weights of its users, so these must not raise its rate.
+        let weight = factor(self.tenant.weight()) * factor(self.node.weight()).min(1.0);
+        Some((cpus * weight).max(CPUS_MIN))
+    }
+
     /// Counts a command that enters the log, and takes `time` there. If the account is modest,
     /// others are not throttled for its delay. Otherwise it could throttle them by making itself
     /// late.
@@ -266,13 +319,10 @@ impl Account {
         {
             controller.excuse(seconds(ledger.nanos()), time);
         }
-        let Some(cpus) = ledger.throttled_cpus().filter(|_| is_busy) else {
+        let Some(cpus) = self.throttled_cpus().filter(|_| is_busy) else {
             return;
         };
-        let factor = |weight: Weight| weight.get() as f64 / Weight::DEFAULT.get() as f64;
-        // A tenant sets the weights of its users, so these must not raise its rate.
-        let weight = factor(self.tenant.weight()) * factor(self.node.weight()).min(1.0);
-        let nanos = (time.as_nanos() as f64 / (cpus * weight).max(CPUS_MIN)) as u64;
+        let nanos = (time.as_nanos() as f64 / cpus) as u64;
         let now = self.ledger().nanos();
         let later = |at: u64| Some(at.max(now).saturating_add(nanos).min(now + PERIOD_NANOS));
         // Cannot fail: `later` always has a value.
@@ -426,6 +476,24 @@ mod tests {
                 assert_eq!(near.throttled_cpus(), None);
             }
         }
+    }
+
+    #[test]
+    fn the_first_delays_of_an_attack_do_not_become_usual() {
+        let (ledger, millis) = ledger_with_clock(4);
+        let busy = Account::new(TenantAccount::new(ledger.clone()), Class::User, "a".into());
+        let write = |seconds: u32, latency, work| {
+            for _ in 0..100 * seconds {
+                millis.fetch_add(10, Relaxed);
+                busy.worked(work);
+                ledger.observe_latency(latency);
+            }
+            ledger.throttled_cpus()
+        };
+        assert_eq!(write(2, MILLI, Duration::ZERO), None);
+        assert_eq!(write(10, 8 * MILLI, 10 * MILLI), Some(CPUS_MIN));
+        // Throttling that does not help still ends.
+        assert_eq!(write(40, 8 * MILLI, 10 * MILLI), None);
     }
 
     #[test]

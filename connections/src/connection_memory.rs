@@ -454,6 +454,12 @@ pub fn retry_after(wait: Duration, reason: impl Display) -> Status {
     status
 }
 
+/// The wait that [`retry_after`] has put into a refusal.
+pub fn retry_wait(status: &Status) -> Option<Duration> {
+    let millis = status.metadata().get("retry-after-ms")?.to_str().ok()?;
+    millis.parse().ok().map(Duration::from_millis)
+}
+
 /// The memory of a request's headers.
 pub(crate) fn header_bytes(headers: &http::HeaderMap) -> usize {
     let each = headers.iter();

@@ -10,7 +10,8 @@ use holdfast_accounts::{Account, Class, FairQueue, Flow, Ledger, Pauses, TenantA
 use holdfast_threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
@@ -26,6 +27,10 @@ const LONE_POLLS_UNTIMED: u64 = 8;
 const SHARED_FOR: Duration = Duration::from_secs(1);
 /// Handshakes make a worker busy this many times as fast: the connections' first requests follow.
 const HANDSHAKE_FACTOR: u32 = 2;
+/// Beyond their limit, they make an address busy this many times as fast. Only such addresses rest.
+const ADDRESS_FACTOR: u32 = 16;
+/// An older handshake causes no more rests, so that those of one address do not time out together.
+const HANDSHAKE_RESTS_FOR: Duration = Duration::from_millis(500);
 /// A connection with more tasks left after its turn has a backlog.
 const MODEST_TASKS: usize = 4;
 /// Each of them then counts as this much work.
@@ -50,6 +55,8 @@ pub struct Scheduler {
 #[derive(Default)]
 struct Ready {
     connections: FairQueue<Tasks>,
+    /// The flows that are suspended in `connections`, by the end of their rest and their account.
+    resting: BTreeMap<(Instant, u64), Flow>,
     /// Set while the scheduler waits.
     waker: Option<Waker>,
 }
@@ -72,6 +79,9 @@ struct Queue {
     scheduler: Arc<Scheduler>,
     account: Arc<Account>,
     is_established: bool,
+    accepted_at: Instant,
+    /// The CPU time of its handshake, until it is counted for the account that the client proves.
+    handshake_time: Duration,
     ready: VecDeque<Runnable>,
     /// Whether the connection waits for its turn, or has it.
     is_scheduled: bool,
@@ -83,6 +93,8 @@ impl Scheduler {
         Tasks(Arc::new(Mutex::new(Queue {
             scheduler: self.clone(),
             is_established: false,
+            accepted_at: Instant::now(),
+            handshake_time: Duration::ZERO,
             account,
             ready: VecDeque::new(),
             is_scheduled: false,
@@ -100,8 +112,19 @@ impl Scheduler {
             pauses: Pauses::default(),
         };
         let rounds = async {
+            let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
             loop {
-                std::future::poll_fn(|context| self.round(&mut state, context.waker())).await;
+                std::future::poll_fn(|context| {
+                    let round = self.round(&mut state, context.waker());
+                    if round.is_pending()
+                        && let Some(end) = self.first_rest_end()
+                    {
+                        timer.as_mut().reset(end.into());
+                        return timer.as_mut().poll(context);
+                    }
+                    round
+                })
+                .await;
                 tokio::task::yield_now().await;
             }
         };
@@ -131,7 +154,7 @@ impl Scheduler {
         let cpu_begun = (is_contended || begun < state.shared_until).then(thread_time);
         let mut now = begun;
         loop {
-            let Some((flow, tasks)) = self.next(waker) else {
+            let Some((flow, tasks)) = self.next(now, waker) else {
                 return Poll::Pending;
             };
             let is_established = tasks.0.lock().is_established;
@@ -168,23 +191,36 @@ impl Scheduler {
                 }
                 _ => now - turn,
             };
-            match is_established {
-                true => tasks.0.lock().account.worked(time),
-                false => state.handshakes.worked(time * HANDSHAKE_FACTOR),
-            }
+            let handshakes = (!is_established).then_some(&*state.handshakes);
+            let rest = tasks.0.lock().count(time, handshakes);
             self.end_turn(&tasks, flow, time);
+            if let Some((flow, rest)) = rest {
+                self.ready.lock().rest(flow, now + rest);
+            }
             if now >= end {
                 if is_contended && with_account(&Account::is_busy) {
                     std::thread::yield_now();
+                    // Another thread may also have taken the CPU during the turn.
+                    let stall = turn.elapsed().saturating_sub(time);
+                    state.ledger.observe_stall(stall);
+                    match is_established {
+                        true => tasks.0.lock().account.yielded(stall),
+                        false => state.handshakes.yielded(stall),
+                    }
                 }
                 return Poll::Ready(());
             }
         }
     }
 
+    fn first_rest_end(&self) -> Option<Instant> {
+        self.ready.lock().resting.keys().next().map(|(end, _)| *end)
+    }
+
     /// The connection whose turn it is. Without one, `waker` is woken when there is new work.
-    fn next(&self, waker: &Waker) -> Option<(Flow, Tasks)> {
+    fn next(&self, now: Instant, waker: &Waker) -> Option<(Flow, Tasks)> {
         let mut ready = self.ready.lock();
+        ready.end_rests(|end| end <= now);
         let next = ready.connections.pop();
         if next.is_none() {
             ready.waker = Some(waker.clone());
@@ -213,12 +249,49 @@ impl Scheduler {
 
     /// Drops the tasks that are ready, after the runtime has ended. That wakes and ends the others.
     pub fn clear(&self) {
+        self.ready.lock().end_rests(|_| true);
         let next = || self.ready.lock().connections.pop();
         while let Some((_, tasks)) = next() {
             while let Some(task) = tasks.next() {
                 drop(task);
             }
         }
+    }
+}
+
+impl Ready {
+    fn rest(&mut self, flow: Flow, end: Instant) {
+        self.connections.suspend(flow);
+        self.resting.insert((end, flow.user), flow);
+    }
+
+    fn end_rests(&mut self, is_over: impl Fn(Instant) -> bool) {
+        while let Some(first) = self.resting.first_entry()
+            && is_over(first.key().0)
+        {
+            self.connections.resume(first.remove());
+        }
+    }
+}
+
+impl Queue {
+    /// Counts the CPU time of a turn, and returns who has to rest for how long. `handshakes` is given
+    /// if the turn began in one.
+    fn count(&mut self, time: Duration, handshakes: Option<&Account>) -> Option<(Flow, Duration)> {
+        let Some(handshakes) = handshakes else {
+            let time = time + std::mem::take(&mut self.handshake_time);
+            self.account.worked(time);
+            let rest = self.account.rest_after(time)?;
+            return Some((self.account.flow(), rest));
+        };
+        self.handshake_time += time;
+        handshakes.worked(time * HANDSHAKE_FACTOR);
+        let rest = handshakes.rest_after(time)?;
+        if self.is_established || self.accepted_at.elapsed() > HANDSHAKE_RESTS_FOR {
+            return None;
+        }
+        self.account.worked(time * ADDRESS_FACTOR);
+        self.account.is_busy().then(|| (self.account.flow(), rest))
     }
 }
 
@@ -265,7 +338,8 @@ impl Tasks {
         }
         let mut ready = queue.scheduler.ready.lock();
         ready.connections.push(queue.account.flow(), self.clone());
-        let waker = ready.waker.take();
+        let has_work = !ready.connections.is_empty();
+        let waker = ready.waker.take_if(|_| has_work);
         drop(ready);
         drop(queue);
         if let Some(waker) = waker {
@@ -283,6 +357,31 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn all_connections_of_a_throttled_account_rest_and_others_do_not() {
+        let ledger = Ledger::new(|_| 1, Duration::default);
+        let second = Duration::from_secs(1);
+        ledger.set_latency_target(second, 1);
+        ledger.observe_stall(second);
+        ledger.observe_latency(Duration::ZERO);
+        let tenant = TenantAccount::new(ledger.clone());
+        let [alice, bob] =
+            ["alice", "bob"].map(|name| Account::new(tenant.clone(), Class::User, name.into()));
+        let scheduler = Arc::new(Scheduler::default());
+        tokio::spawn(scheduler.clone().run(ledger));
+        alice.yielded(second);
+        // The ledger's clock stands still, so later rests are no shorter.
+        let rest = alice.rest_after(second).unwrap();
+        alice.yielded(second);
+        let [first, next, other] = [&alice, &alice, &bob].map(|account| {
+            let tasks = scheduler.tasks(account.clone());
+            tasks.move_to(account);
+            tasks.spawn(async { Instant::now() })
+        });
+        let next = tokio::time::timeout(30 * second, next).await.unwrap();
+        assert!(next >= first.await + rest && other.await < next);
+    }
 
     #[tokio::test]
     async fn handshakes_from_many_addresses_are_busy_together() {

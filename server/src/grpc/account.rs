@@ -5,7 +5,7 @@ use super::{Connection, off_runtime};
 use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_authn::{How, Identified};
-use holdfast_connections::connection_memory::{over_share, retry_after};
+use holdfast_connections::connection_memory::{over_share, retry_after, retry_wait};
 use holdfast_node::long_commands;
 use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
@@ -18,6 +18,8 @@ use tonic::{Code, Status};
 
 /// How long a refusal is delayed for an account that delays others.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+/// The same if the refusal tells the client to wait at least this long.
+const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A read of so many keys takes about one turn of a worker.
 const CONTENDED_RANGE_KEYS: u64 = 128;
 
@@ -143,7 +145,10 @@ impl Connection {
                 | Code::Unauthenticated
                 | Code::Unavailable
         );
-        (is_refusal && self.delays_others()).then(|| Box::pin(sleep(REFUSAL_DELAY)))
+        (is_refusal && self.delays_others()).then(|| {
+            let wait = retry_wait(error).unwrap_or_default();
+            Box::pin(sleep(wait.clamp(REFUSAL_DELAY, REFUSAL_DELAY_MAX)))
+        })
     }
 
     /// Whether a read must leave the runtime. Those of a busy account do so sooner if others wait.
@@ -172,6 +177,10 @@ impl Connection {
         };
         let thread = self.memory.account().take(threads, 1).await;
         // A cancelled call does not stop the work, so the work owns the charge.
-        off_runtime(move || with_yield_points(give_way(thread.account().clone()), work)).await
+        off_runtime(move || {
+            let handler = give_way(thread.account().clone(), Some(threads.pool()));
+            with_yield_points(handler, work)
+        })
+        .await
     }
 }

@@ -133,9 +133,8 @@ async fn send(
     let writing = tokio::task::spawn_blocking(move || {
         // Held to the end, even if the client cancels its call.
         let _turn = held;
-        with_yield_points(give_way(writer.memory.account()), || {
-            write(&writer, measured, pieces)
-        })
+        let handler = give_way(writer.memory.account(), Some(Resource::Snapshots.pool()));
+        with_yield_points(handler, || write(&writer, measured, pieces))
     });
     // Without these, the thread has failed, and returns the reason below.
     let (index, length) = layout.await.unwrap_or_default();

@@ -121,7 +121,7 @@ impl SlowLane {
                 .map(|charges| charges.account().clone());
             let mut work = || shard.continue_job(10 * TURN_NANOS);
             match account {
-                Some(account) => with_yield_points(give_way(account), work),
+                Some(account) => with_yield_points(give_way(account, None), work),
                 None => work(),
             }
             if self.done.send((id, shard)).is_err() {
