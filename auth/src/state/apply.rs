@@ -80,7 +80,7 @@ impl AuthState {
             return Err(AuthError::UserExists);
         }
         check_name(name)?;
-        if self.users.len() >= bounds::USERS {
+        if self.users.size() >= bounds::USERS {
             return Err(AuthError::TooMany("users"));
         }
         let revision = self.advance();
@@ -109,8 +109,9 @@ impl AuthState {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        let user = self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        self.by_id.remove(&user.id);
+        let user = self.user(name).cloned().ok_or(AuthError::UserNotFound)?;
+        self.users.remove_mut(name);
+        self.by_id.remove_mut(&user.id);
         self.size_bytes -= size::of_user(&user);
         self.advance();
         let records = vec![record::drop_user(name)];
@@ -172,13 +173,13 @@ impl AuthState {
             return Err(AuthError::RoleExists);
         }
         check_name(name)?;
-        if self.roles.len() >= bounds::ROLES {
+        if self.roles.size() >= bounds::ROLES {
             return Err(AuthError::TooMany("roles"));
         }
         let role = Arc::new(Role::default());
         let records = vec![record::put_role(name, &role)];
         self.size_bytes += size::of_role(&role);
-        self.roles.insert(Arc::from(name), role);
+        self.roles.insert_mut(Arc::from(name), role);
         self.advance();
         // The new role has no permissions yet. Only `root` can be held without a record.
         Ok(self.applied(Affected::Nobody, records))
@@ -190,8 +191,10 @@ impl AuthState {
         }
         let (name, role) = self
             .roles
-            .remove_entry(name)
+            .get_key_value(name)
+            .map(|(name, role)| (Arc::clone(name), Arc::clone(role)))
             .ok_or(AuthError::RoleNotFound)?;
+        self.roles.remove_mut(&name);
         let revision = self.advance();
         self.size_bytes -= size::of_role(&role);
         let mut records = vec![record::drop_role(&name)];
@@ -312,8 +315,8 @@ impl AuthState {
             None => Arc::from(name),
         };
         self.size_bytes += size::of_role(&role);
-        let before = self.roles.insert(Arc::clone(&name), Arc::new(role));
-        self.size_bytes -= before.map_or(0, |role| size::of_role(&role));
+        self.size_bytes -= self.role(&name).map_or(0, size::of_role);
+        self.roles.insert_mut(Arc::clone(&name), Arc::new(role));
         if *name == *ROOT {
             // A user with this role may do everything anyway, and external callers cannot have it.
             return self.applied(Affected::Nobody, records);
@@ -362,9 +365,10 @@ impl AuthState {
         user.effective_limits = user.limits.or_of_roles(user.held.iter().map(Arc::as_ref));
         let user = Arc::new(user);
         self.size_bytes += size::of_user(&user);
-        let before = self.by_id.insert(user.id, Arc::clone(&user));
-        self.size_bytes -= before.map_or(0, |user| size::of_user(&user));
-        self.users.insert(Arc::clone(&user.name), Arc::clone(&user));
+        self.size_bytes -= self.by_id.get(&user.id).map_or(0, |old| size::of_user(old));
+        self.by_id.insert_mut(user.id, Arc::clone(&user));
+        self.users
+            .insert_mut(Arc::clone(&user.name), Arc::clone(&user));
         user
     }
 }

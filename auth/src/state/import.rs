@@ -68,19 +68,19 @@ impl AuthState {
 
     fn import_role(&mut self, name: &str, permissions: Vec<Permission>) -> Result<(), AuthError> {
         check_name(name)?;
-        if self.roles.len() == bounds::ROLES {
+        if self.roles.size() == bounds::ROLES {
             return Err(AuthError::TooMany("roles"));
         }
         let role = Role::of(permissions)?;
         self.size_bytes += super::size::of_role(&role);
-        self.roles.insert(name.into(), Arc::new(role));
+        self.roles.insert_mut(name.into(), Arc::new(role));
         self.revision += 1;
         Ok(())
     }
 
     fn import_user(&mut self, user: &ImportedUser) -> Result<(), AuthError> {
         check_name(&user.name)?;
-        if self.users.len() == bounds::USERS {
+        if self.users.size() == bounds::USERS {
             return Err(AuthError::TooMany("users"));
         }
         let roles = user.roles.iter().map(String::as_str);

@@ -10,11 +10,13 @@ pub use record::RecordError;
 
 use crate::permission::Role;
 use crate::{TokenEpochs, User, UserId};
-use std::collections::{BTreeMap, HashMap};
+use rpds::RedBlackTreeMapSync as PersistentMap;
 use std::sync::Arc;
 
 /// One tenant's users and roles, and whether authentication is enabled. Two states that applied the
 /// same changes are equal.
+///
+/// Clones share their maps: requests hold the old state while the log waits for a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthState {
     enabled: bool,
@@ -22,10 +24,10 @@ pub struct AuthState {
     /// The auth revision at which authentication was last disabled; 0 if never. Older tokens are
     /// invalid.
     tokens_since: u64,
-    users: BTreeMap<Arc<str>, Arc<User>>,
-    /// The same users by ID. It is never iterated over, because its order is random.
-    by_id: HashMap<UserId, Arc<User>>,
-    roles: BTreeMap<Arc<str>, Arc<Role>>,
+    users: PersistentMap<Arc<str>, Arc<User>>,
+    /// The same users by ID.
+    by_id: PersistentMap<UserId, Arc<User>>,
+    roles: PersistentMap<Arc<str>, Arc<Role>>,
     size_bytes: u64,
     records_writers: bool,
     /// See [`AuthState::of_platform`]. A property of the tenant, not part of the stored state.
@@ -45,9 +47,9 @@ impl AuthState {
             enabled: false,
             revision: 1,
             tokens_since: 0,
-            users: BTreeMap::new(),
-            by_id: HashMap::new(),
-            roles: BTreeMap::new(),
+            users: PersistentMap::new_sync(),
+            by_id: PersistentMap::new_sync(),
+            roles: PersistentMap::new_sync(),
             size_bytes: 0,
             records_writers: false,
             administers_platform: false,

@@ -95,7 +95,7 @@ impl AuthState {
         records: impl Iterator<Item = (Bytes, Bytes)>,
     ) -> Result<AuthState, RecordError> {
         let mut settings = None;
-        let mut users = BTreeMap::new();
+        let (mut users, mut roles) = (BTreeMap::new(), BTreeMap::new());
         let mut state = AuthState::new();
         for (key, value) in records {
             let (&kind, name) = key.split_first().ok_or(RecordError::Kind)?;
@@ -117,12 +117,13 @@ impl AuthState {
                     let role = Arc::new(decode_role(&mut fields)?.with_limits(limits));
                     let name = decode_name(name)?;
                     state.size_bytes += super::size::of_role(&role);
-                    insert_once(&mut state.roles, name, role, bounds::ROLES, "roles")?;
+                    insert_once(&mut roles, name, role, bounds::ROLES, "roles")?;
                 }
                 _ => return Err(RecordError::Kind),
             }
             fields.end()?;
         }
+        state.roles = roles.into_iter().collect();
         match settings {
             Some(settings) => {
                 (state.enabled, state.revision, state.tokens_since) = settings;

@@ -123,3 +123,22 @@ fn apply(state: &mut AuthState, change: AuthChange) -> Affected {
 
 const READ: PermissionKind = PermissionKind::Read;
 const WRITE: PermissionKind = PermissionKind::Write;
+
+#[test]
+fn a_change_beside_a_reader_does_not_copy_all_users() {
+    let mut state = AuthState::new();
+    for number in 0..1_000 {
+        state.apply(&user_add(&format!("user-{number}"))).unwrap();
+    }
+    let references = |state: &AuthState| {
+        state
+            .users()
+            .map(std::sync::Arc::strong_count)
+            .sum::<usize>()
+    };
+    let before = references(&state);
+    let read = state.clone();
+    state.apply(&user_delete("user-500")).unwrap();
+    assert!(references(&read) < before + 100);
+    assert_eq!((read.users().len(), state.users().len()), (1_000, 999));
+}
