@@ -47,6 +47,14 @@ pub(super) struct Tally {
     pub(super) has_begun: AtomicBool,
     /// Whether the attack has yet to reach its full size.
     pub(super) is_building_up: AtomicBool,
+    /// The connections that it has yet to open.
+    unopened: AtomicU64,
+}
+
+impl Tally {
+    pub(super) fn has_full_size(&self) -> bool {
+        !self.is_building_up.load(Relaxed) && self.unopened.load(Relaxed) == 0
+    }
 }
 
 /// Starts loops on the current `LocalSet`. Clones share their counters.
@@ -163,11 +171,16 @@ impl Attacker {
     ) {
         let loops_each = self.scale.of(loops).div_ceil(self.scale.of(connections));
         let step = Rc::new(step);
+        let count = self.scale.of(connections) as u64;
+        self.tally.unopened.fetch_add(count, Relaxed);
         self.repeat_dialing(connections, async move |attacker, dialer| {
             let permit = attacker.handshakes.acquire().await;
-            let connection =
-                Box::pin(Connection::open_with_window(dialer, attacker.window)).await?;
+            let connection = Box::pin(Connection::open_with_window(dialer, attacker.window)).await;
             drop(permit);
+            // A refusal counts, too: some attacks ask for more than they can get.
+            let unopened = &attacker.tally.unopened;
+            unopened.store(unopened.load(Relaxed).saturating_sub(1), Relaxed);
+            let connection = connection?;
             attacker.tally.has_begun.store(true, Relaxed);
             let mut loops = JoinSet::new();
             for _ in 0..loops_each {

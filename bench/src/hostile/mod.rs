@@ -127,7 +127,7 @@ impl Settings {
         })
     }
 
-    /// Length of the measurement without an attack, and of the warm-up.
+    /// Length of the measurement without an attack.
     fn calm_duration(&self) -> Duration {
         self.duration * 2 / 5
     }

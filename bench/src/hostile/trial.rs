@@ -19,6 +19,8 @@ use std::{
 /// The longest build-up, as a multiple of `--seconds`.
 const MAX_BUILD_UP_FACTOR: u32 = 3;
 
+const WARM_UP_MAX: Duration = Duration::from_secs(2);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The quota that A fills. Its minimum leaves room for B at small scales.
@@ -120,7 +122,7 @@ fn measure(
     let victim = victim::start(deployment, clients.victim, lock_ttl, long_list_keys)?;
     // What the setup and the previous trial have left to write would delay the calm period.
     deployment.sync_disk()?;
-    thread::sleep(settings.calm_duration());
+    thread::sleep(settings.calm_duration().min(WARM_UP_MAX));
     let calm_begin = Instant::now();
     thread::sleep(settings.calm_duration());
     let attack_begin = Instant::now();
@@ -128,9 +130,10 @@ fn measure(
     let attacker = start_attacker(settings, attack, clients.attacker, tally.clone())?;
     wait_until(3 * REQUEST_TIMEOUT, || tally.has_begun.load(Relaxed));
     wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
-        !tally.is_building_up.load(Relaxed)
+        tally.has_full_size()
     });
-    let reached_full_size = !tally.is_building_up.swap(false, Relaxed);
+    let reached_full_size = tally.has_full_size();
+    tally.is_building_up.store(false, Relaxed);
     let end = Instant::now() + settings.duration;
     let floods_audit_log = attack.target == Target::AuditLog;
     let mut root_errors = Vec::new();
