@@ -19,10 +19,13 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(128);
 /// After these attempts, about five seconds, the command is refused.
 const ATTEMPTS_MAX: usize = 45;
+/// For these attempts, about 2.5 s, it may wait for the removal of compacted rows.
+const REMOVAL_ATTEMPTS: usize = 25;
 
 impl Connection {
     /// Reserves `cost` bytes in the quotas of the caller and of the tenant, and the values that the
     /// command keeps. Commands in flight may store nothing, so near a quota this waits for them.
+    /// Compacted rows count until they are removed, again after a crash, so it waits for that, too.
     pub(super) async fn reserve_space(
         &self,
         call: &Call<'_>,
@@ -40,7 +43,8 @@ impl Connection {
                 .reserve_space(tenant, caller, command, cost, quota)
         };
         let mut delay = RETRY_DELAY_MIN;
-        for _ in 0..ATTEMPTS_MAX {
+        let mut may_shrink = true;
+        for attempt in 0..ATTEMPTS_MAX {
             self.check_growth()?;
             // Kept values are read only when the command need not wait: they may change until then.
             let reserved =
@@ -57,6 +61,11 @@ impl Connection {
                 Err(SpaceRefusal::User { stored, quota }) => {
                     let name = call.who()?.name.as_deref().unwrap_or_default();
                     return Err(user_quota_exceeded(name, stored, quota));
+                }
+                Err(SpaceRefusal::Tenant) if may_shrink && tenant.compacted() > 0 => {
+                    // One more attempt follows: the removal may have ended since this one.
+                    may_shrink = attempt < REMOVAL_ATTEMPTS && !node.compaction.is_done(tenant);
+                    Box::pin(tokio::time::sleep(delay)).await;
                 }
                 Err(SpaceRefusal::Tenant) => return Err(Box::pin(self.raise_no_space()).await),
                 Err(SpaceRefusal::InFlight) => Box::pin(tokio::time::sleep(delay)).await,

@@ -172,6 +172,26 @@ async fn a_full_store_raises_the_alarm_and_is_freed_by_hand() {
 }
 
 #[tokio::test]
+async fn compacted_rows_that_are_being_removed_raise_no_alarm() {
+    let slow = small().flag("--compaction-batch-limit=1");
+    let server = Server::start_with(slow.flag("--compaction-sleep-interval=50ms"));
+    let raw = server.raw().await;
+    for index in 0..10 {
+        raw.put(put(&format!("k{index}"), &"v".repeat(4_000)))
+            .await
+            .unwrap();
+        raw.put(put(&format!("k{index}"), "")).await.unwrap();
+    }
+    let request = pb::CompactionRequest {
+        revision: revision(&raw.status().await.unwrap().header),
+        physical: false,
+    };
+    raw.compaction(request).await.unwrap();
+    raw.put(put("a", &"v".repeat(35_000))).await.unwrap();
+    assert!(alarms(&raw).await.is_empty());
+}
+
+#[tokio::test]
 async fn etcd_client_lists_and_disarms() {
     let server = Server::start_with(small());
     fill(&server.raw().await).await;
