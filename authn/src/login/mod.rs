@@ -17,6 +17,7 @@ mod tests;
 pub(crate) use backoff::BlockedBy;
 
 use backoff::{Attempt, Backoff, Source, Verdict};
+use holdfast_accounts::Ledger;
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
@@ -55,6 +56,8 @@ pub struct LoginOptions {
     /// Long-term share of all cores that hashing may use, at most 1. Imported hashes get the part
     /// of one thread in addition.
     pub share_of_cores: f64,
+    /// Tells whether busy accounts delay others. Guesses are then spaced.
+    pub ledger: Arc<Ledger>,
     /// Cost of new hashes, and of the check for unknown users.
     pub params: HashParams,
     /// Receives the duration of each hash in seconds.
@@ -81,8 +84,8 @@ pub enum LoginError {
     /// Too many wrong passwords. `ResourceExhausted`.
     #[error("etcdserver: too many requests")]
     Blocked(BlockedBy),
-    /// The queue is full, or the time in the queue exceeded its limit. `Unavailable`: clients retry
-    /// only for this code, and after a restart all of them log in at once.
+    /// The queue is full, the time in it exceeded its limit, or the source's guesses are spaced.
+    /// `Unavailable`: clients retry only for this code, and after a restart all log in at once.
     #[error("etcdserver: too many logins at this moment, try again")]
     Busy,
     /// The password or the name is longer than permitted. `InvalidArgument`.
@@ -107,7 +110,7 @@ pub struct LoginStats {
     pub blocked_user: u64,
     /// Refused because of earlier failures from the same address.
     pub blocked_source: u64,
-    /// Refused because the queue was full or the wait too long.
+    /// Refused because the queue was full, the wait too long, or guesses were spaced.
     pub busy: u64,
     /// Refused because of the length.
     pub too_long: u64,
@@ -137,6 +140,7 @@ pub struct Logins {
 /// State shared by all jobs.
 struct Shared {
     backoff: Mutex<Backoff>,
+    ledger: Arc<Ledger>,
     remembered: Remembered,
     params: HashParams,
     /// Memory for one hash with the configured cost.
@@ -198,6 +202,7 @@ impl Logins {
         let shared = Arc::new(Shared {
             backoff: Mutex::new(Backoff::new(backoff::MOST_ENTRIES)),
             remembered: Remembered::new(Instant::now())?,
+            ledger: options.ledger,
             params: options.params,
             own_memory_bytes,
             decoy,
@@ -237,6 +242,9 @@ impl Logins {
             let (attempt, now) = (backoff.attempt(tenant, user, source), Instant::now());
             // The back-off is checked again after the queue. A refusal now saves a place in it.
             match backoff.verdict(&attempt, now) {
+                Verdict::Go | Verdict::Later if backoff.is_postponed(&attempt, now) => {
+                    return Err(self.shared.counted(LoginError::Busy));
+                }
                 Verdict::Go | Verdict::Later => (attempt, backoff.is_known(&attempt, now)),
                 Verdict::Blocked(by) => {
                     return Err(self.shared.counted(LoginError::Blocked(by)));
@@ -419,6 +427,9 @@ impl Shared {
                 Some(_) => backoff.succeeded(attempt, now),
                 None => backoff.failed(attempt, now),
             }
+            if right.is_none() && self.ledger.throttled_cpus().is_some() {
+                backoff.postpone(attempt, now);
+            }
         }
         let Some(stored) = right else {
             self.counts.wrong.fetch_add(1, Ordering::Relaxed);
@@ -490,6 +501,11 @@ impl Work for Job {
 
     fn begin(&mut self, now: Instant) -> Begin {
         match &self.task {
+            Task::Check { attempt, .. }
+                if self.shared.backoff.lock().is_postponed(attempt, now) =>
+            {
+                Begin::Refused(LoginError::Busy)
+            }
             Task::Check { attempt, .. } => match self.shared.backoff.lock().begin(attempt, now) {
                 Verdict::Go => {
                     self.is_begun = true;

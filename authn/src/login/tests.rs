@@ -18,6 +18,7 @@ fn logins_with(memory_bytes: u64, cores: usize) -> io::Result<Arc<Logins>> {
         memory_bytes,
         cores,
         share_of_cores: 1.0,
+        ledger: Ledger::new(|_| 1, Duration::default),
         params: HashParams::default(),
         hashing_seconds: histogram("hashing"),
         waiting_seconds: histogram("waiting"),
@@ -47,6 +48,24 @@ async fn offer(
     checked
         .await
         .map(|checked| matches!(checked, Checked::Right { .. }))
+}
+
+#[tokio::test]
+async fn guesses_are_spaced_while_accounts_are_throttled() {
+    let logins = logins();
+    let ledger = &logins.shared.ledger;
+    for user in ["a", "b", "c", "d"] {
+        assert_eq!(offer(&logins, user, 1, "wrong", None).await, Ok(false));
+    }
+    ledger.set_latency_target(LONG, 1);
+    ledger.observe_stall(LONG);
+    ledger.observe_latency(Duration::ZERO);
+    assert_eq!(offer(&logins, "e", 1, "wrong", None).await, Ok(false));
+    assert_eq!(
+        offer(&logins, "f", 1, "wrong", None).await,
+        Err(LoginError::Busy)
+    );
+    assert_eq!(offer(&logins, "f", 2, "wrong", None).await, Ok(false));
 }
 
 #[tokio::test]

@@ -116,13 +116,13 @@ pub(crate) fn boot(
     let default_tenant = tenants
         .get(TenantId::DEFAULT)
         .ok_or(BootError::NoDefaultTenant)?;
-    let logins = start_logins(&config, &metrics)?;
+    let accounts = Arc::new(Accounts::new(&config, identity.profile, workers));
+    let logins = start_logins(&config, &accounts, &metrics)?;
     let peer_tls = security.tls.clone();
     let is_new = directory.known.is_none();
     let net = start_peer_net(&config, &identity, is_new, security, &metrics)?;
     let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
     let compaction = Arc::new(Compaction::default());
-    let accounts = Arc::new(Accounts::new(&config, identity.profile, workers));
     let (observer, changes) = observer(&config, &tenants, &metrics, clock, &compaction, &accounts);
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));
@@ -335,11 +335,16 @@ fn peer_security(config: &Config, profile: Profile) -> Result<Security, BootErro
     })
 }
 
-fn start_logins(config: &Config, metrics: &Metrics) -> Result<Arc<Logins>, BootError> {
+fn start_logins(
+    config: &Config,
+    accounts: &Accounts,
+    metrics: &Metrics,
+) -> Result<Arc<Logins>, BootError> {
     Logins::new(LoginOptions {
         memory_bytes: config.login_memory_bytes,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         share_of_cores: HASHING_SHARE,
+        ledger: accounts.ledger.clone(),
         params: HashParams::default(),
         hashing_seconds: metrics.hashing_seconds(),
         waiting_seconds: metrics.waiting_seconds(),
