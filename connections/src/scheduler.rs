@@ -5,6 +5,7 @@
 //! their own. Connections take turns by their accounts, which are charged the time that was really
 //! used: for TLS, HTTP/2, decoding, short reads and encoding alike.
 
+use crate::listen::{HandshakePacer, pacer};
 use async_task::{Runnable, Task};
 use holdfast_accounts::{Account, Class, FairQueue, Flow, Ledger, Pauses, TenantAccount};
 use holdfast_threads::thread_time;
@@ -38,6 +39,13 @@ const BACKLOG_TIME: Duration = Duration::from_micros(500);
 
 thread_local! {
     static CURRENT_POLL: Cell<(u64, bool)> = const { Cell::new((0, false)) };
+    static CAUSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Counts CPU time that the current task causes on other threads or members. It makes the task's
+/// account busy and rest like time on this worker. Outside of a connection's task, nobody pays.
+pub fn count_caused(time: Duration) {
+    CAUSED.set(CAUSED.get().saturating_add(time));
 }
 
 /// A number that changes whenever a task is polled, and whether several accounts use the worker.
@@ -50,6 +58,7 @@ pub(crate) fn current_poll() -> (u64, bool) {
 pub struct Scheduler {
     ready: Mutex<Ready>,
     idle: Notify,
+    pacer: Arc<HandshakePacer>,
 }
 
 #[derive(Default)]
@@ -103,6 +112,7 @@ impl Scheduler {
 
     /// Runs as one task of the worker's runtime, and never returns.
     pub async fn run(self: Arc<Self>, ledger: Arc<Ledger>) {
+        tokio::spawn(self.pacer.clone().run(ledger.clone()));
         let nobody = TenantAccount::new(ledger.clone());
         let mut state = Rounds {
             handshakes: Account::new(nobody, Class::Address, "handshakes".into()),
@@ -183,6 +193,7 @@ impl Scheduler {
                 }
                 return Poll::Ready(());
             }
+            CAUSED.take();
             let turn = std::mem::replace(&mut now, tasks.run_until(end, is_shared));
             let time = match cpu_begun {
                 // The kernel may have run other threads meanwhile, for which nobody is to blame.
@@ -192,12 +203,13 @@ impl Scheduler {
                 _ => now - turn,
             };
             let handshakes = (!is_established).then_some(&*state.handshakes);
-            let rest = tasks.0.lock().count(time, handshakes);
+            let caused = CAUSED.get() * u32::from(is_contended);
+            let rest = tasks.0.lock().count(time + caused, handshakes);
             self.end_turn(&tasks, flow, time);
             if let Some((flow, rest)) = rest {
                 self.ready.lock().rest(flow, now + rest);
             }
-            if now >= end {
+            if now + caused >= end {
                 if is_contended && with_account(&Account::is_busy) {
                     std::thread::yield_now();
                     // Another thread may also have taken the CPU during the turn.
@@ -286,7 +298,10 @@ impl Queue {
         };
         self.handshake_time += time;
         handshakes.worked(time * HANDSHAKE_FACTOR);
-        let rest = handshakes.rest_after(time)?;
+        self.scheduler.pacer.count(time);
+        let rest = handshakes.rest_after(time * pacer::PARTS)?;
+        self.scheduler.pacer.begin();
+        // Rests remain for handshakes that the pacer had to let pass.
         if self.is_established || self.accepted_at.elapsed() > HANDSHAKE_RESTS_FOR {
             return None;
         }
@@ -296,6 +311,11 @@ impl Queue {
 }
 
 impl Tasks {
+    /// Spaces the handshakes on this connection's worker.
+    pub fn pacer(&self) -> Arc<HandshakePacer> {
+        self.0.lock().scheduler.pacer.clone()
+    }
+
     /// Charges another account from the next turn on.
     pub fn move_to(&self, account: &Arc<Account>) {
         let mut queue = self.0.lock();
@@ -381,6 +401,25 @@ mod tests {
         });
         let next = tokio::time::timeout(30 * second, next).await.unwrap();
         assert!(next >= first.await + rest && other.await < next);
+    }
+
+    #[tokio::test]
+    async fn time_on_other_threads_counts_for_the_account_that_caused_it() {
+        let ledger = Ledger::new(|_| 1, Duration::default);
+        let tenant = TenantAccount::new(ledger.clone());
+        let [alice, bob, busy] = ["alice", "bob", "busy"]
+            .map(|name| Account::new(tenant.clone(), Class::User, name.into()));
+        let second = Duration::from_secs(1);
+        busy.worked(second);
+        assert!(bob.precedence().is_some());
+        let scheduler = Arc::new(Scheduler::default());
+        tokio::spawn(scheduler.clone().run(ledger));
+        for (account, time) in [(&alice, second), (&bob, Duration::ZERO)] {
+            let tasks = scheduler.tasks(account.clone());
+            tasks.move_to(account);
+            tasks.spawn(async move { count_caused(time) }).await;
+        }
+        assert!(alice.is_busy() && !bob.is_busy());
     }
 
     #[tokio::test]

@@ -159,6 +159,7 @@ async fn connection(
         listener.tls_mode(),
         shared.node.config.tls_handshake_timeout,
         &shared.handshakes,
+        &tasks.pacer(),
         &shared.node.metrics,
     )
     .await;

@@ -5,12 +5,13 @@
 //! connection on its worker's runtime. Limits apply to:
 //!
 //! * connections: in total, per source and per identity
-//! * handshakes: their number and duration
+//! * handshakes: their number, duration and rate
 //! * log lines that unauthenticated clients cause
 
 mod acceptor;
 mod bind;
 mod handshake;
+pub(crate) mod pacer;
 mod permit;
 mod stream;
 mod throttle;
@@ -18,6 +19,7 @@ mod throttle;
 pub use acceptor::{Acceptor, AcceptorOptions, Incoming, Purpose};
 pub use bind::{Bound, ListenError, bind};
 pub use handshake::{PendingHandshakes, TlsMode, establish};
+pub use pacer::HandshakePacer;
 pub use permit::{Permit, Refusal};
 pub use stream::{Socket, Stream};
 pub use throttle::Throttle;
