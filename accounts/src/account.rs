@@ -147,6 +147,8 @@ pub struct Account {
     pub(crate) unforeseen_gaps_end_at: AtomicU64,
     /// When its CPU time so far is that of a throttled account.
     pub(crate) paced_until: AtomicU64,
+    /// When the gaps after its large values end.
+    pub(crate) large_gaps_end_at: AtomicU64,
     pub(crate) cpu_bucket: parking_lot::Mutex<crate::cpu_limit::CpuBucket>,
     /// What it alone uses of its tenant's rate.
     of_tenant_rate: Rate,
@@ -175,6 +177,7 @@ impl Account {
             rested_at: AtomicU64::new(0),
             gaps_end_at: AtomicU64::new(0),
             unforeseen_gaps_end_at: AtomicU64::new(0),
+            large_gaps_end_at: AtomicU64::new(0),
             paced_until: AtomicU64::new(0),
             cpu_bucket: parking_lot::Mutex::default(),
             of_tenant_rate: Rate::default(),

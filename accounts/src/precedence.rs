@@ -183,14 +183,14 @@ impl Account {
         self.time_until(&self.unforeseen_gaps_end_at)
     }
 
-    fn add_gap(&self, end_at: &AtomicU64, gap: Duration, sum_max: Duration) -> u64 {
+    pub(crate) fn add_gap(&self, end_at: &AtomicU64, gap: Duration, sum_max: Duration) -> u64 {
         let left = self.time_until(end_at);
         let end = self.ledger().nanos() + (left + gap).min(sum_max).max(left).as_nanos() as u64;
         end_at.store(end, Relaxed);
         end
     }
 
-    fn time_until(&self, end_at: &AtomicU64) -> Duration {
+    pub(crate) fn time_until(&self, end_at: &AtomicU64) -> Duration {
         Duration::from_nanos(end_at.load(Relaxed).saturating_sub(self.ledger().nanos()))
     }
 

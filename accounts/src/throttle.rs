@@ -46,6 +46,10 @@ const EXCUSE_MAX: Duration = Duration::from_millis(100);
 /// A throttled account sends its commands for this time at once. Sent one by one, each would need a
 /// sync of its own, and keep the disk busy however few they are.
 const BATCH_NANOS: u64 = 20_000_000;
+/// Gaps after large values may add up to this before the next one waits: a few megabytes.
+const LARGE_GAPS_FREE: Duration = Duration::from_secs(5);
+/// Several members may admit such values together. More is only seen by one that catches up.
+const LARGE_GAPS_MAX: Duration = Duration::from_secs(10);
 /// The shortest time between two reports, and that between two with a late write.
 const REPORT_NANOS: u64 = 100_000_000;
 const LATE_REPORT_NANOS: u64 = 10_000_000;
@@ -329,6 +333,25 @@ impl Account {
         let _ = self.paced_until.fetch_update(Relaxed, Relaxed, later);
     }
 
+    /// Counts applied large values, which earn `gap` at the lowest rate, half of it at twice that
+    /// rate, and nothing if the account is not throttled. Only one thread may call this.
+    pub fn count_large_values(&self, gap: Duration) {
+        if let Some(cpus) = self.throttled_cpus().filter(|_| self.is_busy()) {
+            self.add_gap(
+                &self.large_gaps_end_at,
+                gap.mul_f64(CPUS_MIN / cpus),
+                LARGE_GAPS_MAX,
+            );
+        }
+    }
+
+    /// How long its next command with large values has to wait for these gaps: at most 5 s.
+    pub fn large_value_delay(&self) -> Option<Duration> {
+        self.ledger().throttled_cpus()?;
+        self.time_until(&self.large_gaps_end_at)
+            .checked_sub(LARGE_GAPS_FREE)
+    }
+
     /// How long its next command has to wait because it is throttled: at most a second.
     pub fn delay(&self) -> Option<Duration> {
         self.ledger().throttled_cpus()?;
@@ -394,6 +417,25 @@ mod tests {
             ledger.observe_latency(9 * MILLI);
             assert_eq!(ledger.throttled_cpus(), None);
         }
+    }
+
+    #[test]
+    fn large_values_wait_only_after_a_burst_and_only_while_throttled() {
+        let (ledger, millis) = ledger_with_clock(1);
+        let account = Account::new(TenantAccount::new(ledger.clone()), Class::User, "a".into());
+        account.worked(1_000 * MILLI);
+        account.count_large_values(LARGE_GAPS_MAX);
+        for _ in 0..5 {
+            ledger.observe_stall(5 * MILLI);
+            ledger.observe_latency(MILLI);
+        }
+        account.count_large_values(4_000 * MILLI);
+        assert_eq!(account.large_value_delay(), None);
+        account.count_large_values(4_000 * MILLI);
+        assert_eq!(account.large_value_delay(), Some(3_000 * MILLI));
+        assert_eq!(account.delay(), None);
+        millis.store(1_000, Relaxed);
+        assert_eq!(account.large_value_delay(), None);
     }
 
     #[test]

@@ -9,6 +9,10 @@ use std::time::Duration;
 const GAP_MICROS_PER_COST: u64 = 250;
 /// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
 const TXN_CHANGE_FACTOR: u64 = 3;
+/// For each follower. All later writes wait while a byte is replicated, for a few nanoseconds.
+const GAP_MICROS_PER_BYTE: u64 = 1;
+/// How often a command with large values looks whether throttling has ended.
+const LARGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Less than the 5 s for which etcdctl waits, so that one deletion after the other always works.
 const GAP_MAX: Duration = Duration::from_millis(4_500);
 /// Commands without a reservation can be in the log together, so many of their gaps must add up.
@@ -55,6 +59,8 @@ pub fn reserve(account: &Account, command: &LongCommand) -> Result<Duration, Too
 
 /// Counts a command that was applied, through whichever of the `members` it came.
 pub(crate) fn count(account: &Account, command: &LongCommand, members: usize) {
+    let bytes = command.excess_bytes * members.saturating_sub(1) as u64;
+    account.count_large_values(Duration::from_micros(bytes * GAP_MICROS_PER_BYTE));
     let gap = gap_after(command);
     match command.is_unforeseen {
         true => account.count_unforeseen(gap, UNFORESEEN_GAPS_MAX),
@@ -79,5 +85,17 @@ pub(crate) fn check_entry(account: &Account, cost: u64) -> Result<(), TooEarly> 
     match gaps > GAP_MAX {
         true => Err(too_early(account, work, gaps - GAP_MAX)),
         false => Ok(()),
+    }
+}
+
+/// Waits until a throttled account may write large values again. Unlike thousands of keys, these are
+/// common, so they have gaps of their own, and are not refused.
+pub(crate) async fn wait_for_large_values(account: &Account) {
+    while let Some(delay) = account.large_value_delay() {
+        let step = delay.min(LARGE_POLL_INTERVAL);
+        // With a backlog, an account is not modest, however small its share is.
+        account.worked(step);
+        account.count_throttled();
+        tokio::time::sleep(step).await;
     }
 }

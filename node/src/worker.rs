@@ -7,7 +7,7 @@ use crate::{Node, long_commands, request_timeout};
 use holdfast_accounts::{Account, Resource, units};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
-use holdfast_connections::scheduler::Scheduler;
+use holdfast_connections::scheduler::{Scheduler, count_caused};
 use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit};
 use holdfast_traces::{Phase, Timeline, during, enter, enter_log, leave_log};
@@ -26,6 +26,8 @@ const GATHERED_BYTES_MAX: usize = 64 << 20;
 const LONG_COMMAND_UNITS: u64 = 100;
 /// Microseconds that each member spends for a unit of a write: in log, store and compactions.
 const WRITE_FACTOR: u64 = 3;
+/// The CPU time of two members for a message and its response.
+const ROUND_TRIP_TIME: Duration = Duration::from_micros(100);
 /// A queued command is throttled again if the permitted rate has fallen below this part.
 const STRICTER_FACTOR: f64 = 0.6;
 /// A command counts as this many microseconds for each unit of its account's backlog.
@@ -222,7 +224,8 @@ impl Worker {
             // It is kept until the command is counted, so that the next one waits for that.
             let mut turn = None;
             if throttled_cpus().is_some() {
-                turn = Some(Box::pin(self.wait_for(self.throttled_turn(account), begun)).await?);
+                let next = self.throttled_turn(account, command.excess_bytes() > 0);
+                turn = Some(Box::pin(self.wait_for(next, begun)).await?);
                 (kept, cost) = measure()?;
                 now = Instant::now();
             }
@@ -292,7 +295,11 @@ impl Worker {
     }
 
     /// Waits until a throttled account may send its next command.
-    async fn throttled_turn(&self, account: &Account) -> Option<OwnedMutexGuard<()>> {
+    async fn throttled_turn(
+        &self,
+        account: &Account,
+        is_large: bool,
+    ) -> Option<OwnedMutexGuard<()>> {
         let queue = {
             let (mut all, id) = (self.throttled.lock(), account.flow().user);
             all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -302,12 +309,19 @@ impl Worker {
                 queue
             })
         };
-        let turn = queue.lock_owned().await;
-        while let Some(delay) = account.delay() {
-            account.count_throttled();
-            tokio::time::sleep(delay).await;
+        loop {
+            let turn = queue.clone().lock_owned().await;
+            while let Some(delay) = account.delay() {
+                account.count_throttled();
+                tokio::time::sleep(delay).await;
+            }
+            if !is_large || account.large_value_delay().is_none() {
+                return Some(turn);
+            }
+            // The account's small commands pass this one.
+            drop(turn);
+            long_commands::wait_for_large_values(account).await;
         }
-        Some(turn)
     }
 
     /// Waits for a command's turn, at most until the request timeout after `begun`.
@@ -387,7 +401,9 @@ impl Worker {
         }
         let begun = Instant::now();
         let (ticket, expected) = self.mailbox.register(begun);
-        self.gathered_reads.lock().push(ticket);
+        if self.gather_read(ticket) == 1 {
+            self.count_round_trip();
+        }
         self.flush.notify_one();
         enter_log(&self.node.activity, Phase::Quorum);
         let result = readable(expected.await);
@@ -396,6 +412,21 @@ impl Worker {
             .metrics
             .read_index(begun.elapsed(), result.is_ok());
         result
+    }
+
+    /// Returns how many reads now share one round trip.
+    fn gather_read(&self, ticket: Ticket) -> usize {
+        let mut reads = self.gathered_reads.lock();
+        reads.push(ticket);
+        reads.len()
+    }
+
+    /// Charges the current task's account for a round trip between the leader and all followers.
+    pub fn count_round_trip(&self) {
+        if self.node.accounts.ledger.is_contended() {
+            let followers = self.node.tenants.members().len().saturating_sub(1);
+            count_caused(ROUND_TRIP_TIME * followers as u32);
+        }
     }
 
     /// Submits batched commands to the raft group. A batch contains the commands of one iteration

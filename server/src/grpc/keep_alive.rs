@@ -180,7 +180,6 @@ impl Connection {
             }
             // While authentication is disabled, an expired token does not end the stream.
             let counts = auth.is_enabled();
-            // Otherwise the next change would have to copy all users and roles while it is applied.
             drop(auth);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() {
@@ -247,6 +246,8 @@ impl Connection {
         loop {
             let leader = tokio::time::timeout(left(), leader_of(node)).await;
             let leader = leader.map_err(|_| errors::timed_out(node.timeout_cause()))??;
+            // The leader confirms that it leads twice, but concurrent renewals share that.
+            self.worker.count_round_trip();
             let renewed = if leader == node.identity.member {
                 let renewed = renew_leases(node, &self.tenant, caller, ids);
                 let renewed = tokio::time::timeout(left(), renewed).await;

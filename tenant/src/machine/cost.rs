@@ -30,6 +30,9 @@ pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
 /// Commands that cost more take several milliseconds to apply.
 pub const SHORT_COMMAND_COST_MAX: u64 = 2_000;
 
+/// Replicating more bytes than this takes over a millisecond.
+const SHORT_COMMAND_BYTES_MAX: u64 = 256 << 10;
+
 /// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
 /// counts only afterwards.
 const READ_BYTES_PER_COST: u64 = 2_048;
@@ -38,7 +41,7 @@ const READ_BYTES_PER_COST: u64 = 2_048;
 /// of requests, these are too few bytes to make it long.
 pub const SMALL_COMMAND_COST: u64 = 3 * ROW_COST;
 
-/// A command that all other writes notice while it is applied.
+/// A command that all other writes notice while it is replicated or applied.
 #[derive(Clone, Debug)]
 pub struct LongCommand {
     /// The tenant that it is for.
@@ -54,6 +57,22 @@ pub struct LongCommand {
     pub read_cost: u64,
     /// Whether it has read far more than was estimated.
     pub is_unforeseen: bool,
+    /// See [`Command::excess_bytes`].
+    pub excess_bytes: u64,
+}
+
+impl LongCommand {
+    fn without_cost(tenant: TenantId, caller: &Caller, command: &Command) -> LongCommand {
+        LongCommand {
+            tenant,
+            caller: caller.clone(),
+            is_txn: matches!(command, Command::Txn(_)),
+            change_cost: 0,
+            read_cost: 0,
+            is_unforeseen: false,
+            excess_bytes: command.excess_bytes(),
+        }
+    }
 }
 
 /// The cost of what was really read within a limit.
@@ -142,7 +161,7 @@ impl Machine {
         let mut cost = 0_u64;
         let (mut at, mut commands) = (0, Commands::new(entry.clone()));
         while let Some(length) = entry.get(at..).and_then(Command::length_if_short) {
-            if let Some(length) = length {
+            if let Some(length) = length.filter(|bytes| *bytes as u64 <= SHORT_COMMAND_BYTES_MAX) {
                 cost += 1;
                 at += length;
                 continue;
@@ -188,6 +207,7 @@ impl Machine {
                 change_cost: 0,
                 read_cost: read_cost.min(READ_COST_MAX),
                 is_unforeseen: true,
+                excess_bytes: 0,
             });
         }
     }
@@ -202,7 +222,11 @@ impl Machine {
             return (1, None);
         };
         match tenant.cost_of(command) {
-            cost @ ..=SHORT_COMMAND_COST_MAX => (cost, None),
+            cost @ ..=SHORT_COMMAND_COST_MAX if command.excess_bytes() == 0 => (cost, None),
+            cost @ ..=SHORT_COMMAND_COST_MAX => (
+                cost,
+                Some(LongCommand::without_cost(tenant.id, caller, command)),
+            ),
             cost => (cost, tenant.as_long(caller, command)),
         }
     }
@@ -215,7 +239,7 @@ impl Tenant {
             .saturating_add(self.cost_of_leases(caller, command))
     }
 
-    /// What a client's command costs, if it is a long one.
+    /// What a client's command costs, if it takes long to apply.
     pub fn as_long(&self, caller: &Caller, command: &Command) -> Option<LongCommand> {
         let cost = self.cost_for(caller, command);
         if cost <= SHORT_COMMAND_COST_MAX {
@@ -230,12 +254,9 @@ impl Tenant {
         let leases = self.cost_of_leases(caller, command);
         let read_cost = reads.saturating_add(leases).min(READ_COST_MAX);
         Some(LongCommand {
-            tenant: self.id,
-            caller: caller.clone(),
-            is_txn: matches!(command, Command::Txn(_)),
             change_cost: cost.saturating_sub(read_cost),
             read_cost,
-            is_unforeseen: false,
+            ..LongCommand::without_cost(self.id, caller, command)
         })
     }
 
@@ -309,6 +330,16 @@ fn of_delete(view: View<'_>, delete: &DeleteRange) -> u64 {
 }
 
 impl Command {
+    /// The bytes by which a put or transaction is larger than a short command.
+    pub fn excess_bytes(&self) -> u64 {
+        match self {
+            Command::Put(_) | Command::Txn(_) => {
+                self.payload_bytes().saturating_sub(SHORT_COMMAND_BYTES_MAX)
+            }
+            _ => 0,
+        }
+    }
+
     /// The approximate bytes of keys and values that the command takes in the log.
     pub fn payload_bytes(&self) -> u64 {
         match self {

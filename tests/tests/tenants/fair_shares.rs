@@ -438,6 +438,36 @@ async fn a_busy_user_is_throttled_for_a_modest_one_on_another_member() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_values_of_a_throttled_user_are_spaced_and_not_refused() {
+    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
+    let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let [alice, bob] = ["alice", "bob"].map(|name| cluster.raw_as(0, name));
+    let value = "v".repeat(1_400_000);
+    // Each earns a gap of 2.3 s. The rate of other writes delays none for more than a second.
+    let long_wait = async {
+        loop {
+            let begun = Instant::now();
+            alice.put(put("k", &value)).await.unwrap();
+            if begun.elapsed() > Duration::from_secs(2) {
+                return;
+            }
+        }
+    };
+    let modest_writes = async {
+        let mut ticks = tokio::time::interval(Duration::from_millis(200));
+        for _ in 0..200 {
+            ticks.tick().await;
+            bob.put(put("k", "")).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = long_wait => {}
+        () = modest_writes => panic!("alice's values are not spaced"),
+    }
+}
+
 #[tokio::test]
 async fn reads_of_large_values_in_writes_are_spaced_afterwards() {
     let site = Site::new();
