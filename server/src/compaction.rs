@@ -1,12 +1,13 @@
 //! Deletes compacted revisions in small batches between writes. Tenants take turns.
 
-use holdfast_accounts::{FairQueue, Flow};
+use holdfast_accounts::{Account, Class, FairQueue, Flow, TenantAccount};
 use holdfast_archive::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Reclaimed;
 use holdfast_tenant::Tenant;
+use holdfast_threads::thread_time;
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,6 +17,9 @@ const BATCH_COST: u64 = 1_000_000;
 /// Batches and pauses are divided into this many parts while modest accounts compete with busy
 /// ones.
 const CONTENDED_PARTS: u32 = 40;
+/// For throttling, this thread's CPU time counts this many times: the store writes the deletions,
+/// and later compacts them.
+const STORE_FACTOR: u32 = 4;
 /// On a nearly full disk, space is reclaimed this often even if compactions never end.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -121,6 +125,7 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
     let mut jobs = Jobs::default();
     let mut cost_since_pause = 0;
     let mut reclaimed_at = Instant::now();
+    let mut rest = rests(node);
     jobs.add_requested(node);
     while let Some((flow, mut job)) = jobs.queue.pop() {
         let parts = if node.accounts.ledger.is_contended() {
@@ -143,10 +148,8 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
             let share =
                 std::mem::take(&mut cost_since_pause).min(BATCH_COST) as f64 / BATCH_COST as f64;
             // Pause to let writes proceed, as long as etcd does.
-            if !node
-                .compaction
-                .pause(node.config.compaction_sleep_interval.mul_f64(share))
-            {
+            let pause = node.config.compaction_sleep_interval.mul_f64(share);
+            if !node.compaction.pause(pause.max(rest())) {
                 return false;
             }
         }
@@ -160,6 +163,25 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
         }
     }
     true
+}
+
+/// Returns a function that tells how long this thread must rest for its work since the last call.
+/// It has the CPU limit of a throttled account, unless the disk is nearly full.
+fn rests(node: &Node) -> impl FnMut() -> Duration {
+    let nobody = TenantAccount::new(node.accounts.ledger.clone());
+    let account = Account::new(nobody, Class::Address, "compaction".into());
+    let mut used = thread_time();
+    move || {
+        let before = std::mem::replace(&mut used, thread_time());
+        if !account.ledger().is_contended() || node.disks.is_low() {
+            return Duration::ZERO;
+        }
+        let yielded = Instant::now();
+        std::thread::yield_now();
+        account.yielded(yielded.elapsed());
+        let time = used.saturating_sub(before) * STORE_FACTOR;
+        account.rest_after(time).unwrap_or_default()
+    }
 }
 
 /// Deletes a batch of one tenant's compacted revisions, or one of `parts` parts of it.
