@@ -31,7 +31,7 @@ fn each_profile_has_its_defaults() {
                 listen_peer_urls: Vec::new(),
                 min_password_length: 12,
                 max_deleted_keys: NonZeroU64::new(25_000),
-                latency_target: Duration::from_millis(5),
+                latency_target: Duration::from_millis(2),
                 max_key_bytes: NonZeroUsize::new(1024),
                 audit_sinks: vec![AuditSink::File("/var/lib/h/audit/audit.log".into())],
                 cors: Allowed::Only(Vec::new()),
