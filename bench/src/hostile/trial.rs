@@ -4,7 +4,7 @@ use super::{
     Mode, REQUEST_TIMEOUT, Result, Settings, administration,
     attacker::{Attacker, Tally},
     attacks::{Attack, Data, Privilege, Target},
-    client_thread::ClientThread,
+    client_thread::{ClientThread, SideThread},
     deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity, PASSWORD},
     report::Row,
     victim::{self, LOCK_TTL},
@@ -119,7 +119,15 @@ fn measure(
         Data::None => 0,
         _ => settings.scale.of(LONG_LIST_KEYS),
     };
-    let victim = victim::start(deployment, clients.victim, lock_ttl, long_list_keys)?;
+    // Beside other programs, as in tests, a thread of the lowest priority could time out.
+    let side_thread = SideThread::spawn("victim-side", settings.judges_latency)?;
+    let victim = victim::start(
+        deployment,
+        clients.victim,
+        side_thread,
+        lock_ttl,
+        long_list_keys,
+    )?;
     // What the setup and the previous trial have left to write would delay the calm period.
     deployment.sync_disk()?;
     thread::sleep(settings.calm_duration().min(WARM_UP_MAX));

@@ -2,7 +2,7 @@
 
 use super::{
     HostileError, REQUEST_TIMEOUT, Result,
-    client_thread::{ClientThread, StopSignal},
+    client_thread::{ClientThread, SideThread, StopSignal},
     deployment::{Deployment, Identity},
     requests::*,
     with_timeout,
@@ -83,6 +83,9 @@ pub(super) struct Observations {
 
 struct Victim {
     identity: Identity,
+    /// For TLS handshakes and long lists. They take the client milliseconds, and one request in a
+    /// hundred would wait for them, which decides the p99.
+    side_thread: SideThread,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
     observations: RefCell<Observations>,
@@ -97,6 +100,7 @@ struct Victim {
 pub(super) fn start(
     deployment: &Deployment,
     identity: Identity,
+    side_thread: SideThread,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
 ) -> Result<ClientThread<Observations>> {
@@ -106,6 +110,7 @@ pub(super) fn start(
     let thread = ClientThread::spawn("victim", async move |stop| {
         let victim = Rc::new(Victim {
             identity,
+            side_thread,
             ending_lock_ttl,
             long_list_keys,
             observations: RefCell::default(),
@@ -234,7 +239,7 @@ impl Victim {
     /// and lease, which A may have used up.
     async fn abandon_lock(&self, number: usize) -> Result {
         let key = numbered(ENDING_LOCKS, number);
-        let mut connection = self.identity.connect().await?;
+        let mut connection = self.new_connection().await?;
         let _watch = create_watch(&mut connection, get(&key)).await?;
         let end = Instant::now() + self.ending_lock_ttl;
         // The event of the deletion could arrive before a delayed response.
@@ -248,10 +253,17 @@ impl Victim {
         result.map(drop)
     }
 
+    async fn new_connection(&self) -> Result<Connection> {
+        let identity = self.identity.clone();
+        let connect = async move { identity.connect().await };
+        self.side_thread.run(connect).await
+    }
+
     async fn long_list(&self) -> Result {
-        let mut connection = self.identity.connect().await?;
+        let mut connection = self.new_connection().await?;
         let begin = Instant::now();
-        connection.execute(RANGE, frame(&list(LONG_LIST))).await?;
+        let read = async move { Ok(connection.execute(RANGE, frame(&list(LONG_LIST))).await?) };
+        self.side_thread.run(read).await?;
         self.observations
             .borrow_mut()
             .long_lists
