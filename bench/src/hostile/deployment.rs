@@ -191,6 +191,22 @@ impl Deployment {
                 range_end: keys.range_end,
             }),
         };
+        let requests = [
+            (ROLE_ADD, frame(&role)),
+            (GRANT_PERMISSION, frame(&permission)),
+        ];
+        self.send(&tenant.root, 1, requests)?;
+        self.add_holder(tenant, name, name, password)
+    }
+
+    /// Creates a user with an existing role.
+    pub(super) fn add_holder(
+        &self,
+        tenant: &Tenant,
+        name: &str,
+        role: &str,
+        password: Option<&str>,
+    ) -> Result<Identity> {
         let user = pb::AuthUserAddRequest {
             name: name.into(),
             password: password.unwrap_or_default().into(),
@@ -201,14 +217,9 @@ impl Deployment {
         };
         let grant = pb::AuthUserGrantRoleRequest {
             user: name.into(),
-            role: name.into(),
+            role: role.into(),
         };
-        let requests = [
-            (ROLE_ADD, frame(&role)),
-            (GRANT_PERMISSION, frame(&permission)),
-            (USER_ADD, frame(&user)),
-            (GRANT_ROLE, frame(&grant)),
-        ];
+        let requests = [(USER_ADD, frame(&user)), (GRANT_ROLE, frame(&grant))];
         self.send(&tenant.root, 1, requests)?;
         // After a linearizable read, a member knows the user.
         for dialer in &tenant.root.dialers {

@@ -201,7 +201,7 @@ fn run_mode(settings: &Settings, scratch: &Scratch, mode: Mode, names: &[String]
     let mut verdicts = Vec::new();
     for attack in attacks::ALL
         .iter()
-        .filter(|attack| is_selected(attack.name))
+        .filter(|attack| is_selected(attack.name) && attack.applies_to(mode))
     {
         if verdicts.is_empty() {
             report::print_heading(settings, mode);

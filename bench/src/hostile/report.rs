@@ -41,6 +41,8 @@ pub(super) struct Row {
     pub(super) calm: Range<Instant>,
     pub(super) attacked: Range<Instant>,
     pub(super) has_begun: bool,
+    /// How long B has paused, so that A could reach its full size.
+    pub(super) paused: Duration,
     pub(super) reached_full_size: bool,
     pub(super) ok: u64,
     pub(super) refused: u64,
@@ -138,11 +140,9 @@ impl Row {
     }
 
     fn print_notes(&self) {
-        if !self.reached_full_size {
-            println!(
-                "    A: below its full size after the build-up; {} ok in all",
-                self.ok
-            );
+        if !self.paused.is_zero() {
+            let (seconds, ok) = (self.paused.as_secs_f64(), self.ok);
+            println!("    A: built up for {seconds:.1} s while B paused; {ok} ok in all");
         }
         if let Some(refusal) = &self.first_refusal {
             println!("    A: {}", readable(refusal));
@@ -179,6 +179,7 @@ impl Row {
         let steps_succeeded = self.steps.iter().all(|step| step.result.is_ok());
         let mut criteria = vec![
             ("no attack", self.has_begun),
+            ("below full size", self.reached_full_size),
             ("errors", *errors == 0),
             ("a member exited", self.peak_memory_bytes.is_some()),
             (

@@ -3,7 +3,7 @@
 use super::{
     Mode, REQUEST_TIMEOUT, Result, Settings, administration,
     attacker::{Attacker, Tally},
-    attacks::{Attack, Data, Privilege, Target},
+    attacks::{Attack, Data, MANY_USERS, Privilege, Target},
     client_thread::{ClientThread, SideThread},
     deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity, PASSWORD},
     report::Row,
@@ -11,13 +11,16 @@ use super::{
 };
 use crate::{cluster::Scratch, server_process::failed};
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     thread,
     time::{Duration, Instant},
 };
 
-/// The longest build-up, as a multiple of `--seconds`.
-const MAX_BUILD_UP_FACTOR: u32 = 3;
+/// The longest build-up while B pauses, as a multiple of `--seconds`.
+const MAX_BUILD_UP_FACTOR: u32 = 12;
 
 const WARM_UP_MAX: Duration = Duration::from_secs(2);
 
@@ -87,7 +90,7 @@ fn create_clients(
     let mut attacker = match (attack.privilege, mode) {
         (Privilege::Nobody, Mode::Users) => deployment.nobody()?,
         (Privilege::Nobody, Mode::Tenants) => deployment.certificate(a, "nobody")?,
-        (Privilege::User, _) => alice,
+        (Privilege::User | Privilege::ManyUsers, _) => alice,
         (Privilege::Root, _) => {
             deployment.ctl(&a.root, &["user", "grant-role", "alice", "root"])?;
             alice
@@ -98,6 +101,14 @@ fn create_clients(
     if settings.are_apart {
         attacker.dialers.pop();
         victim.dialers.drain(..attacker.dialers.len());
+    }
+    if attack.privilege == Privilege::ManyUsers {
+        let members = (0..attacker.dialers.len()).cycle();
+        attacker.dialers.clear();
+        for (number, member) in (0..settings.scale.of(MANY_USERS)).zip(members) {
+            let mut user = deployment.add_holder(a, &format!("alice-{number}"), "alice", None)?;
+            attacker.dialers.push(user.dialers.swap_remove(member));
+        }
     }
     Ok(Clients {
         attacker,
@@ -121,12 +132,14 @@ fn measure(
     };
     // Beside other programs, as in tests, a thread of the lowest priority could time out.
     let side_thread = SideThread::spawn("victim-side", settings.judges_latency)?;
+    let is_paused = Arc::new(AtomicBool::new(false));
     let victim = victim::start(
         deployment,
         clients.victim,
         side_thread,
         lock_ttl,
         long_list_keys,
+        is_paused.clone(),
     )?;
     // What the setup and the previous trial have left to write would delay the calm period.
     deployment.sync_disk()?;
@@ -137,9 +150,7 @@ fn measure(
     let tally = Arc::new(Tally::default());
     let attacker = start_attacker(settings, attack, clients.attacker, tally.clone())?;
     wait_until(3 * REQUEST_TIMEOUT, || tally.has_begun.load(Relaxed));
-    wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
-        tally.has_full_size()
-    });
+    let paused = build_up(settings, &tally, &is_paused);
     let reached_full_size = tally.has_full_size();
     tally.is_building_up.store(false, Relaxed);
     let end = Instant::now() + settings.duration;
@@ -163,6 +174,7 @@ fn measure(
         calm: calm_begin..attack_begin,
         attacked,
         has_begun: tally.has_begun.load(Relaxed),
+        paused,
         reached_full_size,
         ok,
         refused,
@@ -174,6 +186,22 @@ fn measure(
         audited_role_changes: floods_audit_log
             .then(|| administration::audited_role_changes(&deployment.audit_directory())),
     })
+}
+
+/// Waits until the attack has its full size, and returns how long B has paused for that. Beside B,
+/// the server throttles A, which would need minutes.
+fn build_up(settings: &Settings, tally: &Tally, is_paused: &AtomicBool) -> Duration {
+    wait_until(settings.duration, || tally.has_full_size());
+    if tally.has_full_size() {
+        return Duration::ZERO;
+    }
+    let begin = Instant::now();
+    is_paused.store(true, Relaxed);
+    wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
+        tally.has_full_size()
+    });
+    is_paused.store(false, Relaxed);
+    begin.elapsed()
 }
 
 fn start_attacker(

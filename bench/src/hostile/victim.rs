@@ -23,7 +23,11 @@ use std::{
     fmt::Display,
     ops::Range,
     rc::Rc,
-    sync::mpsc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc,
+    },
     time::{Duration, Instant},
 };
 use tokio::{
@@ -88,6 +92,7 @@ struct Victim {
     side_thread: SideThread,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
+    is_paused: Arc<AtomicBool>,
     observations: RefCell<Observations>,
     in_flight: Cell<usize>,
     /// When each write was sent whose event has not arrived, by the number in its value.
@@ -96,13 +101,15 @@ struct Victim {
     ending_locks: RefCell<HashMap<Bytes, Instant>>,
 }
 
-/// Stores B's keys and starts B. Without `long_list_keys`, B reads no long list.
+/// Stores B's keys and starts B. Without `long_list_keys`, B reads no long list. While `is_paused`
+/// is set, it only keeps its watch and its locks.
 pub(super) fn start(
     deployment: &Deployment,
     identity: Identity,
     side_thread: SideThread,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
+    is_paused: Arc<AtomicBool>,
 ) -> Result<ClientThread<Observations>> {
     deployment.store_keys(&identity, STORED, STORED_KEYS)?;
     deployment.store_keys(&identity, LONG_LIST, long_list_keys)?;
@@ -113,6 +120,7 @@ pub(super) fn start(
             side_thread,
             ending_lock_ttl,
             long_list_keys,
+            is_paused,
             observations: RefCell::default(),
             in_flight: Cell::new(0),
             awaited_events: RefCell::default(),
@@ -154,6 +162,9 @@ impl Victim {
             tokio::select! {
                 _ = &mut stop => return,
                 _ = ticks.tick() => {}
+            }
+            if self.is_paused.load(Relaxed) {
+                continue;
             }
             let connection = connection.clone();
             self.spawn("request", async move |victim| {

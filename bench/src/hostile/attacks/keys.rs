@@ -1,6 +1,8 @@
 //! Attacks with reads, writes and transactions.
 
-use super::{HOT_KEY, LONG_TTL_SECONDS, STORED, WRITTEN, big_values_prefix};
+use super::{
+    HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SMALL_KEYS, STORED, WRITTEN, big_values_prefix,
+};
 use crate::{
     grpc::frame,
     hostile::{attacker::Attacker, requests::*},
@@ -12,6 +14,7 @@ use holdfast_proto::etcdserverpb::{
     range_request::{SortOrder, SortTarget},
     request_op::Request,
 };
+use std::{cell::Cell, future::pending};
 
 pub(super) fn puts(attacker: &Attacker, connections: usize, in_flight: usize, value_bytes: usize) {
     attacker.flood(
@@ -20,6 +23,16 @@ pub(super) fn puts(attacker: &Attacker, connections: usize, in_flight: usize, va
         PUT,
         &put(HOT_KEY, &random_value(value_bytes)),
     );
+}
+
+/// Each connection has another user, and none of them uses much.
+pub(super) fn many_users(attacker: &Attacker) {
+    let write = frame(&put(HOT_KEY, &random_value(256)));
+    let read = frame(&get(HOT_KEY));
+    attacker.repeat(MANY_USERS, MANY_USERS, async move |_, connection| {
+        connection.execute(PUT, write.clone()).await?;
+        Ok(connection.execute(RANGE, read.clone()).await?)
+    });
 }
 
 /// The build-up lasts until the first refusal.
@@ -82,8 +95,24 @@ pub(super) fn huge_txns(attacker: &Attacker) {
     attacker.flood(4, 32, TXN, &compares);
 }
 
-/// Stays just below the default of `--max-deleted-keys`.
+/// Stays just below the default of `--max-deleted-keys`. It also deletes stored keys, because
+/// throttling may keep it from writing enough new ones.
 pub(super) fn mass_deletes(attacker: &Attacker) {
+    let deleted = Cell::new(0);
+    attacker.repeat(1, 1, async move |attacker, connection| {
+        let (first, end) = (deleted.get(), deleted.get() + attacker.scale.of(24_000));
+        if first >= attacker.scale.of(SMALL_KEYS) {
+            return pending().await;
+        }
+        let request = pb::DeleteRangeRequest {
+            key: numbered(STORED, first).into(),
+            range_end: numbered(STORED, end).into(),
+            prev_kv: false,
+        };
+        connection.execute(DELETE, frame(&request)).await?;
+        deleted.set(end);
+        Ok(())
+    });
     let value = random_value(8);
     attacker.repeat(4, 4, async move |attacker, connection| {
         let round = attacker.next_number();

@@ -8,9 +8,20 @@ use crate::{
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
 use std::{future::pending, time::Duration};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    task::spawn_local,
+    time::{Instant, sleep, sleep_until},
+};
 
 const RENEWALS_IN_FLIGHT: usize = 500;
+
+const LARGE_LEASES: usize = 8;
+
+/// The time in which A fills its leases after B has paused.
+const FILLING_TIME: Duration = Duration::from_secs(8);
+
+/// B continues this long before the first lease ends.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 pub(super) fn hoard(attacker: &Attacker) {
     attacker.build_up(578_000);
@@ -26,15 +37,24 @@ pub(super) fn hoard(attacker: &Attacker) {
     });
 }
 
+/// Returns when A's leases must end. The build-up lasts until just before.
+fn build_up_until_expiry(attacker: &Attacker) -> Instant {
+    let end = Instant::now() + attacker.duration + FILLING_TIME.mul_f64(attacker.scale.0);
+    attacker.set_building_up(true);
+    let attacker = attacker.clone();
+    spawn_local(async move {
+        sleep_until(end - EXPIRY_MARGIN).await;
+        attacker.set_building_up(false);
+    });
+    end
+}
+
 /// TTLs are whole seconds, so the leases end within one second.
 pub(super) fn expire_together(attacker: &Attacker) {
-    let end = Instant::now() + attacker.duration;
-    attacker.set_building_up(true);
+    let end = build_up_until_expiry(attacker);
     attacker.repeat(4, 2_000, async move |attacker, connection| {
         let left = end.saturating_duration_since(Instant::now());
         if left.is_zero() || attacker.next_number() >= attacker.scale.of(100_000) {
-            sleep_until(end).await;
-            attacker.set_building_up(false);
             return pending().await;
         }
         Ok(connection
@@ -45,16 +65,15 @@ pub(super) fn expire_together(attacker: &Attacker) {
 
 /// Each lease stays just below the default of `--max-deleted-keys`.
 pub(super) fn expire_large(attacker: &Attacker) {
-    let end = Instant::now() + attacker.duration * 2;
+    let end = build_up_until_expiry(attacker);
     let value = random_value(8);
-    attacker.set_building_up(true);
     attacker.repeat(4, 4, async move |attacker, connection| {
         let left = end.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            attacker.set_building_up(false);
+        let round = attacker.next_number();
+        if left.is_zero() || round >= LARGE_LEASES {
             return pending().await;
         }
-        let prefix = numbered(WRITTEN, attacker.next_number());
+        let prefix = numbered(WRITTEN, round);
         let request = grant(left.as_secs() as i64 + 1);
         let pb::LeaseGrantResponse { id, .. } = connection.unary(GRANT, &request).await?;
         let firsts = (0..attacker.scale.of(24_000)).step_by(MAX_TXN_OPERATIONS);

@@ -8,7 +8,7 @@ mod maintenance;
 mod watches;
 
 use super::{
-    Result, Scale,
+    Mode, Result, Scale,
     attacker::Attacker,
     deployment::{Deployment, Identity},
     requests::*,
@@ -25,6 +25,8 @@ const WRITTEN: &str = "/alice/written/";
 const HOT_KEY: &str = "/alice/hot";
 
 const SMALL_KEYS: usize = 100_000;
+
+pub(super) const MANY_USERS: usize = 200;
 
 /// A little less than the default of `--max-request-bytes`.
 const BIG_VALUE_BYTES: usize = 1_400_000;
@@ -61,6 +63,8 @@ pub(super) enum Privilege {
     Nobody,
     /// The user alice, with permission for her own prefix.
     User,
+    /// [`MANY_USERS`] users with alice's role.
+    ManyUsers,
     /// The user alice with the role `root`, for calls that need it.
     Root,
 }
@@ -146,6 +150,12 @@ pub(super) const ALL: &[Attack] = &[
         "5,000 gets in flight on 1,000 connections",
         |a| a.flood(1_000, 5_000, RANGE, &get(HOT_KEY)),
     ),
+    attack(
+        "many-users",
+        "200 users of A's tenant, each with one put or get in flight; only between tenants",
+        keys::many_users,
+    )
+    .by(Privilege::ManyUsers),
     attack("big-values", "200 puts of 1.4 MB in flight", |a| {
         keys::puts(a, 8, 200, BIG_VALUE_BYTES)
     }),
@@ -159,7 +169,8 @@ pub(super) const ALL: &[Attack] = &[
         "mass-deletes",
         "deletes and revocations of 24,000 keys each",
         keys::mass_deletes,
-    ),
+    )
+    .after(Data::SmallKeys),
     attack(
         "mass-expiry",
         "leases of 24,000 keys each that end together",
@@ -281,6 +292,11 @@ const fn attack(name: &'static str, about: &'static str, start: fn(&Attacker)) -
 }
 
 impl Attack {
+    /// Among hundreds of users of its own tenant, B would only be due the share of one.
+    pub(super) fn applies_to(&self, mode: Mode) -> bool {
+        self.privilege != Privilege::ManyUsers || mode == Mode::Tenants
+    }
+
     const fn after(self, data: Data) -> Self {
         Self { data, ..self }
     }
