@@ -1,5 +1,6 @@
 //! The accounts of tenants and users.
 
+use crate::delay_debt::Debts;
 use crate::ledger::{Holdings, Ledger};
 use crate::rate::Rate;
 use crate::{Flow, Pool, Resource, Weight};
@@ -147,8 +148,7 @@ pub struct Account {
     pub(crate) unforeseen_gaps_end_at: AtomicU64,
     /// When its CPU time so far is that of a throttled account.
     pub(crate) paced_until: AtomicU64,
-    /// When the gaps after its large values end.
-    pub(crate) large_gaps_end_at: AtomicU64,
+    pub(crate) debts: Debts,
     pub(crate) cpu_bucket: parking_lot::Mutex<crate::cpu_limit::CpuBucket>,
     /// What it alone uses of its tenant's rate.
     of_tenant_rate: Rate,
@@ -177,7 +177,7 @@ impl Account {
             rested_at: AtomicU64::new(0),
             gaps_end_at: AtomicU64::new(0),
             unforeseen_gaps_end_at: AtomicU64::new(0),
-            large_gaps_end_at: AtomicU64::new(0),
+            debts: Debts::default(),
             paced_until: AtomicU64::new(0),
             cpu_bucket: parking_lot::Mutex::default(),
             of_tenant_rate: Rate::default(),

@@ -1,5 +1,6 @@
 //! The root of the account tree: who holds what, and how much each may hold.
 
+use crate::delay_debt::Delays;
 use crate::precedence::Precedences;
 use crate::throttle::Throttle;
 use crate::waiting::Waiting;
@@ -73,6 +74,7 @@ pub struct Ledger {
     pub(crate) pools: [Mutex<Waiting>; Pool::ALL.len()],
     pub(crate) precedences: Precedences,
     pub(crate) throttle: Throttle,
+    pub(crate) delays: Delays,
     ids: AtomicU64,
     clock: Box<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -90,6 +92,7 @@ impl Ledger {
             pools: Default::default(),
             precedences: Precedences::default(),
             throttle: Throttle::default(),
+            delays: Delays::default(),
             ids: AtomicU64::new(1),
             clock: Box::new(clock),
         })

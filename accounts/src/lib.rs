@@ -7,6 +7,7 @@
 mod account;
 mod charge;
 mod cpu_limit;
+mod delay_debt;
 mod fair_queue;
 mod flow;
 mod ledger;
@@ -21,6 +22,7 @@ mod waiting;
 
 pub use account::{Account, Class, OverRate, TenantAccount, Usage};
 pub use charge::{Charge, OverShare};
+pub use delay_debt::DelayCause;
 pub use fair_queue::FairQueue;
 pub use flow::{Flow, Weight};
 pub use ledger::{Holdings, Ledger};

@@ -46,10 +46,8 @@ const EXCUSE_MAX: Duration = Duration::from_millis(100);
 /// A throttled account sends its commands for this time at once. Sent one by one, each would need a
 /// sync of its own, and keep the disk busy however few they are.
 const BATCH_NANOS: u64 = 20_000_000;
-/// Gaps after large values may add up to this before the next one waits: a few megabytes.
-const LARGE_GAPS_FREE: Duration = Duration::from_secs(5);
-/// Several members may admit such values together. More is only seen by one that catches up.
-const LARGE_GAPS_MAX: Duration = Duration::from_secs(10);
+/// A write is delayed, not only late, beyond this multiple of the target and twice the usual latency.
+const DELAYED_FACTOR: f64 = 2.5;
 /// The shortest time between two reports, and that between two with a late write.
 const REPORT_NANOS: u64 = 100_000_000;
 const LATE_REPORT_NANOS: u64 = 10_000_000;
@@ -76,6 +74,8 @@ pub(crate) struct Throttle {
     cpus: AtomicU64,
     /// Until when accounts are throttled, in nanoseconds; 0 if they are not.
     until: AtomicU64,
+    /// Until when modest accounts count as writing, on any member.
+    writers_until: AtomicU64,
 }
 
 /// Times are in seconds.
@@ -111,8 +111,15 @@ fn seconds(nanos: u64) -> f64 {
 }
 
 impl Controller {
-    /// Judges a write of this member by the usual latency, and learns that.
-    fn judge(&mut self, now: f64, latency: Duration, has_busy: bool) -> LoadReport {
+    /// Judges a write of this member by the usual latency, and learns that. A delay that
+    /// `is_charged` to an account must not become usual, or it would soon be free.
+    fn judge(
+        &mut self,
+        now: f64,
+        latency: Duration,
+        has_busy: bool,
+        is_charged: bool,
+    ) -> LoadReport {
         let seconds = latency.as_secs_f64();
         let is_late = seconds > self.usual * USUAL_FACTOR;
         let is_new = seconds > self.usual && self.is_new(now, latency);
@@ -122,7 +129,7 @@ impl Controller {
             is_very_late: seconds > 2.0 * self.usual,
             has_busy: false,
         };
-        if !has_busy || self.cpus < 2.0 * CPUS_MIN {
+        if !is_charged && (!has_busy || self.cpus < 2.0 * CPUS_MIN) {
             self.learn(now, is_new, has_busy);
         }
         writes
@@ -144,6 +151,13 @@ impl Controller {
 
     fn set_usual(&mut self, usual: f64) {
         self.usual = usual.max(self.target * self.log_part / USUAL_FACTOR);
+    }
+
+    /// How much longer than usual a write has taken, if a command that caused it must pay for that.
+    fn delay_of(&self, latency: Duration) -> Option<Duration> {
+        let usual = Duration::try_from_secs_f64(self.usual).ok()?;
+        (latency.as_secs_f64() > (self.target * DELAYED_FACTOR).max(2.0 * self.usual))
+            .then(|| latency.saturating_sub(usual))
     }
 
     /// Whether a slow write that ends now has another reason than the last one. It is the last one
@@ -226,10 +240,12 @@ impl Ledger {
     pub fn observe_latency(&self, latency: Duration) -> Option<LoadReport> {
         let mut controller = self.throttle.controller.lock();
         let (controller, now) = (controller.as_mut()?, self.nanos());
+        let delay = controller.delay_of(latency);
+        let is_charged = delay.is_some_and(|delay| self.count_delay(delay));
         if controller.is_excused(seconds(now), latency) {
             return None;
         }
-        let writes = controller.judge(seconds(now), latency, self.has_busy(now));
+        let writes = controller.judge(seconds(now), latency, self.has_busy(now), is_charged);
         self.adjust(controller, now, &writes);
         controller.unreported_timely_writes += writes.timely_writes;
         if writes.late.is_some() && now >= controller.late_reported_at + LATE_REPORT_NANOS {
@@ -267,6 +283,10 @@ impl Ledger {
         if report.timely_writes == 0 && report.late.is_none() {
             return None;
         }
+        let very_late = report.late.filter(|_| report.is_very_late);
+        if let Some(delay) = very_late.and_then(|latency| controller.delay_of(latency)) {
+            self.count_delay(delay);
+        }
         let counts = |latency: &Duration| {
             !controller.is_excused(seconds(now), *latency)
                 && controller.is_new(seconds(now), *latency)
@@ -291,6 +311,14 @@ impl Ledger {
         self.throttle.cpus.store(controller.cpus.to_bits(), Relaxed);
         let until = (controller.cpus < controller.cpus_max).then_some(now + PERIOD_NANOS);
         self.throttle.until.store(until.unwrap_or(0), Relaxed);
+        self.throttle
+            .writers_until
+            .store(now + PERIOD_NANOS, Relaxed);
+    }
+
+    /// Whether a modest account has written within the last second.
+    pub(crate) fn has_modest_writers(&self) -> bool {
+        self.nanos() < self.throttle.writers_until.load(Relaxed)
     }
 
     /// The CPUs that a busy account of default weight may use, if such accounts are throttled.
@@ -331,25 +359,6 @@ impl Account {
         let later = |at: u64| Some(at.max(now).saturating_add(nanos).min(now + PERIOD_NANOS));
         // Cannot fail: `later` always has a value.
         let _ = self.paced_until.fetch_update(Relaxed, Relaxed, later);
-    }
-
-    /// Counts applied large values, which earn `gap` at the lowest rate, half of it at twice that
-    /// rate, and nothing if the account is not throttled. Only one thread may call this.
-    pub fn count_large_values(&self, gap: Duration) {
-        if let Some(cpus) = self.throttled_cpus().filter(|_| self.is_busy()) {
-            self.add_gap(
-                &self.large_gaps_end_at,
-                gap.mul_f64(CPUS_MIN / cpus),
-                LARGE_GAPS_MAX,
-            );
-        }
-    }
-
-    /// How long its next command with large values has to wait for these gaps: at most 5 s.
-    pub fn large_value_delay(&self) -> Option<Duration> {
-        self.ledger().throttled_cpus()?;
-        self.time_until(&self.large_gaps_end_at)
-            .checked_sub(LARGE_GAPS_FREE)
     }
 
     /// How long its next command has to wait because it is throttled: at most a second.
@@ -417,25 +426,6 @@ mod tests {
             ledger.observe_latency(9 * MILLI);
             assert_eq!(ledger.throttled_cpus(), None);
         }
-    }
-
-    #[test]
-    fn large_values_wait_only_after_a_burst_and_only_while_throttled() {
-        let (ledger, millis) = ledger_with_clock(1);
-        let account = Account::new(TenantAccount::new(ledger.clone()), Class::User, "a".into());
-        account.worked(1_000 * MILLI);
-        account.count_large_values(LARGE_GAPS_MAX);
-        for _ in 0..5 {
-            ledger.observe_stall(5 * MILLI);
-            ledger.observe_latency(MILLI);
-        }
-        account.count_large_values(4_000 * MILLI);
-        assert_eq!(account.large_value_delay(), None);
-        account.count_large_values(4_000 * MILLI);
-        assert_eq!(account.large_value_delay(), Some(3_000 * MILLI));
-        assert_eq!(account.delay(), None);
-        millis.store(1_000, Relaxed);
-        assert_eq!(account.large_value_delay(), None);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! The gaps that an account leaves to others after its long commands (docs/accounts.md).
 
-use holdfast_accounts::Account;
+use holdfast_accounts::{Account, DelayCause};
 use holdfast_tenant::{LongCommand, SHORT_COMMAND_COST_MAX, SMALL_COMMAND_COST};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A unit of cost takes 0.5 to 2 µs, so an account's long reads get about 0.2 % of the time. With
@@ -9,9 +10,12 @@ use std::time::Duration;
 const GAP_MICROS_PER_COST: u64 = 250;
 /// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
 const TXN_CHANGE_FACTOR: u64 = 3;
-/// For each follower. All later writes wait while a byte is replicated, for a few nanoseconds.
-const GAP_MICROS_PER_BYTE: u64 = 1;
-/// How often a command with large values looks whether throttling has ended.
+/// A long command adds at most this many times its gap to the debt for delays. With the debt's credit,
+/// two in a row are never refused for it.
+const DEBT_GAPS_MAX: u32 = 3;
+/// The same for large values. Each adds at most [`GAP_MAX`], so that one after the other always works.
+const DEBT_MICROS_PER_BYTE_MAX: u64 = 4;
+/// How often a command with large values looks whether others still write.
 const LARGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Less than the 5 s for which etcdctl waits, so that one deletion after the other always works.
 const GAP_MAX: Duration = Duration::from_millis(4_500);
@@ -48,20 +52,36 @@ fn gap_after(command: &LongCommand) -> Duration {
     gap(command.change_cost.saturating_mul(factor)).min(GAP_MAX) + gap(command.read_cost)
 }
 
+fn debt_wait(account: &Account) -> Duration {
+    let wait = account.debt_wait(DelayCause::LongCommand);
+    wait.unwrap_or_default()
+}
+
 /// Reserves a time for a command of this member's client. Returns the wait until then.
 ///
 /// # Errors
 /// [`TooEarly`].
 pub fn reserve(account: &Account, command: &LongCommand) -> Result<Duration, TooEarly> {
-    let reserved = account.reserve_exclusive(gap_after(command), GAP_MAX);
+    let reserved = match debt_wait(account) {
+        wait if wait > GAP_MAX => Err(wait),
+        wait => (account.reserve_exclusive(gap_after(command), GAP_MAX)).map(|gap| gap.max(wait)),
+    };
     reserved.map_err(|wait| too_early(account, MANY_KEYS, wait))
 }
 
-/// Counts a command that was applied, through whichever of the `members` it came.
-pub(crate) fn count(account: &Account, command: &LongCommand, members: usize) {
-    let bytes = command.excess_bytes * members.saturating_sub(1) as u64;
-    account.count_large_values(Duration::from_micros(bytes * GAP_MICROS_PER_BYTE));
+/// Counts a command whose entry `took` this long to apply, through whichever of the `members` it came.
+pub(crate) fn count(account: &Arc<Account>, command: &LongCommand, took: Duration, members: usize) {
     let gap = gap_after(command);
+    let for_bytes = Duration::from_micros(command.excess_bytes * DEBT_MICROS_PER_BYTE_MAX);
+    let for_bytes = for_bytes.min(GAP_MAX);
+    match gap.is_zero() {
+        true => account.applied(DelayCause::LargeValues, took, for_bytes),
+        false => account.applied(
+            DelayCause::LongCommand,
+            took,
+            gap.min(GAP_MAX) * DEBT_GAPS_MAX,
+        ),
+    }
     match command.is_unforeseen {
         true => account.count_unforeseen(gap, UNFORESEEN_GAPS_MAX),
         // Each member can have admitted this much before it saw the commands of the others. More is
@@ -78,7 +98,7 @@ pub(crate) fn check_entry(account: &Account, cost: u64) -> Result<(), TooEarly> 
         return Ok(());
     }
     let foreseen = match cost > SHORT_COMMAND_COST_MAX {
-        true => account.exclusive_gaps(),
+        true => account.exclusive_gaps().max(debt_wait(account)),
         false => Duration::ZERO,
     };
     let (gaps, work) = (foreseen, MANY_KEYS).max((account.unforeseen_gaps(), MANY_BYTES));
@@ -88,12 +108,11 @@ pub(crate) fn check_entry(account: &Account, cost: u64) -> Result<(), TooEarly> 
     }
 }
 
-/// Waits until a throttled account may write large values again. Unlike thousands of keys, these are
-/// common, so they have gaps of their own, and are not refused.
+/// Waits until an account may write large values again. Unlike thousands of keys, these are common,
+/// so they are not refused.
 pub(crate) async fn wait_for_large_values(account: &Account) {
-    while let Some(delay) = account.large_value_delay() {
+    while let Some(delay) = account.debt_wait(DelayCause::LargeValues) {
         let step = delay.min(LARGE_POLL_INTERVAL);
-        // With a backlog, an account is not modest, however small its share is.
         account.worked(step);
         account.count_throttled();
         tokio::time::sleep(step).await;

@@ -80,14 +80,14 @@ impl StateObserver {
     }
 
     /// Charges users for their long commands, also for those through other members.
-    fn count_long_commands(&self, machine: &Machine) {
+    fn count_long_commands(&self, machine: &Machine, took: Duration) {
         let tenants = machine.tenants();
         for command in machine.long_commands() {
             if self.log_window.is_shared(self.begun)
                 && let Some(tenant) = tenants.get(command.tenant)
                 && let Some(account) = self.accounts.of_known_user(&tenant, &command.caller)
             {
-                long_commands::count(&account, command, tenants.members().len());
+                long_commands::count(&account, command, took, tenants.members().len());
             }
         }
     }
@@ -114,7 +114,7 @@ impl Observer for StateObserver {
         self.activity.apply.stop(self.begun + took);
         self.metrics.applied(took, outcomes);
         self.tell(machine);
-        self.count_long_commands(machine);
+        self.count_long_commands(machine, took);
         if took > self.slow_apply {
             self.metrics.slow_apply();
             tracing::warn!(

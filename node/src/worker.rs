@@ -4,7 +4,7 @@ use crate::log_window::{MODEST_UNITS, Place};
 use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
 use crate::{Node, long_commands, request_timeout};
-use holdfast_accounts::{Account, Resource, units};
+use holdfast_accounts::{Account, DelayCause, Resource, units};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_connections::scheduler::{Scheduler, count_caused};
@@ -168,7 +168,6 @@ impl Worker {
         enter(Phase::Queue, begun);
         let timeline = Timeline::current().unwrap_or_else(|| Timeline::start(false));
         let mut task = AbortOnDrop(tokio::spawn(timeline.scope(async move {
-            // With a backlog, an account is not modest, however small its share is.
             let backlog = worker.node.log_window.backlog(account.flow());
             if backlog > MODEST_UNITS {
                 account.worked(Duration::from_micros(
@@ -218,13 +217,15 @@ impl Worker {
         let (mut kept, mut cost) = measure()?;
         let is_busy = account.is_busy();
         let throttled_cpus = || is_busy.then(|| account.ledger().throttled_cpus()).flatten();
+        let is_large = command.excess_bytes() > 0;
+        let has_debt = || is_large && account.debt_wait(DelayCause::LargeValues).is_some();
         let mut is_observed = cost <= LONG_COMMAND_UNITS && !is_busy;
         let mut now = begun;
         let place = loop {
             // It is kept until the command is counted, so that the next one waits for that.
             let mut turn = None;
-            if throttled_cpus().is_some() {
-                let next = self.throttled_turn(account, command.excess_bytes() > 0);
+            if throttled_cpus().is_some() || has_debt() {
+                let next = self.throttled_turn(account, is_large);
                 turn = Some(Box::pin(self.wait_for(next, begun)).await?);
                 (kept, cost) = measure()?;
                 now = Instant::now();
@@ -243,7 +244,8 @@ impl Worker {
             let before = cost;
             (kept, cost) = measure()?;
             // Otherwise all that an account has queued would escape a stricter throttling.
-            if throttled_cpus().is_some_and(|cpus| cpus < passed_cpus * STRICTER_FACTOR) {
+            let is_stricter = |cpus| cpus < passed_cpus * STRICTER_FACTOR;
+            if throttled_cpus().is_some_and(is_stricter) || has_debt() {
                 now = Instant::now();
                 continue;
             }
@@ -315,7 +317,7 @@ impl Worker {
                 account.count_throttled();
                 tokio::time::sleep(delay).await;
             }
-            if !is_large || account.large_value_delay().is_none() {
+            if !is_large || account.debt_wait(DelayCause::LargeValues).is_none() {
                 return Some(turn);
             }
             // The account's small commands pass this one.

@@ -26,7 +26,7 @@ use tonic::{Code, Status};
 const SMALL_BUDGET: &str = "--memory-budget-bytes=16777216";
 
 /// Adds a user who may use all keys from `k` on, and connects as that user.
-async fn user(server: &Secured<'_>, owner: &Owner, root: &Raw, name: &str) -> Raw {
+pub(super) async fn user(server: &Secured<'_>, owner: &Owner, root: &Raw, name: &str) -> Raw {
     root.user_add_without_password(name).await.unwrap();
     root.role_add(name).await.unwrap();
     root.role_set(name, &[(Readwrite, "k", "z")]).await;
@@ -34,7 +34,7 @@ async fn user(server: &Secured<'_>, owner: &Owner, root: &Raw, name: &str) -> Ra
     owner.raw(server, name).await
 }
 
-async fn top(raw: &Raw) -> Result<pb::TopResponse, Status> {
+pub(super) async fn top(raw: &Raw) -> Result<pb::TopResponse, Status> {
     let request = pb::TopRequest {
         order: pb::TopOrder::Watches.into(),
         limit: 0,
@@ -43,7 +43,7 @@ async fn top(raw: &Raw) -> Result<pb::TopResponse, Status> {
     Ok(admin.top(request).await?.into_inner())
 }
 
-fn retry_after_millis(status: &Status) -> u32 {
+pub(super) fn retry_after_millis(status: &Status) -> u32 {
     let wait = status.metadata().get("retry-after-ms").unwrap();
     wait.to_str().unwrap().parse().unwrap()
 }
@@ -406,66 +406,6 @@ async fn a_long_command_through_one_member_delays_the_next_through_all() {
         assert!(retry_after_millis(&status) < 23_000);
     }
     bob.txn(long()).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_user_is_throttled_for_a_modest_one_on_another_member() {
-    // No write is that fast.
-    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
-    let cluster = Cluster::start(3, options);
-    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
-    let [root, alice] = ["root", "alice"].map(|name| cluster.raw_as(0, name));
-    let bob = cluster.raw_as(2, "bob");
-    let value = "v".repeat(10_000);
-    // Returns how often alice was throttled in a recent second of such floods.
-    let flood = async || {
-        for result in join_all((0..100).map(|_| alice.put(put("k", &value)))).await {
-            result.unwrap();
-        }
-        let rows = top(&root).await.unwrap().accounts;
-        let row = rows.into_iter().find(|row| row.name == "alice")?;
-        (row.requests_per_second > 0).then_some(row.throttled_per_second)
-    };
-    // Her own first writes are those of a modest account.
-    let deadline = Instant::now() + PATIENCE;
-    while flood().await != Some(0) {
-        assert!(Instant::now() < deadline, "alice is throttled alone");
-    }
-    let deadline = Instant::now() + PATIENCE;
-    while flood().await.unwrap_or(0) == 0 {
-        assert!(Instant::now() < deadline, "alice is not throttled");
-        bob.put(put("k", "")).await.unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_values_of_a_throttled_user_are_spaced_and_not_refused() {
-    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
-    let cluster = Cluster::start(3, options);
-    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
-    let [alice, bob] = ["alice", "bob"].map(|name| cluster.raw_as(0, name));
-    let value = "v".repeat(1_400_000);
-    // Each earns a gap of 2.3 s. The rate of other writes delays none for more than a second.
-    let long_wait = async {
-        loop {
-            let begun = Instant::now();
-            alice.put(put("k", &value)).await.unwrap();
-            if begun.elapsed() > Duration::from_secs(2) {
-                return;
-            }
-        }
-    };
-    let modest_writes = async {
-        let mut ticks = tokio::time::interval(Duration::from_millis(200));
-        for _ in 0..200 {
-            ticks.tick().await;
-            bob.put(put("k", "")).await.unwrap();
-        }
-    };
-    tokio::select! {
-        () = long_wait => {}
-        () = modest_writes => panic!("alice's values are not spaced"),
-    }
 }
 
 #[tokio::test]

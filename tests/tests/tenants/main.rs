@@ -20,6 +20,7 @@ mod login_floods;
 mod long_responses;
 mod metrics;
 mod scale;
+mod throttling;
 mod user_limits;
 
 use holdfast_certs::Issued;

@@ -1,0 +1,117 @@
+//! Busy users are slowed down while they delay the writes of modest ones.
+
+use super::create;
+use super::fair_shares::{retry_after_millis, top, user};
+use futures::future::join_all;
+use holdfast_tests::{
+    PATIENCE, Raw,
+    cluster::{Cluster, ClusterOptions},
+    security::Site,
+    wire::{IntoOp, always, del_range, put},
+};
+use std::time::{Duration, Instant};
+use tokio::time::{MissedTickBehavior, interval};
+use tonic::Code;
+
+/// Sends many puts at once. Returns how often alice was throttled in a recent second of such floods.
+async fn flood(alice: &Raw, root: &Raw) -> Option<u64> {
+    let value = "v".repeat(10_000);
+    for result in join_all((0..100).map(|_| alice.put(put("k", &value)))).await {
+        result.unwrap();
+    }
+    let rows = top(root).await.unwrap().accounts;
+    let row = rows.into_iter().find(|row| row.name == "alice")?;
+    (row.requests_per_second > 0).then_some(row.throttled_per_second)
+}
+
+/// Writes 50 times a second, for at least a minute.
+async fn write_modestly(raw: &Raw) {
+    let mut ticks = interval(Duration::from_millis(20));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    for _ in 0..3_000 {
+        ticks.tick().await;
+        raw.put(put("k", "")).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_user_is_throttled_for_a_modest_one_on_another_member() {
+    // No write is that fast.
+    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
+    let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let [root, alice] = ["root", "alice"].map(|name| cluster.raw_as(0, name));
+    let bob = cluster.raw_as(2, "bob");
+    // Her own first writes are those of a modest account.
+    let deadline = Instant::now() + PATIENCE;
+    while flood(&alice, &root).await != Some(0) {
+        assert!(Instant::now() < deadline, "alice is throttled alone");
+    }
+    let deadline = Instant::now() + PATIENCE;
+    while flood(&alice, &root).await.unwrap_or(0) == 0 {
+        assert!(Instant::now() < deadline, "alice is not throttled");
+        bob.put(put("k", "")).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_values_that_delay_others_are_spaced_and_not_refused() {
+    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
+    let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let [alice, bob] = ["alice", "bob"].map(|name| cluster.raw_as(0, name));
+    let value = "v".repeat(1_400_000);
+    // The rate of other writes delays none for more than a second.
+    let long_wait = async {
+        loop {
+            let begun = Instant::now();
+            alice.put(put("k", &value)).await.unwrap();
+            if begun.elapsed() > Duration::from_secs(2) {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = long_wait => {}
+        () = write_modestly(&bob) => panic!("alice's values are not spaced"),
+    }
+}
+
+#[tokio::test]
+async fn deletions_that_stop_others_for_long_are_refused_after_the_second() {
+    const KEYS: usize = 60_000;
+    let site = Site::new();
+    let server = site.strict(&[&format!("--max-deleted-keys={KEYS}")]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    let bob = user(&server, &a, &root, "bob").await;
+    for (prefix, keys) in [("p", KEYS), ("q", KEYS), ("r", 3_000)] {
+        let write = |first| {
+            let puts = (first..first + 125).map(|n| put(&format!("{prefix}{n}"), "").op());
+            root.txn(always(puts.collect()))
+        };
+        for first in (0..keys).step_by(1_000) {
+            for result in join_all((first..first + 1_000).step_by(125).map(write)).await {
+                result.unwrap();
+            }
+        }
+    }
+    let deletions = async {
+        bob.put(put("m", "")).await.unwrap();
+        alice.put(put("m", "")).await.unwrap();
+        alice.delete(del_range("p", "q")).await.unwrap();
+        alice.delete(del_range("q", "r")).await.unwrap();
+        alice.delete(del_range("r", "s")).await.unwrap_err()
+    };
+    let status = tokio::select! {
+        status = deletions => status,
+        () = write_modestly(&bob) => panic!("the deletions have no response"),
+    };
+    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+    assert!(status.message().contains("user alice sends"), "{status}");
+    assert!((1..=20_000).contains(&retry_after_millis(&status)));
+    // The debt is alice's own, and stops no short command.
+    alice.put(put("m", "")).await.unwrap();
+    bob.delete(del_range("r", "s")).await.unwrap();
+}
