@@ -78,13 +78,19 @@ impl Node {
 pub struct TenantAccount {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) node: Node,
+    /// When the CPU time of its users that are not heavy is within their common limit.
+    pub(crate) excused_at: AtomicU64,
 }
 
 impl TenantAccount {
     /// An account that holds nothing.
     pub fn new(ledger: Arc<Ledger>) -> Arc<TenantAccount> {
         let node = Node::new(&ledger);
-        Arc::new(TenantAccount { ledger, node })
+        Arc::new(TenantAccount {
+            ledger,
+            node,
+            excused_at: AtomicU64::new(0),
+        })
     }
 
     /// Sets its weight among the tenants, and the limit of all its users together.
@@ -142,6 +148,8 @@ pub struct Account {
     counters: Counters,
     /// When its CPU time so far is that of a modest account: see [`Account::worked`].
     pub(crate) rested_at: AtomicU64,
+    /// When its CPU time so far is that of an account that is not heavy.
+    pub(crate) light_at: AtomicU64,
     /// When the gaps end that [`Account::count_exclusive`] has added up.
     pub(crate) gaps_end_at: AtomicU64,
     /// The same for [`Account::count_unforeseen`].
@@ -175,6 +183,7 @@ impl Account {
             name,
             counters: Counters::default(),
             rested_at: AtomicU64::new(0),
+            light_at: AtomicU64::new(0),
             gaps_end_at: AtomicU64::new(0),
             unforeseen_gaps_end_at: AtomicU64::new(0),
             debts: Debts::default(),

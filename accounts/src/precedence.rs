@@ -3,7 +3,7 @@
 //! Fair queues alone are not enough when all CPUs are in use. A write passes several threads, and
 //! the kernel may let each of them wait for a whole tick.
 
-use crate::{Account, Ledger};
+use crate::{Account, Class, Ledger};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -12,6 +12,19 @@ const MILLI: u64 = 1_000_000;
 const BUSY_PARTS: u64 = 12;
 /// It may use so many nanoseconds at once without becoming busy.
 const BURST_NANOS: u64 = 20 * MILLI;
+/// The same as a level for [`fill`].
+const BUSY_BURST: u64 = BURST_NANOS * BUSY_PARTS;
+/// An account is heavy if it uses more than one part in this many of a CPU. Beside it, users who are
+/// not count as modest. Otherwise it could take nearly everything from one with a tenth of a CPU.
+const HEAVY_PARTS: u64 = 3;
+/// It may use 60 ms at once without becoming heavy.
+const HEAVY_BURST: u64 = 60 * MILLI * HEAVY_PARTS;
+/// The other users of a tenant are excused while they together use one part in this many of a CPU.
+const EXCUSED_PARTS: u64 = 2;
+/// They may use 150 ms at once, which includes the start of one that becomes heavy.
+const EXCUSED_BURST: u64 = 150 * MILLI * EXCUSED_PARTS;
+/// One part in this many of a backlog makes an account heavy. A stall causes one for its victims, too.
+const BACKLOG_PARTS: u32 = 8;
 /// The longest time for which it stays busy after its work.
 const BUSY_NANOS_MAX: u64 = 1_000 * MILLI;
 /// How long a request has precedence. If it takes longer, it waits for something else than a CPU.
@@ -32,7 +45,9 @@ const PAUSE_STEP: Duration = Duration::from_micros(50);
 pub(crate) struct Precedences {
     /// Until when some account is busy.
     busy_until: AtomicU64,
-    /// Until when an account of another member is.
+    /// Until when some account is heavy.
+    heavy_until: AtomicU64,
+    /// Until when an account of another member is busy.
     busy_elsewhere_until: AtomicU64,
     /// The account that was last found busy. Its requests need not look at the clock.
     last_busy: AtomicU64,
@@ -86,6 +101,23 @@ impl Ledger {
     }
 }
 
+/// Adds `time` to a leaky bucket that drains one part in `parts` of a CPU, and is empty at `empty_at`.
+/// Returns until when it needs more than `burst` nanoseconds for that, unless this has hardly changed.
+fn fill(empty_at: &AtomicU64, now: u64, time: Duration, parts: u64, burst: u64) -> Option<u64> {
+    let nanos = (time.as_nanos() as u64).saturating_mul(parts);
+    let before = empty_at.load(Relaxed).max(now);
+    let at = before
+        .saturating_add(nanos)
+        .min(now + burst + BUSY_NANOS_MAX);
+    // Most calls of a busy account end here, without writing what all requests read.
+    if at < before + MILLI && at > now + burst + BUSY_NANOS_MAX / 2 {
+        return None;
+    }
+    // Another thread's update may be lost, but then the account is busy anyway.
+    empty_at.store(at, Relaxed);
+    (at > now + burst).then(|| at - burst)
+}
+
 impl Account {
     /// The root of its tree.
     pub fn ledger(&self) -> &Ledger {
@@ -94,21 +126,36 @@ impl Account {
 
     /// Counts CPU time.
     pub fn worked(&self, time: Duration) {
-        let (now, burst) = (self.ledger().nanos(), BURST_NANOS * BUSY_PARTS);
-        let before = self.rested_at.load(Relaxed).max(now);
-        let rest = (time.as_nanos() as u64).saturating_mul(BUSY_PARTS);
-        let at = before
-            .saturating_add(rest)
-            .min(now + burst + BUSY_NANOS_MAX);
-        // Most calls of a busy account end here, without writing what all requests read.
-        if at < before + MILLI && at > now + burst + BUSY_NANOS_MAX / 2 {
-            return;
+        self.count_time(time, time);
+    }
+
+    /// Counts waiting work as this much CPU time. With a backlog, an account is not modest, however
+    /// small its share is.
+    pub fn count_backlog(&self, time: Duration) {
+        self.count_time(time, time / BACKLOG_PARTS);
+    }
+
+    fn count_time(&self, towards_busy: Duration, towards_heavy: Duration) {
+        let (ledger, all) = (self.ledger(), &self.ledger().precedences);
+        let now = ledger.nanos();
+        // Throttling holds a heavy account below the threshold, which must not end its throttling.
+        let parts = match self.is_heavy_at(now) && ledger.is_throttling_at(now) {
+            true => BUSY_PARTS,
+            false => HEAVY_PARTS,
+        };
+        let heavy_until = fill(&self.light_at, now, towards_heavy, parts, HEAVY_BURST);
+        let busy_until = fill(&self.rested_at, now, towards_busy, BUSY_PARTS, BUSY_BURST);
+        if self.class() == Class::User && !self.is_heavy_at(now) {
+            let of_tenant = &self.tenant.excused_at;
+            fill(of_tenant, now, towards_heavy, EXCUSED_PARTS, EXCUSED_BURST);
         }
-        // Another thread's update may be lost, but then the account is busy anyway.
-        self.rested_at.store(at, Relaxed);
-        if at > now + burst {
-            let all = &self.ledger().precedences;
-            all.busy_until.fetch_max(at - burst, Relaxed);
+        if let Some(until) = heavy_until {
+            all.heavy_until.fetch_max(until, Relaxed);
+        }
+        if let Some(until) = busy_until.max(heavy_until)
+            && self.is_busy_at(now)
+        {
+            all.busy_until.fetch_max(until, Relaxed);
             all.last_busy.store(self.node.id, Relaxed);
         }
     }
@@ -124,7 +171,18 @@ impl Account {
     }
 
     fn is_busy_at(&self, now: u64) -> bool {
-        self.rested_at.load(Relaxed) > now + BURST_NANOS * BUSY_PARTS
+        // Only users are excused: whoever has no name can have many accounts.
+        let is_excused = || {
+            self.class() == Class::User
+                && now < self.ledger().precedences.heavy_until.load(Relaxed)
+                && !self.is_heavy_at(now)
+                && self.tenant.excused_at.load(Relaxed) <= now + EXCUSED_BURST
+        };
+        self.rested_at.load(Relaxed) > now + BUSY_BURST && !is_excused()
+    }
+
+    fn is_heavy_at(&self, now: u64) -> bool {
+        self.light_at.load(Relaxed) > now + HEAVY_BURST
     }
 
     /// Reserves a time for work that stops everybody, and after which the account has to leave

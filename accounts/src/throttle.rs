@@ -316,6 +316,10 @@ impl Ledger {
             .store(now + PERIOD_NANOS, Relaxed);
     }
 
+    pub(crate) fn is_throttling_at(&self, now: u64) -> bool {
+        now < self.throttle.until.load(Relaxed)
+    }
+
     /// Whether a modest account has written within the last second.
     pub(crate) fn has_modest_writers(&self) -> bool {
         self.nanos() < self.throttle.writers_until.load(Relaxed)
@@ -526,6 +530,68 @@ mod tests {
         assert_eq!(write(10, 8 * MILLI, 10 * MILLI), Some(CPUS_MIN));
         // Throttling that does not help still ends.
         assert_eq!(write(40, 8 * MILLI, 10 * MILLI), None);
+    }
+
+    /// For 10 s, bob uses a fifth of a CPU and writes 100 times a second, and alice works whenever she
+    /// may. Writes are late. Returns the milliseconds of alice's work, and those in which bob was busy.
+    fn beside_a_flood(class_of_bob: Class) -> (u64, u64) {
+        let (ledger, millis) = ledger_with_clock(2);
+        let tenant = TenantAccount::new(ledger.clone());
+        let alice = Account::new(tenant.clone(), Class::User, "alice".into());
+        let bob = Account::new(tenant, class_of_bob, "bob".into());
+        (0..CALM_WRITES).for_each(|_| _ = ledger.observe_latency(MILLI));
+        let (mut worked, mut busy) = (0, 0);
+        for now in 0..12_000 {
+            millis.store(now, Relaxed);
+            bob.worked(MILLI / 5);
+            if now < 2_000 {
+                continue;
+            }
+            if alice.delay().is_none() {
+                alice.wrote(MILLI, false);
+                worked += 1;
+            }
+            if bob.is_busy() {
+                busy += 1;
+            } else if now % 10 == 0 {
+                ledger.observe_latency(9 * MILLI);
+            }
+        }
+        assert_eq!(bob.precedence().is_some(), !bob.is_busy());
+        (worked, busy)
+    }
+
+    #[test]
+    fn a_flood_is_throttled_for_a_user_with_a_fifth_of_a_cpu() {
+        let (worked, busy) = beside_a_flood(Class::User);
+        assert!(worked < 1_300 && busy < 150, "{worked} ms, {busy} ms");
+        assert_eq!(beside_a_flood(Class::Address), (10_000, 10_000));
+    }
+
+    #[test]
+    fn a_heavy_accomplice_excuses_only_few_users_of_a_tenant() {
+        for (count, are_busy) in [(1, false), (3, true)] {
+            let (ledger, millis) = ledger_with_clock(2);
+            let tenant = TenantAccount::new(ledger);
+            let user = |_| Account::new(tenant.clone(), Class::User, "a".into());
+            let (heavy, users): (_, Vec<_>) = (user(0), (0..count).map(user).collect());
+            for now in 0..2_000 {
+                millis.store(now, Relaxed);
+                heavy.worked(MILLI);
+                users.iter().for_each(|user| user.worked(MILLI * 3 / 10));
+            }
+            assert!(users.iter().all(|user| user.is_busy() == are_busy));
+        }
+    }
+
+    #[test]
+    fn the_backlog_after_a_stall_does_not_make_its_victim_heavy() {
+        let (ledger, _) = ledger_with_clock(2);
+        let [alice, bob] = ["alice", "bob"]
+            .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));
+        alice.count_backlog(2_000 * MILLI);
+        bob.count_backlog(200 * MILLI);
+        assert!(alice.is_busy() && !bob.is_busy());
     }
 
     #[test]

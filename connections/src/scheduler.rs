@@ -247,11 +247,10 @@ impl Scheduler {
         let mut queue = tasks.0.lock();
         let mut ready = self.ready.lock();
         ready.connections.charge(flow, time.as_nanos() as u64);
-        // With a backlog, an account is not modest, however small its share is.
         if queue.ready.len() > MODEST_TASKS {
             queue
                 .account
-                .worked(BACKLOG_TIME * queue.ready.len() as u32);
+                .count_backlog(BACKLOG_TIME * queue.ready.len() as u32);
         }
         queue.is_scheduled = !queue.ready.is_empty();
         if queue.is_scheduled {

@@ -113,7 +113,7 @@ pub(crate) fn check_entry(account: &Account, cost: u64) -> Result<(), TooEarly> 
 pub(crate) async fn wait_for_large_values(account: &Account) {
     while let Some(delay) = account.debt_wait(DelayCause::LargeValues) {
         let step = delay.min(LARGE_POLL_INTERVAL);
-        account.worked(step);
+        account.count_backlog(step);
         account.count_throttled();
         tokio::time::sleep(step).await;
     }

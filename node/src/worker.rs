@@ -170,7 +170,7 @@ impl Worker {
         let mut task = AbortOnDrop(tokio::spawn(timeline.scope(async move {
             let backlog = worker.node.log_window.backlog(account.flow());
             if backlog > MODEST_UNITS {
-                account.worked(Duration::from_micros(
+                account.count_backlog(Duration::from_micros(
                     backlog.saturating_mul(BACKLOG_FACTOR),
                 ));
             }

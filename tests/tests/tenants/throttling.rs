@@ -77,6 +77,35 @@ async fn large_values_that_delay_others_are_spaced_and_not_refused() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_is_throttled_for_a_user_who_is_far_from_idle() {
+    let options = ClusterOptions::new().tls().flag("--latency-target=1us");
+    let cluster = Cluster::start(1, options);
+    cluster.wait_healthy().await;
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let [root, alice, bob] = ["root", "alice", "bob"].map(|name| cluster.raw_as(0, name));
+    // These puts count as an eighth of a CPU on any machine, besides the time of their transfer.
+    let steady_writes = async {
+        let (value, mut ticks) = ("v".repeat(250_000), interval(Duration::from_millis(50)));
+        for number in 0..1_200 {
+            ticks.tick().await;
+            if number % 8 == 0 {
+                bob.put(put("k", "")).await.unwrap();
+            }
+            bob.put(put("k", &value)).await.unwrap();
+        }
+    };
+    // In the first seconds, bob has not used much yet.
+    let settled_at = Instant::now() + Duration::from_secs(6);
+    let throttled = async {
+        while flood(&alice, &root).await.unwrap_or(0) == 0 || Instant::now() < settled_at {}
+    };
+    tokio::select! {
+        () = throttled => {}
+        () = steady_writes => panic!("alice is not throttled"),
+    }
+}
+
 #[tokio::test]
 async fn deletions_that_stop_others_for_long_are_refused_after_the_second() {
     const KEYS: usize = 60_000;
