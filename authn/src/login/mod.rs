@@ -21,6 +21,7 @@ use holdfast_accounts::Ledger;
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
+use holdfast_threads::run_when_idle;
 use parking_lot::Mutex;
 use pool::{Begin, Pool, PoolLimits, Work};
 use prometheus::Histogram;
@@ -43,6 +44,10 @@ const MOST_NAME_BYTES: usize = 256;
 const QUEUE: usize = 64;
 /// Maximum time in the queue. Clients time out soon after.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a hash may take in idle CPU time before it is computed again with the usual priority.
+const IDLE_PATIENCE: Duration = Duration::from_millis(300);
+/// How long after a wrong password that applies. Logins after a restart must not wait for idle time.
+const GUESSING_PERIOD: Duration = Duration::from_secs(5);
 /// One thread per this many cores.
 const CORES_FOR_EACH_THREAD: usize = 4;
 
@@ -56,7 +61,7 @@ pub struct LoginOptions {
     /// Long-term share of all cores that hashing may use, at most 1. Imported hashes get the part
     /// of one thread in addition.
     pub share_of_cores: f64,
-    /// Tells whether busy accounts delay others. Guesses are then spaced.
+    /// Tells whether busy accounts delay others. Guesses are then spaced, and hashed in idle time.
     pub ledger: Arc<Ledger>,
     /// Cost of new hashes, and of the check for unknown users.
     pub params: HashParams,
@@ -141,6 +146,8 @@ pub struct Logins {
 struct Shared {
     backoff: Mutex<Backoff>,
     ledger: Arc<Ledger>,
+    /// When the last password was wrong.
+    wrong_at: Mutex<Option<Instant>>,
     remembered: Remembered,
     params: HashParams,
     /// Memory for one hash with the configured cost.
@@ -203,6 +210,7 @@ impl Logins {
             backoff: Mutex::new(Backoff::new(backoff::MOST_ENTRIES)),
             remembered: Remembered::new(Instant::now())?,
             ledger: options.ledger,
+            wrong_at: Mutex::default(),
             params: options.params,
             own_memory_bytes,
             decoy,
@@ -258,9 +266,12 @@ impl Logins {
             }
             Some(stored) => password::memory_bytes(stored),
         };
-        let pool = match &stored {
-            Some(stored) if stored.scheme() != self.shared.decoy.scheme() => &self.imported_pool,
-            _ => &self.pool,
+        let is_imported = stored
+            .as_ref()
+            .is_some_and(|stored| stored.scheme() != self.shared.decoy.scheme());
+        let pool = match is_imported {
+            true => &self.imported_pool,
+            false => &self.pool,
         };
         let is_root = user == ROOT;
         let class = Class {
@@ -271,6 +282,7 @@ impl Logins {
         let task = |answer| Task::Check {
             attempt,
             stored,
+            may_run_idle: !is_trusted && !is_imported,
             answer,
         };
         let (checked, hold_back) = self
@@ -407,10 +419,30 @@ impl Shared {
         })
     }
 
-    /// Compares the password, and ends the attempt.
-    fn check(&self, attempt: &Attempt, password: &[u8], stored: Option<&PasswordHash>) -> Checked {
-        let begun = Instant::now();
-        let matches = password::verify(password, stored.unwrap_or(&self.decoy));
+    /// Whether somebody guesses passwords while busy accounts delay others.
+    fn prefers_idle_time(&self) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < GUESSING_PERIOD;
+        self.ledger.is_contended() && self.wrong_at.lock().is_some_and(is_recent)
+    }
+
+    /// Whether the password matches, and the CPU time that this took on another thread.
+    fn verify(&self, password: &[u8], hash: &PasswordHash, may_run_idle: bool) -> (bool, Duration) {
+        if !(may_run_idle && self.prefers_idle_time()) {
+            return (password::verify(password, hash), Duration::ZERO);
+        }
+        let (password, hash) = (Zeroizing::new(password.to_vec()), hash.clone());
+        run_when_idle(IDLE_PATIENCE, move || password::verify(&password, &hash))
+    }
+
+    /// Ends an attempt whose password was compared since `begun`.
+    fn conclude(
+        &self,
+        attempt: &Attempt,
+        password: &[u8],
+        stored: Option<&PasswordHash>,
+        matches: bool,
+        begun: Instant,
+    ) -> Checked {
         let right = stored.filter(|_| matches);
         let was = match right {
             Some(_) => Was::Right,
@@ -432,6 +464,7 @@ impl Shared {
             }
         }
         let Some(stored) = right else {
+            *self.wrong_at.lock() = Some(Instant::now());
             self.counts.wrong.fetch_add(1, Ordering::Relaxed);
             return Checked::Wrong;
         };
@@ -475,6 +508,8 @@ enum Task {
     Check {
         attempt: Attempt,
         stored: Option<PasswordHash>,
+        /// Whether it gets only idle CPU time, if [`Shared::prefers_idle_time`].
+        may_run_idle: bool,
         /// The result, and how long to delay it.
         answer: Answer<(Checked, Duration)>,
     },
@@ -537,8 +572,8 @@ impl Work for Job {
         None
     }
 
-    fn run(self: Box<Self>, waited: Duration) {
-        let shared = &self.shared;
+    fn run(self: Box<Self>, waited: Duration) -> Duration {
+        let (shared, mut elsewhere) = (&self.shared, Duration::ZERO);
         shared.waiting_seconds.observe(waited.as_secs_f64());
         let begun = Instant::now();
         let finished = || {
@@ -555,11 +590,16 @@ impl Work for Job {
             Task::Check {
                 attempt,
                 stored,
+                may_run_idle,
                 answer,
             } => {
                 let recalled = shared.recall(&attempt, &self.password, stored.as_ref());
                 let checked = recalled.unwrap_or_else(|| {
-                    let checked = shared.check(&attempt, &self.password, stored.as_ref());
+                    let (password, stored) = (&self.password, stored.as_ref());
+                    let hash = stored.unwrap_or(&shared.decoy);
+                    let (matches, time) = shared.verify(password, hash, may_run_idle);
+                    elsewhere = time;
+                    let checked = shared.conclude(&attempt, password, stored, matches, begun);
                     finished();
                     (checked, Duration::ZERO)
                 });
@@ -571,6 +611,7 @@ impl Work for Job {
                 let _ = answer.send(hash);
             }
         }
+        elsewhere
     }
 
     fn refuse(self: Box<Self>, why: LoginError) {

@@ -51,6 +51,24 @@ async fn offer(
 }
 
 #[tokio::test]
+async fn only_guesses_beside_modest_requests_are_hashed_in_idle_time() {
+    use holdfast_accounts::{Account, Class, TenantAccount};
+    let logins = logins();
+    let tenant = TenantAccount::new(logins.shared.ledger.clone());
+    let [busy, modest] =
+        ["a", "b"].map(|name| Account::new(tenant.clone(), Class::User, name.into()));
+    let hash = stored();
+    let verify = |may_run_idle| logins.shared.verify(b"right", &hash, may_run_idle);
+    busy.worked(LONG);
+    drop(modest.precedence().unwrap());
+    assert!(!logins.shared.prefers_idle_time());
+    assert_eq!(offer(&logins, "a", 1, "wrong", None).await, Ok(false));
+    assert!(logins.shared.prefers_idle_time());
+    assert!(verify(true).0);
+    assert_eq!(verify(false), (true, Duration::ZERO));
+}
+
+#[tokio::test]
 async fn guesses_are_spaced_while_accounts_are_throttled() {
     let logins = logins();
     let ledger = &logins.shared.ledger;
