@@ -36,6 +36,9 @@ async fn rapid_reset() {
                     if !bad.send(&bytes, Duration::from_secs(1)).await {
                         return true;
                     }
+                    // While the server keeps up, no write waits, and this runtime would not serve
+                    // the connection of the well-behaved client.
+                    tokio::task::yield_now().await;
                 }
                 bad.closed_within(Duration::from_secs(2)).await
             })
