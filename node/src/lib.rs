@@ -18,6 +18,7 @@ pub mod log_window;
 pub mod long_commands;
 pub mod mailbox;
 pub mod propose;
+mod queues;
 pub mod readiness;
 pub mod state_observer;
 pub mod store_condition;

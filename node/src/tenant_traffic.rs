@@ -1,6 +1,8 @@
 //! What the clients of each tenant do on this member: counters, and the limits that each member
 //! checks on its own.
 
+use crate::queues::Queues;
+use holdfast_accounts::Account;
 use holdfast_auth::AuthChange;
 use holdfast_connections::metered::ByteCounts;
 use holdfast_metrics::{CODES, TenantCounts};
@@ -75,6 +77,8 @@ pub struct TenantTraffic {
     audit_readers: AtomicU64,
     /// See [`AUTH_WORK_BYTES`].
     auth_work: Arc<Semaphore>,
+    /// The changes that wait for `auth_work`, by account.
+    auth_queues: Queues,
     started: Instant,
     /// When the next request would be due at the permitted rate, in nanoseconds after `started`.
     next_request: AtomicU64,
@@ -92,6 +96,7 @@ impl Default for TenantTraffic {
             traces: RateLimit::default(),
             audit_readers: AtomicU64::new(0),
             auth_work: Arc::new(Semaphore::new(AUTH_WORK_BYTES as usize)),
+            auth_queues: Queues::default(),
             started: Instant::now(),
             next_request: AtomicU64::new(0),
         }
@@ -109,12 +114,14 @@ impl TenantTraffic {
     }
 
     /// Waits until a change of users or roles may enter the log. The permit must be kept until the
-    /// change is applied.
+    /// change is applied. Accounts take turns, so that root can stop one that sends thousands.
     pub async fn admit_auth_change(
         &self,
         tenant: &Tenant,
+        account: &Account,
         change: &AuthChange,
     ) -> Option<OwnedSemaphorePermit> {
+        let _turn = self.auth_queues.turn(account).await;
         let size = tenant.auth().size_bytes();
         let work = match change {
             AuthChange::RoleDelete { .. }

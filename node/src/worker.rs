@@ -3,6 +3,7 @@
 use crate::log_window::{MODEST_UNITS, Place};
 use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
+use crate::queues::{Queues, Turn};
 use crate::{Node, long_commands, request_timeout};
 use holdfast_accounts::{Account, DelayCause, Resource, units};
 use holdfast_audit::Writer;
@@ -12,10 +13,9 @@ use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit};
 use holdfast_traces::{Phase, Timeline, during, enter, enter_log, leave_log};
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 /// Limit in bytes for the commands that wait in a worker while the store lags. Clients that reset
@@ -58,7 +58,7 @@ pub struct Worker {
     used_places: Mutex<Vec<Place>>,
     place_used: Notify,
     /// The queues in which the commands of throttled accounts wait, by account.
-    throttled: Mutex<HashMap<u64, Weak<tokio::sync::Mutex<()>>>>,
+    throttled: Queues,
 }
 
 struct AbortOnDrop<T>(JoinHandle<T>);
@@ -141,7 +141,7 @@ impl Worker {
             flush: Notify::new(),
             used_places: Mutex::default(),
             place_used: Notify::new(),
-            throttled: Mutex::default(),
+            throttled: Queues::default(),
         }
     }
 
@@ -297,22 +297,9 @@ impl Worker {
     }
 
     /// Waits until a throttled account may send its next command.
-    async fn throttled_turn(
-        &self,
-        account: &Account,
-        is_large: bool,
-    ) -> Option<OwnedMutexGuard<()>> {
-        let queue = {
-            let (mut all, id) = (self.throttled.lock(), account.flow().user);
-            all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let queue = Arc::default();
-                all.retain(|_, queue| queue.strong_count() > 0);
-                all.insert(id, Arc::downgrade(&queue));
-                queue
-            })
-        };
+    async fn throttled_turn(&self, account: &Account, is_large: bool) -> Option<Turn> {
         loop {
-            let turn = queue.clone().lock_owned().await;
+            let turn = self.throttled.turn(account).await;
             while let Some(delay) = account.delay() {
                 account.count_throttled();
                 tokio::time::sleep(delay).await;

@@ -535,7 +535,10 @@ impl Connection {
         let Command::Auth(change) = command.request() else {
             return Err(unexpected());
         };
-        let permit = self.traffic.admit_auth_change(&self.tenant, change).await;
+        let permit = self
+            .traffic
+            .admit_auth_change(&self.tenant, call.account(), change)
+            .await;
         match self.commit_reserved(call, command, permit).await? {
             Answer::Done { revision, .. } => Ok(self.header_at(revision)),
             _ => Err(unexpected()),

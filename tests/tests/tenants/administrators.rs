@@ -1,13 +1,17 @@
-//! Administrators of the platform that may not read any keys.
+//! Administrators: those of the platform need not read any keys, and none can block another.
 
 use super::{create, look};
+use futures::{StreamExt, stream::FuturesUnordered};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Kind, Raw, denied,
+    Kind, Raw,
+    cluster::{Cluster, ClusterOptions, Link},
+    denied,
     security::Site,
     watch_key,
     wire::{get, put},
 };
+use std::time::Duration;
 
 const ROLE: &str = "holdfast:platform-admin";
 
@@ -58,4 +62,32 @@ async fn an_administrator_of_the_platform_needs_no_access_to_keys() {
     let all = (Kind::Readwrite, "\0", "\0");
     of_a.role_grant(ROLE, all).await.unwrap();
     denied(look(&of_a, "a").await);
+}
+
+#[tokio::test]
+async fn root_does_not_wait_behind_the_changes_of_another_administrator() {
+    const CHANGES: usize = 900;
+    let cluster = Cluster::start(3, ClusterOptions::new().tls().links().steady());
+    cluster.enable_auth(&[("alice", "k")]).await;
+    let leader = cluster.leader().await;
+    let [root, alice] = ["root", "alice"].map(|name| cluster.raw_as(leader, name));
+    root.user_grant_role("alice", "root").await.unwrap();
+    // With megabytes of permissions, each change of a role is alone in the log.
+    let key = "k".repeat(100_000);
+    for role in (0..30).map(|number| format!("large-{number}")) {
+        root.role_add(&role).await.unwrap();
+        root.role_set(&role, &[(Kind::Read, &key, "")]).await;
+    }
+    // So at most a hundred of them end in a second, on any machine.
+    let slow = Link {
+        delay: Duration::from_millis(5),
+        ..Link::default()
+    };
+    cluster.network().surround(leader, slow);
+    let mut changes: FuturesUnordered<_> =
+        (0..CHANGES).map(|_| alice.role_delete("none")).collect();
+    changes.by_ref().take(50).count().await;
+    let deletion = async { root.user_delete("alice").await.unwrap() };
+    let passed = changes.take_until(deletion).count().await;
+    assert!(passed < CHANGES / 3, "root has waited for {passed} changes");
 }

@@ -17,7 +17,7 @@ pub(super) fn logins(attacker: &Attacker) {
 
 /// The names differ, so that no two audit records are equal.
 pub(super) fn add_roles(attacker: &Attacker) {
-    attacker.flood_with(16, 1_000, ROLE_ADD, |number| {
+    attacker.flood_with(16, 10_000, ROLE_ADD, |number| {
         let name = format!("{number:x<200}");
         frame(&pb::AuthRoleAddRequest { name })
     });

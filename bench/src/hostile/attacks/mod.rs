@@ -253,7 +253,7 @@ pub(super) const ALL: &[Attack] = &[
     .by(Privilege::Nobody),
     attack(
         "role-changes",
-        "new roles without pause, with the role root",
+        "10,000 new roles in flight, with the role root",
         auth::add_roles,
     )
     .by(Privilege::Root),
