@@ -15,8 +15,8 @@ const DEBT_FACTOR: u32 = 250;
 /// A command explains the delays that end this long before it is applied, or begin this long after.
 /// Members do not apply it at the same moment.
 const SLACK_NANOS: u64 = 20_000_000;
-/// The largest debt. Several members may admit commands together.
-const DEBT_MAX: Duration = Duration::from_secs(30);
+/// A long command of an account that is in debt already may add this many times as much.
+const REPEAT_FACTOR: u32 = 2;
 /// No command takes longer, so a longer delay cannot concern older ones.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// More large commands than this are not in the log together.
@@ -37,6 +37,14 @@ impl DelayCause {
         match self {
             Self::LongCommand => Duration::from_secs(10),
             Self::LargeValues => Duration::from_secs(5),
+        }
+    }
+
+    /// The largest debt. Each member may admit a command at the same moment.
+    fn debt_max(self) -> Duration {
+        match self {
+            Self::LongCommand => Duration::from_secs(90),
+            Self::LargeValues => Duration::from_secs(30),
         }
     }
 }
@@ -78,7 +86,8 @@ impl Attribution {
             let debt = command.debt_left.mul_f64(part).min(command.debt_left);
             command.debt_left -= debt;
             if let Some(account) = command.account.upgrade() {
-                account.add_gap(&account.debts[command.cause as usize], debt, DEBT_MAX);
+                let cause = command.cause;
+                account.add_gap(&account.debts[cause as usize], debt, cause.debt_max());
             }
         }
     }
@@ -110,10 +119,13 @@ impl Ledger {
 impl Account {
     /// Notes that this member has just applied such a command of the account, which `took` this long.
     /// It is charged for the delays around that time. They may have other causes, such as a disk that
-    /// stalls, so it adds at most `debt_max`.
+    /// stalls, so it adds at most `debt_max`, or twice that if it is a long one on top of a debt.
     pub fn applied(self: &Arc<Self>, cause: DelayCause, took: Duration, debt_max: Duration) {
         let state = &mut *self.ledger().delays.lock();
         let now = self.ledger().nanos();
+        let is_repeated = cause == DelayCause::LongCommand
+            && !self.time_until(&self.debts[cause as usize]).is_zero();
+        let factor = if is_repeated { REPEAT_FACTOR } else { 1 };
         if state.commands.len() >= COMMANDS_MAX {
             state.commands.pop_front();
         }
@@ -121,7 +133,7 @@ impl Account {
             account: Arc::downgrade(self),
             cause,
             at: now,
-            debt_left: debt_max.min(DEBT_MAX),
+            debt_left: debt_max.min(cause.debt_max()) * factor,
         });
         let unexplained = std::mem::take(&mut state.unexplained);
         if now.saturating_sub(took.as_nanos() as u64) <= state.counted_until + SLACK_NANOS {
@@ -200,7 +212,8 @@ mod tests {
 
     #[test]
     fn delays_fill_the_same_part_of_the_time_on_fast_and_slow_machines() {
-        for (cause, millis) in [(LongCommand, 10), (LongCommand, 50), (LargeValues, 15)] {
+        let long = [10, 50, 100].map(|millis| (LongCommand, millis));
+        for (cause, millis) in long.into_iter().chain([(LargeValues, 15)]) {
             let part = stopped_part(cause, millis);
             assert!((0.0039..0.0044).contains(&part), "{millis} ms: {part}");
         }

@@ -139,7 +139,7 @@ async fn deletions_that_stop_others_for_long_are_refused_after_the_second() {
     };
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     assert!(status.message().contains("user alice sends"), "{status}");
-    assert!((1..=20_000).contains(&retry_after_millis(&status)));
+    assert!((1..=26_000).contains(&retry_after_millis(&status)));
     // The debt is alice's own, and stops no short command.
     alice.put(put("m", "")).await.unwrap();
     bob.delete(del_range("r", "s")).await.unwrap();
