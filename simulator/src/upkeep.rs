@@ -156,7 +156,10 @@ impl World {
         }
         let term = process.expiry.term();
         let (mut data, mut tickets) = (Vec::new(), Vec::new());
-        for (tenant, command) in process.expiry.next_entry(tenants, now, Spacing::None) {
+        for (tenant, command) in process
+            .expiry
+            .next_entry(tenants, now, Spacing::None, false)
+        {
             command.encode(tenant, &Caller::Server, &mut data);
             tickets.push(process.ticket(Waiting::Internal));
         }

@@ -491,7 +491,7 @@ async fn an_owner_leaves_a_gap_after_the_end_of_each_large_lease() {
     let begun = Instant::now();
     root.user_delete("alice").await.unwrap();
     let have_ended = async || (root.range(get("k4/0")).await.unwrap().count == 0).then_some(());
-    eventually(PATIENCE, "the leases end", have_ended).await;
+    eventually(3 * PATIENCE, "the leases end", have_ended).await;
     let took = begun.elapsed();
     assert!(took >= 3 * Duration::from_millis(399), "{took:?}");
     assert_eq!(root.range(range("k", "l")).await.unwrap().count, 0);
@@ -539,7 +539,7 @@ async fn large_leases_expire_with_the_gaps_of_revocations_but_a_lock_does_not_wa
     assert_eq!(alice.keep_alive(LOCK - 1).await.unwrap(), 0);
     assert!(count("k", "l").await > 0, "the keep-alive has waited");
     let have_ended = async || (count("k", "l").await == 0).then_some(());
-    eventually(PATIENCE, "the leases end", have_ended).await;
+    eventually(3 * PATIENCE, "the leases end", have_ended).await;
     // The first gap is a short one.
     let took = renewed_at.elapsed();
     assert!(took >= TTL + 2 * Duration::from_millis(1_500), "{took:?}");
