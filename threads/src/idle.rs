@@ -52,8 +52,15 @@ fn enter_idle_class() -> bool {
         set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
     };
     // After the class, this also resets the niceness, which fails without privileges.
-    let _ = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, Normal(Idle));
-    thread_schedule_policy() == Ok(Normal(Idle))
+    let set = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, Normal(Idle));
+    let is_idle = thread_schedule_policy() == Ok(Normal(Idle));
+    if !is_idle && let Err(error) = set {
+        static REPORTED: std::sync::Once = std::sync::Once::new();
+        REPORTED.call_once(|| {
+            tracing::warn!(%error, "cannot use SCHED_IDLE: work for idle CPU time may delay requests");
+        });
+    }
+    is_idle
 }
 
 #[cfg(not(target_os = "linux"))]
