@@ -88,5 +88,5 @@ fn a_hostile_tenant_causes_no_errors_for_others() {
 #[test]
 fn a_hostile_user_causes_no_errors_for_clients_of_another_member() {
     holdfast_only!();
-    attack("users", &["--members=3", "--apart"], &["puts"]);
+    attack("users", &["--members=3", "--placement=apart"], &["puts"]);
 }

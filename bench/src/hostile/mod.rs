@@ -78,6 +78,17 @@ enum Mode {
     Tenants,
 }
 
+/// Which servers A and B use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    /// Both use all members.
+    Together,
+    /// They use different members.
+    Apart,
+    /// Each has a cluster, and A's has the lowest priority. What B then notices is due to the machine.
+    Separate,
+}
+
 /// A factor for the sizes of attacks.
 #[derive(Clone, Copy)]
 struct Scale(f64);
@@ -94,12 +105,13 @@ struct Settings {
     server_flags: Vec<String>,
     memory_budget_bytes: u64,
     members: usize,
-    /// Whether A and B use different members.
-    are_apart: bool,
+    placement: Placement,
     /// Length of an attack at its full size.
     duration: Duration,
     scale: Scale,
     in_flight: usize,
+    /// How often a trial is repeated while the host is noisy.
+    retries: usize,
     judges_latency: bool,
 }
 
@@ -108,14 +120,21 @@ impl Settings {
         let server_flags = flags.text("server-flags");
         let seconds: f64 = flags.number("seconds", 2.0, "at least 2 seconds")?;
         let scale: f64 = flags.number("scale", 0.001, "a factor of at least 0.001")?;
-        let are_apart = flags.switch("apart");
+        let placement = match flags.text("placement") {
+            "together" => Placement::Together,
+            "apart" => Placement::Apart,
+            "separate" => Placement::Separate,
+            other => return Err(invalid("placement", other, "together, apart or separate")),
+        };
         Ok(Self {
-            are_apart,
+            placement,
             binary: holdfast_binary(flags)?,
             server_flags: server_flags.split_whitespace().map(str::to_owned).collect(),
             memory_budget_bytes: memory_budget_bytes(server_flags)?,
             members: match flags.text("members") {
-                "1" if are_apart => return Err(invalid("members", "1", "3, with --apart")),
+                "1" if placement == Placement::Apart => {
+                    return Err(invalid("members", "1", "3, with --placement apart"));
+                }
                 "1" => 1,
                 "3" => 3,
                 other => return Err(invalid("members", other, "1 or 3")),
@@ -123,6 +142,7 @@ impl Settings {
             duration: Duration::from_secs_f64(seconds.min(3_600.0)),
             scale: Scale(scale.min(10.0)),
             in_flight: flags.number("in-flight", 1, "a number of at least 1")?,
+            retries: flags.number("retries", 0, "a number")?,
             judges_latency: !flags.switch("ignore-latency"),
         })
     }
@@ -201,8 +221,12 @@ fn run_mode(settings: &Settings, scratch: &Scratch, mode: Mode, names: &[String]
     let mut verdicts = Vec::new();
     for attack in attacks::ALL
         .iter()
-        .filter(|attack| is_selected(attack.name) && attack.applies_to(mode))
+        .filter(|attack| is_selected(attack.name))
     {
+        if !attack.applies_to(mode) {
+            println!("{:<20} skipped: only between tenants", attack.name);
+            continue;
+        }
         if verdicts.is_empty() {
             report::print_heading(settings, mode);
         }

@@ -1,7 +1,7 @@
 //! Judges an attack, and prints its row.
 
 use super::{
-    HostileError, Mode, Settings,
+    HostileError, Mode, Placement, Settings,
     administration::{ROLE_CHANGES, Step},
     victim::{Observations, Samples},
 };
@@ -22,8 +22,11 @@ const MAX_STEP_DURATION: Duration = Duration::from_secs(2);
 /// Memory that a member may use beyond `--memory-budget-bytes`.
 const MEMORY_MARGIN_BYTES: u64 = 256 << 20;
 
+/// If the host takes more of the CPU time, that alone can decide a p99.
+const STOLEN_PERCENT_MAX: f64 = 1.0;
+
 /// The columns between the name and the verdict: two lines of the heading, and the width.
-const COLUMNS: [(&str, &str, usize); 10] = [
+const COLUMNS: [(&str, &str, usize); 11] = [
     ("A", "ok/s", 7),
     ("A", "refused/s", 9),
     ("B", "errors", 6),
@@ -34,12 +37,15 @@ const COLUMNS: [(&str, &str, usize); 10] = [
     ("lock", "late", 6),
     ("RSS", "MiB", 5),
     ("slowest", "of root", 12),
+    ("stolen", "%", 9),
 ];
 
 /// The result of one attack.
 pub(super) struct Row {
     pub(super) calm: Range<Instant>,
     pub(super) attacked: Range<Instant>,
+    /// The CPU time that the host has taken from this machine in the two periods.
+    pub(super) stolen_percent: [f64; 2],
     pub(super) has_begun: bool,
     /// How long B has paused, so that A could reach its full size.
     pub(super) paused: Duration,
@@ -61,9 +67,10 @@ pub(super) fn print_heading(settings: &Settings, mode: Mode) {
         Mode::Users => "two users of one tenant",
         Mode::Tenants => "two tenants",
     };
-    let place = match settings.are_apart {
-        true => ", on different members",
-        false => "",
+    let place = match settings.placement {
+        Placement::Together => "",
+        Placement::Apart => ", on different members",
+        Placement::Separate => ", on separate servers",
     };
     println!(
         "\nA and B are {parties}{place}. Members: {}, seconds: {}, scale: {}, RSS limit: {} MiB.",
@@ -109,14 +116,17 @@ impl Row {
             errors,
             ..
         } = &self.observations;
-        let failures = self.failures(settings);
-        let verdict = if !failures.is_empty() {
+        let failures = self.failures(settings, settings.judges_latency);
+        let mut verdict = if !failures.is_empty() {
             format!("FAIL: {}", failures.join(", "))
         } else if settings.judges_latency && !self.keeps_latency(events, Duration::ZERO) {
             "PASS*".to_owned()
         } else {
             "PASS".to_owned()
         };
+        if settings.judges_latency && self.is_noisy() {
+            verdict.push_str(" (noisy)");
+        }
         let seconds = (self.attacked.end - self.attacked.start).as_secs_f64();
         let slowest = self.steps.iter().max_by_key(|step| step.duration);
         let cells = [
@@ -133,6 +143,7 @@ impl Row {
             slowest.map_or("-".to_owned(), |step| {
                 format!("{} {}", step.name, step.duration.as_millis())
             }),
+            self.stolen_percent.map(figure).join("/"),
         ];
         print_line(name, cells, &verdict);
         self.print_notes();
@@ -168,8 +179,13 @@ impl Row {
         }
     }
 
+    /// Whether its latencies say more about the host than about the server.
+    pub(super) fn is_noisy(&self) -> bool {
+        (self.stolen_percent.iter()).any(|percent| *percent > STOLEN_PERCENT_MAX)
+    }
+
     /// The names of the criteria that do not hold.
-    fn failures(&self, settings: &Settings) -> Vec<&'static str> {
+    pub(super) fn failures(&self, settings: &Settings, judges_latency: bool) -> Vec<&'static str> {
         let Observations {
             requests,
             events,
@@ -193,7 +209,7 @@ impl Row {
                     .is_none_or(|found| found == ROLE_CHANGES),
             ),
         ];
-        if settings.judges_latency {
+        if judges_latency {
             criteria.extend([
                 ("p99", self.keeps_latency(requests, LATENCY_FLOOR)),
                 ("events", self.keeps_latency(events, LATENCY_FLOOR)),

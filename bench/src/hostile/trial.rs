@@ -1,7 +1,7 @@
 //! One attack on a fresh cluster: setup, calm period, attack, administration.
 
 use super::{
-    Mode, REQUEST_TIMEOUT, Result, Settings, administration,
+    HostileError, Mode, Placement, REQUEST_TIMEOUT, Result, Settings, administration,
     attacker::{Attacker, Tally},
     attacks::{Attack, Data, MANY_USERS, Privilege, Target},
     client_thread::{ClientThread, SideThread},
@@ -9,7 +9,7 @@ use super::{
     report::Row,
     victim::{self, LOCK_TTL},
 };
-use crate::{cluster::Scratch, server_process::failed};
+use crate::{cluster::Scratch, process::MachineTicks, server_process::failed};
 use std::{
     sync::{
         Arc,
@@ -44,7 +44,25 @@ struct Clients {
     tenant_root: Identity,
 }
 
+/// Measures an attack, and repeats that while the host is noisy. The latency has no influence on
+/// which trial counts, and no other failure is dropped.
 pub(super) fn run(
+    settings: &Settings,
+    scratch: &Scratch,
+    mode: Mode,
+    attack: &'static Attack,
+) -> Result<Row> {
+    let mut row = run_once(settings, scratch, mode, attack)?;
+    for _ in 0..settings.retries {
+        if !row.is_noisy() || !row.failures(settings, false).is_empty() {
+            break;
+        }
+        row = run_once(settings, scratch, mode, attack)?;
+    }
+    Ok(row)
+}
+
+fn run_once(
     settings: &Settings,
     scratch: &Scratch,
     mode: Mode,
@@ -58,17 +76,36 @@ pub(super) fn run(
         ),
         Target::AuditLog => (AMPLE_QUOTA_BYTES, SMALL_AUDIT_FILES),
     };
-    let deployment = Deployment::start(settings, scratch, quota_bytes, flags)?;
-    let clients = create_clients(&deployment, settings, mode, attack)?;
+    let start = || Deployment::start(settings, scratch, quota_bytes, flags);
+    let deployment = match settings.placement {
+        Placement::Together | Placement::Apart => start()?,
+        Placement::Separate => with_low_priority(start)?,
+    };
+    let mut clients = create_clients(&deployment, settings, mode, attack)?;
+    let separate = (settings.placement == Placement::Separate).then(start);
+    let separate = separate.transpose()?;
+    if let Some(own) = &separate {
+        clients.victim = own.add_user(&own.default_tenant()?, "bob", None)?;
+    }
     let mut limited = Ok(());
     if attack.target == Target::Quota && mode == Mode::Users {
         let limit = format!("user-quota-bytes={}", quota_bytes / 2);
         let command = ["tenant", "update", "default", "--limit", &limit];
         limited = deployment.ctl(&clients.platform_root, &command);
     }
-    let mut row = measure(&deployment, settings, attack, clients)?;
+    let of_victim = separate.as_ref().unwrap_or(&deployment);
+    let mut row = measure(&deployment, of_victim, settings, attack, clients)?;
     row.root_errors.extend(limited.err());
     Ok(row)
+}
+
+/// Processes inherit the priority of the thread that starts them.
+fn with_low_priority(start: impl FnOnce() -> Result<Deployment> + Send) -> Result<Deployment> {
+    let lowered = || {
+        crate::low_priority::enter().map_err(failed("lower the priority of A's servers"))?;
+        start()
+    };
+    thread::scope(|scope| scope.spawn(lowered).join()).map_err(|_| HostileError::Panicked)?
 }
 
 fn create_clients(
@@ -98,7 +135,7 @@ fn create_clients(
     };
     administration::prepare(deployment, &platform.root)?;
     let mut victim = deployment.add_user(b, "bob", None)?;
-    if settings.are_apart {
+    if settings.placement == Placement::Apart {
         attacker.dialers.pop();
         victim.dialers.drain(..attacker.dialers.len());
     }
@@ -118,8 +155,10 @@ fn create_clients(
     })
 }
 
+/// A attacks `deployment`, and B uses `of_victim`.
 fn measure(
     deployment: &Deployment,
+    of_victim: &Deployment,
     settings: &Settings,
     attack: &'static Attack,
     clients: Clients,
@@ -134,7 +173,7 @@ fn measure(
     let side_thread = SideThread::spawn("victim-side", settings.judges_latency)?;
     let is_paused = Arc::new(AtomicBool::new(false));
     let victim = victim::start(
-        deployment,
+        of_victim,
         clients.victim,
         side_thread,
         lock_ttl,
@@ -144,9 +183,9 @@ fn measure(
     // What the setup and the previous trial have left to write would delay the calm period.
     deployment.sync_disk()?;
     thread::sleep(settings.calm_duration().min(WARM_UP_MAX));
-    let calm_begin = Instant::now();
+    let (calm_begin, calm_ticks) = (Instant::now(), MachineTicks::now());
     thread::sleep(settings.calm_duration());
-    let attack_begin = Instant::now();
+    let (attack_begin, attack_ticks) = (Instant::now(), MachineTicks::now());
     let tally = Arc::new(Tally::default());
     let attacker = start_attacker(settings, attack, clients.attacker, tally.clone())?;
     wait_until(3 * REQUEST_TIMEOUT, || tally.has_begun.load(Relaxed));
@@ -162,6 +201,10 @@ fn measure(
     }
     thread::sleep(end.saturating_duration_since(Instant::now()));
     let attacked = attack_begin..Instant::now();
+    let stolen_percent = [
+        attack_ticks.stolen_percent_since(calm_ticks),
+        MachineTicks::now().stolen_percent_since(attack_ticks),
+    ];
     let (ok, refused) = (tally.ok.load(Relaxed), tally.refused.load(Relaxed));
     let first_refusal = tally.first_refusal.get().cloned();
     let steps = administration::intervene(deployment, &clients.platform_root, &clients.tenant_root);
@@ -173,6 +216,7 @@ fn measure(
     Ok(Row {
         calm: calm_begin..attack_begin,
         attacked,
+        stolen_percent,
         has_begun: tally.has_begun.load(Relaxed),
         paused,
         reached_full_size,
