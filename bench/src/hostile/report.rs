@@ -116,7 +116,7 @@ impl Row {
             errors,
             ..
         } = &self.observations;
-        let failures = self.failures(settings, settings.judges_latency);
+        let failures = self.failures(settings);
         let mut verdict = if !failures.is_empty() {
             format!("FAIL: {}", failures.join(", "))
         } else if settings.judges_latency && !self.keeps_latency(events, Duration::ZERO) {
@@ -179,13 +179,19 @@ impl Row {
         }
     }
 
+    /// Whether it is noisy, and nothing but the percentiles has failed.
+    pub(super) fn may_be_repeated(&self, settings: &Settings) -> bool {
+        let is_percentile = |name: &&str| ["p99", "events"].contains(name);
+        self.is_noisy() && self.failures(settings).iter().all(is_percentile)
+    }
+
     /// Whether its latencies say more about the host than about the server.
-    pub(super) fn is_noisy(&self) -> bool {
+    fn is_noisy(&self) -> bool {
         (self.stolen_percent.iter()).any(|percent| *percent > STOLEN_PERCENT_MAX)
     }
 
     /// The names of the criteria that do not hold.
-    pub(super) fn failures(&self, settings: &Settings, judges_latency: bool) -> Vec<&'static str> {
+    fn failures(&self, settings: &Settings) -> Vec<&'static str> {
         let Observations {
             requests,
             events,
@@ -209,7 +215,7 @@ impl Row {
                     .is_none_or(|found| found == ROLE_CHANGES),
             ),
         ];
-        if judges_latency {
+        if settings.judges_latency {
             criteria.extend([
                 ("p99", self.keeps_latency(requests, LATENCY_FLOOR)),
                 ("events", self.keeps_latency(events, LATENCY_FLOOR)),

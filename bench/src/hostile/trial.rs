@@ -44,7 +44,7 @@ struct Clients {
     tenant_root: Identity,
 }
 
-/// Measures an attack, and repeats that while the host is noisy. The latency has no influence on
+/// Measures an attack, and repeats that while the host is noisy. The percentiles have no influence on
 /// which trial counts, and no other failure is dropped.
 pub(super) fn run(
     settings: &Settings,
@@ -54,7 +54,7 @@ pub(super) fn run(
 ) -> Result<Row> {
     let mut row = run_once(settings, scratch, mode, attack)?;
     for _ in 0..settings.retries {
-        if !row.is_noisy() || !row.failures(settings, false).is_empty() {
+        if !row.may_be_repeated(settings) {
             break;
         }
         row = run_once(settings, scratch, mode, attack)?;

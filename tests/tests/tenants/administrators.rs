@@ -1,4 +1,4 @@
-//! Administrators: those of the platform need not read any keys, and none can block another.
+//! Administrators: those of the platform need not read any keys, and a tenant's take turns.
 
 use super::{create, look};
 use futures::{StreamExt, stream::FuturesUnordered};
