@@ -6,17 +6,20 @@
 use crate::{Account, Ledger};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The debt is this many times the delay. So delays fill 0.4 % of the time, and stay out of the p99.
-const DEBT_FACTOR: u32 = 250;
+/// The debt is this many times the delay. That is only measured in the log, but a request also waits
+/// before it, for about as long. So delays fill 0.4 % of the time, and stay out of the p99.
+const DEBT_FACTOR: u32 = 500;
 /// A command explains the delays that end this long before it is applied, or begin this long after.
 /// Members do not apply it at the same moment.
 const SLACK_NANOS: u64 = 20_000_000;
 /// A long command of an account that is in debt already may add this many times as much.
 const REPEAT_FACTOR: u32 = 2;
+/// That also holds for this long after the end of a debt that exceeded the credit.
+const REMEMBERED_NANOS: u64 = 30_000_000_000;
 /// No command takes longer, so a longer delay cannot concern older ones.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// More large commands than this are not in the log together.
@@ -49,8 +52,14 @@ impl DelayCause {
     }
 }
 
-/// When the debts of an account end, by [`DelayCause`].
-pub(crate) type Debts = [AtomicU64; 2];
+/// The debts of an account. Times are nanoseconds of the ledger's clock.
+#[derive(Default)]
+pub(crate) struct Debts {
+    /// When they end, by [`DelayCause`].
+    ends: [AtomicU64; 2],
+    /// Until when a debt for long commands that exceeded the credit is remembered.
+    remembered_until: AtomicU64,
+}
 
 /// The state of a [`Ledger`].
 pub(crate) type Delays = Mutex<Attribution>;
@@ -86,8 +95,7 @@ impl Attribution {
             let debt = command.debt_left.mul_f64(part).min(command.debt_left);
             command.debt_left -= debt;
             if let Some(account) = command.account.upgrade() {
-                let cause = command.cause;
-                account.add_gap(&account.debts[cause as usize], debt, cause.debt_max());
+                account.add_debt(command.cause, debt);
             }
         }
     }
@@ -119,12 +127,12 @@ impl Ledger {
 impl Account {
     /// Notes that this member has just applied such a command of the account, which `took` this long.
     /// It is charged for the delays around that time. They may have other causes, such as a disk that
-    /// stalls, so it adds at most `debt_max`, or twice that if it is a long one on top of a debt.
+    /// stalls, so it adds at most `debt_max`, or twice that if it is a long one after a recent debt.
     pub fn applied(self: &Arc<Self>, cause: DelayCause, took: Duration, debt_max: Duration) {
         let state = &mut *self.ledger().delays.lock();
         let now = self.ledger().nanos();
         let is_repeated = cause == DelayCause::LongCommand
-            && !self.time_until(&self.debts[cause as usize]).is_zero();
+            && (!self.debt(cause).is_zero() || now < self.debts.remembered_until.load(Relaxed));
         let factor = if is_repeated { REPEAT_FACTOR } else { 1 };
         if state.commands.len() >= COMMANDS_MAX {
             state.commands.pop_front();
@@ -144,9 +152,20 @@ impl Account {
     /// How long its next such command has to wait for the debt. Nothing waits once modest accounts
     /// have stopped sending requests.
     pub fn debt_wait(&self, cause: DelayCause) -> Option<Duration> {
-        let debt = self.time_until(&self.debts[cause as usize]);
-        let wait = debt.checked_sub(cause.credit())?;
+        let wait = self.debt(cause).checked_sub(cause.credit())?;
         (!wait.is_zero() && self.ledger().has_modest_writers()).then_some(wait)
+    }
+
+    fn debt(&self, cause: DelayCause) -> Duration {
+        self.time_until(&self.debts.ends[cause as usize])
+    }
+
+    fn add_debt(&self, cause: DelayCause, debt: Duration) {
+        let end = self.add_gap(&self.debts.ends[cause as usize], debt, cause.debt_max());
+        if cause == DelayCause::LongCommand && self.debt(cause) > cause.credit() {
+            let until = end + REMEMBERED_NANOS;
+            self.debts.remembered_until.store(until, Relaxed);
+        }
     }
 }
 
@@ -155,7 +174,6 @@ mod tests {
     use super::DelayCause::{LargeValues, LongCommand};
     use super::*;
     use crate::{Class, LoadReport, TenantAccount};
-    use std::sync::atomic::Ordering::Relaxed;
 
     const MILLI: Duration = Duration::from_millis(1);
 
@@ -212,10 +230,27 @@ mod tests {
 
     #[test]
     fn delays_fill_the_same_part_of_the_time_on_fast_and_slow_machines() {
-        let long = [10, 50, 100].map(|millis| (LongCommand, millis));
+        let long = [10, 30, 50].map(|millis| (LongCommand, millis));
         for (cause, millis) in long.into_iter().chain([(LargeValues, 15)]) {
             let part = stopped_part(cause, millis);
-            assert!((0.0039..0.0044).contains(&part), "{millis} ms: {part}");
+            assert!((0.0019..0.0022).contains(&part), "{millis} ms: {part}");
+        }
+        // Here the command's limit applies.
+        assert!(stopped_part(LongCommand, 100) < 0.004);
+    }
+
+    #[test]
+    fn a_pause_until_the_end_of_the_debt_does_not_make_the_next_command_cheaper() {
+        for (first, pause, wait) in [
+            (100, 20_000, 18_000),
+            (100, 50_000, 4_000),
+            (10, 20_000, 4_000),
+        ] {
+            let member = Member::new();
+            member.stop_writes(LongCommand, first);
+            member.pass(pause);
+            member.stop_writes(LongCommand, 100);
+            assert_eq!(member.alice.debt_wait(LongCommand), Some(wait * MILLI));
         }
     }
 

@@ -11,7 +11,7 @@ const GAP_MICROS_PER_COST: u64 = 250;
 /// A put takes as long as this many units of cost, with its decoding and its bytes in the log.
 const TXN_CHANGE_FACTOR: u64 = 3;
 /// A long command adds at most this many times its gap to the debt for delays. With the debt's credit,
-/// two in a row are never refused for it.
+/// two in a row are never refused for it, unless the account had a debt before.
 const DEBT_GAPS_MAX: u32 = 3;
 /// The same for large values. Each adds at most [`GAP_MAX`], so that one after the other always works.
 const DEBT_MICROS_PER_BYTE_MAX: u64 = 4;
