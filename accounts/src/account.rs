@@ -80,6 +80,9 @@ pub struct TenantAccount {
     pub(crate) node: Node,
     /// When the CPU time of its users that are not heavy is within their common limit.
     pub(crate) excused_at: AtomicU64,
+    /// When the CPU time of its users that are not busy is that of a modest tenant.
+    pub(crate) rested_at: AtomicU64,
+    pub(crate) has_busy_user_until: AtomicU64,
 }
 
 impl TenantAccount {
@@ -90,6 +93,8 @@ impl TenantAccount {
             ledger,
             node,
             excused_at: AtomicU64::new(0),
+            has_busy_user_until: AtomicU64::new(0),
+            rested_at: AtomicU64::new(0),
         })
     }
 

@@ -14,6 +14,9 @@ const BUSY_PARTS: u64 = 12;
 const BURST_NANOS: u64 = 20 * MILLI;
 /// The same as a level for [`fill`].
 const BUSY_BURST: u64 = BURST_NANOS * BUSY_PARTS;
+/// A tenant is busy if its modest users together use as much as a busy one. Its burst includes the start
+/// of some that become busy.
+const TENANT_BURST: u64 = 4 * BUSY_BURST;
 /// An account is heavy if it uses more than one part in this many of a CPU. Beside it, users who are
 /// not count as modest. Otherwise it could take nearly everything from one with a tenth of a CPU.
 const HEAVY_PARTS: u64 = 3;
@@ -51,18 +54,33 @@ pub(crate) struct Precedences {
     busy_elsewhere_until: AtomicU64,
     /// The account that was last found busy. Its requests need not look at the clock.
     last_busy: AtomicU64,
+    /// The tenant that was last found busy, and until when one is.
+    last_busy_tenant: AtomicU64,
+    busy_tenant_until: AtomicU64,
     requests: AtomicU64,
     until: AtomicU64,
+    /// The same for requests of modest tenants, for which all users of busy tenants pause.
+    tenant_requests: AtomicU64,
+    tenant_until: AtomicU64,
 }
 
 /// A request for which busy accounts pause, until this is dropped.
-pub struct Precedence<'a>(&'a Ledger);
+pub struct Precedence<'a> {
+    ledger: &'a Ledger,
+    is_over_tenants: bool,
+}
 
 impl Drop for Precedence<'_> {
     fn drop(&mut self) {
-        let all = &self.0.precedences;
-        if all.requests.fetch_sub(1, Relaxed) == 1 {
-            all.until.store(self.0.nanos() + AFTER_NANOS, Relaxed);
+        let all = &self.ledger.precedences;
+        let end = |requests: &AtomicU64, until: &AtomicU64| {
+            if requests.fetch_sub(1, Relaxed) == 1 {
+                until.store(self.ledger.nanos() + AFTER_NANOS, Relaxed);
+            }
+        };
+        end(&all.requests, &all.until);
+        if self.is_over_tenants {
+            end(&all.tenant_requests, &all.tenant_until);
         }
     }
 }
@@ -149,6 +167,14 @@ impl Account {
             let of_tenant = &self.tenant.excused_at;
             fill(of_tenant, now, towards_heavy, EXCUSED_PARTS, EXCUSED_BURST);
         }
+        let of_tenant = &self.tenant.rested_at;
+        // A busy user must not cost the others of its tenant their precedence.
+        if !self.is_busy_alone_at(now)
+            && let Some(until) = fill(of_tenant, now, towards_busy, BUSY_PARTS, TENANT_BURST)
+        {
+            all.busy_tenant_until.fetch_max(until, Relaxed);
+            all.last_busy_tenant.store(self.tenant.node.id, Relaxed);
+        }
         if let Some(until) = heavy_until {
             all.heavy_until.fetch_max(until, Relaxed);
         }
@@ -156,6 +182,7 @@ impl Account {
             && self.is_busy_at(now)
         {
             all.busy_until.fetch_max(until, Relaxed);
+            self.tenant.has_busy_user_until.fetch_max(until, Relaxed);
             all.last_busy.store(self.node.id, Relaxed);
         }
     }
@@ -178,7 +205,22 @@ impl Account {
                 && !self.is_heavy_at(now)
                 && self.tenant.excused_at.load(Relaxed) <= now + EXCUSED_BURST
         };
-        self.rested_at.load(Relaxed) > now + BUSY_BURST && !is_excused()
+        self.is_busy_alone_at(now) && !is_excused()
+    }
+
+    fn is_busy_alone_at(&self, now: u64) -> bool {
+        self.rested_at.load(Relaxed) > now + BUSY_BURST
+    }
+
+    fn has_busy_tenant_at(&self, now: u64) -> bool {
+        self.tenant.rested_at.load(Relaxed) > now + TENANT_BURST
+    }
+
+    /// Whether its tenant is busy while modest tenants send requests.
+    pub fn tenant_delays_others(&self) -> bool {
+        let (ledger, now) = (self.ledger(), self.ledger().nanos());
+        let until = ledger.precedences.tenant_until.load(Relaxed);
+        until > 0 && now < until + BUSY_NANOS_MAX && self.has_busy_tenant_at(now)
     }
 
     fn is_heavy_at(&self, now: u64) -> bool {
@@ -252,19 +294,36 @@ impl Account {
         Duration::from_nanos(end_at.load(Relaxed).saturating_sub(self.ledger().nanos()))
     }
 
-    /// Gives a request precedence, if this account is modest and another one is busy.
+    /// Gives a request precedence, if this account is modest and another one is busy, or if another
+    /// tenant is busy, and its own is not and has no busy user.
     pub fn precedence(&self) -> Option<Precedence<'_>> {
         let (ledger, all) = (self.ledger(), &self.ledger().precedences);
-        if [0, self.node.id].contains(&all.last_busy.load(Relaxed)) {
+        let is_other = |last: &AtomicU64, own| ![0, own].contains(&last.load(Relaxed));
+        let beside_account = is_other(&all.last_busy, self.node.id);
+        let beside_tenant = is_other(&all.last_busy_tenant, self.tenant.node.id);
+        if !(beside_account || beside_tenant) {
             return None;
         }
         let now = ledger.nanos();
-        if !ledger.has_busy(now) || self.is_busy_at(now) {
+        // Whoever has no name must not be able to pause a tenant.
+        let is_over_tenants = beside_tenant
+            && self.class() == Class::User
+            && now < all.busy_tenant_until.load(Relaxed)
+            && now >= self.tenant.has_busy_user_until.load(Relaxed)
+            && !self.has_busy_tenant_at(now);
+        if !(is_over_tenants || beside_account && ledger.has_busy(now)) || self.is_busy_at(now) {
             return None;
         }
         all.requests.fetch_add(1, Relaxed);
         all.until.store(now + PRECEDENCE_NANOS, Relaxed);
-        Some(Precedence(ledger))
+        if is_over_tenants {
+            all.tenant_requests.fetch_add(1, Relaxed);
+            all.tenant_until.store(now + PRECEDENCE_NANOS, Relaxed);
+        }
+        Some(Precedence {
+            ledger,
+            is_over_tenants,
+        })
     }
 }
 
@@ -283,7 +342,10 @@ impl Pauses {
             return false;
         }
         let now = account.ledger().nanos();
-        now < until && account.is_busy_at(now) && self.earned_at < now + BURST_NANOS * PAUSE_PARTS
+        let tenant_until = account.ledger().precedences.tenant_until.load(Relaxed);
+        let is_busy =
+            || account.is_busy_at(now) || now < tenant_until && account.has_busy_tenant_at(now);
+        now < until && is_busy() && self.earned_at < now + BURST_NANOS * PAUSE_PARTS
     }
 
     /// Pauses for a moment, by calling `sleep`.

@@ -429,6 +429,40 @@ fn only_busy_accounts_pause_for_modest_ones_and_only_for_a_third_of_the_time() {
 }
 
 #[test]
+fn many_modest_users_pause_for_another_tenant_but_not_for_each_other() {
+    let ledger = ledger();
+    let [a, b] = [(); 2].map(|()| TenantAccount::new(ledger.clone()));
+    let (crowd, bob) = ([(); 20].map(|()| user_of(&a)), user_of(&b));
+    for user in &crowd {
+        user.worked(Duration::from_millis(10));
+    }
+    let pauses = Pauses::default();
+    assert!(crowd[0].precedence().is_none() && !crowd[0].tenant_delays_others());
+    let c = TenantAccount::new(ledger);
+    let nobody = Account::new(c.clone(), Class::Address, "10.0.0.9".into());
+    assert!(nobody.precedence().is_none());
+    user_of(&c).worked(Duration::from_millis(100));
+    let accomplice = user_of(&c);
+    let _beside_busy_user = accomplice.precedence().unwrap();
+    assert!(!pauses.is_due(&crowd[0]));
+    let _request = bob.precedence().unwrap();
+    assert!(pauses.is_due(&crowd[0]) && crowd[0].tenant_delays_others() && !crowd[0].is_busy());
+    assert!(!pauses.is_due(&bob) && !bob.tenant_delays_others());
+}
+
+#[test]
+fn a_busy_user_does_not_make_the_others_of_its_tenant_pause() {
+    let ledger = ledger();
+    let [a, b] = [(); 2].map(|()| TenantAccount::new(ledger.clone()));
+    let (alice, carol, bob) = (user_of(&a), user_of(&a), user_of(&b));
+    for _ in 0..1_000 {
+        alice.worked(Duration::from_millis(1));
+    }
+    let (pauses, _request) = (Pauses::default(), bob.precedence().unwrap());
+    assert!(pauses.is_due(&alice) && !pauses.is_due(&carol));
+}
+
+#[test]
 fn a_thread_that_only_serves_modest_accounts_has_no_pauses_left() {
     let tenant = TenantAccount::new(ledger());
     let (alice, bob) = (user_of(&tenant), user_of(&tenant));

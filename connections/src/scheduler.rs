@@ -219,6 +219,8 @@ impl Scheduler {
                         true => tasks.0.lock().account.yielded(stall),
                         false => state.handshakes.yielded(stall),
                     }
+                } else if is_contended && with_account(&Account::tenant_delays_others) {
+                    std::thread::yield_now();
                 }
                 return Poll::Ready(());
             }
