@@ -223,6 +223,11 @@ impl Ledger {
         });
     }
 
+    /// Whether throttling is switched on.
+    pub fn has_latency_target(&self) -> bool {
+        self.throttle.controller.lock().is_some()
+    }
+
     /// Sets the number of members that share the log.
     pub fn set_members(&self, members: usize) {
         if let Some(controller) = &mut *self.throttle.controller.lock() {

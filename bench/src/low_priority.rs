@@ -34,12 +34,7 @@ pub(crate) fn enter() -> io::Result<()> {
 /// on the others.
 #[cfg(target_os = "linux")]
 fn enter_idle_class() -> io::Result<()> {
-    use thread_priority::{
-        NormalThreadSchedulePolicy::Idle, ThreadPriority, ThreadSchedulePolicy::Normal,
-        set_thread_priority_and_policy, thread_native_id,
-    };
-    set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, Normal(Idle))
-        .map_err(io::Error::other)
+    scheduler::set_self_policy(scheduler::Policy::Idle, 0).map_err(|()| io::Error::last_os_error())
 }
 
 /// Lowers the priority of all threads of another process by the same amount.

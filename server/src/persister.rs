@@ -1,10 +1,11 @@
 //! The thread that moves applied rows from memory to the store, syncs it, and truncates the raft
 //! log. A full disk does not stop the process: work resumes when there is free space again.
 
+use crate::demotion::store_may_be_demoted;
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
 use holdfast_storage::backend::Writeback;
-use holdfast_threads::{Priority, lower_thread_priority, with_cpu_yields};
+use holdfast_threads::{Demotion, Priority, lower_thread_priority, with_cpu_yields};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -157,7 +158,10 @@ fn is_gathering(staged_bytes: usize, time: Duration) -> bool {
 /// Returns the bytes that were moved.
 fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<usize, CheckpointError> {
     let begun = Instant::now();
+    // A full store may be reopened, which starts threads.
+    let demotion = Demotion::begin(checkpointer.full().is_none() && store_may_be_demoted(node));
     let moved = checkpointer.persist(node.tenants.store(), &node.disks, node.clock.now())?;
+    drop(demotion);
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
         node.metrics.persisted(begun.elapsed());
     }

@@ -4,9 +4,10 @@
 //! 4 ms later. A thread of the class `SCHED_IDLE` gives way at once. But it may starve, and without
 //! privileges it cannot leave that class. So it gets only work that can be repeated.
 
+use crate::class::{Class, current_thread};
 use crate::thread_time;
 use std::cell::Cell;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Once, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -45,27 +46,17 @@ pub fn run_when_idle<T: Send + 'static>(
     (work(), Duration::ZERO)
 }
 
-#[cfg(target_os = "linux")]
 fn enter_idle_class() -> bool {
-    use thread_priority::{
-        NormalThreadSchedulePolicy::Idle, ThreadPriority, ThreadSchedulePolicy::Normal,
-        set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
-    };
-    // After the class, this also resets the niceness, which fails without privileges.
-    let set = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, Normal(Idle));
-    let is_idle = thread_schedule_policy() == Ok(Normal(Idle));
-    if !is_idle && let Err(error) = set {
-        static REPORTED: std::sync::Once = std::sync::Once::new();
+    static REPORTED: Once = Once::new();
+    let entered = Class::Idle.assign(current_thread());
+    if cfg!(target_os = "linux")
+        && let Err(error) = &entered
+    {
         REPORTED.call_once(|| {
             tracing::warn!(%error, "cannot use SCHED_IDLE: work for idle CPU time may delay requests");
         });
     }
-    is_idle
-}
-
-#[cfg(not(target_os = "linux"))]
-fn enter_idle_class() -> bool {
-    false
+    entered.is_ok()
 }
 
 #[cfg(test)]
@@ -74,10 +65,8 @@ mod tests {
     use super::*;
     use std::sync::Barrier;
 
-    /// Reads the policy, field 41 of proc_pid_stat(5).
     fn is_idle() -> bool {
-        let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-        stat.rsplit_once(") ").unwrap().1.split(' ').nth(38) == Some("5")
+        Class::current() == Some(Class::Idle)
     }
 
     #[test]

@@ -21,7 +21,7 @@ use holdfast_accounts::Ledger;
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
-use holdfast_threads::run_when_idle;
+use holdfast_threads::{Demotion, run_when_idle};
 use parking_lot::Mutex;
 use pool::{Begin, Pool, PoolLimits, Work};
 use prometheus::Histogram;
@@ -428,6 +428,7 @@ impl Shared {
     /// Whether the password matches, and the CPU time that this took on another thread.
     fn verify(&self, password: &[u8], hash: &PasswordHash, may_run_idle: bool) -> (bool, Duration) {
         if !(may_run_idle && self.prefers_idle_time()) {
+            let _demotion = Demotion::begin(may_run_idle && self.ledger.is_contended());
             return (password::verify(password, hash), Duration::ZERO);
         }
         let (password, hash) = (Zeroizing::new(password.to_vec()), hash.clone());

@@ -161,10 +161,28 @@ impl Connection {
         self.node().accounts.ledger.is_contended() && self.memory.account().is_busy()
     }
 
-    /// Runs long work on a blocking thread, once the account's share of `threads` permits it.
-    pub(crate) async fn in_turn<T: Send + 'static>(
+    /// Runs long work on a blocking thread, once the account's share of `threads` permits it. The work
+    /// must be fit for a [`holdfast_threads::Demotion`].
+    pub(crate) fn in_turn<T: Send + 'static>(
         &self,
         threads: Resource,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Status>> {
+        self.run_in_turn(threads, true, work)
+    }
+
+    /// Like [`Connection::in_turn`], for work that polls a handler.
+    pub(super) fn in_turn_undemoted<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Status>> {
+        self.run_in_turn(Resource::ReadThreads, false, work)
+    }
+
+    async fn run_in_turn<T: Send + 'static>(
+        &self,
+        threads: Resource,
+        may_demote: bool,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         enter(Phase::Queue, Instant::now());
@@ -178,7 +196,7 @@ impl Connection {
         let thread = self.memory.account().take(threads, 1).await;
         // A cancelled call does not stop the work, so the work owns the charge.
         off_runtime(move || {
-            let handler = give_way(thread.account().clone(), Some(threads.pool()));
+            let handler = give_way(thread.account().clone(), Some(threads.pool()), may_demote);
             with_yield_points(handler, work)
         })
         .await

@@ -77,7 +77,7 @@ impl Connection {
                 .poll(&mut Context::from_waker(Waker::noop()));
             (begun, handler)
         };
-        match self.in_turn(Resource::ReadThreads, begin).await? {
+        match self.in_turn_undemoted(begin).await? {
             (Poll::Ready(answer), _) => answer,
             (Poll::Pending, handler) => handler.await,
         }

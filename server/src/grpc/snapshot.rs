@@ -133,7 +133,8 @@ async fn send(
     let writing = tokio::task::spawn_blocking(move || {
         // Held to the end, even if the client cancels its call.
         let _turn = held;
-        let handler = give_way(writer.memory.account(), Some(Resource::Snapshots.pool()));
+        let threads = Some(Resource::Snapshots.pool());
+        let handler = give_way(writer.memory.account(), threads, true);
         with_yield_points(handler, || write(&writer, measured, pieces))
     });
     // Without these, the thread has failed, and returns the reason below.

@@ -9,6 +9,7 @@
 mod administrators;
 mod audit_floods;
 mod compaction;
+mod demotion;
 mod fair_shares;
 mod hostnames;
 mod idle;

@@ -25,7 +25,7 @@ async fn flood(alice: &Raw, root: &Raw) -> Option<u64> {
 }
 
 /// Writes 50 times a second, for at least a minute.
-async fn write_modestly(raw: &Raw) {
+pub(super) async fn write_modestly(raw: &Raw) {
     let mut ticks = interval(Duration::from_millis(20));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     for _ in 0..3_000 {

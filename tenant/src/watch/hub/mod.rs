@@ -41,6 +41,9 @@ const LONE_TURN_NANOS: u64 = 4_000_000;
 /// thread runs in parallel, and a wake-up serves many transactions.
 const INLINE_INTERVAL: Duration = Duration::from_micros(500);
 
+/// How long the [`SlowLane`] counts as shared after it has served two shards.
+const LANE_SHARED_PERIOD: Duration = Duration::from_millis(200);
+
 /// The hub's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct HubLimits {
@@ -114,14 +117,21 @@ pub struct SlowLane {
 impl SlowLane {
     /// Runs until the hub is dropped.
     pub fn run(self) {
+        let (mut last, mut shared_until) = (None, Instant::now());
         for (id, mut shard) in self.work {
+            // A demoted job would delay the shards behind it.
+            let now = Instant::now();
+            if last.replace(id).is_some_and(|last| last != id) {
+                shared_until = now + LANE_SHARED_PERIOD;
+            }
+            let is_alone = now >= shared_until;
             let account = shard
                 .charges
                 .as_ref()
                 .map(|charges| charges.account().clone());
             let mut work = || shard.continue_job(10 * TURN_NANOS);
             match account {
-                Some(account) => with_yield_points(give_way(account, None), work),
+                Some(account) => with_yield_points(give_way(account, None, is_alone), work),
                 None => work(),
             }
             if self.done.send((id, shard)).is_err() {
