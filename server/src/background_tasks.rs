@@ -27,6 +27,8 @@ const PAUSE_PER_CHECKPOINT: Duration = Duration::from_micros(200);
 /// The CPU time of each member for a revocation, and for each lease and key that it removes.
 const TIME_PER_REVOCATION: Duration = Duration::from_micros(8);
 const TIME_PER_REMOVAL: Duration = Duration::from_micros(2);
+/// The same for a checkpoint, with the compactions of its record in the store.
+const TIME_PER_CHECKPOINT: Duration = Duration::from_micros(20);
 /// The shortest pause between two entries, in which this worker serves its connections.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The longest pause. A lease that has just expired may have to wait for it.
@@ -94,7 +96,7 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
             _ => PAUSE_PER_REVOCATION,
         });
         let members = node.tenants.members().len() as u32;
-        let time = revocation_time(&commands, expiry.revoked_cost()) * members;
+        let time = entry_time(&commands, expiry.revoked_cost()) * members;
         account.worked(time);
         let throttled = throttled_pause(time, throttled_cpus, expiry.waiting_owners());
         // Clients get the log for at least as long as this entry had it.
@@ -103,11 +105,13 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
     }
 }
 
-/// The estimated CPU time of one member for the revocations in an entry.
-fn revocation_time(commands: &[(TenantId, Command)], removals: usize) -> Duration {
-    let is_revocation = |(_, command): &&_| matches!(command, Command::LeaseRevoke { .. });
-    let revocations = commands.iter().filter(is_revocation).count();
-    TIME_PER_REVOCATION * revocations as u32 + TIME_PER_REMOVAL * removals as u32
+/// The estimated CPU time of one member for an entry.
+fn entry_time(commands: &[(TenantId, Command)], removals: usize) -> Duration {
+    let times = commands.iter().map(|(_, command)| match command {
+        Command::LeaseCheckpoint(leases) => TIME_PER_CHECKPOINT * leases.len() as u32,
+        _ => TIME_PER_REVOCATION,
+    });
+    times.sum::<Duration>() + TIME_PER_REMOVAL * removals as u32
 }
 
 /// The pause after an entry that took this CPU `time`. Each waiting owner has the rate of a throttled
@@ -225,6 +229,13 @@ pub(crate) async fn review_accounts(node: Arc<Node>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_checkpoints_of_one_owner_are_throttled_like_its_revocations() {
+        let checkpoints = Command::LeaseCheckpoint(vec![(1, 60); 50]);
+        let time = entry_time(&[(TenantId::DEFAULT, checkpoints)], 0);
+        assert_eq!(throttled_pause(time, Some(0.1), 1).as_millis(), 10);
+    }
 
     #[test]
     fn each_waiting_owner_adds_to_the_rate_of_a_throttled_expiry() {
