@@ -71,6 +71,11 @@ impl Demotion {
         demotion
     }
 
+    /// Whether it was wanted and permitted when it was last set.
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
     /// Changes the wish. Long work calls this often, because the permission changes, too.
     pub fn set(&mut self, is_wanted: bool) {
         let is_active = is_wanted && IS_PERMITTED.load(SeqCst);

@@ -427,8 +427,9 @@ impl Shared {
 
     /// Whether the password matches, and the CPU time that this took on another thread.
     fn verify(&self, password: &[u8], hash: &PasswordHash, may_run_idle: bool) -> (bool, Duration) {
-        if !(may_run_idle && self.prefers_idle_time()) {
-            let _demotion = Demotion::begin(may_run_idle && self.ledger.is_contended());
+        let demotion = Demotion::begin(may_run_idle && self.ledger.is_contended());
+        // Unlike an idle thread, a demoted one can be restored, and so never has to repeat its work.
+        if demotion.is_active() || !(may_run_idle && self.prefers_idle_time()) {
             return (password::verify(password, hash), Duration::ZERO);
         }
         let (password, hash) = (Zeroizing::new(password.to_vec()), hash.clone());
