@@ -6,11 +6,12 @@ use super::fair_shares::user;
 use super::throttling::write_modestly;
 use futures::future::join_all;
 use holdfast_tests::{
-    PATIENCE,
+    PATIENCE, eventually,
     security::Site,
     wire::{IntoOp, always, put, range},
 };
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::time::{Duration, Instant};
 use std::{fs, process::Command};
 
@@ -27,16 +28,13 @@ fn idle_threads(pid: u32) -> BTreeSet<String> {
     threads.flatten().filter_map(name_if_idle).collect()
 }
 
-async fn wait_for_idle_threads(pid: u32, mut are_expected: impl FnMut(&BTreeSet<String>) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let names = idle_threads(pid);
-        if are_expected(&names) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "in SCHED_IDLE: {names:?}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+async fn wait_for_idle_threads(
+    what: &str,
+    pid: u32,
+    mut are_expected: impl FnMut(&BTreeSet<String>) -> bool,
+) {
+    let probe = || ready(are_expected(&idle_threads(pid)).then_some(()));
+    eventually(PATIENCE, what, probe).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,7 +67,7 @@ async fn long_reads_and_the_store_are_demoted_only_beside_a_modest_user() {
     };
     let none_is_demoted = || {
         let mut since = Instant::now();
-        wait_for_idle_threads(pid, move |names| {
+        wait_for_idle_threads("a second without demotion", pid, move |names| {
             if !names.is_empty() {
                 since = Instant::now();
             }
@@ -77,7 +75,7 @@ async fn long_reads_and_the_store_are_demoted_only_beside_a_modest_user() {
         })
     };
     let mut seen = BTreeSet::new();
-    let both_were_demoted = wait_for_idle_threads(pid, |names| {
+    let both_were_demoted = wait_for_idle_threads("demoted reads and store", pid, |names| {
         seen.extend(names.iter().cloned());
         seen.contains("hf-blocking") && seen.contains("fjall:worker")
     });
