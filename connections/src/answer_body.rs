@@ -426,6 +426,8 @@ struct MessageStream<S, T> {
     /// The final status, sent after the messages.
     end: Option<Status>,
     done: bool,
+    /// Whether it yields before the next message.
+    has_used_turn: bool,
 }
 
 /// The response body of a server-streaming call.
@@ -453,6 +455,7 @@ where
         buffer: BytesMut::new(),
         end: None,
         done: false,
+        has_used_turn: false,
     }
 }
 
@@ -469,9 +472,17 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
+        if this.parts.is_empty()
+            && this.buffer.is_empty()
+            && std::mem::take(&mut this.has_used_turn)
+        {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let mut is_waiting = false;
         while this.end.is_none()
             && !is_waiting
+            && !this.has_used_turn
             && this.parts.is_empty()
             && this.buffer.len() < batch_bytes()
         {
@@ -481,6 +492,8 @@ where
                     this.buffer.reserve(PREFIX_BYTES + length.min(BATCH_BYTES));
                     put_prefix(&mut this.buffer, length);
                     (this.encode)(answer, &mut this.buffer, &mut this.parts);
+                    // A short message may have taken long, as a stream also handles its requests.
+                    this.has_used_turn = crate::scheduler::is_turn_over();
                 }
                 Poll::Ready(Some(Err(status))) => this.end = Some(status),
                 Poll::Ready(None) => this.end = Some(Status::ok("")),

@@ -39,6 +39,8 @@ const BACKLOG_TIME: Duration = Duration::from_micros(500);
 
 thread_local! {
     static CURRENT_POLL: Cell<(u64, bool)> = const { Cell::new((0, false)) };
+    /// The end of the current turn, if several accounts use the worker.
+    static SHARED_TURN_END: Cell<Option<Instant>> = const { Cell::new(None) };
     static CAUSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
@@ -51,6 +53,13 @@ pub fn count_caused(time: Duration) {
 /// A number that changes whenever a task is polled, and whether several accounts use the worker.
 pub(crate) fn current_poll() -> (u64, bool) {
     CURRENT_POLL.get()
+}
+
+/// Whether the current task should yield, because it has used up a turn on a shared worker.
+pub(crate) fn is_turn_over() -> bool {
+    SHARED_TURN_END
+        .get()
+        .is_some_and(|end| Instant::now() >= end)
 }
 
 /// Runs the tasks of one worker's connections.
@@ -336,6 +345,7 @@ impl Tasks {
 
     /// Runs at least one task, and returns the time after the last.
     fn run_until(&self, end: Instant, is_shared: bool) -> Instant {
+        SHARED_TURN_END.set(is_shared.then_some(end));
         while let Some(task) = self.next() {
             let poll = CURRENT_POLL.get().0 + 1;
             CURRENT_POLL.set((poll, is_shared));
@@ -344,6 +354,7 @@ impl Tasks {
                 break;
             }
         }
+        SHARED_TURN_END.set(None);
         Instant::now()
     }
 
@@ -421,6 +432,40 @@ mod tests {
             tasks.spawn(async move { count_caused(time) }).await;
         }
         assert!(alice.is_busy() && !bob.is_busy());
+    }
+
+    #[tokio::test]
+    async fn a_stream_of_short_and_slow_messages_yields_on_a_shared_worker() {
+        use futures::StreamExt;
+        use http_body::Body;
+        let ledger = Ledger::new(|_| 1, || Duration::from_secs(1));
+        let tenant = TenantAccount::new(ledger.clone());
+        let [alice, bob] =
+            ["alice", "bob"].map(|name| Account::new(tenant.clone(), Class::User, name.into()));
+        bob.worked(Duration::from_secs(1));
+        drop(alice.precedence().unwrap());
+        let scheduler = Arc::new(Scheduler::default());
+        tokio::spawn(scheduler.clone().run(ledger));
+        let polls = Arc::new(Mutex::new(Vec::new()));
+        let seen = polls.clone();
+        let messages = futures::stream::iter(0..10_u32).map(move |number| {
+            let end = thread_time() + ROUND;
+            while thread_time() < end {}
+            seen.lock().push(current_poll().0);
+            Ok(number)
+        });
+        let mut body = Box::pin(crate::answer_body::message_stream(messages));
+        let tasks = scheduler.tasks(alice.clone());
+        tasks.move_to(&alice);
+        let send = async move {
+            while std::future::poll_fn(|context| body.as_mut().poll_frame(context))
+                .await
+                .is_some()
+            {}
+        };
+        tasks.spawn(send).await;
+        polls.lock().dedup();
+        assert_eq!(polls.lock().len(), 10);
     }
 
     #[tokio::test]
