@@ -28,6 +28,8 @@ const LONG_COMMAND_UNITS: u64 = 100;
 const WRITE_FACTOR: u64 = 3;
 /// The CPU time of two members for a message and its response.
 const ROUND_TRIP_TIME: Duration = Duration::from_micros(100);
+/// How long [`Worker::linearizable_lazily`] waits for the round of another call.
+const LAZY_READ_DELAY: Duration = Duration::from_millis(20);
 /// A queued command is throttled again if the permitted rate has fallen below this part.
 const STRICTER_FACTOR: f64 = 0.6;
 /// A command counts as this many microseconds for each unit of its account's backlog.
@@ -54,6 +56,8 @@ pub struct Worker {
     pub audit: Writer,
     gathered: Mutex<Gathered>,
     gathered_reads: Mutex<Vec<Ticket>>,
+    /// When the last round of [`Worker::linearizable_lazily`] began that has succeeded.
+    caught_up_to: Mutex<Option<Instant>>,
     flush: Notify,
     used_places: Mutex<Vec<Place>>,
     place_used: Notify,
@@ -138,6 +142,7 @@ impl Worker {
             node,
             gathered: Mutex::default(),
             gathered_reads: Mutex::default(),
+            caught_up_to: Mutex::default(),
             flush: Notify::new(),
             used_places: Mutex::default(),
             place_used: Notify::new(),
@@ -401,6 +406,20 @@ impl Worker {
             .metrics
             .read_index(begun.elapsed(), result.is_ok());
         result
+    }
+
+    /// Like [`Worker::linearizable`], but takes longer, so that more calls share a round.
+    pub async fn linearizable_lazily(&self) -> Result<(), ProposeError> {
+        let called = Instant::now();
+        during(Phase::Queue, tokio::time::sleep(LAZY_READ_DELAY)).await;
+        if self.caught_up_to.lock().is_some_and(|begun| begun > called) {
+            return Ok(());
+        }
+        let begun = Instant::now();
+        self.linearizable().await?;
+        let mut caught_up_to = self.caught_up_to.lock();
+        *caught_up_to = Some(begun).max(*caught_up_to);
+        Ok(())
     }
 
     /// Returns how many reads now share one round trip.

@@ -143,7 +143,16 @@ impl Connection {
         {
             return Ok(());
         }
-        self.linearizable().await
+        self.catch_up_before_denial().await
+    }
+
+    /// A flood of denied calls would otherwise keep all members busy with rounds.
+    async fn catch_up_before_denial(&self) -> Result<(), Status> {
+        if !self.delays_others() {
+            return self.linearizable().await;
+        }
+        let readable = Box::pin(self.worker.linearizable_lazily()).await;
+        readable.map_err(|error| self.unanswered(error))
     }
 
     /// Finds the caller of an RPC. Some RPCs are for every valid certificate.
@@ -414,7 +423,7 @@ impl Call<'_> {
     ) -> Result<Authorized<T>, Status> {
         // A read of local state is authorized by local state, without catching up.
         if !self.for_learners && self.connection.may_lag() && self.is_refused(&request) {
-            self.connection.linearizable().await?;
+            self.connection.catch_up_before_denial().await?;
         }
         let authorized = self.authorize_now(request)?;
         self.entry.authorized(self.rpc, policy_of(self.rpc));
@@ -485,7 +494,7 @@ impl Call<'_> {
             fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
         }
         if self.connection.may_lag() && self.is_refused(&Nothing) {
-            self.connection.linearizable().await?;
+            self.connection.catch_up_before_denial().await?;
         }
         let who = self.who()?;
         let auth = self.connection.tenant.auth();
