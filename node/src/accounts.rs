@@ -264,6 +264,7 @@ impl Accounts {
     pub fn gauges(&self) -> AccountGauges {
         AccountGauges {
             memory_bytes: self.ledger.capacity(Pool::Memory),
+            throttled_cpus: self.ledger.throttled_cpus(),
             ..self.reviewed.lock().0
         }
     }
