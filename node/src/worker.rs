@@ -26,6 +26,9 @@ const GATHERED_BYTES_MAX: usize = 64 << 20;
 const LONG_COMMAND_UNITS: u64 = 100;
 /// Microseconds that each member spends for a unit of a write: in log, store and compactions.
 const WRITE_FACTOR: u64 = 3;
+/// Further units for each key of a command after the first. In a transaction of 128 puts, a new key with
+/// a lease took each member about 25 µs, where its units stand for 10.
+const FURTHER_KEY_UNITS: u64 = 4;
 /// The CPU time of two members for a message and its response.
 const ROUND_TRIP_TIME: Duration = Duration::from_micros(100);
 /// How long [`Worker::linearizable_lazily`] waits for the round of another call.
@@ -217,9 +220,10 @@ impl Worker {
             if is_spaced {
                 long_commands::check_entry(account, keys)?;
             }
-            Ok::<_, ProposeError>((kept, units::of_write(command.payload_bytes() + kept, keys)))
+            let cost = units::of_write(command.payload_bytes() + kept, keys);
+            Ok::<_, ProposeError>((kept, keys, cost))
         };
-        let (mut kept, mut cost) = measure()?;
+        let (mut kept, mut keys, mut cost) = measure()?;
         let is_busy = account.is_busy();
         let throttled_cpus = || is_busy.then(|| account.ledger().throttled_cpus()).flatten();
         let is_large = command.excess_bytes() > 0;
@@ -232,10 +236,11 @@ impl Worker {
             if throttled_cpus().is_some() || has_debt() {
                 let next = self.throttled_turn(account, is_large);
                 turn = Some(Box::pin(self.wait_for(next, begun)).await?);
-                (kept, cost) = measure()?;
+                (kept, keys, cost) = measure()?;
                 now = Instant::now();
             }
-            self.count_write(account, cost, units::REQUEST);
+            let of_keys = keys.saturating_sub(1).saturating_mul(FURTHER_KEY_UNITS);
+            self.count_write(account, cost, of_keys.saturating_add(units::REQUEST));
             let passed_cpus = throttled_cpus().unwrap_or(f64::INFINITY);
             drop(turn);
 
@@ -247,7 +252,7 @@ impl Worker {
             let mut place = Box::pin(self.wait_for(async { turn.await.ok() }, begun)).await?;
             // The account's earlier commands may have made this one more expensive.
             let before = cost;
-            (kept, cost) = measure()?;
+            (kept, keys, cost) = measure()?;
             // Otherwise all that an account has queued would escape a stricter throttling.
             let is_stricter = |cpus| cpus < passed_cpus * STRICTER_FACTOR;
             if throttled_cpus().is_some_and(is_stricter) || has_debt() {
