@@ -1,9 +1,12 @@
 //! The accounts of tenants and users.
 
+use crate::cpu_limit::CpuBucket;
 use crate::delay_debt::Debts;
 use crate::ledger::{Holdings, Ledger};
 use crate::rate::Rate;
+use crate::tenant_limit::{Share, TenantLimit};
 use crate::{Flow, Pool, Resource, Weight};
+use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -80,9 +83,15 @@ pub struct TenantAccount {
     pub(crate) node: Node,
     /// When the CPU time of its users that are not heavy is within their common limit.
     pub(crate) excused_at: AtomicU64,
-    /// When the CPU time of its users that are not busy is that of a modest tenant.
+    /// When the CPU time of its users, except `first_busy`, is that of a modest tenant.
     pub(crate) rested_at: AtomicU64,
+    /// When that time is that of a tenant that is not heavy.
+    pub(crate) light_at: AtomicU64,
     pub(crate) has_busy_user_until: AtomicU64,
+    /// The one busy account whose time does not count for the tenant, and until when it is busy.
+    pub(crate) first_busy: AtomicU64,
+    pub(crate) first_busy_until: AtomicU64,
+    pub(crate) limit: Mutex<TenantLimit>,
 }
 
 impl TenantAccount {
@@ -95,6 +104,10 @@ impl TenantAccount {
             excused_at: AtomicU64::new(0),
             has_busy_user_until: AtomicU64::new(0),
             rested_at: AtomicU64::new(0),
+            light_at: AtomicU64::new(0),
+            first_busy: AtomicU64::new(0),
+            first_busy_until: AtomicU64::new(0),
+            limit: Mutex::default(),
         })
     }
 
@@ -161,8 +174,9 @@ pub struct Account {
     pub(crate) unforeseen_gaps_end_at: AtomicU64,
     /// When its CPU time so far is that of a throttled account.
     pub(crate) paced_until: AtomicU64,
+    pub(crate) share: Share,
     pub(crate) debts: Debts,
-    pub(crate) cpu_bucket: parking_lot::Mutex<crate::cpu_limit::CpuBucket>,
+    pub(crate) cpu_bucket: Mutex<CpuBucket>,
     /// What it alone uses of its tenant's rate.
     of_tenant_rate: Rate,
 }
@@ -193,7 +207,8 @@ impl Account {
             unforeseen_gaps_end_at: AtomicU64::new(0),
             debts: Debts::default(),
             paced_until: AtomicU64::new(0),
-            cpu_bucket: parking_lot::Mutex::default(),
+            share: Share::default(),
+            cpu_bucket: Mutex::default(),
             of_tenant_rate: Rate::default(),
         })
     }

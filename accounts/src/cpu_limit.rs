@@ -15,7 +15,7 @@ const SAVED_MAX: Duration = Duration::from_millis(250);
 /// The longest rest. The account's keep-alives wait for it, too.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// An account's token bucket of CPU time.
+/// The token bucket for the CPU time of an account, or of the users of a tenant.
 #[derive(Default)]
 pub(crate) struct CpuBucket {
     /// What is left of [`CONTESTED_TIME`].
@@ -24,11 +24,34 @@ pub(crate) struct CpuBucket {
     paid_at: Duration,
 }
 
+impl CpuBucket {
+    /// Pays for the contested part of `time` at the rate `cpus`. Returns how long that takes.
+    pub(crate) fn pay(
+        &mut self,
+        now: Duration,
+        time: Duration,
+        cpus: f64,
+        wait_max: Duration,
+    ) -> Option<Duration> {
+        let time = time.min(self.contested);
+        if time.is_zero() {
+            return None;
+        }
+        self.contested -= time;
+        let begin = self.paid_at.max(now.saturating_sub(SAVED_MAX));
+        self.paid_at = (begin + time.div_f64(cpus)).min(now + wait_max);
+        (self.paid_at > now).then(|| self.paid_at - now)
+    }
+}
+
 impl Account {
     /// Notes how long a thread that works for it has waited after it yielded its CPU.
     pub fn yielded(&self, waited: Duration) {
         if waited > FREE_YIELD_MAX {
             self.cpu_bucket.lock().contested = CONTESTED_TIME;
+            if self.shares_cpu_limit() {
+                self.tenant.limit.lock().bucket.contested = CONTESTED_TIME;
+            }
         }
     }
 
@@ -36,6 +59,7 @@ impl Account {
     pub fn is_resting(&self) -> bool {
         self.throttled_cpus().is_some()
             && self.cpu_bucket.lock().paid_at > self.ledger().now().saturating_sub(REST_MAX)
+            || self.share_wait().is_some()
     }
 
     /// Counts CPU time against its limit. Returns how long this thread must not work for it: at
@@ -43,15 +67,7 @@ impl Account {
     pub fn rest_after(&self, time: Duration) -> Option<Duration> {
         let cpus = self.throttled_cpus()?;
         let now = self.ledger().now();
-        let mut bucket = self.cpu_bucket.lock();
-        let time = time.min(bucket.contested);
-        if time.is_zero() {
-            return None;
-        }
-        bucket.contested -= time;
-        let begin = bucket.paid_at.max(now.saturating_sub(SAVED_MAX));
-        bucket.paid_at = (begin + time.div_f64(cpus)).min(now + REST_MAX);
-        (bucket.paid_at > now).then(|| bucket.paid_at - now)
+        self.cpu_bucket.lock().pay(now, time, cpus, REST_MAX)
     }
 }
 

@@ -15,6 +15,7 @@ mod precedence;
 mod rate;
 mod resource;
 mod stepped;
+mod tenant_limit;
 mod threshold;
 mod throttle;
 pub mod units;

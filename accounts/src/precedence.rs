@@ -3,7 +3,7 @@
 //! Fair queues alone are not enough when all CPUs are in use. A write passes several threads, and
 //! the kernel may let each of them wait for a whole tick.
 
-use crate::{Account, Class, Ledger};
+use crate::{Account, Class, Ledger, TenantAccount};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -14,9 +14,11 @@ const BUSY_PARTS: u64 = 12;
 const BURST_NANOS: u64 = 20 * MILLI;
 /// The same as a level for [`fill`].
 const BUSY_BURST: u64 = BURST_NANOS * BUSY_PARTS;
-/// A tenant is busy if its modest users together use as much as a busy one. Its burst includes the start
-/// of some that become busy.
+/// A tenant is busy if its users, except one busy one, together use as much as a busy account. Its burst
+/// includes the start of some that become busy.
 const TENANT_BURST: u64 = 4 * BUSY_BURST;
+/// The same for a heavy tenant.
+const TENANT_HEAVY_BURST: u64 = 2 * HEAVY_BURST;
 /// An account is heavy if it uses more than one part in this many of a CPU. Beside it, users who are
 /// not count as modest. Otherwise it could take nearly everything from one with a tenth of a CPU.
 const HEAVY_PARTS: u64 = 3;
@@ -96,7 +98,28 @@ impl Ledger {
     }
 
     pub(crate) fn has_own_busy(&self, now: u64) -> bool {
-        now < self.precedences.busy_until.load(Relaxed)
+        let all = &self.precedences;
+        now < all.busy_until.load(Relaxed)
+            || now < all.busy_tenant_until.load(Relaxed) && self.has_modest_tenant(now)
+    }
+
+    /// Whether a request had precedence over busy tenants within the last second.
+    fn has_modest_tenant(&self, now: u64) -> bool {
+        let until = self.precedences.tenant_until.load(Relaxed);
+        until > 0 && now < until + BUSY_NANOS_MAX
+    }
+
+    /// The rate at which the bucket for being heavy drains. Throttling holds a heavy account below the
+    /// threshold, which must not end its throttling.
+    fn heavy_parts(&self, is_heavy: bool, now: u64) -> u64 {
+        match is_heavy && self.is_throttling_at(now) {
+            true => BUSY_PARTS,
+            false => HEAVY_PARTS,
+        }
+    }
+
+    fn has_heavy(&self, now: u64) -> bool {
+        now < self.precedences.heavy_until.load(Relaxed)
     }
 
     pub(crate) fn note_busy_elsewhere(&self, now: u64) {
@@ -136,6 +159,32 @@ fn fill(empty_at: &AtomicU64, now: u64, time: Duration, parts: u64, burst: u64) 
     (at > now + burst).then(|| at - burst)
 }
 
+impl TenantAccount {
+    fn count_time(&self, now: u64, towards_busy: Duration, towards_heavy: Duration) {
+        let (all, rested_at) = (&self.ledger.precedences, &self.rested_at);
+        if let Some(until) = fill(rested_at, now, towards_busy, BUSY_PARTS, TENANT_BURST) {
+            all.busy_tenant_until.fetch_max(until, Relaxed);
+            all.last_busy_tenant.store(self.node.id, Relaxed);
+        }
+        let parts = self.ledger.heavy_parts(self.is_heavy_at(now), now);
+        fill(
+            &self.light_at,
+            now,
+            towards_heavy,
+            parts,
+            TENANT_HEAVY_BURST,
+        );
+    }
+
+    fn is_busy_at(&self, now: u64) -> bool {
+        self.rested_at.load(Relaxed) > now + TENANT_BURST
+    }
+
+    fn is_heavy_at(&self, now: u64) -> bool {
+        self.light_at.load(Relaxed) > now + TENANT_HEAVY_BURST
+    }
+}
+
 impl Account {
     /// The root of its tree.
     pub fn ledger(&self) -> &Ledger {
@@ -156,24 +205,21 @@ impl Account {
     fn count_time(&self, towards_busy: Duration, towards_heavy: Duration) {
         let (ledger, all) = (self.ledger(), &self.ledger().precedences);
         let now = ledger.nanos();
-        // Throttling holds a heavy account below the threshold, which must not end its throttling.
-        let parts = match self.is_heavy_at(now) && ledger.is_throttling_at(now) {
-            true => BUSY_PARTS,
-            false => HEAVY_PARTS,
-        };
+        let parts = ledger.heavy_parts(self.is_heavy_at(now), now);
         let heavy_until = fill(&self.light_at, now, towards_heavy, parts, HEAVY_BURST);
         let busy_until = fill(&self.rested_at, now, towards_busy, BUSY_PARTS, BUSY_BURST);
         if self.class() == Class::User && !self.is_heavy_at(now) {
             let of_tenant = &self.tenant.excused_at;
             fill(of_tenant, now, towards_heavy, EXCUSED_PARTS, EXCUSED_BURST);
         }
-        let of_tenant = &self.tenant.rested_at;
-        // A busy user must not cost the others of its tenant their precedence.
-        if !self.is_busy_alone_at(now)
-            && let Some(until) = fill(of_tenant, now, towards_busy, BUSY_PARTS, TENANT_BURST)
+        if let Some(until) = busy_until
+            && (self.is_first_busy_at(now) || now >= self.tenant.first_busy_until.load(Relaxed))
         {
-            all.busy_tenant_until.fetch_max(until, Relaxed);
-            all.last_busy_tenant.store(self.tenant.node.id, Relaxed);
+            self.tenant.first_busy.store(self.node.id, Relaxed);
+            self.tenant.first_busy_until.store(until, Relaxed);
+        }
+        if !self.is_first_busy_at(now) {
+            self.tenant.count_time(now, towards_busy, towards_heavy);
         }
         if let Some(until) = heavy_until {
             all.heavy_until.fetch_max(until, Relaxed);
@@ -201,7 +247,7 @@ impl Account {
         // Only users are excused: whoever has no name can have many accounts.
         let is_excused = || {
             self.class() == Class::User
-                && now < self.ledger().precedences.heavy_until.load(Relaxed)
+                && self.ledger().has_heavy(now)
                 && !self.is_heavy_at(now)
                 && self.tenant.excused_at.load(Relaxed) <= now + EXCUSED_BURST
         };
@@ -212,15 +258,26 @@ impl Account {
         self.rested_at.load(Relaxed) > now + BUSY_BURST
     }
 
-    fn has_busy_tenant_at(&self, now: u64) -> bool {
-        self.tenant.rested_at.load(Relaxed) > now + TENANT_BURST
+    /// Whether its time does not count for its tenant. One busy user must not cost the others their
+    /// precedence, or their CPU time.
+    pub(crate) fn is_first_busy_at(&self, now: u64) -> bool {
+        self.tenant.first_busy.load(Relaxed) == self.node.id && self.is_busy_alone_at(now)
     }
 
     /// Whether its tenant is busy while modest tenants send requests.
     pub fn tenant_delays_others(&self) -> bool {
-        let (ledger, now) = (self.ledger(), self.ledger().nanos());
-        let until = ledger.precedences.tenant_until.load(Relaxed);
-        until > 0 && now < until + BUSY_NANOS_MAX && self.has_busy_tenant_at(now)
+        let now = self.ledger().nanos();
+        self.ledger().has_modest_tenant(now) && self.tenant.is_busy_at(now)
+    }
+
+    /// Whether the users of its tenant then also have one CPU limit together. Beside a heavy account,
+    /// that needs a heavy tenant.
+    pub fn shares_cpu_limit(&self) -> bool {
+        let now = self.ledger().nanos();
+        // Whoever has yet to log in must not be slowed down by strangers.
+        self.class() == Class::User
+            && self.tenant_delays_others()
+            && (self.tenant.is_heavy_at(now) || !self.ledger().has_heavy(now))
     }
 
     fn is_heavy_at(&self, now: u64) -> bool {
@@ -310,7 +367,7 @@ impl Account {
             && self.class() == Class::User
             && now < all.busy_tenant_until.load(Relaxed)
             && now >= self.tenant.has_busy_user_until.load(Relaxed)
-            && !self.has_busy_tenant_at(now);
+            && !self.tenant.is_busy_at(now);
         if !(is_over_tenants || beside_account && ledger.has_busy(now)) || self.is_busy_at(now) {
             return None;
         }
@@ -344,7 +401,7 @@ impl Pauses {
         let now = account.ledger().nanos();
         let tenant_until = account.ledger().precedences.tenant_until.load(Relaxed);
         let is_busy =
-            || account.is_busy_at(now) || now < tenant_until && account.has_busy_tenant_at(now);
+            || account.is_busy_at(now) || now < tenant_until && account.tenant.is_busy_at(now);
         now < until && is_busy() && self.earned_at < now + BURST_NANOS * PAUSE_PARTS
     }
 

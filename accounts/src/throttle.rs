@@ -8,7 +8,7 @@
 //! The modest and the busy account may use different members, so these exchange [`LoadReport`]s.
 
 use crate::cpu_limit::FREE_YIELD_MAX;
-use crate::{Account, Ledger, Weight};
+use crate::{Account, Ledger, TenantAccount, Weight};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -350,11 +350,22 @@ impl Ledger {
     }
 }
 
+fn factor(weight: Weight) -> f64 {
+    weight.get() as f64 / Weight::DEFAULT.get() as f64
+}
+
+impl TenantAccount {
+    /// [`Ledger::throttled_cpus`] for its weight.
+    pub(crate) fn throttled_cpus(&self) -> Option<f64> {
+        let cpus = self.ledger.throttled_cpus()?;
+        Some((cpus * factor(self.weight())).max(CPUS_MIN))
+    }
+}
+
 impl Account {
     /// [`Ledger::throttled_cpus`] for its weights.
     pub(crate) fn throttled_cpus(&self) -> Option<f64> {
         let cpus = self.ledger().throttled_cpus()?;
-        let factor = |weight: Weight| weight.get() as f64 / Weight::DEFAULT.get() as f64;
         // A tenant sets the weights of its users, so these must not raise its rate.
         let weight = factor(self.tenant.weight()) * factor(self.node.weight()).min(1.0);
         Some((cpus * weight).max(CPUS_MIN))
@@ -366,6 +377,8 @@ impl Account {
     pub fn wrote(&self, time: Duration, is_long: bool) {
         let (ledger, is_busy) = (self.ledger(), self.is_busy());
         self.worked(time);
+        // Its next turn and its next command wait for that.
+        self.rest_for_tenant(time);
         if is_long
             && !is_busy
             && let Some(controller) = &mut *ledger.throttle.controller.lock()
@@ -375,8 +388,8 @@ impl Account {
         let Some(cpus) = self.throttled_cpus().filter(|_| is_busy) else {
             return;
         };
-        let nanos = (time.as_nanos() as f64 / cpus) as u64;
         let now = self.ledger().nanos();
+        let nanos = (time.as_nanos() as f64 / cpus) as u64;
         let later = |at: u64| Some(at.max(now).saturating_add(nanos).min(now + PERIOD_NANOS));
         // Cannot fail: `later` always has a value.
         let _ = self.paced_until.fetch_update(Relaxed, Relaxed, later);
@@ -387,7 +400,7 @@ impl Account {
         self.ledger().throttled_cpus()?;
         let batch_begin = self.paced_until.load(Relaxed) / BATCH_NANOS * BATCH_NANOS;
         let nanos = batch_begin.saturating_sub(self.ledger().nanos());
-        (nanos > 0).then(|| Duration::from_nanos(nanos))
+        ((nanos > 0).then(|| Duration::from_nanos(nanos))).max(self.share_wait())
     }
 }
 

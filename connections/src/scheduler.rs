@@ -219,7 +219,9 @@ impl Scheduler {
                 self.ready.lock().rest(flow, now + rest);
             }
             if now + caused >= end {
-                if is_contended && with_account(&Account::is_busy) {
+                let is_limited =
+                    |account: &Account| account.is_busy() || account.shares_cpu_limit();
+                if is_contended && with_account(&is_limited) {
                     std::thread::yield_now();
                     // Another thread may also have taken the CPU during the turn.
                     let stall = turn.elapsed().saturating_sub(time);
@@ -303,7 +305,8 @@ impl Queue {
         let Some(handshakes) = handshakes else {
             let time = time + std::mem::take(&mut self.handshake_time);
             self.account.worked(time);
-            let rest = self.account.rest_after(time)?;
+            let rest = self.account.rest_after(time);
+            let rest = rest.max(self.account.rest_for_tenant(time))?;
             return Some((self.account.flow(), rest));
         };
         self.handshake_time += time;

@@ -233,7 +233,7 @@ impl Worker {
         let place = loop {
             // It is kept until the command is counted, so that the next one waits for that.
             let mut turn = None;
-            if throttled_cpus().is_some() || has_debt() {
+            if throttled_cpus().is_some() || has_debt() || account.share_wait().is_some() {
                 let next = self.throttled_turn(account, is_large);
                 turn = Some(Box::pin(self.wait_for(next, begun)).await?);
                 (kept, keys, cost) = measure()?;
@@ -277,7 +277,8 @@ impl Worker {
             self.used_places.lock().push(place);
             self.place_used.notify_one();
         }
-        if is_observed {
+        // Otherwise a tenant's own late writes would throttle it beside one that only reads.
+        if is_observed && !account.shares_cpu_limit() {
             self.node.observe_write(begun);
         }
         Ok((answer, held))

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{Class, TenantAccount};
+use crate::Class;
 use std::sync::Arc;
 
 const MILLI: Duration = Duration::from_millis(1);

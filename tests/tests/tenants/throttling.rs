@@ -4,9 +4,9 @@ use super::create;
 use super::fair_shares::{retry_after_millis, top, user};
 use futures::future::join_all;
 use holdfast_tests::{
-    PATIENCE, Raw,
-    cluster::{Cluster, ClusterOptions},
-    security::Site,
+    Kind, PATIENCE, Raw,
+    cluster::{Cluster, ClusterOptions, Link},
+    security::{Site, sample},
     wire::{IntoOp, always, del_range, put},
 };
 use std::time::{Duration, Instant};
@@ -103,6 +103,86 @@ async fn a_flood_is_throttled_for_a_user_who_is_far_from_idle() {
     tokio::select! {
         () = throttled => {}
         () = steady_writes => panic!("alice is not throttled"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_of_many_modest_users_is_throttled_only_for_another_tenant() {
+    let site = Site::new();
+    let server = site.strict(&["--latency-target=1us"]);
+    let platform = server.root().await;
+    let (a, b) = (create(&platform, "a").await, create(&platform, "b").await);
+    let bob = user(&server, &b, &b.raw(&server, "root").await, "bob").await;
+    let (root, mut crowd) = (a.raw(&server, "root").await, Vec::new());
+    for number in 0..60 {
+        crowd.push(user(&server, &a, &root, &format!("alice-{number}")).await);
+    }
+    let floods = join_all(crowd.iter().map(async |alice| {
+        loop {
+            alice.put(put("k", "")).await.unwrap();
+        }
+    }));
+    // More frequent handshakes would be busy themselves.
+    let mut ticks = interval(Duration::from_millis(500));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut is_throttled = async || {
+        ticks.tick().await;
+        let page = server.metrics().await;
+        sample(&page, "holdfast_account_throttle_millicpus").unwrap() > 0.0
+    };
+    let checks = async {
+        // The setup may have left a limit, which ends by itself.
+        let (deadline, mut free_samples) = (Instant::now() + 2 * PATIENCE, 0);
+        while free_samples < 6 {
+            assert!(Instant::now() < deadline, "the tenant is throttled alone");
+            free_samples = if is_throttled().await {
+                0
+            } else {
+                free_samples + 1
+            };
+        }
+        tokio::select! {
+            () = async { while !is_throttled().await {} } => {}
+            () = write_modestly(&bob) => panic!("the tenant is not throttled"),
+        }
+    };
+    tokio::select! {
+        () = checks => {}
+        _ = floods => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_of_denied_calls_does_not_hide_a_grant_from_a_member_that_lags() {
+    let options = ClusterOptions::new().tls().links().steady();
+    let cluster = Cluster::start(3, options.flag("--latency-target=1us"));
+    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let root = cluster.raw_as(leader, "root");
+    let [alice, bob] = ["alice", "bob"].map(|name| cluster.raw_as(follower, name));
+    let lag = Link {
+        delay: Duration::from_millis(200),
+        ..Link::default()
+    };
+    cluster.network().set(leader, follower, lag);
+    let denials = join_all((0..300).map(async |_| {
+        loop {
+            let status = alice.put(put("z", "")).await.unwrap_err();
+            assert_eq!(status.code(), Code::PermissionDenied, "{status}");
+        }
+    }));
+    let grants = async {
+        for number in 0..10 {
+            let key = format!("m{number}");
+            let granted = root.role_grant("alice", (Kind::Readwrite, &key, "")).await;
+            granted.unwrap();
+            alice.put(put(&key, "")).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = grants => {}
+        _ = denials => {}
+        () = write_modestly(&bob) => panic!("the grants have no response"),
     }
 }
 
