@@ -35,6 +35,11 @@ pub(super) fn many_users(attacker: &Attacker) {
     });
 }
 
+/// Each connection has another user, and all of them are busy.
+pub(super) fn many_busy_users(attacker: &Attacker) {
+    puts(attacker, MANY_USERS, 5_000, 256);
+}
+
 /// The build-up lasts until the first refusal.
 pub(super) fn fill_quota(attacker: &Attacker) {
     attacker.set_building_up(true);

@@ -156,6 +156,12 @@ pub(super) const ALL: &[Attack] = &[
         keys::many_users,
     )
     .by(Privilege::ManyUsers),
+    attack(
+        "many-busy-users",
+        "200 users of A's tenant, each with 25 puts in flight; only between tenants",
+        keys::many_busy_users,
+    )
+    .by(Privilege::ManyUsers),
     attack("big-values", "200 puts of 1.4 MB in flight", |a| {
         keys::puts(a, 8, 200, BIG_VALUE_BYTES)
     }),
