@@ -1,10 +1,10 @@
 //! The accounts of tenants and users.
 
+use crate::common_limit::{CommonCpuLimit, Share};
 use crate::cpu_limit::CpuBucket;
 use crate::delay_debt::Debts;
 use crate::ledger::{Holdings, Ledger};
 use crate::rate::Rate;
-use crate::tenant_limit::{Share, TenantLimit};
 use crate::{Flow, Pool, Resource, Weight};
 use parking_lot::Mutex;
 use std::fmt;
@@ -91,7 +91,7 @@ pub struct TenantAccount {
     /// The one busy account whose time does not count for the tenant, and until when it is busy.
     pub(crate) first_busy: AtomicU64,
     pub(crate) first_busy_until: AtomicU64,
-    pub(crate) limit: Mutex<TenantLimit>,
+    pub(crate) common_limit: Mutex<CommonCpuLimit>,
 }
 
 impl TenantAccount {
@@ -107,7 +107,7 @@ impl TenantAccount {
             light_at: AtomicU64::new(0),
             first_busy: AtomicU64::new(0),
             first_busy_until: AtomicU64::new(0),
-            limit: Mutex::default(),
+            common_limit: Mutex::default(),
         })
     }
 

@@ -50,7 +50,7 @@ impl Account {
         if waited > FREE_YIELD_MAX {
             self.cpu_bucket.lock().contested = CONTESTED_TIME;
             if self.shares_cpu_limit() {
-                self.tenant.limit.lock().bucket.contested = CONTESTED_TIME;
+                self.tenant.common_limit.lock().bucket.contested = CONTESTED_TIME;
             }
         }
     }

@@ -6,6 +6,7 @@
 
 mod account;
 mod charge;
+mod common_limit;
 mod cpu_limit;
 mod delay_debt;
 mod fair_queue;
@@ -15,7 +16,6 @@ mod precedence;
 mod rate;
 mod resource;
 mod stepped;
-mod tenant_limit;
 mod threshold;
 mod throttle;
 pub mod units;

@@ -19,7 +19,7 @@ const PERIOD_SECONDS: u64 = 2;
 
 /// The state of a tenant.
 #[derive(Default)]
-pub(crate) struct TenantLimit {
+pub(crate) struct CommonCpuLimit {
     pub(crate) bucket: CpuBucket,
     period: u64,
     /// The users that have worked in this period, and in the one before.
@@ -36,7 +36,7 @@ pub(crate) struct Share {
     paid_at: AtomicU64,
 }
 
-impl TenantLimit {
+impl CommonCpuLimit {
     /// Counts a user as active, and returns how many are: at least one.
     fn count_user(&mut self, now: Duration, share: &Share) -> u32 {
         let period = now.as_secs() / PERIOD_SECONDS + 1;
@@ -60,7 +60,7 @@ impl Account {
         if !self.shares_cpu_limit() || self.is_first_busy_at(ledger.nanos()) {
             return None;
         }
-        let (mut limit, now) = (self.tenant.limit.lock(), ledger.now());
+        let (mut limit, now) = (self.tenant.common_limit.lock(), ledger.now());
         let share = cpus / f64::from(limit.count_user(now, &self.share));
         limit.bucket.pay(now, time, cpus, WAIT_MAX)?;
         let paid_at = Duration::from_nanos(self.share.paid_at.load(Relaxed));
