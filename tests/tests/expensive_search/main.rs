@@ -70,6 +70,9 @@ const PUT_MAX: Duration = Duration::from_millis(100);
 const PUT_GOAL: Duration = Duration::from_millis(50);
 /// Number of attempts. Delays by other processes affect some attempts, but not all.
 const TRIES: usize = 5;
+/// While all attempts exceed [`PUT_MAX`], they continue for this long. A slow phase of the disk or
+/// the machine can outlast five short ones.
+const TRIES_TIME: Duration = Duration::from_secs(40);
 
 /// Number of keys that were deleted, so that only a read of an old revision finds them.
 const OLD_KEYS: usize = 200_000;
@@ -303,10 +306,11 @@ impl Searcher {
     /// The shortest delay of several attempts, which excludes delays by other processes. Stops
     /// early if an attempt is fast enough.
     async fn cost(&self, bystander: &Bystander, request: &Request) -> Duration {
-        let mut shortest = Duration::MAX;
-        for _ in 0..TRIES {
+        let (mut shortest, end) = (Duration::MAX, Instant::now() + TRIES_TIME);
+        for tries in 1.. {
             shortest = shortest.min(self.try_once(bystander, request).await);
-            if shortest < PUT_GOAL {
+            let is_decided = shortest < PUT_MAX || Instant::now() > end;
+            if shortest < PUT_GOAL || (tries >= TRIES && is_decided) {
                 break;
             }
         }
