@@ -1,12 +1,12 @@
 //! One CPU limit for the users of a throttled tenant, which could otherwise multiply it by creating
 //! users.
 //!
-//! A user waits only while the tenant is beyond the limit, and the user beyond an equal share of it. So
-//! light users and administrators do not wait behind the others.
+//! A user waits only while the tenant is beyond the limit, and the user beyond an equal share of it.
+//! Among hundreds of users that is very little, so one of them, root, is exempt.
 
 use crate::Account;
 use crate::cpu_limit::CpuBucket;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// What a user may use at once, however small its share is: enough for a handshake and some calls.
@@ -34,6 +34,7 @@ pub(crate) struct Share {
     period: AtomicU64,
     /// When its time so far is within its share, in nanoseconds of the ledger's clock.
     paid_at: AtomicU64,
+    is_exempt: AtomicBool,
 }
 
 impl CommonCpuLimit {
@@ -53,6 +54,12 @@ impl CommonCpuLimit {
 }
 
 impl Account {
+    /// Its time still counts against its tenant's limit, but it waits only for its own. This is for
+    /// one user of each tenant, who must be able to stop the others.
+    pub fn exempt_from_common_limit(&self) {
+        self.share.is_exempt.store(true, Relaxed);
+    }
+
     /// Counts CPU time against its tenant's limit. Returns how long this thread must not work for it:
     /// at most 0.5 s.
     pub fn rest_for_tenant(&self, time: Duration) -> Option<Duration> {
@@ -63,6 +70,9 @@ impl Account {
         let (mut limit, now) = (self.tenant.common_limit.lock(), ledger.now());
         let share = cpus / f64::from(limit.count_user(now, &self.share));
         limit.bucket.pay(now, time, cpus, WAIT_MAX)?;
+        if self.share.is_exempt.load(Relaxed) {
+            return None;
+        }
         let paid_at = Duration::from_nanos(self.share.paid_at.load(Relaxed));
         let begin = paid_at.max(now.saturating_sub(SHARE_BURST.div_f64(share)));
         let paid_at = (begin + time.min(WAIT_MAX).div_f64(share)).min(now + WAIT_MAX);
@@ -99,6 +109,15 @@ mod tests {
     /// Runs the users of one tenant for 20 s, beside another tenant whose writes are late, if it
     /// `has_victim`. Each yield takes `waited`.
     fn run(intervals: &[u64], has_victim: bool, waited: Duration) -> Vec<User> {
+        run_with(intervals, has_victim, waited, |_| {})
+    }
+
+    fn run_with(
+        intervals: &[u64],
+        has_victim: bool,
+        waited: Duration,
+        prepare: fn(&[User]),
+    ) -> Vec<User> {
         let millis = Arc::new(AtomicU64::new(0));
         let clock = millis.clone();
         let ledger = Ledger::new(|_| 1, move || Duration::from_millis(clock.load(Relaxed)));
@@ -114,6 +133,7 @@ mod tests {
             rested: 0,
         };
         let mut users: Vec<_> = (0..).zip(intervals).map(user).collect();
+        prepare(&users);
         for now in 0..20_000 {
             millis.store(now, Relaxed);
             if now % 10 == 0 {
@@ -146,6 +166,14 @@ mod tests {
         let users = run(&[&[40; 40][..], &[1_000]].concat(), true, MILLI);
         assert!((950..1_300).contains(&worked(&users)), "{}", worked(&users));
         assert_eq!((users[40].worked, users[40].rested), (10, 0));
+    }
+
+    #[test]
+    fn an_exempt_user_never_rests_among_hundreds() {
+        let exempt = |users: &[User]| users[0].account.exempt_from_common_limit();
+        let users = run_with(&[50; 200], true, MILLI, exempt);
+        assert_eq!((users[0].worked, users[0].rested), (200, 0));
+        assert!(users[1].worked < 50, "{}", users[1].worked);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The accounts of this member's clients (docs/accounts.md).
 
 use holdfast_accounts::{Account, Class, Ledger, Pool, TenantAccount, Usage, Weight};
-use holdfast_auth::{Caller, UserId};
+use holdfast_auth::{Caller, ROOT, UserId};
 use holdfast_config::{Config, Profile};
 use holdfast_metrics::AccountGauges;
 use holdfast_storage::TenantId;
@@ -166,7 +166,13 @@ impl Accounts {
 
     /// The account of an authenticated caller.
     pub fn of_user(&self, tenant: &Tenant, name: Arc<str>, caller: &Caller) -> Arc<Account> {
-        self.find(Some(tenant), Class::User, name, caller)
+        let is_root = &*name == ROOT;
+        let account = self.find(Some(tenant), Class::User, name, caller);
+        // Not all who have its role: a tenant could give that to all of its users.
+        if is_root {
+            account.exempt_from_common_limit();
+        }
+        account
     }
 
     /// The account of an authenticated caller, if it has used this member of late.
