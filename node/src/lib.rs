@@ -7,6 +7,7 @@ pub mod clock;
 pub mod cluster;
 pub mod cluster_state;
 pub mod compaction;
+pub mod detached;
 pub mod discovered_peers;
 pub mod disk_space;
 pub mod errors;

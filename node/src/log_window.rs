@@ -13,6 +13,8 @@ use tokio::sync::oneshot;
 
 /// The window while one account writes, in units: thousands of puts, or 8 MB.
 const LONE_UNITS: u64 = 64_000;
+/// The part of that window which handlers may hold themselves.
+const HANDLER_UNITS: u64 = LONE_UNITS / 2;
 /// The smallest window while several accounts write: about a millisecond of work.
 const SHARED_UNITS: u64 = 1_000;
 /// The window is this many times as large while no modest account writes: larger batches are
@@ -35,10 +37,31 @@ pub struct LogWindow {
     state: Mutex<State>,
 }
 
+/// How the window is used, which decides how a command enters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// One account writes, and there is room for [`LogWindow::enter_from_handler`].
+    Lone,
+    /// One account writes, and its next command may have to wait.
+    LoneBacklog,
+    /// Several accounts write.
+    Shared,
+}
+
+/// The part of the window in which a place counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Main,
+    /// For commands of modest accounts that found the window full.
+    Modest,
+    /// For commands whose handler releases the place. Its client can delay that for many seconds, so
+    /// these never fill the window.
+    Handlers,
+}
+
 struct State {
-    units: u64,
-    /// Further units, which entered a full window.
-    modest_units: u64,
+    /// By [`Part`].
+    units: [u64; 3],
     /// What each account has on its way or waiting, if anything.
     by_account: BTreeMap<u64, u64>,
     waiting: FairQueue<(u64, oneshot::Sender<Place>)>,
@@ -57,7 +80,7 @@ pub struct Place {
     window: Option<Arc<LogWindow>>,
     flow: Flow,
     units: u64,
-    is_modest: bool,
+    part: Part,
     /// Whether the time of its commit matters.
     is_timed: bool,
     /// Whether it found the window empty. Other commits take longer the larger the window is, so
@@ -78,12 +101,38 @@ impl State {
             };
         let fastest = self.fastest.map_or(Duration::ZERO, |(time, _)| time);
         let shared = (fastest.as_micros() as u64 / 2).clamp(least / self.members, LONE_UNITS);
-        self.units
+        self.units[Part::Main as usize]
             >= if now < self.shared_until {
                 shared
             } else {
-                LONE_UNITS
+                LONE_UNITS - self.units[Part::Handlers as usize].min(HANDLER_UNITS)
             }
+    }
+
+    /// Counts a command that arrives, and returns whether its account is modest.
+    fn arrive(&mut self, flow: Flow, units: u64, is_busy: bool, now: Instant) -> bool {
+        let last_writer = self.last_writer.replace(flow.user);
+        if last_writer.is_some_and(|last| last != flow.user) {
+            self.shared_until = now + PERIOD;
+        }
+        let own = self.by_account.entry(flow.user).or_default();
+        *own += units;
+        let is_modest = *own <= MODEST_UNITS && !is_busy;
+        if is_modest {
+            self.modest_until = now + MODEST_PERIOD;
+        }
+        is_modest
+    }
+
+    /// Counts the place of a command that did not wait.
+    fn admit(&mut self, mut place: Place, part: Part) -> Place {
+        place.part = part;
+        let others = self.units[Part::Main as usize] + self.units[Part::Handlers as usize];
+        place.is_alone = others == 0 && place.units <= MODEST_UNITS;
+        place.is_timed = place.is_alone;
+        self.units[part as usize] += place.units;
+        self.waiting.charge(place.flow, place.units);
+        place
     }
 
     fn forget(&mut self, account: u64, units: u64) {
@@ -100,8 +149,7 @@ impl LogWindow {
         let now = Instant::now();
         Arc::new(LogWindow {
             state: Mutex::new(State {
-                units: 0,
-                modest_units: 0,
+                units: [0; 3],
                 by_account: BTreeMap::new(),
                 waiting: FairQueue::default(),
                 last_writer: None,
@@ -116,6 +164,17 @@ impl LogWindow {
     /// Whether several accounts have written within the last seconds.
     pub fn is_shared(&self, now: Instant) -> bool {
         now < self.state.lock().shared_until
+    }
+
+    pub(crate) fn load(&self, now: Instant) -> Load {
+        let state = self.state.lock();
+        if now < state.shared_until {
+            Load::Shared
+        } else if state.units.iter().sum::<u64>() < HANDLER_UNITS && state.waiting.is_empty() {
+            Load::Lone
+        } else {
+            Load::LoneBacklog
+        }
     }
 
     /// Notes that several accounts write, perhaps through other members.
@@ -139,14 +198,14 @@ impl LogWindow {
             window: Some(self.clone()),
             flow,
             units,
-            is_modest: false,
+            part: Part::Main,
             is_timed: true,
             is_alone: false,
             since,
         }
     }
 
-    /// Takes a place for a command.
+    /// Takes a place for a command, in a [detached](crate::detached) task.
     ///
     /// # Errors
     /// The command has to wait, and gets its place from the receiver.
@@ -158,35 +217,30 @@ impl LogWindow {
         now: Instant,
     ) -> Result<Place, oneshot::Receiver<Place>> {
         let mut state = self.state.lock();
-        if state
-            .last_writer
-            .replace(flow.user)
-            .is_some_and(|last| last != flow.user)
-        {
-            state.shared_until = now + PERIOD;
-        }
-        let own = state.by_account.entry(flow.user).or_default();
-        *own += units;
-        let is_modest = *own <= MODEST_UNITS && !is_busy;
-        if is_modest {
-            state.modest_until = now + MODEST_PERIOD;
-        }
-        let is_full = state.is_full(now) || !state.waiting.is_empty();
-        if is_full && !(is_modest && state.modest_units < ALL_MODEST_UNITS) {
+        let is_modest = state.arrive(flow, units, is_busy, now);
+        let part = if !state.is_full(now) && state.waiting.is_empty() {
+            Part::Main
+        } else if is_modest && state.units[Part::Modest as usize] < ALL_MODEST_UNITS {
+            Part::Modest
+        } else {
             let (sender, turn) = oneshot::channel();
             state.waiting.push(flow, (units, sender));
             return Err(turn);
-        }
-        let mut place = self.place(flow, units, now);
-        place.is_modest = is_full;
-        place.is_alone = state.units == 0 && units <= MODEST_UNITS;
-        place.is_timed = place.is_alone;
-        match place.is_modest {
-            true => state.modest_units += units,
-            false => state.units += units,
-        }
-        state.waiting.charge(flow, units);
-        Ok(place)
+        };
+        Ok(state.admit(self.place(flow, units, now), part))
+    }
+
+    /// Takes a place without a wait, after [`Load::Lone`]. Its holder need not release it in time.
+    pub(crate) fn enter_from_handler(
+        self: &Arc<Self>,
+        flow: Flow,
+        units: u64,
+        is_busy: bool,
+        now: Instant,
+    ) -> Place {
+        let mut state = self.state.lock();
+        state.arrive(flow, units, is_busy, now);
+        state.admit(self.place(flow, units, now), Part::Handlers)
     }
 }
 
@@ -197,10 +251,7 @@ impl Drop for Place {
         };
         let mut state = window.state.lock();
         state.forget(self.flow.user, self.units);
-        match self.is_modest {
-            true => state.modest_units -= self.units,
-            false => state.units -= self.units,
-        }
+        state.units[self.part as usize] -= self.units;
         if state.waiting.is_empty() {
             return;
         }
@@ -210,7 +261,7 @@ impl Drop for Place {
         {
             match sender.send(window.place(flow, units, now)) {
                 Ok(()) => {
-                    state.units += units;
+                    state.units[Part::Main as usize] += units;
                     state.waiting.charge(flow, units);
                 }
                 // The call was cancelled.
@@ -227,10 +278,10 @@ impl Place {
     /// Raises the units of a place for which its command has waited.
     pub fn grow(&mut self, units: u64) {
         let more = units.saturating_sub(self.units);
-        if let Some(window) = self.window.as_ref().filter(|_| more > 0 && !self.is_modest) {
+        if let Some(window) = self.window.as_ref().filter(|_| more > 0) {
             let mut state = window.state.lock();
             self.units = units;
-            state.units += more;
+            state.units[self.part as usize] += more;
             *state.by_account.entry(self.flow.user).or_default() += more;
             state.waiting.charge(self.flow, more);
         }
@@ -270,7 +321,31 @@ mod tests {
         assert!(backlog[1].try_recv().is_err());
         drop((backlog, place));
         let state = window.state.lock();
-        assert_eq!((state.units, state.modest_units), (0, 0));
+        assert_eq!(state.units, [0; 3]);
         assert!(state.by_account.is_empty() && state.waiting.is_empty());
+    }
+
+    #[test]
+    fn places_that_handlers_keep_stop_no_other_account() {
+        let (window, now) = (LogWindow::new(), Instant::now());
+        let [alice, bob] = [1, 2].map(|user| Flow::new(0, user));
+        assert_eq!(window.load(now), Load::Lone);
+        let kept = window.enter_from_handler(alice, 2 * LONE_UNITS, true, now);
+        // First both count as writers, and later only bob.
+        for (now, load) in [(now, Load::Shared), (now + 2 * PERIOD, Load::LoneBacklog)] {
+            let place = window.try_enter(bob, 2 * MODEST_UNITS, true, now);
+            assert!(place.is_ok() && window.load(now) == load);
+        }
+        drop(kept);
+        assert_eq!(window.load(now + 2 * PERIOD), Load::Lone);
+    }
+
+    #[test]
+    fn places_of_handlers_count_for_the_window_of_a_lone_writer() {
+        let (window, now, alice) = (LogWindow::new(), Instant::now(), Flow::new(0, 1));
+        let _first = window.enter_from_handler(alice, HANDLER_UNITS, true, now);
+        let enter = |units| window.try_enter(alice, units, true, now);
+        let _second = enter(LONE_UNITS - HANDLER_UNITS).ok().unwrap();
+        assert!(enter(1).is_err());
     }
 }

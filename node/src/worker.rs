@@ -1,6 +1,7 @@
 //! A worker's commands, which are batched before they are submitted to the raft group.
 
-use crate::log_window::{MODEST_UNITS, Place};
+use crate::detached::detached;
+use crate::log_window::{Load, MODEST_UNITS, Place};
 use crate::mailbox::{Expected, Mailbox};
 use crate::propose::{ProposeError, applied, readable};
 use crate::queues::{Queues, Turn};
@@ -11,12 +12,11 @@ use holdfast_auth::{Authorized, Caller};
 use holdfast_connections::scheduler::{Scheduler, count_caused};
 use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit};
-use holdfast_traces::{Phase, Timeline, during, enter, enter_log, leave_log};
+use holdfast_traces::{Phase, during, enter, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 
 /// Limit in bytes for the commands that wait in a worker while the store lags. Clients that reset
 /// their streams at once do not wait, so only this limits their commands.
@@ -66,14 +66,7 @@ pub struct Worker {
     place_used: Notify,
     /// The queues in which the commands of throttled accounts wait, by account.
     throttled: Queues,
-}
-
-struct AbortOnDrop<T>(JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+    large_requests: Queues,
 }
 
 /// Commands waiting to be submitted to the raft group, in order of arrival.
@@ -150,7 +143,14 @@ impl Worker {
             used_places: Mutex::default(),
             place_used: Notify::new(),
             throttled: Queues::default(),
+            large_requests: Queues::default(),
         }
+    }
+
+    /// Waits until no other large request of the account is decoded off this worker. The handler
+    /// keeps the result until it has the decoded request, so that these do not pile up in memory.
+    pub async fn large_request_turn(&self, account: &Account) -> impl Send + use<> {
+        during(Phase::Queue, self.large_requests.turn(account)).await
     }
 
     /// Commits a client's command through the log, when it is its account's turn. `held` is a
@@ -164,18 +164,20 @@ impl Worker {
         held: H,
     ) -> Result<(Answer, H), ProposeError> {
         let begun = Instant::now();
-        let is_shared = self.node.log_window.is_shared(begun) || account.ledger().is_contended();
-        if !is_shared {
+        let load = match account.ledger().is_contended() {
+            true => Load::Shared,
+            false => self.node.log_window.load(begun),
+        };
+        if load == Load::Lone {
             return self
-                .commit(tenant, account, &command, held, begun, false)
+                .commit(tenant, account, &command, held, begun, load)
                 .await;
         }
 
         // A handler runs only in its account's turns. The window must not depend on them.
         let (worker, tenant, account) = (self.clone(), tenant.clone(), account.clone());
         enter(Phase::Queue, begun);
-        let timeline = Timeline::current().unwrap_or_else(|| Timeline::start(false));
-        let mut task = AbortOnDrop(tokio::spawn(timeline.scope(async move {
+        let committed = detached(async move {
             let backlog = worker.node.log_window.backlog(account.flow());
             if backlog > MODEST_UNITS {
                 account.count_backlog(Duration::from_micros(
@@ -183,10 +185,10 @@ impl Worker {
                 ));
             }
             worker
-                .commit(&tenant, &account, &command, held, begun, true)
+                .commit(&tenant, &account, &command, held, begun, load)
                 .await
-        })));
-        (&mut task.0)
+        });
+        committed
             .await
             .unwrap_or(Err(ProposeError::Failure(Failure::Stopped)))
     }
@@ -198,8 +200,9 @@ impl Worker {
         command: &Authorized<Command>,
         held: H,
         begun: Instant,
-        is_shared: bool,
+        load: Load,
     ) -> Result<(Answer, H), ProposeError> {
+        let is_shared = load == Load::Shared;
         let (caller, command) = (command.caller(), command.request());
         if !tenant.is_writable() {
             return Err(Refusal::from(TenantError::Suspended).into());
@@ -245,6 +248,9 @@ impl Worker {
             drop(turn);
 
             let window = &self.node.log_window;
+            if load == Load::Lone {
+                break window.enter_from_handler(account.flow(), cost, is_busy, now);
+            }
             let turn = match window.try_enter(account.flow(), cost, is_busy, now) {
                 Ok(place) => break place,
                 Err(turn) => turn,
@@ -277,6 +283,8 @@ impl Worker {
             self.used_places.lock().push(place);
             self.place_used.notify_one();
         }
+        // A handler may have waited behind its own account's backlog.
+        is_observed = is_observed && !(load == Load::Lone && account.is_busy());
         // Otherwise a tenant's own late writes would throttle it beside one that only reads.
         if is_observed && !account.shares_cpu_limit() {
             self.node.observe_write(begun);

@@ -1,0 +1,88 @@
+//! Parts of a call that do not wait for its handler.
+//!
+//! A handler runs only in the turns of its account. A client can delay it for many seconds: with a
+//! backlog of other requests or, on a stream, by not reading. So a handler must never hold what all
+//! accounts wait for, nor be the one to whom that is handed next.
+
+use holdfast_accounts::{Account, Charge, Resource};
+use holdfast_traces::Timeline;
+use std::sync::Arc;
+use std::task::Poll;
+use tokio::task::JoinHandle;
+
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Runs `work` in a task of its own, which ends when the call is cancelled. Nobody is charged for its
+/// time, so it must do little besides waiting. `None` if it has panicked, or the runtime has ended.
+pub async fn detached<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let timeline = Timeline::current().unwrap_or_else(|| Timeline::start(false));
+    let mut task = AbortOnDrop(tokio::spawn(timeline.scope(work)));
+    (&mut task.0).await.ok()
+}
+
+/// Waits for one of a resource, and passes it to `start` as soon as it is granted. `start` must
+/// begin work that releases it without the handler. `None` as for [`detached`].
+pub async fn start_with<T: Send + 'static>(
+    account: &Arc<Account>,
+    resource: Resource,
+    start: impl FnOnce(Charge) -> T + Send + 'static,
+) -> Option<T> {
+    let mut take = account.take(resource, 1);
+    match futures::poll!(&mut take) {
+        Poll::Ready(charge) => Some(start(charge)),
+        Poll::Pending => detached(async move { start(take.await) }).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_accounts::{Class, Ledger, TenantAccount};
+    use std::pin::pin;
+    use std::time::Duration;
+    use tokio::sync::oneshot;
+    use tokio::time::timeout;
+
+    const THREADS: Resource = Resource::ReadThreads;
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    /// An account, and all threads that it may have.
+    fn with_all_threads() -> (Arc<Account>, Vec<Charge>) {
+        let tenant = TenantAccount::new(Ledger::new(|_| 4, Duration::default));
+        let account = Account::new(tenant, Class::User, "alice".into());
+        let threads = std::iter::from_fn(|| account.try_take(THREADS, 1).ok()).collect();
+        (account, threads)
+    }
+
+    #[tokio::test]
+    async fn a_handler_that_never_runs_again_keeps_no_thread() {
+        let (account, threads) = with_all_threads();
+        let (done, has_ended) = oneshot::channel();
+        let mut handler = pin!(start_with(&account, THREADS, |thread| {
+            drop(thread);
+            done.send(())
+        }));
+        assert!(futures::poll!(&mut handler).is_pending());
+        drop(threads);
+        timeout(PATIENCE, has_ended).await.unwrap().unwrap();
+        assert_eq!(account.holdings().of(THREADS), 0);
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_call_starts_nothing() {
+        let (account, threads) = with_all_threads();
+        let (done, has_started) = oneshot::channel();
+        let mut handler = Box::pin(start_with(&account, THREADS, |_| done.send(())));
+        assert!(futures::poll!(&mut handler).is_pending());
+        drop((handler, threads));
+        assert!(timeout(PATIENCE, has_started).await.unwrap().is_err());
+    }
+}
