@@ -28,6 +28,17 @@ pub async fn detached<T: Send + 'static>(
     (&mut task.0).await.ok()
 }
 
+/// Like [`detached`], but `work` runs in the handler until it has to wait.
+pub async fn detached_if_pending<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let mut work = Box::pin(work);
+    match futures::poll!(&mut work) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => detached(work).await,
+    }
+}
+
 /// Waits for one of a resource, and passes it to `start` as soon as it is granted. `start` must
 /// begin work that releases it without the handler. `None` as for [`detached`].
 pub async fn start_with<T: Send + 'static>(
@@ -35,11 +46,8 @@ pub async fn start_with<T: Send + 'static>(
     resource: Resource,
     start: impl FnOnce(Charge) -> T + Send + 'static,
 ) -> Option<T> {
-    let mut take = account.take(resource, 1);
-    match futures::poll!(&mut take) {
-        Poll::Ready(charge) => Some(start(charge)),
-        Poll::Pending => detached(async move { start(take.await) }).await,
-    }
+    let take = account.take(resource, 1);
+    detached_if_pending(async move { start(take.await) }).await
 }
 
 #[cfg(test)]

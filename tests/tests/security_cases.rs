@@ -131,6 +131,7 @@ const CASES: &[&str] = &[
     "A user who takes all watches, connections or request units",
     "A user with very many watches of one key, or huge events",
     "A user whose work is done elsewhere",
+    "A user who delays its own calls",
     "Floods of a user or tenant",
     "Tenants: users and roles that fill the memory",
     "Tenants: the metrics of others",

@@ -1,12 +1,12 @@
 //! Which account is charged for a connection and its calls.
 
 use super::work::Work;
-use super::{Connection, off_runtime};
+use super::{Connection, background_failed};
 use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_authn::{How, Identified};
 use holdfast_connections::connection_memory::{over_share, retry_after, retry_wait};
-use holdfast_node::long_commands;
+use holdfast_node::{detached::start_with, long_commands};
 use holdfast_tenant::{Command, give_way};
 use holdfast_threads::with_yield_points;
 use holdfast_traces::{Phase, Timeline, enter};
@@ -193,12 +193,15 @@ impl Connection {
                 work()
             })
         };
-        let thread = self.memory.account().take(threads, 1).await;
         // A cancelled call does not stop the work, so the work owns the charge.
-        off_runtime(move || {
-            let handler = give_way(thread.account().clone(), Some(threads.pool()), may_demote);
-            with_yield_points(handler, work)
-        })
-        .await
+        let start = move |thread: Charge| {
+            tokio::task::spawn_blocking(move || {
+                let handler = give_way(thread.account().clone(), Some(threads.pool()), may_demote);
+                with_yield_points(handler, work)
+            })
+        };
+        let started = start_with(&self.memory.account(), threads, start).await;
+        let done = started.ok_or_else(background_failed)?.await;
+        done.map_err(|_| background_failed())
     }
 }

@@ -1,9 +1,9 @@
 //! The Auth service: authentication, users, roles and login.
 
-use super::Connection;
 use super::call::Call;
 use super::kv::{refuse, unexpected};
 use super::work::Work;
+use super::{Connection, background_failed};
 use bytes::Bytes;
 use holdfast_api::status;
 use holdfast_auth::token::Claims;
@@ -17,6 +17,7 @@ use holdfast_authn::{How, Identified, unix_now};
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::scheduler::count_caused;
 use holdfast_metrics::Rpc;
+use holdfast_node::detached::detached;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tenant::{Answer, Command, Refusal};
 use std::sync::Arc;
@@ -532,15 +533,25 @@ impl Connection {
         call.entry()
             .concerns(|| keys_of(&self.tenant.auth(), &change));
         let command = call.authorize(Command::Auth(change)).await?;
-        let Command::Auth(change) = command.request() else {
-            return Err(unexpected());
-        };
-        let permit = self
-            .traffic
-            .admit_auth_change(&self.tenant, call.account(), change)
-            .await;
-        match self.commit_reserved(call, command, permit).await? {
-            Answer::Done { revision, .. } => Ok(self.header_at(revision)),
+        let (connection, account) = (self.clone(), call.account().clone());
+        // The tenant's other changes wait for the permit.
+        let committed = detached(async move {
+            let Command::Auth(change) = command.request() else {
+                return Err(unexpected());
+            };
+            let (tenant, traffic) = (&connection.tenant, &connection.traffic);
+            let permit = traffic.admit_auth_change(tenant, &account, change).await;
+            let proposed = connection.worker.propose(tenant, &account, command, permit);
+            match proposed.await {
+                Ok((answer, _permit)) => Ok(answer),
+                Err(error) => Err(connection.unanswered(error)),
+            }
+        });
+        match committed.await.ok_or_else(background_failed)?? {
+            Answer::Done { revision, .. } => {
+                call.entry().revision(revision);
+                Ok(self.header_at(revision))
+            }
             _ => Err(unexpected()),
         }
     }

@@ -1,8 +1,9 @@
 //! Loads the index of a tenant that was idle, off the connections' runtime.
 
-use super::{Connection, off_runtime};
+use super::{Connection, background_failed, off_runtime};
 use holdfast_api::status;
 use holdfast_metrics::Rpc;
+use holdfast_node::detached::detached;
 use holdfast_storage::TenantId;
 use holdfast_tenant::IndexPin;
 use tonic::Status;
@@ -33,16 +34,19 @@ impl Connection {
 
     /// Waits until the index is loaded.
     pub(super) async fn load_index(&self) -> Result<(), Status> {
-        let loading = self.traffic.index_load.clone().lock_owned().await;
-        if self.tenant.is_index_loaded() {
-            return Ok(());
-        }
-        let tenant = self.tenant.clone();
-        let loaded = off_runtime(move || {
-            // Held to the end, even if the client cancels its call.
-            let _loading = loading;
-            tenant.load_index()
+        let (tenant, lock) = (self.tenant.clone(), self.traffic.index_load.clone());
+        let loaded = detached(async move {
+            let loading = lock.lock_owned().await;
+            if tenant.is_index_loaded() {
+                return Ok(());
+            }
+            let loaded = off_runtime(move || {
+                // Held to the end, even if the client cancels its call.
+                let _loading = loading;
+                tenant.load_index()
+            });
+            loaded.await?.map_err(|refusal| status::refused(&refusal))
         });
-        loaded.await?.map_err(|refusal| status::refused(&refusal))
+        loaded.await.ok_or_else(background_failed)?
     }
 }

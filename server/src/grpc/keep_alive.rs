@@ -1,7 +1,7 @@
 //! Lease keep-alives: a stream of renewals, which the leader executes.
 
 use super::lease::{ASK_AGAIN, LeaseOf, leader_of};
-use super::{Connection, StreamEnd, StreamGuard};
+use super::{Connection, StreamEnd, StreamGuard, background_failed};
 use futures::{FutureExt, StreamExt};
 use holdfast_accounts::{Resource, units};
 use holdfast_api::status;
@@ -10,6 +10,7 @@ use holdfast_authn::Identified;
 use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
+use holdfast_node::detached::detached;
 use holdfast_node::lease_renewal::renew_leases;
 use holdfast_node::{Node, errors};
 use holdfast_peer::KeepAlive;
@@ -192,7 +193,7 @@ impl Connection {
     }
 
     async fn keep_alive(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         ids: &[i64],
     ) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
@@ -219,7 +220,11 @@ impl Connection {
 
     /// The leader checks permissions on a thread that raft needs. So renewals that check many keys
     /// are split, and spaced.
-    async fn renew_in_parts(&self, caller: &Caller, mut ids: &[i64]) -> Result<Vec<i64>, Status> {
+    async fn renew_in_parts(
+        self: &Arc<Self>,
+        caller: &Caller,
+        mut ids: &[i64],
+    ) -> Result<Vec<i64>, Status> {
         let mut ttls = Vec::with_capacity(ids.len());
         while !ids.is_empty() {
             let (count, keys) = self
@@ -227,13 +232,22 @@ impl Connection {
                 .checked_lease_keys(caller, ids, CHECKED_KEYS_MAX);
             let (part, rest) = ids.split_at(count);
             ids = rest;
-            if keys > CHECKED_KEYS_MAX {
-                self.memory.spend(keys);
-                let end = Instant::now() + self.node().request_timeout();
-                let _turn = self.take_until(Resource::LeaseChecks, end).await?;
-                tokio::time::sleep(Duration::from_micros(keys * GAP_MICROS_PER_KEY)).await;
+            if keys <= CHECKED_KEYS_MAX {
+                ttls.extend(self.renew(caller, part).await?);
+                continue;
             }
-            ttls.extend(self.renew(caller, part).await?);
+            self.memory.spend(keys);
+            let (connection, caller, part) = (self.clone(), caller.clone(), part.to_vec());
+            // Otherwise many streams that cannot send could pass their gaps, and later renew at once.
+            let renewed = detached(async move {
+                let end = Instant::now() + connection.node().request_timeout();
+                let gap = Duration::from_micros(keys * GAP_MICROS_PER_KEY);
+                // The gap begins with its turn.
+                let gap = async move { tokio::time::sleep(gap).await };
+                connection.run_with(Resource::LeaseChecks, end, gap).await?;
+                connection.renew(&caller, &part).await
+            });
+            ttls.extend(renewed.await.ok_or_else(background_failed)??);
         }
         Ok(ttls)
     }

@@ -4,7 +4,7 @@ use super::call::{Call, HeldStream};
 use super::kv::refuse;
 use super::watch::next_stream_id;
 use super::watch_sink::Sink;
-use super::{Connection, StreamEnd};
+use super::{Connection, StreamEnd, background_failed};
 use bytes::Bytes;
 use holdfast_accounts::Account;
 use holdfast_api::{from_wire, status};
@@ -12,6 +12,7 @@ use holdfast_auth::{Authorized, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_authn::Identified;
 use holdfast_connections::long_answers::Share;
 use holdfast_metrics::Rpc;
+use holdfast_node::detached::detached_if_pending;
 use holdfast_proto::{etcdserverpb as pb, mvccpb};
 use holdfast_tenant::watch::{DeliveryKind, INTERRUPTED, Inbox, Message, StreamId, WatchRequest};
 use std::future::poll_fn;
@@ -81,7 +82,10 @@ impl KeyObserver {
             ..pb::TxnRequest::default()
         };
         let txn = self.authorize(from_wire::txn(txn, N).map_err(refuse)?)?;
-        let read = connection.read_txn(txn).await?.decode()?;
+        let reader = connection.clone();
+        // A stream that cannot send would keep the memory of a long read for good.
+        let read = detached_if_pending(async move { reader.read_txn(txn).await?.decode() });
+        let read = read.await.ok_or_else(background_failed)??;
         let mut responses = read.responses.into_iter();
         let found = std::array::from_fn(|_| responses.next().and_then(first_key));
         Ok((read.header.unwrap_or_default(), found))

@@ -32,7 +32,12 @@ impl Connection {
     ) -> Result<Request<M>, Status> {
         let request = request?;
         if request.get_ref().len() > 8 * LARGE_BYTES && self.delays_others() {
-            return boxed(self.in_turn(Resource::ReadThreads, || decode(request))).await?;
+            let decoded = async {
+                let _turn = self.worker.large_request_turn(&self.memory.account()).await;
+                let decoded = self.in_turn(Resource::ReadThreads, || decode(request));
+                decoded.await?
+            };
+            return boxed(decoded).await;
         }
         decode(request)
     }
@@ -77,7 +82,11 @@ impl Connection {
                 .poll(&mut Context::from_waker(Waker::noop()));
             (begun, handler)
         };
-        match self.in_turn_undemoted(begin).await? {
+        let begun = boxed(async {
+            let _turn = self.worker.large_request_turn(&self.memory.account()).await;
+            self.in_turn_undemoted(begin).await
+        });
+        match begun.await? {
             (Poll::Ready(answer), _) => answer,
             (Poll::Pending, handler) => handler.await,
         }

@@ -4,7 +4,7 @@ use super::call::Call;
 use super::keep_alive::KeepAlives;
 use super::kv::{refuse, unexpected};
 use super::work::Work;
-use super::{AnswerStream, Connection};
+use super::{AnswerStream, Connection, background_failed};
 use holdfast_accounts::{Charge, Resource};
 use holdfast_api::status;
 use holdfast_auth::{Access, Caller, Denied, KeyRange, RequiredAccess, Verb};
@@ -13,6 +13,7 @@ use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
 use holdfast_node::Node;
+use holdfast_node::detached::start_with;
 use holdfast_node::errors;
 use holdfast_peer::{CallError, LeaseTimes, TimeToLive};
 use holdfast_proto::etcdserverpb as pb;
@@ -330,15 +331,30 @@ impl Connection {
         }
     }
 
-    /// Waits for one of a resource, at most until `end`.
-    pub(super) async fn take_until(
+    /// Waits for one of a resource, at most until `end`, and runs `work` with it in a task of its
+    /// own. Cancelling the call then does not stop the work.
+    pub(super) async fn run_with<T: Send + 'static>(
         &self,
         resource: Resource,
         end: Instant,
-    ) -> Result<Charge, Status> {
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Status> {
         let account = self.memory.account();
-        let taken = tokio::time::timeout_at(end.into(), account.take(resource, 1)).await;
-        taken.map_err(|_| errors::timed_out(self.node().timeout_cause()))
+        let start = move |charge: Charge| {
+            // A handler that is delayed does not notice its timeout.
+            (Instant::now() < end).then(|| {
+                tokio::spawn(async move {
+                    let _charge = charge;
+                    work.await
+                })
+            })
+        };
+        let started = tokio::time::timeout_at(end.into(), start_with(&account, resource, start));
+        match started.await {
+            Ok(Some(Some(work))) => work.await.map_err(|_| background_failed()),
+            Ok(Some(None)) | Err(_) => Err(errors::timed_out(self.node().timeout_cause())),
+            Ok(None) => Err(background_failed()),
+        }
     }
 
     /// Calls the leader, within the account's share of such calls. `call` gets the time that is
@@ -347,23 +363,21 @@ impl Connection {
         &self,
         leader: u64,
         end: Instant,
-        call: impl FnOnce(Arc<Node>, Duration) -> F,
+        call: impl FnOnce(Arc<Node>, Duration) -> F + Send + 'static,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<T, CallError>> + Send + 'static,
     {
-        let charge = self.take_until(Resource::LeaderCalls, end).await?;
         let node = self.worker.node.clone();
-        let answer = call(node.clone(), end.saturating_duration_since(Instant::now()));
         // A client must not be able to cancel it: many resets close the connection between members.
-        let asked = tokio::spawn(async move {
-            let _charge = charge;
+        let asked = self.run_with(Resource::LeaderCalls, end, async move {
+            let answer = call(node.clone(), end.saturating_duration_since(Instant::now()));
             tokio::select! {
                 answer = answer => Some(answer),
                 () = node.another_leads(leader) => None,
             }
         });
-        let answer = asked.await.ok().flatten().ok_or_else(not_leader)?;
+        let answer = asked.await?.ok_or_else(not_leader)?;
         answer.map_err(|error| self.not_asked(error))
     }
 

@@ -239,7 +239,12 @@ pub(super) async fn off_runtime<T: Send + 'static>(
 ) -> Result<T, Status> {
     tokio::task::spawn_blocking(work)
         .await
-        .map_err(|_| Status::internal("etcdserver: a background computation failed"))
+        .map_err(|_| background_failed())
+}
+
+/// The error for a task that has panicked, or has ended with the runtime.
+fn background_failed() -> Status {
+    Status::internal("etcdserver: a background computation failed")
 }
 
 /// The responses of a streaming call.

@@ -1,13 +1,14 @@
 //! RangeStream: reads a range page by page at one revision.
 
-use super::Connection;
 use super::work::LONG_RANGE_KEYS;
+use super::{Connection, background_failed};
 use holdfast_accounts::Resource;
 use holdfast_api::{status, to_wire};
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy};
 use holdfast_authn::Identified;
 use holdfast_connections::connection_memory::Kind;
 use holdfast_connections::long_answers::Share;
+use holdfast_node::detached::detached;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_tenant::Refusal;
@@ -67,15 +68,7 @@ impl Pages {
             true => count(),
             false => connection.in_turn(Resource::ReadThreads, count).await?,
         };
-        let pages = opened.map_err(|refusal| status::refused(&refusal))?;
-        let kept = Arc::downgrade(&pages.snapshot);
-        tokio::spawn(async move {
-            tokio::time::sleep(SNAPSHOT_LIFE).await;
-            if let Some(kept) = kept.upgrade() {
-                kept.lock().take();
-            }
-        });
-        Ok(pages)
+        opened.map_err(|refusal| status::refused(&refusal))
     }
 
     fn count(
@@ -98,8 +91,16 @@ impl Pages {
             range.revision = snapshot.revision();
         }
         let revision = snapshot.revision();
+        let snapshot = Arc::new(Mutex::new(Some(snapshot)));
+        let kept = Arc::downgrade(&snapshot);
+        tokio::spawn(async move {
+            tokio::time::sleep(SNAPSHOT_LIFE).await;
+            if let Some(kept) = kept.upgrade() {
+                kept.lock().take();
+            }
+        });
         Ok(Pages {
-            snapshot: Arc::new(Mutex::new(Some(snapshot))),
+            snapshot,
             revision,
             left: (range.limit != 0).then_some(range.limit),
             rest: Some(range),
@@ -134,14 +135,22 @@ impl Pages {
         // Few streams of one connection read at once, so that its limit of unsent bytes holds.
         let _permit = connection.memory.read_permit().await;
         connection.memory.room(Kind::Short).await;
-        let page_bytes = 2 * self.connection.node().config.max_request_bytes;
+        // A stream is not polled while it cannot send. Its memory must count as sent by then, so that
+        // others can have it disconnected.
+        let page = detached(self.read_off_runtime()).await;
+        page.ok_or_else(background_failed)?
+    }
 
+    async fn read_off_runtime(
+        mut self,
+    ) -> Result<(Option<pb::RangeStreamResponse>, Pages), Status> {
+        let connection = self.connection.clone();
+        let page_bytes = 2 * connection.node().config.max_request_bytes;
         let share = connection
             .share_of(Resource::LongReads, page_bytes as u64)
             .await?;
         let read = move || {
             let page = self.read_next()?;
-
             share.shrink(page.as_ref().map_or(0, Message::encoded_len) as u64);
             share.sent();
             self.share = Some(share);

@@ -26,6 +26,7 @@ mod lifetime;
 mod memory;
 mod requests;
 mod target;
+mod threads;
 
 fn is_own_engine() -> bool {
     !holdfast_tests::is_h2_engine() && !holdfast_tests::is_reference()
