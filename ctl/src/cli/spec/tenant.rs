@@ -143,8 +143,8 @@ pub(super) const TENANT: Command = group(
             "[tenant name]",
             Action::Tenant(TenantAction::Usage),
             "Show what one tenant or all tenants use, on the member that answers.\n\
-             With -w simple: name, keys, size, revision, leases, watch streams, users, connections, requests, received, sent.\n\
-             The last three count from the start of the member on.",
+             With -w simple: name, keys, size, revision, leases, watch streams, users, connections, requests, received, sent, units.\n\
+             The last four count from the start of the member on.",
             &[],
         ),
     ],
