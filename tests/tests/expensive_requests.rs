@@ -11,6 +11,7 @@ use holdfast_tests::{
     Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, peak_rss_bytes, soon,
     unread_answer,
     wire::{Against, IntoOp, b, cmp, get, put, txn},
+    within,
 };
 use prost::Message;
 use std::time::{Duration, Instant};
@@ -136,13 +137,15 @@ async fn large_values_among_small_ones_count_as_what_they_are() {
     }
     let mut reads = Vec::new();
     for _ in 0..8 {
-        let raw = server.raw().await;
+        // Without the usual timeout: the budget is for one at a time, so the last waits for all.
+        let mut kv = server.raw().await.kv;
         reads.push(tokio::spawn(
-            async move { raw.range(all_below("large/")).await },
+            async move { kv.range(all_below("large/")).await },
         ));
     }
     for read in reads {
-        assert_eq!(read.await.unwrap().unwrap().kvs.len(), 70);
+        let read = within(Duration::from_secs(60), "a read", read).await;
+        assert_eq!(read.unwrap().unwrap().get_ref().kvs.len(), 70);
     }
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak RSS {} MiB", peak / MIB);

@@ -353,6 +353,8 @@ fn server_options() -> ServerOptions {
         .flag(format!("--memory-budget-bytes={BUDGET_BYTES}"))
         // Deleted keys are written again repeatedly, which needs a large quota.
         .flag("--quota-backend-bytes=17179869184")
+        // A search may take longer than the default of five minutes.
+        .flag("--auth-token-ttl=86400")
         // The defaults of profile `strict`.
         .flag(format!("--max-deleted-keys={DELETED_MAX}"))
         .flag(format!("--max-key-bytes={NAME_MAX}"))
