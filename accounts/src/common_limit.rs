@@ -54,8 +54,8 @@ impl CommonCpuLimit {
 }
 
 impl Account {
-    /// Its time still counts against its tenant's limit, but it waits only for its own. This is for
-    /// one user of each tenant, who must be able to stop the others.
+    /// Exempts this user from waiting for its tenant's limit, against which its time still counts.
+    /// This is for one user of each tenant, who must be able to stop the others.
     pub fn exempt_from_common_limit(&self) {
         self.share.is_exempt.store(true, Relaxed);
     }

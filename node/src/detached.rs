@@ -1,8 +1,8 @@
 //! Parts of a call that do not wait for its handler.
 //!
 //! A handler runs only in the turns of its account. A client can delay it for many seconds: with a
-//! backlog of other requests or, on a stream, by not reading. So a handler must never hold what all
-//! accounts wait for, nor be the one to whom that is handed next.
+//! backlog of other requests or, on a stream, by not reading. So a handler should not hold what other
+//! accounts wait for, nor wait for it. docs/accounts.md, "What is not shared", lists the exceptions.
 
 use holdfast_accounts::{Account, Charge, Resource};
 use holdfast_traces::Timeline;

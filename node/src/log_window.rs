@@ -166,6 +166,7 @@ impl LogWindow {
         now < self.state.lock().shared_until
     }
 
+    /// How the window is used, for a command that arrives at `now`.
     pub(crate) fn load(&self, now: Instant) -> Load {
         let state = self.state.lock();
         if now < state.shared_until {
