@@ -1,12 +1,8 @@
 //! The accounts of tenants and users.
 
-use crate::common_limit::{CommonCpuLimit, Share};
-use crate::cpu_limit::CpuBucket;
-use crate::delay_debt::Debts;
 use crate::ledger::{Holdings, Ledger};
 use crate::rate::Rate;
 use crate::{Flow, Pool, Resource, Weight};
-use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -44,12 +40,10 @@ impl Class {
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) holdings: Holdings,
-    /// The earliest time for [`Account::reserve_exclusive`].
-    pub(crate) exclusive_at: AtomicU64,
     weight: AtomicU64,
     rate: Rate,
-    /// Of a tenant: what its modest users may use while others have used up `rate`. Of a user: the
-    /// rate below which it is modest.
+    /// Of a tenant: what remains for its other users while some have used up `rate`. Of a user: the
+    /// rate up to which it may use that reserve.
     reserve: Rate,
 }
 
@@ -58,7 +52,6 @@ impl Node {
         Node {
             id: ledger.next_id(),
             holdings: Holdings::default(),
-            exclusive_at: AtomicU64::new(0),
             weight: AtomicU64::new(Weight::DEFAULT.get()),
             rate: Rate::default(),
             reserve: Rate::default(),
@@ -81,34 +74,13 @@ impl Node {
 pub struct TenantAccount {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) node: Node,
-    /// When the CPU time of its users that are not heavy is within their common limit.
-    pub(crate) excused_at: AtomicU64,
-    /// When the CPU time of its users, except `first_busy`, is that of a modest tenant.
-    pub(crate) rested_at: AtomicU64,
-    /// When that time is that of a tenant that is not heavy.
-    pub(crate) light_at: AtomicU64,
-    pub(crate) has_busy_user_until: AtomicU64,
-    /// The one busy account whose time does not count for the tenant, and until when it is busy.
-    pub(crate) first_busy: AtomicU64,
-    pub(crate) first_busy_until: AtomicU64,
-    pub(crate) common_limit: Mutex<CommonCpuLimit>,
 }
 
 impl TenantAccount {
     /// An account that holds nothing.
     pub fn new(ledger: Arc<Ledger>) -> Arc<TenantAccount> {
         let node = Node::new(&ledger);
-        Arc::new(TenantAccount {
-            ledger,
-            node,
-            excused_at: AtomicU64::new(0),
-            has_busy_user_until: AtomicU64::new(0),
-            rested_at: AtomicU64::new(0),
-            light_at: AtomicU64::new(0),
-            first_busy: AtomicU64::new(0),
-            first_busy_until: AtomicU64::new(0),
-            common_limit: Mutex::default(),
-        })
+        Arc::new(TenantAccount { ledger, node })
     }
 
     /// Sets its weight among the tenants, and the limit of all its users together.
@@ -164,19 +136,6 @@ pub struct Account {
     class: Class,
     name: Arc<str>,
     counters: Counters,
-    /// When its CPU time so far is that of a modest account: see [`Account::worked`].
-    pub(crate) rested_at: AtomicU64,
-    /// When its CPU time so far is that of an account that is not heavy.
-    pub(crate) light_at: AtomicU64,
-    /// When the gaps end that [`Account::count_exclusive`] has added up.
-    pub(crate) gaps_end_at: AtomicU64,
-    /// The same for [`Account::count_unforeseen`].
-    pub(crate) unforeseen_gaps_end_at: AtomicU64,
-    /// When its CPU time so far is that of a throttled account.
-    pub(crate) paced_until: AtomicU64,
-    pub(crate) share: Share,
-    pub(crate) debts: Debts,
-    pub(crate) cpu_bucket: Mutex<CpuBucket>,
     /// What it alone uses of its tenant's rate.
     of_tenant_rate: Rate,
 }
@@ -201,14 +160,6 @@ impl Account {
             class,
             name,
             counters: Counters::default(),
-            rested_at: AtomicU64::new(0),
-            light_at: AtomicU64::new(0),
-            gaps_end_at: AtomicU64::new(0),
-            unforeseen_gaps_end_at: AtomicU64::new(0),
-            debts: Debts::default(),
-            paced_until: AtomicU64::new(0),
-            share: Share::default(),
-            cpu_bucket: Mutex::default(),
             of_tenant_rate: Rate::default(),
         })
     }
@@ -221,6 +172,11 @@ impl Account {
     /// The name of the user, certificate or address.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The root of its tree.
+    pub fn ledger(&self) -> &Ledger {
+        &self.tenant.ledger
     }
 
     /// The account above it.

@@ -17,8 +17,6 @@ pub struct FairQueue<T> {
     only: Option<Flow>,
     plain: VecDeque<T>,
     tenants: Level<Level<VecDeque<(Flow, T)>>>,
-    /// The items of suspended flows, by tenant and user.
-    suspended: BTreeMap<(u64, u64), VecDeque<(Flow, T)>>,
 }
 
 /// The flows with the same parent.
@@ -83,13 +81,6 @@ impl<Q: Default> Level<Q> {
         Some((item, !self.waiting.is_empty()))
     }
 
-    /// Ends the wait of a flow, and returns its queue.
-    fn withdraw(&mut self, id: u64) -> Option<&mut Q> {
-        let child = self.flows.get_mut(&id)?;
-        self.waiting.remove(&(child.start, child.arrival.take()?));
-        Some(&mut child.queue)
-    }
-
     fn charge(&mut self, id: u64, weight: Weight, cost: u64) -> &mut Q {
         self.forget_idle();
         let child = self.flows.entry(id).or_default();
@@ -111,23 +102,18 @@ impl<T> Default for FairQueue<T> {
             only: None,
             plain: VecDeque::new(),
             tenants: Level::default(),
-            suspended: BTreeMap::new(),
         }
     }
 }
 
 impl<T> FairQueue<T> {
-    /// Whether no item waits, except those of suspended flows.
+    /// Whether no item waits.
     pub fn is_empty(&self) -> bool {
         self.plain.is_empty() && self.tenants.waiting.is_empty()
     }
 
     /// Adds an item behind the others of its flow.
     pub fn push(&mut self, flow: Flow, item: T) {
-        if let Some(queue) = self.suspended.get_mut(&(flow.tenant, flow.user)) {
-            queue.push_back((flow, item));
-            return;
-        }
         if self.is_empty() || self.only.is_some_and(|only| only.is(flow)) {
             self.only = Some(flow);
             self.plain.push_back(item);
@@ -142,29 +128,6 @@ impl<T> FairQueue<T> {
         if let Some(only) = self.only.take().filter(|_| !self.plain.is_empty()) {
             let queue = self.tenants.enqueue(only.tenant).enqueue(only.user);
             queue.extend(self.plain.drain(..).map(|item| (only, item)));
-        }
-    }
-
-    /// Skips the items of a flow, also those that are added later, until [`FairQueue::resume`].
-    pub fn suspend(&mut self, flow: Flow) {
-        self.leave_plain();
-        let queue = self.suspended.entry((flow.tenant, flow.user)).or_default();
-        if let Some(Child { queue: users, .. }) = self.tenants.flows.get_mut(&flow.tenant)
-            && let Some(items) = users.withdraw(flow.user)
-        {
-            *queue = std::mem::take(items);
-            if users.waiting.is_empty() {
-                self.tenants.withdraw(flow.tenant);
-            }
-        }
-    }
-
-    /// Serves a suspended flow again. It has saved nothing meanwhile.
-    pub fn resume(&mut self, flow: Flow) {
-        let items = self.suspended.remove(&(flow.tenant, flow.user));
-        if let Some(items) = items.filter(|items| !items.is_empty()) {
-            self.leave_plain();
-            *self.tenants.enqueue(flow.tenant).enqueue(flow.user) = items;
         }
     }
 

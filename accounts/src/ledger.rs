@@ -1,8 +1,5 @@
 //! The root of the account tree: who holds what, and how much each may hold.
 
-use crate::delay_debt::Delays;
-use crate::precedence::Precedences;
-use crate::throttle::Throttle;
 use crate::waiting::Waiting;
 use crate::{Account, Pool, Resource, Threshold, Weight};
 use parking_lot::Mutex;
@@ -72,9 +69,6 @@ pub struct Ledger {
     pub(crate) nominal: [u64; Pool::ALL.len()],
     holdings: Holdings,
     pub(crate) pools: [Mutex<Waiting>; Pool::ALL.len()],
-    pub(crate) precedences: Precedences,
-    pub(crate) throttle: Throttle,
-    pub(crate) delays: Delays,
     ids: AtomicU64,
     clock: Box<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -90,9 +84,6 @@ impl Ledger {
             nominal: Pool::ALL.map(capacity),
             holdings: Holdings::default(),
             pools: Default::default(),
-            precedences: Precedences::default(),
-            throttle: Throttle::default(),
-            delays: Delays::default(),
             ids: AtomicU64::new(1),
             clock: Box::new(clock),
         })
@@ -117,11 +108,6 @@ impl Ledger {
     /// Whether an account waits for a pool of which it has nothing.
     pub fn is_awaited(&self, pool: Pool) -> bool {
         self.pools[pool as usize].lock().has_newcomer()
-    }
-
-    /// Whether any other account than this one waits for a pool.
-    pub fn is_awaited_besides(&self, pool: Pool, account: &Account) -> bool {
-        self.pools[pool as usize].lock().has_other(account)
     }
 
     pub(crate) fn next_id(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Fair shares between tenants, and between the users of each (docs/accounts.md).
+//! Fair shares between tenants, and between the users of each (docs/admission-control.md).
 //!
 //! A [`Ledger`] has [`TenantAccount`]s, and those have [`Account`]s. What an account holds is a
 //! [`Charge`], limited by a [`Threshold`] on each level. Work waits in a [`FairQueue`]. The crate
@@ -6,30 +6,22 @@
 
 mod account;
 mod charge;
-mod common_limit;
-mod cpu_limit;
-mod delay_debt;
 mod fair_queue;
 mod flow;
 mod ledger;
-mod precedence;
 mod rate;
 mod resource;
 mod stepped;
 mod threshold;
-mod throttle;
 pub mod units;
 mod waiting;
 
 pub use account::{Account, Class, OverRate, TenantAccount, Usage};
 pub use charge::{Charge, OverShare};
-pub use delay_debt::DelayCause;
 pub use fair_queue::FairQueue;
 pub use flow::{Flow, Weight};
 pub use ledger::{Holdings, Ledger};
-pub use precedence::{Pauses, Precedence};
 pub use resource::{Pool, Resource};
 pub use stepped::SteppedCharge;
 pub use threshold::Threshold;
-pub use throttle::LoadReport;
 pub use waiting::Take;

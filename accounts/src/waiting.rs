@@ -47,11 +47,6 @@ impl Waiting {
         self.queues.contains_key(&(account.node.id, resource))
     }
 
-    /// Whether another account waits.
-    pub(crate) fn has_other(&self, account: &Account) -> bool {
-        self.queues.keys().any(|(id, _)| *id != account.node.id)
-    }
-
     /// Whether an account waits that has nothing of the pool.
     pub(crate) fn has_newcomer(&self) -> bool {
         let mut queues = self.queues.iter();

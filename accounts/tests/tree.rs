@@ -1,7 +1,7 @@
 //! Properties of the account tree and of the fair queue.
 
 use holdfast_accounts::{
-    Account, Charge, Class, FairQueue, Flow, Ledger, Pauses, Pool, Resource, SteppedCharge, Take,
+    Account, Charge, Class, FairQueue, Flow, Ledger, Pool, Resource, SteppedCharge, Take,
     TenantAccount, Weight,
 };
 use proptest::prelude::*;
@@ -109,7 +109,7 @@ impl World {
         held.map(|(_, size)| size).sum()
     }
 
-    /// The fair share as docs/accounts.md defines it, from the charges alone.
+    /// The fair share as docs/admission-control.md defines it, from the charges alone.
     fn fair_share(&self, user: &Account, resource: Resource) -> u64 {
         let of_all = self.share_of(user, resource, CAPACITY, |_| true);
         match resource.is_lasting() {
@@ -365,9 +365,9 @@ fn units_beyond_the_limit_are_paid_for_by_waiting() {
     bob.check_rate().unwrap();
     bob.spend(2_000);
     assert!(bob.check_rate().unwrap_err().is_of_tenant);
-    // Modest users are still served, but many of them do not multiply the limit.
-    let modest = (0..100).map(|_| user_of(&tenant));
-    let served = modest.filter(|user| user.check_rate().map(|()| user.spend(50)).is_ok());
+    // Light users are still served, but many of them do not multiply the limit.
+    let light = (0..100).map(|_| user_of(&tenant));
+    let served = light.filter(|user| user.check_rate().map(|()| user.spend(50)).is_ok());
     assert_eq!(served.count(), 3);
 }
 
@@ -397,142 +397,4 @@ fn many_users_of_a_tenant_leave_memory_and_connections_for_others() {
     assert!(other.has_room(Resource::LongReads, CAPACITY / 4));
     assert!(other.has_room(Resource::Requests, CAPACITY / 100));
     assert!(other.has_room(Resource::Connections, CAPACITY / 50));
-}
-
-#[test]
-fn only_busy_accounts_pause_for_modest_ones_and_only_for_a_third_of_the_time() {
-    let micros = Arc::new(AtomicU64::new(0));
-    let read = micros.clone();
-    let clock = move || Duration::from_micros(read.load(Ordering::Relaxed));
-    let pass = |time: Duration| {
-        micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
-    };
-    let tenant = TenantAccount::new(Ledger::new(|_| CAPACITY, clock));
-    let (alice, bob) = (user_of(&tenant), user_of(&tenant));
-    let (mut pauses, mut worked) = (Pauses::default(), Duration::ZERO);
-    assert!(bob.precedence().is_none());
-    alice.worked(Duration::from_millis(100));
-    assert!(alice.precedence().is_none() && !pauses.is_due(&alice));
-    while micros.load(Ordering::Relaxed) < 3_000_000 {
-        let _request = bob.precedence().unwrap();
-        assert!(!pauses.is_due(&bob));
-        if pauses.is_due(&alice) {
-            pauses.pause(alice.ledger(), pass);
-        } else {
-            let turn = Duration::from_micros(150);
-            pass(turn);
-            alice.worked(turn);
-            worked += turn;
-        }
-    }
-    assert!((1_950..2_050).contains(&worked.as_millis()), "{worked:?}");
-}
-
-#[test]
-fn many_modest_users_pause_for_another_tenant_but_not_for_each_other() {
-    let ledger = ledger();
-    let [a, b] = [(); 2].map(|()| TenantAccount::new(ledger.clone()));
-    let (crowd, bob) = ([(); 20].map(|()| user_of(&a)), user_of(&b));
-    for user in &crowd {
-        user.worked(Duration::from_millis(10));
-    }
-    let pauses = Pauses::default();
-    assert!(crowd[0].precedence().is_none() && !crowd[0].tenant_delays_others());
-    let c = TenantAccount::new(ledger);
-    let nobody = Account::new(c.clone(), Class::Address, "10.0.0.9".into());
-    assert!(nobody.precedence().is_none());
-    user_of(&c).worked(Duration::from_millis(100));
-    let accomplice = user_of(&c);
-    let _beside_busy_user = accomplice.precedence().unwrap();
-    assert!(!pauses.is_due(&crowd[0]));
-    let _request = bob.precedence().unwrap();
-    assert!(pauses.is_due(&crowd[0]) && crowd[0].tenant_delays_others() && !crowd[0].is_busy());
-    assert!(!pauses.is_due(&bob) && !bob.tenant_delays_others());
-}
-
-#[test]
-fn a_busy_user_does_not_make_the_others_of_its_tenant_pause() {
-    let ledger = ledger();
-    let [a, b] = [(); 2].map(|()| TenantAccount::new(ledger.clone()));
-    let (alice, carol, bob) = (user_of(&a), user_of(&a), user_of(&b));
-    for _ in 0..1_000 {
-        alice.worked(Duration::from_millis(1));
-    }
-    let (pauses, _request) = (Pauses::default(), bob.precedence().unwrap());
-    assert!(pauses.is_due(&alice) && !pauses.is_due(&carol));
-}
-
-#[test]
-fn a_thread_that_only_serves_modest_accounts_has_no_pauses_left() {
-    let tenant = TenantAccount::new(ledger());
-    let (alice, bob) = (user_of(&tenant), user_of(&tenant));
-    alice.worked(Duration::from_millis(100));
-    let (mut pauses, _request) = (Pauses::default(), bob.precedence());
-    assert!(pauses.is_due(&alice));
-    pauses.skipped(alice.ledger(), Duration::from_millis(20));
-    assert!(!pauses.is_due(&alice));
-}
-
-#[test]
-fn exclusive_work_is_spaced_for_each_user_and_each_tenant() {
-    let tenant = TenantAccount::new(ledger());
-    let (alice, seconds) = (user_of(&tenant), Duration::from_secs);
-    let reserve = |user: &Account| user.reserve_exclusive(seconds(4), seconds(4));
-    assert_eq!(
-        [(); 3].map(|()| reserve(&alice)),
-        [Ok(seconds(0)), Ok(seconds(4)), Err(seconds(8))]
-    );
-    assert_eq!(reserve(&user_of(&tenant)), Ok(seconds(2)));
-}
-
-#[test]
-fn one_long_gap_gets_only_its_own_user_refused() {
-    let tenant = TenantAccount::new(ledger());
-    let (alice, seconds) = (user_of(&tenant), Duration::from_secs);
-    let reserve = |user: &Account| user.reserve_exclusive(seconds(25), seconds(4));
-    assert_eq!(
-        [(); 2].map(|()| reserve(&alice)),
-        [Ok(seconds(0)), Err(seconds(25))]
-    );
-    assert_eq!(reserve(&user_of(&tenant)), Ok(seconds(1)));
-}
-
-#[test]
-fn exclusive_work_from_elsewhere_adds_up_to_a_limit_and_the_own_counts_once() {
-    let tenant = TenantAccount::new(ledger());
-    let (alice, seconds) = (user_of(&tenant), Duration::from_secs);
-    let reserve = || alice.reserve_exclusive(seconds(5), seconds(4));
-    assert_eq!(reserve(), Ok(seconds(0)));
-    let count = |sum_max| {
-        alice.count_exclusive(seconds(5), seconds(sum_max));
-        reserve()
-    };
-    assert_eq!(
-        [12, 12, 12, 6].map(count),
-        [5, 10, 12, 12].map(|wait| Err(seconds(wait)))
-    );
-}
-
-#[test]
-fn a_suspended_flow_keeps_its_items_in_order_and_stops_no_other() {
-    let drain = |queue: &mut FairQueue<u8>| -> Vec<u8> {
-        std::iter::from_fn(|| Some(queue.pop()?.1)).collect()
-    };
-    let alice = Flow::new(1, 1);
-    for other in [Flow::new(1, 2), Flow::new(2, 3)] {
-        for suspended_at in 0..4 {
-            let mut queue = FairQueue::default();
-            for (item, flow) in (0..).zip([alice, other, alice, other, alice]) {
-                if item == suspended_at {
-                    queue.suspend(alice);
-                }
-                queue.push(flow, item);
-            }
-            assert_eq!(drain(&mut queue), [1, 3]);
-            assert!(queue.is_empty());
-            queue.push(other, 5);
-            queue.resume(alice);
-            assert_eq!(drain(&mut queue), [5, 0, 2, 4]);
-        }
-    }
 }

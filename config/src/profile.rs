@@ -1,7 +1,6 @@
 //! The profile of a cluster, and the settings whose defaults depend on it.
 
 use std::num::{NonZeroU64, NonZeroUsize};
-use std::time::Duration;
 
 use crate::audit::{self, AuditSink};
 use crate::build::allowed;
@@ -38,8 +37,6 @@ pub struct ProfileSettings {
     /// Maximum keys deleted by one request, and maximum keys attached to one lease; absent for no
     /// limit.
     pub max_deleted_keys: Option<NonZeroU64>,
-    /// Latency of modest accounts above which busy ones are throttled; zero for never.
-    pub latency_target: Duration,
     /// Maximum length of new keys in bytes; absent for no limit except the request size.
     pub max_key_bytes: Option<NonZeroUsize>,
     /// Destinations of audit records, without duplicates; empty for none.
@@ -148,7 +145,6 @@ pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfi
             listen_peer_urls: settings.urls(Key::ListenPeerUrls)?,
             min_password_length: settings.number(Key::MinPasswordLength)?,
             max_deleted_keys: NonZeroU64::new(settings.number(Key::MaxDeletedKeys)?),
-            latency_target: settings.time(Key::LatencyTarget)?,
             max_key_bytes: NonZeroUsize::new(settings.number(Key::MaxKeyBytes)?),
             audit_sinks: audit::sinks(settings)?,
         })

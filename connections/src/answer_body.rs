@@ -350,7 +350,7 @@ impl Body for AnswerBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
-        if this.unyielded_bytes >= batch_bytes() {
+        if this.unyielded_bytes >= BATCH_BYTES {
             // Encoding and writing that much takes long, so yield to other responses.
             this.unyielded_bytes = 0;
             context.waker().wake_by_ref();
@@ -401,16 +401,6 @@ const BATCH_BYTES: usize = 32 << 10;
 
 /// After a longer frame, a stream does not keep its buffer: the charge for an idle stream is small.
 const KEPT_BUFFER_BYTES: usize = 4 << 10;
-
-/// [`BATCH_BYTES`] at this moment. Hundreds of small messages take too long while others wait.
-fn batch_bytes() -> usize {
-    let (_, is_shared) = crate::scheduler::current_poll();
-    if is_shared {
-        BATCH_BYTES / 4
-    } else {
-        BATCH_BYTES
-    }
-}
 
 /// Encodes a message after the current content of the buffer. Long fields need not be copied: the
 /// buffer's content moves to the parts first, then the field follows as a part.
@@ -484,7 +474,7 @@ where
             && !is_waiting
             && !this.has_used_turn
             && this.parts.is_empty()
-            && this.buffer.len() < batch_bytes()
+            && this.buffer.len() < BATCH_BYTES
         {
             match Pin::new(&mut this.answers).poll_next(context) {
                 Poll::Ready(Some(Ok(answer))) => {

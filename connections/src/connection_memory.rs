@@ -454,12 +454,6 @@ pub fn retry_after(wait: Duration, reason: impl Display) -> Status {
     status
 }
 
-/// The wait that [`retry_after`] has put into a refusal.
-pub fn retry_wait(status: &Status) -> Option<Duration> {
-    let millis = status.metadata().get("retry-after-ms")?.to_str().ok()?;
-    millis.parse().ok().map(Duration::from_millis)
-}
-
 /// The memory of a request's headers.
 pub(crate) fn header_bytes(headers: &http::HeaderMap) -> usize {
     let each = headers.iter();
@@ -532,11 +526,6 @@ impl CountedRequest {
         charges.inbound = all;
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// The request is refused and freed: only its call counts from now on.
-    pub fn refused(&self) {
-        self.shrink(CALL_BYTES);
     }
 
     /// A message of the request is complete: starts to count the next one at zero.

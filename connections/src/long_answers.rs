@@ -162,9 +162,7 @@ impl LongAnswers {
         let is_new = passed > 3 * READERS_POLL_INTERVAL;
         let waiting = std::mem::take(&mut sent.waiting);
         for due in sent.due.values_mut() {
-            let is_alone = waiting.len() == 1 && waiting.contains(&due.account.flow().user);
-            // A throttled account must not lose its connections because it waits for itself.
-            if is_new || (is_alone && due.account.is_resting()) {
+            if is_new {
                 due.begin(now);
             } else if due.is_late(now)
                 && (waiting.contains(&due.account.flow().user) || due.holds_much())
@@ -216,31 +214,6 @@ mod tests {
 
     const EVENTS: Resource = Resource::LongEvents;
 
-    #[test]
-    fn a_resting_account_is_only_disconnected_for_others() {
-        let ledger = Ledger::new(|_| 3_200, Duration::default);
-        ledger.set_latency_target(PAUSE_MAX, 1);
-        ledger.observe_stall(PAUSE_MAX);
-        ledger.observe_latency(Duration::ZERO);
-        let tenant = TenantAccount::new(ledger);
-        let [alice, bob] =
-            ["alice", "bob"].map(|name| Account::new(tenant.clone(), Class::User, name.into()));
-        alice.yielded(PAUSE_MAX);
-        assert!(alice.rest_after(PAUSE_MAX).is_some());
-        let (pool, memory) = (LongAnswers::new(), ConnectionMemory::new(alice.clone()));
-        let unread = pool.try_take(Resource::LongReads, 1_600, &memory);
-        let unread = unread.expect("room");
-        unread.sent();
-        let mut now = Instant::now();
-        for (waiting, is_closed) in [(&alice, false), (&bob, true)] {
-            for _ in 0..10 {
-                now += READERS_POLL_INTERVAL;
-                pool.close_late(waiting, now);
-            }
-            assert_eq!(memory.is_closed(), is_closed);
-        }
-    }
-
     #[tokio::test]
     async fn who_reads_in_time_is_left_in_peace_and_who_does_not_is_not() {
         let tenant = TenantAccount::new(Ledger::new(|_| 3_200, Duration::default));
@@ -249,8 +222,8 @@ mod tests {
         let memory = || ConnectionMemory::new(account.clone());
         let (reads, does_not) = (memory(), memory());
         // Nobody waits because of this one.
-        let modest = ConnectionMemory::new(user("bob"));
-        let little = pool.try_take(EVENTS, 10, &modest).expect("room");
+        let small = ConnectionMemory::new(user("bob"));
+        let little = pool.try_take(EVENTS, 10, &small).expect("room");
         little.sent();
         let read = pool.try_take(EVENTS, 400, &reads).expect("half of it");
         let unread = pool.try_take(EVENTS, 400, &does_not).expect("the rest");
@@ -266,7 +239,7 @@ mod tests {
         pool.close_late(&account, begun + 4 * READERS_POLL_INTERVAL);
         pool.close_late(&account, begun + 2 * READERS_POLL_INTERVAL + PAUSE_MAX);
         assert!(does_not.is_closed() && !reads.is_closed());
-        assert!(!modest.is_closed());
+        assert!(!small.is_closed());
         drop((unread, little));
         assert!(pool.sent.lock().due.is_empty());
         // A request for more than the total reserves all of it.

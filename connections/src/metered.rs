@@ -11,13 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that a connection reads before other tasks run, while several accounts use its worker.
-/// HTTP/2 would otherwise go on as long as the client sends. They can be a hundred requests.
-const READ_TURN_BYTES: usize = 4 << 10;
+/// Bytes that a connection reads before other tasks run. HTTP/2 would otherwise go on as long as the
+/// client sends. They can be a thousand requests.
+const READ_TURN_BYTES: usize = 32 << 10;
 /// The same for writing.
-const WRITE_TURN_BYTES: usize = 64 << 10;
-/// Turns are this many times as long while one account uses the worker.
-const LONE_TURN_FACTOR: usize = 32;
+const WRITE_TURN_BYTES: usize = 512 << 10;
 
 /// The bytes that a connection may still transfer in one direction before other tasks run.
 #[derive(Default)]
@@ -29,9 +27,9 @@ struct Turn {
 
 impl Turn {
     fn poll_left(&mut self, bytes: usize, context: &Context<'_>) -> Poll<usize> {
-        let (poll, is_shared) = scheduler::current_poll();
+        let poll = scheduler::current_poll();
         if std::mem::replace(&mut self.poll, poll) != poll {
-            self.left = bytes * if is_shared { 1 } else { LONE_TURN_FACTOR };
+            self.left = bytes;
         }
         if self.left == 0 {
             context.waker().wake_by_ref();

@@ -10,8 +10,6 @@ use prometheus::proto::MetricFamily;
 pub struct AccountGauges {
     /// The memory that all accounts share, in bytes.
     pub memory_bytes: u64,
-    /// The CPUs that a busy account of default weight may use, if it is throttled.
-    pub throttled_cpus: Option<f64>,
     /// What they have done since the start, by class.
     pub usage: [Usage; Class::ALL.len()],
     /// What they hold, by class and resource.
@@ -38,11 +36,6 @@ impl AccountGauges {
             "Memory that all accounts share, in bytes.",
         );
         memory.set(self.memory_bytes as i64);
-        let limit = r.gauge(
-            "holdfast_account_throttle_millicpus",
-            "What a busy account may use beside modest ones, in thousandths of a CPU; 0 while nobody is throttled.",
-        );
-        limit.set(self.throttled_cpus.map_or(0, |cpus| (cpus * 1e3) as i64));
         let held = r.gauges(
             "holdfast_account_held",
             "What accounts hold: a number of watches, streams, connections or jobs, otherwise bytes.",

@@ -70,7 +70,6 @@ const EXPORTED: &[(&str, &str)] = &[
     ("holdfast_account_held", "gauge"),
     ("holdfast_account_memory_capacity_bytes", "gauge"),
     ("holdfast_account_request_units_total", "counter"),
-    ("holdfast_account_throttle_millicpus", "gauge"),
     ("holdfast_account_throttled_total", "counter"),
     ("holdfast_audit_lost_total", "counter"),
     ("holdfast_audit_queue_bytes", "gauge"),

@@ -1,8 +1,8 @@
-//! The accounts of this member's clients (docs/accounts.md).
+//! The accounts of this member's clients (docs/admission-control.md).
 
 use holdfast_accounts::{Account, Class, Ledger, Pool, TenantAccount, Usage, Weight};
-use holdfast_auth::{Caller, ROOT, UserId};
-use holdfast_config::{Config, Profile};
+use holdfast_auth::{Caller, UserId};
+use holdfast_config::Config;
 use holdfast_metrics::AccountGauges;
 use holdfast_storage::TenantId;
 use holdfast_tenant::{Tenant, TenantLimit, Tenants};
@@ -136,7 +136,7 @@ impl Entry {
 
 impl Accounts {
     /// Sizes the pools.
-    pub fn new(config: &Config, profile: Profile, workers: usize) -> Accounts {
+    pub fn new(config: &Config, workers: usize) -> Accounts {
         // With less, the largest request would not fit into any share.
         let least = (config.max_request_bytes as u64).saturating_mul(8);
         let memory_bytes = config.memory_budget_bytes.max(least);
@@ -152,10 +152,6 @@ impl Accounts {
         };
         let started = Instant::now();
         let ledger = Ledger::new(capacity, move || started.elapsed());
-        let target = config.for_profile(profile).latency_target;
-        if !target.is_zero() {
-            ledger.set_latency_target(target, workers);
-        }
         Accounts {
             ledger,
             memory_bytes,
@@ -166,25 +162,7 @@ impl Accounts {
 
     /// The account of an authenticated caller.
     pub fn of_user(&self, tenant: &Tenant, name: Arc<str>, caller: &Caller) -> Arc<Account> {
-        let is_root = &*name == ROOT;
-        let account = self.find(Some(tenant), Class::User, name, caller);
-        // Not all who have its role: a tenant could give that to all of its users.
-        if is_root {
-            account.exempt_from_common_limit();
-        }
-        account
-    }
-
-    /// The account of an authenticated caller, if it has used this member of late.
-    pub(crate) fn of_known_user(&self, tenant: &Tenant, caller: &Caller) -> Option<Arc<Account>> {
-        let (name, id) = match caller {
-            Caller::User { id, .. } => (tenant.auth().user_by_id(*id)?.name.clone(), Some(*id)),
-            Caller::External { subject, .. } => (subject.clone(), None),
-            Caller::Server | Caller::Anonymous => return None,
-        };
-        let group = self.group(Some(tenant.id))?;
-        let group = group.lock();
-        Some(group.entries.get(&(Class::User, name, id))?.account.clone())
+        self.find(Some(tenant), Class::User, name, caller)
     }
 
     /// The account of a client that is no user, by the name in its certificate and its address.
@@ -270,7 +248,6 @@ impl Accounts {
     pub fn gauges(&self) -> AccountGauges {
         AccountGauges {
             memory_bytes: self.ledger.capacity(Pool::Memory),
-            throttled_cpus: self.ledger.throttled_cpus(),
             ..self.reviewed.lock().0
         }
     }
@@ -297,7 +274,6 @@ impl Accounts {
             });
         }
         *self.reviewed.lock() = (sums, now);
-        self.ledger.set_members(tenants.members().len());
         let indexes = tenants.index_bytes().min(self.memory_bytes / 4);
         self.ledger
             .set_capacity(Pool::Memory, self.memory_bytes - indexes);

@@ -4,7 +4,7 @@ use crate::Node;
 use crate::cluster_state::TimeoutCause;
 use crate::propose::ProposeError;
 use holdfast_api::status::{failed, refused, too_large};
-use holdfast_connections::connection_memory::{over_share, retry_after};
+use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use tonic::Status;
 
@@ -23,7 +23,6 @@ pub fn unanswered(node: &Node, error: ProposeError) -> Status {
         ProposeError::Refused(refusal) => refused(&refusal),
         ProposeError::TooLarge => too_large(),
         ProposeError::OverShare(over) => over_share(*over),
-        ProposeError::TooEarly(early) => retry_after(early.wait, early),
     }
 }
 

@@ -6,13 +6,8 @@ use holdfast_api::status;
 use holdfast_auth::Caller;
 use holdfast_consensus::Failure;
 use holdfast_replica::{Renewal, RenewalError};
-use holdfast_storage::lease::SMALL_LEASE_KEYS_MAX;
 use holdfast_tenant::Tenant;
-use std::time::Duration;
 use tonic::Status;
-
-/// Enough to revoke a large lease that is not postponed, and well below the shortest TTL.
-const POSTPONED_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Renews leases as the leader. Returns the remaining TTL of each in seconds; 0 if the lease does
 /// not exist.
@@ -40,24 +35,12 @@ pub async fn renew_leases(
             .map_err(|error| errors::unanswered(node, error))?;
     }
     if !renewal.expired().is_empty() {
-        wait_for_expiry(node, tenant, renewal.expired()).await;
+        node.lease_expiry
+            .wait(&node.status, tenant, renewal.expired())
+            .await;
     }
     readable().await?;
     renewal.finish(&node.status).map_err(not_renewed)
-}
-
-/// Waits until expired leases are revoked. A large one may be postponed for many seconds, in which
-/// the other leases of the client's stream would expire. So it is only waited for briefly.
-async fn wait_for_expiry(node: &Node, tenant: &Tenant, expired: &[i64]) {
-    let all = node.lease_expiry.wait(&node.status, tenant, expired);
-    if node.settings().max_deleted_keys.is_none() {
-        return all.await;
-    }
-    if tokio::time::timeout(POSTPONED_WAIT_MAX, all).await.is_err() {
-        let mut small = expired.to_vec();
-        small.retain(|id| tenant.lease_key_count(*id) <= SMALL_LEASE_KEYS_MAX);
-        node.lease_expiry.wait(&node.status, tenant, &small).await;
-    }
 }
 
 fn not_renewed(error: RenewalError) -> Status {

@@ -1,144 +1,83 @@
-//! The queue of clients' commands before the log.
+//! The fair queue of clients' commands before the log.
 //!
-//! What is in the log is applied in order, so that everybody waits for it. Therefore only a window
-//! of request units may be on its way, and other commands wait here, where accounts take turns: the
-//! algorithm SFQ(D) of Jin, Chase and Kaur (2004).
+//! Entries are applied in order, so a command waits for all that entered the log before it.
+//! Therefore only a window of request units is in flight, and other commands wait here, where
+//! accounts are served by weight: the algorithm SFQ(D) of Jin, Chase and Kaur (2004).
+//!
+//! A command keeps its place until it is applied. So when the store, the apply or a follower of the
+//! quorum falls behind, the window stays full, and the backlog grows here instead of in the log.
 
 use holdfast_accounts::{FairQueue, Flow};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// The window while one account writes, in units: thousands of puts, or 8 MB.
-const LONE_UNITS: u64 = 64_000;
-/// The part of that window which handlers may hold themselves.
-const HANDLER_UNITS: u64 = LONE_UNITS / 2;
-/// The smallest window while several accounts write: about a millisecond of work.
-const SHARED_UNITS: u64 = 1_000;
-/// The window is this many times as large while no modest account writes: larger batches are
-/// cheaper.
-const BUSY_FACTOR: u64 = 4;
-/// How long a modest account is expected to write again.
-const MODEST_PERIOD: Duration = Duration::from_secs(1);
-/// How long the log counts as shared after two accounts have written, and how often the shortest
-/// time of a commit may double.
-const PERIOD: Duration = Duration::from_secs(5);
-/// The first commit counts as at most this long: it may have waited for an election.
-const FIRST_COMMIT_MAX: Duration = Duration::from_millis(8);
-/// Units that a modest account may have on their way even if the window is full.
-pub(crate) const MODEST_UNITS: u64 = 50;
-/// The same for all accounts together.
-const ALL_MODEST_UNITS: u64 = 1_000;
+/// The smallest window: 220 small puts, or 500 KB. Larger batches are hardly cheaper.
+const WINDOW_UNITS_MIN: u64 = 4_000;
+/// The largest window, for commits of 32 ms or more.
+const WINDOW_UNITS_MAX: u64 = 64_000;
+/// The throughput for which the window is sized: 110,000 small puts, or 250 MB, a second.
+const UNITS_PER_MICRO: u64 = 2;
+/// The largest command that may use a [`Lane`]: about 10 KB.
+const SMALL_UNITS_MAX: u64 = 100;
 
 /// Limits the commands between their submission and their result.
 pub struct LogWindow {
     state: Mutex<State>,
 }
 
-/// How the window is used, which decides how a command enters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Load {
-    /// One account writes, and there is room for [`LogWindow::enter_from_handler`].
-    Lone,
-    /// One account writes, and its next command may have to wait.
-    LoneBacklog,
-    /// Several accounts write.
-    Shared,
-}
-
-/// The part of the window in which a place counts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
-    Main,
-    /// For commands of modest accounts that found the window full.
-    Modest,
-    /// For commands whose handler releases the place. Its client can delay that for many seconds, so
-    /// these never fill the window.
-    Handlers,
+/// A reserved place beside a full window, for one small command. Each tenant has one of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lane {
+    /// For keys and leases, if the account has no other command waiting or in flight.
+    Data,
+    /// For users, roles, alarms, members and tenants.
+    Administration,
 }
 
 struct State {
-    /// By [`Part`].
-    units: [u64; 3],
-    /// What each account has on its way or waiting, if anything.
-    by_account: BTreeMap<u64, u64>,
+    /// The size of the window: see [`State::resize`].
+    size_units: u64,
+    /// Exceeds the size by less than one command. So a command that is longer than the window is
+    /// the only such one in flight.
+    used_units: u64,
+    /// The number of commands that each account has waiting or in flight, if any.
+    commands: BTreeMap<u64, usize>,
+    /// The lanes in use, by tenant.
+    lanes: BTreeSet<(u64, Lane)>,
     waiting: FairQueue<(u64, oneshot::Sender<Place>)>,
-    last_writer: Option<u64>,
-    shared_until: Instant,
-    modest_until: Instant,
-    /// How many members have such a window before the same log.
-    members: u64,
-    /// The shortest commit of late, and when it ended.
-    fastest: Option<(Duration, Instant)>,
 }
 
 /// A command's part of the window, until this is dropped.
-pub struct Place {
-    /// `None` if it was given back already.
-    window: Option<Arc<LogWindow>>,
+pub(crate) struct Place {
+    window: Arc<LogWindow>,
     flow: Flow,
     units: u64,
-    part: Part,
-    /// Whether the time of its commit matters.
-    is_timed: bool,
-    /// Whether it found the window empty. Other commits take longer the larger the window is, so
-    /// they must not make it grow.
-    is_alone: bool,
-    since: Instant,
+    lane: Option<Lane>,
+    /// When it was taken, if the command is small and found the window empty.
+    alone_since: Option<Instant>,
+    commit_time: Option<Duration>,
 }
 
 impl State {
-    /// With slow disks or distant members, the window must be larger for the same throughput. It
-    /// then adds at most half to the time of a commit.
-    fn is_full(&self, now: Instant) -> bool {
-        let least = SHARED_UNITS
-            * if now < self.modest_until {
-                1
-            } else {
-                BUSY_FACTOR
-            };
-        let fastest = self.fastest.map_or(Duration::ZERO, |(time, _)| time);
-        let shared = (fastest.as_micros() as u64 / 2).clamp(least / self.members, LONE_UNITS);
-        self.units[Part::Main as usize]
-            >= if now < self.shared_until {
-                shared
-            } else {
-                LONE_UNITS - self.units[Part::Handlers as usize].min(HANDLER_UNITS)
-            }
+    /// Sizes the window as a bandwidth-delay product, with the time of the fastest
+    /// recent commit. So slow disks and distant members do not limit the throughput. It grows only
+    /// after a command that was alone, because a full window itself makes commits slower.
+    fn resize(&mut self, commit_time: Duration) {
+        let most = match self.used_units {
+            0 => self.size_units + self.size_units / 8,
+            _ => self.size_units,
+        };
+        let units = most.min(commit_time.as_micros() as u64 * UNITS_PER_MICRO);
+        self.size_units = units.clamp(WINDOW_UNITS_MIN, WINDOW_UNITS_MAX);
     }
 
-    /// Counts a command that arrives, and returns whether its account is modest.
-    fn arrive(&mut self, flow: Flow, units: u64, is_busy: bool, now: Instant) -> bool {
-        let last_writer = self.last_writer.replace(flow.user);
-        if last_writer.is_some_and(|last| last != flow.user) {
-            self.shared_until = now + PERIOD;
-        }
-        let own = self.by_account.entry(flow.user).or_default();
-        *own += units;
-        let is_modest = *own <= MODEST_UNITS && !is_busy;
-        if is_modest {
-            self.modest_until = now + MODEST_PERIOD;
-        }
-        is_modest
-    }
-
-    /// Counts the place of a command that did not wait.
-    fn admit(&mut self, mut place: Place, part: Part) -> Place {
-        place.part = part;
-        let others = self.units[Part::Main as usize] + self.units[Part::Handlers as usize];
-        place.is_alone = others == 0 && place.units <= MODEST_UNITS;
-        place.is_timed = place.is_alone;
-        self.units[part as usize] += place.units;
-        self.waiting.charge(place.flow, place.units);
-        place
-    }
-
-    fn forget(&mut self, account: u64, units: u64) {
-        match self.by_account.get_mut(&account) {
-            Some(all) if *all > units => *all -= units,
-            _ => drop(self.by_account.remove(&account)),
+    fn remove_command(&mut self, flow: Flow) {
+        match self.commands.get_mut(&flow.user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.commands.remove(&flow.user)),
         }
     }
 }
@@ -146,158 +85,103 @@ impl State {
 impl LogWindow {
     /// An empty window.
     pub fn new() -> Arc<LogWindow> {
-        let now = Instant::now();
         Arc::new(LogWindow {
             state: Mutex::new(State {
-                units: [0; 3],
-                by_account: BTreeMap::new(),
+                // The first commit measures the real size.
+                size_units: WINDOW_UNITS_MAX / 4,
+                used_units: 0,
+                commands: BTreeMap::new(),
+                lanes: BTreeSet::new(),
                 waiting: FairQueue::default(),
-                last_writer: None,
-                shared_until: now,
-                modest_until: now,
-                members: 1,
-                fastest: None,
             }),
         })
     }
 
-    /// Whether several accounts have written within the last seconds.
-    pub fn is_shared(&self, now: Instant) -> bool {
-        now < self.state.lock().shared_until
-    }
-
-    /// How the window is used, for a command that arrives at `now`.
-    pub(crate) fn load(&self, now: Instant) -> Load {
-        let state = self.state.lock();
-        if now < state.shared_until {
-            Load::Shared
-        } else if state.units.iter().sum::<u64>() < HANDLER_UNITS && state.waiting.is_empty() {
-            Load::Lone
-        } else {
-            Load::LoneBacklog
-        }
-    }
-
-    /// Notes that several accounts write, perhaps through other members.
-    pub fn share(&self, now: Instant, members: usize) {
-        let mut state = self.state.lock();
-        (state.shared_until, state.members) = (now + PERIOD, members.max(1) as u64);
-    }
-
-    /// The units that an account has on their way or waiting.
-    pub fn backlog(&self, flow: Flow) -> u64 {
-        self.state
-            .lock()
-            .by_account
-            .get(&flow.user)
-            .copied()
-            .unwrap_or(0)
-    }
-
-    fn place(self: &Arc<Self>, flow: Flow, units: u64, since: Instant) -> Place {
+    fn place(self: &Arc<Self>, flow: Flow, units: u64) -> Place {
         Place {
-            window: Some(self.clone()),
+            window: self.clone(),
             flow,
             units,
-            part: Part::Main,
-            is_timed: true,
-            is_alone: false,
-            since,
+            lane: None,
+            alone_since: None,
+            commit_time: None,
         }
     }
 
-    /// Takes a place for a command, in a [detached](crate::detached) task.
+    /// Takes a place for a command.
     ///
     /// # Errors
-    /// The command has to wait, and gets its place from the receiver.
-    pub fn try_enter(
+    /// The command has to wait. A [detached](crate::detached) task must receive its place.
+    pub(crate) fn try_enter(
         self: &Arc<Self>,
         flow: Flow,
         units: u64,
-        is_busy: bool,
-        now: Instant,
+        lane: Lane,
     ) -> Result<Place, oneshot::Receiver<Place>> {
-        let mut state = self.state.lock();
-        let is_modest = state.arrive(flow, units, is_busy, now);
-        let part = if !state.is_full(now) && state.waiting.is_empty() {
-            Part::Main
-        } else if is_modest && state.units[Part::Modest as usize] < ALL_MODEST_UNITS {
-            Part::Modest
-        } else {
-            let (sender, turn) = oneshot::channel();
-            state.waiting.push(flow, (units, sender));
-            return Err(turn);
-        };
-        Ok(state.admit(self.place(flow, units, now), part))
+        let state = &mut *self.state.lock();
+        let commands = state.commands.entry(flow.user).or_default();
+        *commands += 1;
+        let is_small = units <= SMALL_UNITS_MAX;
+        // Commands wait only while the window is full, so this one passes none.
+        if state.used_units < state.size_units {
+            let mut place = self.place(flow, units);
+            place.alone_since = (is_small && state.used_units == 0).then(Instant::now);
+            state.used_units += units;
+            return Ok(place);
+        }
+        let may_use_lane = is_small && (*commands == 1 || lane == Lane::Administration);
+        if may_use_lane && state.lanes.insert((flow.tenant, lane)) {
+            let mut place = self.place(flow, 0);
+            place.lane = Some(lane);
+            return Ok(place);
+        }
+        let (sender, receiver) = oneshot::channel();
+        state.waiting.push(flow, (units, sender));
+        Err(receiver)
     }
 
-    /// Takes a place without a wait, after [`Load::Lone`]. Its holder need not release it in time.
-    pub(crate) fn enter_from_handler(
-        self: &Arc<Self>,
-        flow: Flow,
-        units: u64,
-        is_busy: bool,
-        now: Instant,
-    ) -> Place {
-        let mut state = self.state.lock();
-        state.arrive(flow, units, is_busy, now);
-        state.admit(self.place(flow, units, now), Part::Handlers)
+    /// Moves an account back in the queue, because a command has cost more than was estimated.
+    pub(crate) fn charge(&self, flow: Flow, units: u64) {
+        self.state.lock().waiting.charge(flow, units);
+    }
+}
+
+impl Place {
+    /// Notes that its command was applied just now.
+    pub(crate) fn applied(&mut self) {
+        self.commit_time = self.alone_since.map(|since| since.elapsed());
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let Some(window) = self.window.take() else {
-            return;
-        };
+        let window = &self.window;
         let mut state = window.state.lock();
-        state.forget(self.flow.user, self.units);
-        state.units[self.part as usize] -= self.units;
-        if state.waiting.is_empty() {
-            return;
+        state.remove_command(self.flow);
+        state.used_units -= self.units;
+        if let Some(lane) = self.lane {
+            state.lanes.remove(&(self.flow.tenant, lane));
         }
-        let now = Instant::now();
-        while !state.is_full(now)
+        if let Some(time) = self.commit_time {
+            state.resize(time);
+        }
+        let mut granted = Vec::new();
+        while state.used_units < state.size_units
             && let Some((flow, (units, sender))) = state.waiting.pop()
         {
-            match sender.send(window.place(flow, units, now)) {
-                Ok(()) => {
-                    state.units[Part::Main as usize] += units;
-                    state.waiting.charge(flow, units);
-                }
+            if sender.is_closed() {
                 // The call was cancelled.
-                Err(mut place) => {
-                    place.window = None;
-                    state.forget(flow.user, units);
-                }
+                state.remove_command(flow);
+                continue;
             }
+            state.used_units += units;
+            state.waiting.charge(flow, units);
+            granted.push((sender, window.place(flow, units)));
         }
-    }
-}
-
-impl Place {
-    /// Raises the units of a place for which its command has waited.
-    pub fn grow(&mut self, units: u64) {
-        let more = units.saturating_sub(self.units);
-        if let Some(window) = self.window.as_ref().filter(|_| more > 0) {
-            let mut state = window.state.lock();
-            self.units = units;
-            state.units[self.part as usize] += more;
-            *state.by_account.entry(self.flow.user).or_default() += more;
-            state.waiting.charge(self.flow, more);
-        }
-    }
-
-    /// Notes that its command was applied.
-    pub fn applied(&self) {
-        if let Some(window) = self.window.as_ref().filter(|_| self.is_timed) {
-            let now = Instant::now();
-            let fastest = &mut window.state.lock().fastest;
-            let took = now - self.since;
-            let (time, at) = fastest.get_or_insert((took.min(FIRST_COMMIT_MAX), now));
-            if took < *time || (self.is_alone && now > *at + PERIOD) {
-                (*time, *at) = (took.min(*time * 2), now);
-            }
+        drop(state);
+        for (sender, place) in granted {
+            // If the call was cancelled just now, this drops the place, which needs the lock.
+            let _ = sender.send(place);
         }
     }
 }
@@ -305,48 +189,105 @@ impl Place {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_accounts::Weight;
+    use std::collections::VecDeque;
+
+    const ALICE: Flow = Flow::new(1, 1);
+    const BOB: Flow = Flow::new(2, 2);
+    const LONG_UNITS: u64 = WINDOW_UNITS_MAX;
+
+    fn enter(window: &Arc<LogWindow>, flow: Flow, units: u64) -> Place {
+        window.try_enter(flow, units, Lane::Data).ok().unwrap()
+    }
+
+    fn wait(window: &Arc<LogWindow>, flow: Flow, units: u64) -> oneshot::Receiver<Place> {
+        window.try_enter(flow, units, Lane::Data).err().unwrap()
+    }
 
     #[test]
-    fn accounts_take_turns_and_cancelled_commands_leave_nothing() {
+    fn a_second_account_makes_no_command_wait_while_the_window_has_room() {
         let window = LogWindow::new();
-        let enter =
-            |user, units| window.try_enter(Flow::new(0, user), units, false, Instant::now());
-        let first = enter(1, LONE_UNITS).ok().unwrap();
-        let wait = |user| enter(user, SHARED_UNITS).err().unwrap();
-        let mut backlog: Vec<_> = (0..100).map(|_| wait(1)).collect();
-        assert!(enter(2, MODEST_UNITS).is_ok());
-        let mut other = wait(2);
+        let flows = [ALICE, BOB].into_iter().cycle().take(400);
+        let _places: Vec<_> = flows.map(|flow| enter(&window, flow, 10)).collect();
+    }
+
+    #[test]
+    fn long_commands_enter_one_at_a_time_and_cancelled_ones_leave_nothing() {
+        let window = LogWindow::new();
+        let first = enter(&window, ALICE, LONG_UNITS);
+        let mut backlog: Vec<_> = (0..100).map(|_| wait(&window, ALICE, LONG_UNITS)).collect();
+        let mut other = wait(&window, BOB, LONG_UNITS);
         drop(first);
+        assert!(other.try_recv().is_err());
         drop(backlog[0].try_recv().unwrap());
         let place = other.try_recv().unwrap();
         assert!(backlog[1].try_recv().is_err());
         drop((backlog, place));
         let state = window.state.lock();
-        assert_eq!(state.units, [0; 3]);
-        assert!(state.by_account.is_empty() && state.waiting.is_empty());
+        assert!(state.used_units == 0 && state.commands.is_empty() && state.waiting.is_empty());
     }
 
     #[test]
-    fn places_that_handlers_keep_stop_no_other_account() {
-        let (window, now) = (LogWindow::new(), Instant::now());
-        let [alice, bob] = [1, 2].map(|user| Flow::new(0, user));
-        assert_eq!(window.load(now), Load::Lone);
-        let kept = window.enter_from_handler(alice, 2 * LONE_UNITS, true, now);
-        // First both count as writers, and later only bob.
-        for (now, load) in [(now, Load::Shared), (now + 2 * PERIOD, Load::LoneBacklog)] {
-            let place = window.try_enter(bob, 2 * MODEST_UNITS, true, now);
-            assert!(place.is_ok() && window.load(now) == load);
+    fn each_tenant_has_one_lane_for_idle_users_and_one_for_administration() {
+        let window = LogWindow::new();
+        let _full = enter(&window, ALICE, LONG_UNITS);
+        wait(&window, ALICE, 1);
+        wait(&window, Flow::new(1, 3), SMALL_UNITS_MAX + 1);
+        let lane = enter(&window, Flow::new(1, 4), 1);
+        wait(&window, Flow::new(1, 5), 1);
+        enter(&window, BOB, 1);
+        let administer = || window.try_enter(ALICE, 1, Lane::Administration);
+        assert!(matches!([administer(), administer()], [Ok(_), Err(_)]));
+        drop(lane);
+        enter(&window, Flow::new(1, 6), 1);
+    }
+
+    /// How many of the first 400 places go to alice, if each costs `excess` more than its estimate.
+    fn places_of_alice(weight: u64, excess: u64) -> usize {
+        let window = LogWindow::new();
+        let alice = Flow {
+            tenant_weight: Weight::of(Some(weight)),
+            ..ALICE
+        };
+        let mut place = enter(&window, BOB, LONG_UNITS);
+        let backlog = |flow| (0..400).map(|_| wait(&window, flow, LONG_UNITS)).collect();
+        let mut backlogs: [VecDeque<_>; 2] = [alice, BOB].map(backlog);
+        for _ in 0..400 {
+            if place.flow == alice {
+                window.charge(alice, excess);
+            }
+            drop(place);
+            place = backlogs
+                .iter_mut()
+                .find_map(|backlog| backlog[0].try_recv().ok())
+                .unwrap();
+            backlogs[usize::from(place.flow == BOB)].pop_front();
         }
-        drop(kept);
-        assert_eq!(window.load(now + 2 * PERIOD), Load::Lone);
+        400 - backlogs[0].len()
     }
 
     #[test]
-    fn places_of_handlers_count_for_the_window_of_a_lone_writer() {
-        let (window, now, alice) = (LogWindow::new(), Instant::now(), Flow::new(0, 1));
-        let _first = window.enter_from_handler(alice, HANDLER_UNITS, true, now);
-        let enter = |units| window.try_enter(alice, units, true, now);
-        let _second = enter(LONE_UNITS - HANDLER_UNITS).ok().unwrap();
-        assert!(enter(1).is_err());
+    fn a_full_window_is_shared_by_weight_and_by_corrected_cost() {
+        assert!(places_of_alice(300, 0).abs_diff(300) <= 1);
+        assert!(places_of_alice(100, 2 * LONG_UNITS).abs_diff(100) <= 1);
+    }
+
+    #[test]
+    fn the_window_follows_the_time_of_commits_without_load() {
+        let window = LogWindow::new();
+        let size_after = |commits, millis, has_load: bool| {
+            for _ in 0..commits {
+                let mut place = enter(&window, ALICE, 1);
+                let _load = has_load.then(|| enter(&window, BOB, 1));
+                place.commit_time = Some(Duration::from_millis(millis));
+                drop(place);
+            }
+            window.state.lock().size_units
+        };
+        assert_eq!(size_after(1, 1, true), WINDOW_UNITS_MIN);
+        assert_eq!(size_after(50, 30, true), WINDOW_UNITS_MIN);
+        assert!(size_after(1, 5_000, false) < 2 * WINDOW_UNITS_MIN);
+        assert_eq!(size_after(50, 30, false), 60_000);
+        assert_eq!(size_after(50, 5_000, false), WINDOW_UNITS_MAX);
     }
 }

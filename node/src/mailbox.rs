@@ -5,8 +5,9 @@
 //! once, not once per handler. A task of the worker then wakes the handlers on their own thread, so
 //! that their responses are sent in few writes.
 
+use crate::log_window::Place;
 use holdfast_consensus::{Completions, Done, Failure, Ticket};
-use holdfast_tenant::Outcome;
+use holdfast_replica::Applied;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::pin::Pin;
@@ -15,7 +16,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 /// The result of a command or read, or why it failed.
-pub type Completion = Result<Done<Outcome>, Failure>;
+pub type Completion = Result<Done<Applied>, Failure>;
 
 enum State {
     Free,
@@ -29,6 +30,8 @@ struct Slot {
     turn: u32,
     since: Instant,
     state: State,
+    /// The mailbox releases it with the result, because a client can delay its handler.
+    place: Option<Place>,
 }
 
 #[derive(Default)]
@@ -37,6 +40,8 @@ struct Inner {
     free: Vec<u32>,
     /// Tasks to wake on the worker's own thread.
     ready: Vec<Waker>,
+    /// Places to release on the worker's own thread.
+    released: Vec<Place>,
     wake_task: Option<Waker>,
     /// Whether a handler was cancelled whose command may not have been submitted yet.
     some_given_up: bool,
@@ -71,6 +76,7 @@ impl Mailbox {
                     turn: 0,
                     since: now,
                     state: State::Waiting(None),
+                    place: None,
                 });
                 (inner.slots.len() - 1) as u32
             }
@@ -100,7 +106,12 @@ impl Mailbox {
                 && let State::Waiting(waker) | State::GivenUp(waker) = &mut slot.state
             {
                 let waker = waker.take();
+                let mut place = slot.place.take();
+                if let (Some(place), Ok(_)) = (&mut place, &completion) {
+                    place.applied();
+                }
                 slot.state = State::Done(completion);
+                inner.released.extend(place);
                 inner.ready.extend(waker);
             }
         }
@@ -140,6 +151,7 @@ impl Mailbox {
             {
                 slot.turn = slot.turn.wrapping_add(1);
                 late.extend(waker.take());
+                slot.place = None;
             }
         }
         drop(inner);
@@ -160,6 +172,7 @@ impl Mailbox {
         for slot in &mut inner.slots {
             if let State::Waiting(waker) | State::GivenUp(waker) = &mut slot.state {
                 waiting.extend(waker.take());
+                slot.place = None;
                 slot.state = State::Done(Err(Failure::Stopped));
             }
         }
@@ -193,13 +206,16 @@ impl Future for WakeTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let ready = {
+        let (ready, _released) = {
             let mut inner = self.mailbox.inner.lock();
             match &mut inner.wake_task {
                 Some(wake_task) => wake_task.clone_from(context.waker()),
                 None => inner.wake_task = Some(context.waker().clone()),
             }
-            std::mem::take(&mut inner.ready)
+            (
+                std::mem::take(&mut inner.ready),
+                std::mem::take(&mut inner.released),
+            )
         };
         for waker in ready {
             waker.wake();
@@ -247,6 +263,7 @@ impl Drop for Expected {
         let mut inner = self.mailbox.inner.lock();
         let slot = &mut inner.slots[self.ticket.slot as usize];
         slot.turn = slot.turn.wrapping_add(1);
+        slot.place = None;
         let was = std::mem::replace(&mut slot.state, State::Free);
         inner.free.push(self.ticket.slot);
         inner.some_given_up |= matches!(was, State::Waiting(_));
@@ -254,6 +271,11 @@ impl Drop for Expected {
 }
 
 impl Expected {
+    /// Keeps a place in the log's window until the command is done. Call this before it is submitted.
+    pub(crate) fn hold(&self, place: Place) {
+        self.mailbox.inner.lock().slots[self.ticket.slot as usize].place = Some(place);
+    }
+
     /// Marks the command as cancelled, so that it need not be executed any more.
     fn give_up(&self) {
         let mut inner = self.mailbox.inner.lock();
@@ -295,9 +317,6 @@ impl<H: Send + 'static> Future for InLog<H> {
 
 impl<H: Send + 'static> Drop for InLog<H> {
     fn drop(&mut self) {
-        if size_of::<H>() == 0 {
-            return;
-        }
         if let Some((expected, held)) = self.0.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -341,7 +360,7 @@ impl Mailboxes {
     }
 }
 
-impl Completions<Outcome> for Mailboxes {
+impl Completions<Applied> for Mailboxes {
     fn is_awaited(&self, ticket: Ticket) -> bool {
         let Some(mailbox) = self.all.get(ticket.mailbox as usize) else {
             return true;
@@ -375,5 +394,29 @@ impl holdfast_tenant::watch::Wake for Mailboxes {
         for mailbox in &self.all {
             mailbox.ring();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log_window::{Lane, LogWindow};
+    use holdfast_accounts::Flow;
+
+    #[tokio::test]
+    async fn a_handler_that_never_runs_again_keeps_no_place_in_the_window() {
+        let (window, mailbox) = (LogWindow::new(), Arc::new(Mailbox::new(0)));
+        let enter = || window.try_enter(Flow::new(1, 1), 1 << 20, Lane::Data);
+        let (ticket, answered) = mailbox.register(Instant::now());
+        answered.hold(enter().ok().unwrap());
+        let mut next = enter().err().unwrap();
+        mailbox.deliver([(ticket, Err(Failure::NoLeader))].into_iter());
+        let _ = futures::poll!(WakeTask {
+            mailbox: mailbox.clone()
+        });
+        let (_, lost) = mailbox.register(Instant::now() - Duration::from_secs(1));
+        lost.hold(next.try_recv().unwrap());
+        mailbox.expire(Duration::ZERO);
+        assert!(enter().is_ok());
     }
 }

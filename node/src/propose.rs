@@ -1,6 +1,5 @@
 //! Results of proposals and reads.
 
-use crate::long_commands::TooEarly;
 use crate::mailbox::Completion;
 use holdfast_accounts::OverShare;
 use holdfast_consensus::{Done, Failure};
@@ -24,20 +23,11 @@ pub enum ProposeError {
     /// The values that it keeps exceed its account's share of the memory.
     #[error(transparent)]
     OverShare(Box<OverShare>),
-    /// Its account has sent too many long commands.
-    #[error(transparent)]
-    TooEarly(Box<TooEarly>),
 }
 
 impl From<OverShare> for ProposeError {
     fn from(over: OverShare) -> ProposeError {
         ProposeError::OverShare(Box::new(over))
-    }
-}
-
-impl From<TooEarly> for ProposeError {
-    fn from(early: TooEarly) -> ProposeError {
-        ProposeError::TooEarly(Box::new(early))
     }
 }
 
@@ -58,8 +48,7 @@ impl ProposeError {
 /// Converts the result of a command.
 pub fn applied(completion: Option<Completion>) -> Result<Answer, ProposeError> {
     match completion {
-        Some(Ok(Done::Applied(Ok(answer)))) => Ok(answer),
-        Some(Ok(Done::Applied(Err(refusal)))) => Err(ProposeError::Refused(refusal)),
+        Some(Ok(Done::Applied(applied))) => applied.outcome.map_err(ProposeError::Refused),
         Some(Err(failure)) => Err(ProposeError::Failure(failure)),
         // A command's slot never gets the result of a read.
         Some(Ok(Done::Readable)) | None => Err(ProposeError::TimedOut),

@@ -1,10 +1,7 @@
 //! Notifies the rest of the server about changes of the replicated state.
 
-use crate::accounts::Accounts;
 use crate::clock::Clock;
 use crate::compaction::Compaction;
-use crate::log_window::LogWindow;
-use crate::long_commands;
 use bytes::Bytes;
 use holdfast_metrics::Metrics;
 use holdfast_replica::Observer;
@@ -38,12 +35,6 @@ pub struct StateObserver {
     pub compaction: Arc<Compaction>,
     /// The last known value of [`holdfast_tenant::Tenants::compactions`].
     pub compactions: u64,
-    /// Is told when several clients write.
-    pub log_window: Arc<LogWindow>,
-    /// Are charged for long commands.
-    pub accounts: Arc<Accounts>,
-    /// The last known value of [`Machine::writer_changes`].
-    pub writer_changes: u64,
     /// When the current entry or snapshot was started.
     pub begun: Instant,
 }
@@ -63,10 +54,6 @@ impl StateObserver {
             // One may have been removed, and its data with it.
             self.compaction.requested_for([]);
         }
-        let writers = machine.writer_changes();
-        if std::mem::replace(&mut self.writer_changes, writers) != writers {
-            self.log_window.share(self.begun, tenants.members().len());
-        }
         let members = tenants.members();
         self.member_changes.send_if_modified(|known| {
             let is_new = !Arc::ptr_eq(known, &members);
@@ -76,19 +63,6 @@ impl StateObserver {
         let compactions = tenants.compactions();
         if std::mem::replace(&mut self.compactions, compactions) != compactions {
             self.compaction.requested_for(tenants.take_compacted());
-        }
-    }
-
-    /// Charges users for their long commands, also for those through other members.
-    fn count_long_commands(&self, machine: &Machine, took: Duration) {
-        let tenants = machine.tenants();
-        for command in machine.long_commands() {
-            if self.log_window.is_shared(self.begun)
-                && let Some(tenant) = tenants.get(command.tenant)
-                && let Some(account) = self.accounts.of_known_user(&tenant, &command.caller)
-            {
-                long_commands::count(&account, command, took, tenants.members().len());
-            }
         }
     }
 }
@@ -114,7 +88,6 @@ impl Observer for StateObserver {
         self.activity.apply.stop(self.begun + took);
         self.metrics.applied(took, outcomes);
         self.tell(machine);
-        self.count_long_commands(machine, took);
         if took > self.slow_apply {
             self.metrics.slow_apply();
             tracing::warn!(

@@ -78,16 +78,10 @@ fn begin(frame: &mut BytesMut, length: usize) {
 
 /// Encodes a batch with its prefix. The result equals that of `frame`, but needs no intermediate
 /// message.
-pub fn frame_batch(
-    messages: &[Bytes],
-    probe: u64,
-    clock_ms: u64,
-    load: Option<pb::LoadReport>,
-) -> Bytes {
+pub fn frame_batch(messages: &[Bytes], probe: u64, clock_ms: u64) -> Bytes {
     const MESSAGES: u32 = 2;
     const PROBE: u32 = 3;
     const CLOCK: u32 = 4;
-    const LOAD: u32 = 5;
     let key = prost::encoding::key_len(MESSAGES);
     let mut length: usize = messages
         .iter()
@@ -100,7 +94,6 @@ pub fn frame_batch(
     for (tag, number) in numbers() {
         length += prost::encoding::uint64::encoded_len(*tag, number);
     }
-    length += load.map_or(0, |load| prost::encoding::message::encoded_len(LOAD, &load));
     let mut frame = BytesMut::with_capacity(PREFIX + length);
     begin(&mut frame, length);
     for message in messages {
@@ -110,9 +103,6 @@ pub fn frame_batch(
     }
     for (tag, number) in numbers() {
         prost::encoding::uint64::encode(*tag, number, &mut frame);
-    }
-    if let Some(load) = load {
-        prost::encoding::message::encode(LOAD, &load, &mut frame);
     }
     frame.freeze()
 }
@@ -355,27 +345,14 @@ mod tests {
                 messages: messages(),
                 probe,
                 clock_ms: probe / 2,
-                load: (probe > 0).then_some(pb::LoadReport {
-                    timely_writes: probe,
-                    late_micros: probe / 2,
-                    has_busy: true,
-                    is_very_late: true,
-                }),
             };
-            assert_eq!(
-                frame_batch(&messages(), probe, probe / 2, wire.load),
-                frame(&wire)
-            );
+            assert_eq!(frame_batch(&messages(), probe, probe / 2), frame(&wire));
         }
     }
 
     #[tokio::test]
     async fn messages_arrive_however_they_are_cut() {
-        let wire = [
-            frame_batch(&messages(), 3, 5, None),
-            frame_batch(&[], 9, 0, None),
-        ]
-        .concat();
+        let wire = [frame_batch(&messages(), 3, 5), frame_batch(&[], 9, 0)].concat();
         for size in [1, 4, 5, 6, 1_000, wire.len()] {
             let pieces = wire.chunks(size).map(Bytes::copy_from_slice).collect();
             let read = read(pieces, 1 << 20).await.expect("messages");
@@ -418,7 +395,6 @@ mod tests {
             &[Bytes::from_static(b"abc"), Bytes::from_static(b"d")],
             77,
             0,
-            Some(pb::LoadReport::default()),
         );
         let good = good.slice(PREFIX..);
         for position in 0..good.len() {

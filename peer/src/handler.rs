@@ -38,10 +38,6 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// of the log. `are_late` means that they were delayed for longer than an election takes.
     fn receive(&self, from: u64, messages: Vec<Bytes>, are_late: bool);
 
-    /// Handles the [`PeerNet::report_load`](crate::PeerNet::report_load) of another member. Its
-    /// numbers can have any value.
-    fn load_reported(&self, _report: pb::LoadReport) {}
-
     /// Whether this member is known to have a key. A connection without a proof of the key is then
     /// refused.
     fn has_key(&self, _member: u64) -> bool {

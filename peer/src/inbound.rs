@@ -131,9 +131,6 @@ async fn read(
             // measured.
             tokio::task::yield_now().await;
         }
-        if let Some(report) = batch.load {
-            handler.load_reported(report);
-        }
         if !batch.messages.is_empty() {
             let shared = &served.shared;
             let age = shared.clocks.age(from, batch.clock_ms);

@@ -38,7 +38,6 @@ pub use handler::{
     TimeToLive, snapshot_message,
 };
 pub use hello::{Hello, Known, Me, PeerVersion, Refusal};
-pub use holdfast_proto::peer::LoadReport;
 pub use metrics::PeerMetrics;
 pub use net::{PeerAddress, PeerListener, PeerNet, PeerOptions, describe};
 pub use resolve::Resolver;

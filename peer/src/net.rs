@@ -348,14 +348,6 @@ impl PeerNet {
         }
     }
 
-    /// Sends a report to all members to which the stream is up. Never blocks.
-    pub fn report_load(&self, report: pb::LoadReport) {
-        for link in self.shared.links.read().iter() {
-            link.outbox.report_load(report);
-        }
-        self.shared.wake_signal.ring();
-    }
-
     /// Sends a snapshot. `pieces` is read only as fast as the receiver accepts data.
     /// [`PeerHandler::snapshot_sent`] is called with the result. At most one snapshot is sent to
     /// each member, and two in total; others wait.

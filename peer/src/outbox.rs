@@ -8,7 +8,6 @@ use super::clocks::unix_millis;
 use super::frames::frame_batch;
 use crate::metrics::PeerSeries;
 use bytes::Bytes;
-use holdfast_proto::peer::LoadReport;
 use http_body::Frame;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -53,8 +52,6 @@ struct State {
     /// The messages, each with the time at which it was queued.
     queue: VecDeque<(Bytes, Instant)>,
     bytes: usize,
-    /// Goes with the next batch.
-    load: Option<LoadReport>,
     /// Number of the current stream; 0 for none. Bodies of older streams end.
     session: u64,
     /// Whether the member has accepted the stream.
@@ -71,10 +68,6 @@ struct State {
 }
 
 impl State {
-    fn is_empty(&self) -> bool {
-        self.queue.is_empty() && self.load.is_none()
-    }
-
     fn pop(&mut self) -> Option<(Bytes, Instant)> {
         let (message, since) = self.queue.pop_front()?;
         self.bytes -= message.len();
@@ -125,23 +118,11 @@ impl Outbox {
         first && state.waker.is_some()
     }
 
-    /// Adds a report to the unsent one, if the stream is up. The wake signal must be sent.
-    pub(super) fn report_load(&self, report: LoadReport) {
-        let mut state = self.state.lock();
-        if state.up {
-            let load = state.load.get_or_insert_default();
-            load.timely_writes = load.timely_writes.saturating_add(report.timely_writes);
-            load.late_micros = load.late_micros.max(report.late_micros);
-            load.is_very_late |= report.is_very_late;
-            load.has_busy = report.has_busy;
-        }
-    }
-
     /// Handles the wake signal: wakes the stream, and returns whether messages were dropped since
     /// the last call.
     pub(super) fn handle_wakeups(&self) -> bool {
         let mut state = self.state.lock();
-        let waker = if state.is_empty() {
+        let waker = if state.queue.is_empty() {
             None
         } else {
             state.waker.take()
@@ -230,7 +211,7 @@ impl Outbox {
         if state.session != session {
             return Poll::Ready(None);
         }
-        if !state.up || state.is_empty() {
+        if !state.up || state.queue.is_empty() {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -262,12 +243,11 @@ impl Outbox {
         } else {
             0
         };
-        let load = state.load.take();
         drop(state);
         // Use the time at which the oldest message was queued for the whole batch.
         let waited = oldest.map_or(0, |since| now.saturating_duration_since(since).as_millis());
         let clock_ms = unix_millis().saturating_sub(waited as u64);
-        let frame = frame_batch(&batch, probe, clock_ms, load);
+        let frame = frame_batch(&batch, probe, clock_ms);
         self.series.sent_bytes.inc_by(frame.len() as u64);
         Poll::Ready(Some(frame))
     }

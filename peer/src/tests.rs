@@ -32,7 +32,6 @@ const NO_ANSWER: u32 = 8;
 #[derive(Debug, PartialEq)]
 enum Told {
     Received(u64, Vec<Bytes>),
-    Load(LoadReport),
     Met(u64),
     RefusedInbound(Option<u64>),
     Connected(u64),
@@ -62,10 +61,6 @@ impl PeerHandler for Recorder {
     fn receive(&self, from: u64, messages: Vec<Bytes>, _: bool) {
         drop(self.gate.lock());
         self.tell(Told::Received(from, messages));
-    }
-
-    fn load_reported(&self, report: LoadReport) {
-        self.tell(Told::Load(report));
     }
 
     fn met(&self, member: u64, _: &str) {

@@ -56,6 +56,15 @@ pub trait Observer: Send + 'static {
     }
 }
 
+/// The result of an applied command.
+#[derive(Debug)]
+pub struct Applied {
+    /// The response or the refusal.
+    pub outcome: Outcome,
+    /// What it has cost this member: see [`Machine::costs`].
+    pub cost: u64,
+}
+
 /// Connects the tenants' state machine to the raft driver.
 pub struct Applier<O> {
     machine: Machine,
@@ -99,23 +108,24 @@ impl<O: Observer> Applier<O> {
         position: LogPosition,
         data: &Bytes,
         is_awaited: bool,
-        outcomes: &mut Vec<Outcome>,
+        outcomes: &mut Vec<Applied>,
         apply: impl FnOnce(&mut Machine, Millis, &mut Vec<Outcome>) -> Result<(), ApplyError>,
     ) -> Result<(), String> {
         self.observer.applying(&self.machine, position);
-        let (now, first) = (self.observer.now(), outcomes.len());
+        let (now, mut new) = (self.observer.now(), Vec::new());
         self.machine
             .keep_answers(is_awaited || self.observer.needs_answers());
-        let result = apply(&mut self.machine, now, outcomes);
+        let result = apply(&mut self.machine, now, &mut new);
         result.map_err(|error| error.to_string())?;
-        let new = outcomes.get(first..).unwrap_or_default();
-        self.observer.applied(&self.machine, position, data, new);
+        self.observer.applied(&self.machine, position, data, &new);
+        let applied = new.into_iter().zip(self.machine.costs());
+        outcomes.extend(applied.map(|(outcome, &cost)| Applied { outcome, cost }));
         Ok(())
     }
 }
 
 impl<O: Observer> StateMachine for Applier<O> {
-    type Outcome = Outcome;
+    type Outcome = Applied;
     type View = StoreView;
     type Incoming = IncomingState;
     type Admission = LogAdmission;
@@ -137,7 +147,7 @@ impl<O: Observer> StateMachine for Applier<O> {
         position: LogPosition,
         data: Bytes,
         is_awaited: bool,
-        outcomes: &mut Vec<Outcome>,
+        outcomes: &mut Vec<Applied>,
     ) -> Result<(), String> {
         self.apply_by(
             position,
@@ -153,7 +163,7 @@ impl<O: Observer> StateMachine for Applier<O> {
         position: LogPosition,
         data: Bytes,
         is_awaited: bool,
-        outcomes: &mut Vec<Outcome>,
+        outcomes: &mut Vec<Applied>,
     ) -> Result<(), String> {
         if self.cost(&data) < LONG_ENTRY_COST {
             // A cheap entry that was queued behind an expensive one.

@@ -13,9 +13,9 @@ mod publication;
 mod replica;
 
 pub use admission::{LogAdmission, NoteForwarded, security_change};
-pub use applier::{Applier, Observer, of_raft};
+pub use applier::{Applied, Applier, Observer, of_raft};
 pub use checkpointer::{CheckpointError, CheckpointOptions, Checkpointer, DiskRoom, LogCut};
-pub use leases::{Expiry, Renewal, RenewalError, Spacing};
+pub use leases::{Expiry, Renewal, RenewalError};
 pub use member_changes::{ChangeValidator, member_change};
 pub use prune::{PRUNE_BATCH_BYTES, Pruned, prune};
 pub use publication::{Publication, Unpublished};

@@ -1,25 +1,18 @@
 //! Deletes compacted revisions in small batches between writes. Tenants take turns.
 
-use holdfast_accounts::{Account, Class, FairQueue, Flow, TenantAccount};
+use holdfast_accounts::{FairQueue, Flow};
 use holdfast_archive::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Reclaimed;
 use holdfast_tenant::Tenant;
-use holdfast_threads::thread_time;
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The cost of a batch that is full, of rows or of bytes. A pause follows this much work.
 const BATCH_COST: u64 = 1_000_000;
-/// Batches and pauses are divided into this many parts while modest accounts compete with busy
-/// ones.
-const CONTENDED_PARTS: u32 = 40;
-/// For throttling, this thread's CPU time counts this many times: the store writes the deletions,
-/// and later compacts them.
-const STORE_FACTOR: u32 = 4;
 /// On a nearly full disk, space is reclaimed this often even if compactions never end.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -125,16 +118,10 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
     let mut jobs = Jobs::default();
     let mut cost_since_pause = 0;
     let mut reclaimed_at = Instant::now();
-    let mut rest = rests(node);
     jobs.add_requested(node);
     while let Some((flow, mut job)) = jobs.queue.pop() {
-        let parts = if node.accounts.ledger.is_contended() {
-            CONTENDED_PARTS
-        } else {
-            1
-        };
         let batch = match job.garbage {
-            Garbage::Compacted(tenant) => remove_revisions(node, uploader, tenant, &mut job, parts),
+            Garbage::Compacted(tenant) => remove_revisions(node, uploader, tenant, &mut job),
             Garbage::Purged => remove_purged(node, &job),
         };
         job.batches += 1;
@@ -144,12 +131,10 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
             jobs.queue.push(flow, job);
         }
         cost_since_pause += batch.cost;
-        if cost_since_pause >= BATCH_COST / u64::from(parts) {
-            let share =
-                std::mem::take(&mut cost_since_pause).min(BATCH_COST) as f64 / BATCH_COST as f64;
+        if cost_since_pause >= BATCH_COST {
+            cost_since_pause = 0;
             // Pause to let writes proceed, as long as etcd does.
-            let pause = node.config.compaction_sleep_interval.mul_f64(share);
-            if !node.compaction.pause(pause.max(rest())) {
+            if !node.compaction.pause(node.config.compaction_sleep_interval) {
                 return false;
             }
         }
@@ -165,32 +150,12 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
     true
 }
 
-/// Returns a function that tells how long this thread must rest for its work since the last call.
-/// It has the CPU limit of a throttled account, unless the disk is nearly full.
-fn rests(node: &Node) -> impl FnMut() -> Duration {
-    let nobody = TenantAccount::new(node.accounts.ledger.clone());
-    let account = Account::new(nobody, Class::Address, "compaction".into());
-    let mut used = thread_time();
-    move || {
-        let before = std::mem::replace(&mut used, thread_time());
-        if !account.ledger().is_contended() || node.disks.is_low() {
-            return Duration::ZERO;
-        }
-        let yielded = Instant::now();
-        std::thread::yield_now();
-        account.yielded(yielded.elapsed());
-        let time = used.saturating_sub(before) * STORE_FACTOR;
-        account.rest_after(time).unwrap_or_default()
-    }
-}
-
-/// Deletes a batch of one tenant's compacted revisions, or one of `parts` parts of it.
+/// Deletes a batch of one tenant's compacted revisions.
 fn remove_revisions(
     node: &Node,
     uploader: Option<&Uploader>,
     id: TenantId,
     job: &mut Job,
-    parts: u32,
 ) -> Batch {
     let Some(tenant) = node.tenants.get(id) else {
         // The tenant was removed. Its requests must not wait forever.
@@ -204,18 +169,13 @@ fn remove_revisions(
     let generation = node.status.installed();
     let mark = tenant.compacted();
     let most = node.config.compaction_batch_limit.max(1);
-    let pruned = holdfast_replica::prune(
-        &node.tenants,
-        &tenant,
-        most.div_ceil(parts as usize),
-        |rows, bytes| {
-            if let Some(uploader) = uploader {
-                uploader.before_drop(&tenant, &rows);
-            }
-            node.group
-                .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
-        },
-    );
+    let pruned = holdfast_replica::prune(&node.tenants, &tenant, most, |rows, bytes| {
+        if let Some(uploader) = uploader {
+            uploader.before_drop(&tenant, &rows);
+        }
+        node.group
+            .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
+    });
     job.rows += pruned.rows;
     if let Err(error) = pruned.unsized_rows {
         tracing::warn!(%error, "cannot read the size of compacted rows");
@@ -239,7 +199,7 @@ fn remove_revisions(
     let by_rows = BATCH_COST * pruned.rows as u64 / most as u64;
     let cost = match pruned.rows == 0 && !pruned.is_done {
         // Only pinned rows are left. This cost makes the thread pause.
-        true => BATCH_COST / u64::from(parts),
+        true => BATCH_COST,
         false => by_rows.max(BATCH_COST * pruned.bytes / PRUNE_BATCH_BYTES),
     };
     Batch { cost, is_last }

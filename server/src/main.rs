@@ -12,7 +12,6 @@ mod client_identity;
 mod client_listeners;
 mod clock_watch;
 mod compaction;
-mod demotion;
 mod gateway;
 mod grpc;
 mod http;

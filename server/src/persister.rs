@@ -1,12 +1,10 @@
 //! The thread that moves applied rows from memory to the store, syncs it, and truncates the raft
 //! log. A full disk does not stop the process: work resumes when there is free space again.
 
-use crate::demotion::store_may_be_demoted;
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
-use holdfast_storage::backend::Writeback;
-use holdfast_threads::{Demotion, Priority, lower_thread_priority, with_cpu_yields};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use holdfast_threads::{Priority, lower_thread_priority};
+use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -15,8 +13,6 @@ const PERSIST_AT_BYTES: usize = 512 << 10;
 /// The intended size of a batch. Larger ones are long bursts of CPU use, which delay requests.
 /// Smaller ones cost mostly the wake-up of the thread.
 const BATCH_BYTES: u32 = 64 << 10;
-/// The same while accounts are throttled.
-const THROTTLED_BATCH_BYTES: u32 = 16 << 10;
 /// Minimum interval between two batches below [`PERSIST_AT_BYTES`].
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// Staged rows are gathered for one direct table while they grow by this many bytes a second.
@@ -25,8 +21,6 @@ const GATHER_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 const GATHER_BYTES_MAX: usize = 12 << 20;
 /// How often the thread looks at the rows that it gathers.
 const GATHER_INTERVAL: Duration = Duration::from_millis(20);
-/// See [`Writeback::is_active`].
-const WRITEBACK_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum interval between two batches.
 const PERSIST_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a leader with a full store tries to transfer leadership, since all members may be in
@@ -66,37 +60,25 @@ impl Persister {
     ) -> Result<(), CheckpointError> {
         lower_thread_priority(Priority::BehindRequests);
         let mut offered_at = None;
-        let mut writeback = Writeback::default();
         let (mut interval, begun) = (PERSIST_INTERVAL, Instant::now());
         let (mut persisted_at, mut gathers) = (begun, false);
         loop {
             let stopped = match gathers {
                 true => self.pause(GATHER_INTERVAL),
-                false => self.wait(node, &checkpointer, &mut writeback, interval),
+                false => self.wait(node, &checkpointer, interval),
             };
-            // Under the latency target, small steps matter more than throughput.
-            let is_throttled = node.accounts.ledger.throttled_cpus().is_some();
             let is_short_of_room = checkpointer.full().is_some() || node.disks.is_low();
-            gathers = !(stopped || is_throttled || is_short_of_room)
+            gathers = !(stopped || is_short_of_room)
                 && is_gathering(node.tenants.store().staged_bytes(), persisted_at.elapsed());
             if !gathers {
                 persisted_at = Instant::now();
-                let bytes = yielding(node, || persist(node, &mut checkpointer))?;
-                let intended = if is_throttled {
-                    THROTTLED_BATCH_BYTES
-                } else {
-                    BATCH_BYTES
-                };
+                let bytes = persist(node, &mut checkpointer)?;
                 let moved = u32::try_from(bytes).unwrap_or(u32::MAX).max(1);
-                interval = (interval * intended / moved)
+                interval = (interval * BATCH_BYTES / moved)
                     .min(interval * 2)
                     .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
-                match is_throttled {
-                    true => writeback.persisted(node.tenants.store(), bytes),
-                    false => writeback = Writeback::default(),
-                }
             }
-            yielding(node, || checkpoint(node, &mut checkpointer, stopped))?;
+            checkpoint(node, &mut checkpointer, stopped)?;
             node.tenants.store().adapt_cache(begun.elapsed());
             report(node, &checkpointer);
             node.measure_disks();
@@ -118,34 +100,13 @@ impl Persister {
     }
 
     /// Waits for the next batch. Returns whether to stop.
-    fn wait(
-        &self,
-        node: &Node,
-        checkpointer: &Checkpointer,
-        writeback: &mut Writeback,
-        interval: Duration,
-    ) -> bool {
+    fn wait(&self, node: &Node, checkpointer: &Checkpointer, interval: Duration) -> bool {
         let mut stopped = self.stopped.lock();
         let staged_bytes = node.tenants.store().staged_bytes();
         if !*stopped && (checkpointer.full().is_some() || staged_bytes < PERSIST_AT_BYTES) {
-            let end = Instant::now() + interval;
-            while !*stopped && writeback.is_active() && Instant::now() < end {
-                self.wake.wait_for(&mut stopped, WRITEBACK_INTERVAL);
-                MutexGuard::unlocked(&mut stopped, || writeback.sync_tables(node.tenants.store()));
-            }
-            if !*stopped {
-                self.wake.wait_until(&mut stopped, end);
-            }
+            self.wake.wait_for(&mut stopped, interval);
         }
         *stopped
-    }
-}
-
-/// Runs `work`, which yields the CPU often if modest accounts compete with busy ones.
-fn yielding<T>(node: &Node, work: impl FnOnce() -> T) -> T {
-    match node.accounts.ledger.is_contended() {
-        true => with_cpu_yields(work),
-        false => work(),
     }
 }
 
@@ -158,10 +119,7 @@ fn is_gathering(staged_bytes: usize, time: Duration) -> bool {
 /// Returns the bytes that were moved.
 fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<usize, CheckpointError> {
     let begun = Instant::now();
-    // A full store may be reopened, which starts threads.
-    let demotion = Demotion::begin(checkpointer.full().is_none() && store_may_be_demoted(node));
     let moved = checkpointer.persist(node.tenants.store(), &node.disks, node.clock.now())?;
-    drop(demotion);
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
         node.metrics.persisted(begun.elapsed());
     }

@@ -105,8 +105,7 @@ async fn work(
     let worker = Arc::new(Worker::new(node.clone(), index));
     tokio::spawn(worker.mailbox.clone().serve(request_timeout(&node.config)));
     tokio::spawn(worker.clone().flush_commands());
-    tokio::spawn(worker.clone().release_places(scheduler.clone()));
-    tokio::spawn(scheduler.clone().run(node.accounts.ledger.clone()));
+    tokio::spawn(scheduler.clone().run());
     if index == 0 {
         tokio::spawn(background_tasks::leases(worker.clone()));
         tokio::spawn(background_tasks::auto_compaction(worker.clone()));
@@ -159,7 +158,6 @@ async fn connection(
         listener.tls_mode(),
         shared.node.config.tls_handshake_timeout,
         &shared.handshakes,
-        &tasks.pacer(),
         &shared.node.metrics,
     )
     .await;

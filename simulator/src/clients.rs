@@ -9,6 +9,7 @@ use crate::world::{Event, World};
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, TokenEpochs};
 use holdfast_consensus::{Done, Failure};
+use holdfast_replica::Applied;
 use holdfast_storage::TenantId;
 use holdfast_tenant::request::{Order, Range, RevisionFilter};
 use holdfast_tenant::{Command, Outcome, Refusal};
@@ -254,7 +255,7 @@ impl World {
         place: usize,
         process: &mut Process,
         id: u64,
-        result: Result<Done<Outcome>, Failure>,
+        result: Result<Done<Applied>, Failure>,
     ) {
         let member = self.nodes[place].id;
         // The client has timed out and no longer waits.
@@ -264,7 +265,7 @@ impl World {
         self.trace(|_| format!("member {member} answers request {id}: {}", brief(&result)));
         let ok = result.is_ok();
         match (request.kind, result) {
-            (RequestKind::Command { hash }, Ok(Done::Applied(outcome))) => {
+            (RequestKind::Command { hash }, Ok(Done::Applied(Applied { outcome, .. }))) => {
                 self.acknowledged(member, hash, request.floor, &outcome);
             }
             (RequestKind::Read { range, caller }, Ok(Done::Readable)) => {
@@ -365,9 +366,9 @@ impl World {
     }
 }
 
-fn brief(result: &Result<Done<Outcome>, Failure>) -> String {
+fn brief(result: &Result<Done<Applied>, Failure>) -> String {
     match result {
-        Ok(Done::Applied(outcome)) => format!("{outcome:?}"),
+        Ok(Done::Applied(Applied { outcome, .. })) => format!("{outcome:?}"),
         Ok(Done::Readable) => "may read".to_owned(),
         Err(failure) => failure.to_string(),
     }

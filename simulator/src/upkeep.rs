@@ -5,7 +5,7 @@ use crate::node::{Disks, Input, Waiting};
 use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_auth::Caller;
-use holdfast_replica::{Publication, Replica, Spacing, Unpublished};
+use holdfast_replica::{Publication, Replica, Unpublished};
 use holdfast_storage::crc32c;
 use holdfast_tenant::{MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
 use std::sync::Arc;
@@ -156,10 +156,7 @@ impl World {
         }
         let term = process.expiry.term();
         let (mut data, mut tickets) = (Vec::new(), Vec::new());
-        for (tenant, command) in process
-            .expiry
-            .next_entry(tenants, now, Spacing::None, false)
-        {
+        for (tenant, command) in process.expiry.next_entry(tenants, now) {
             command.encode(tenant, &Caller::Server, &mut data);
             tickets.push(process.ticket(Waiting::Internal));
         }

@@ -4,7 +4,7 @@ use crate::answer::AlarmKind;
 use crate::state::Tenant;
 use holdfast_accounts::Flow;
 use holdfast_auth::{Caller, UserId};
-use holdfast_storage::lease::{DueLeases, Millis, OwnerId, Revocable};
+use holdfast_storage::lease::{DueLeases, Millis, OwnerId};
 
 /// Maximum owners of a tenant that one search finds for each kind of work, since the table is
 /// locked meanwhile. Those that have waited longest come first.
@@ -21,8 +21,8 @@ impl Tenant {
         self.leases.lock().due_owners(now, DUE_OWNERS_MAX).collect()
     }
 
-    /// The name of an owner, which unlike its id outlasts its leases. Empty for leases without one.
-    pub fn lease_owner_name(&self, owner: OwnerId) -> Vec<u8> {
+    /// The name of an owner. Empty for leases without one.
+    fn lease_owner_name(&self, owner: OwnerId) -> Vec<u8> {
         self.leases
             .lock()
             .owner_by_id(owner)
@@ -42,24 +42,17 @@ impl Tenant {
     }
 
     /// An owner's next leases to revoke and to checkpoint. More may be due if their cost has
-    /// reached `cost_max`. With `gap_end`, its large leases wait until then.
-    pub fn take_due_leases(
-        &self,
-        owner: OwnerId,
-        now: Millis,
-        cost_max: usize,
-        gap_end: Option<Millis>,
-    ) -> DueLeases {
+    /// reached `cost_max`.
+    pub fn take_due_leases(&self, owner: OwnerId, now: Millis, cost_max: usize) -> DueLeases {
         if self.is_frozen() || self.is_importing() {
             return DueLeases::default();
         }
         // While data is known to be corrupt, revocations would be refused: it is unclear which
         // member has the right data.
-        let revocable = match self.is_alarmed(AlarmKind::Corrupt) {
-            true => Revocable::None,
-            false => gap_end.map_or(Revocable::All, Revocable::SmallUntil),
-        };
-        self.leases.lock().take_due(owner, now, cost_max, revocable)
+        let may_revoke = !self.is_alarmed(AlarmKind::Corrupt);
+        self.leases
+            .lock()
+            .take_due(owner, now, cost_max, may_revoke)
     }
 
     /// On the leader, lets the leases of a deleted user expire, if leases belong to their creators.

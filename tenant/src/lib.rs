@@ -9,7 +9,6 @@ mod command;
 mod committed;
 mod deferred;
 mod execution;
-mod give_way;
 mod hash;
 mod import;
 mod index;
@@ -40,7 +39,6 @@ pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
 };
 pub use deferred::{APPLIED_ROWS_MAX, DeferredAnswer};
-pub use give_way::give_way;
 pub use hash::KvHash;
 pub use import::{
     HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError, ImportProgress, ImportStep,
@@ -50,9 +48,8 @@ pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
-    ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, LongCommand, Machine,
-    MachineOptions, Outcome, PurgedData, RestoreError, SHORT_COMMAND_COST_MAX, SMALL_COMMAND_COST,
-    TenantRecords, found_anew, stored_revision,
+    ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
+    Outcome, PurgedData, RestoreError, TenantRecords, WriteCost, found_anew, stored_revision,
 };
 pub use membership::{
     IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL,

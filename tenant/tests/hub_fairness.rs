@@ -285,29 +285,3 @@ fn an_account_whose_backlog_overflows_gets_each_event_once() {
     drop(world);
     thread.join().unwrap();
 }
-
-#[test]
-fn a_busy_account_catches_up_in_the_slow_lane_even_if_nobody_else_watches() {
-    let mut world = World::new(100);
-    let slow_lane = world.hub.slow_lane();
-    let now = Arc::new(Mutex::new(Duration::ZERO));
-    let clock = now.clone();
-    let tenant = TenantAccount::new(Ledger::new(|_| 1 << 30, move || *clock.lock()));
-    let [busy, modest] = [(); 2].map(|()| Account::new(tenant.clone(), Class::User, "a".into()));
-    busy.worked(Duration::from_secs(1));
-    drop(modest.precedence().unwrap());
-    *now.lock() = Duration::from_millis(10);
-    let sink = world.open(1, &busy, vec![key("x")], 1);
-    for _ in 0..100 {
-        world.step();
-    }
-    assert_eq!(sink.events(), 0, "the hub's own thread has read the store");
-    let thread = std::thread::spawn(|| slow_lane.run());
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while sink.events() < 100 {
-        assert!(Instant::now() < deadline, "events are missing");
-        world.step();
-    }
-    drop(world);
-    thread.join().unwrap();
-}

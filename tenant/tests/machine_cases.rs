@@ -176,7 +176,7 @@ fn hostile_commands_leave_a_state_that_restores() {
     let (revision, leases) = (before.revision(), before.lease_count());
     assert_eq!(leases, extremes.len() - 1);
     for owner in before.due_lease_owners(Millis(u64::MAX)) {
-        before.take_due_leases(owner, Millis(u64::MAX), usize::MAX, None);
+        before.take_due_leases(owner, Millis(u64::MAX), usize::MAX);
     }
     node.machine()
         .promote_leases(Millis(u64::MAX), Millis(u64::MAX));
@@ -405,5 +405,5 @@ fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
     applied.unwrap();
     assert!(matches!(outcomes[..], [Err(Refusal::AnswerLeftOut { .. })]));
     assert_eq!(tenant.keys(), 2_001);
-    assert!(machine.long_commands()[0].read_cost > 50_000);
+    assert!(machine.costs()[0] > 50_000);
 }

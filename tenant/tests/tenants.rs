@@ -122,7 +122,7 @@ fn a_suspended_tenant_keeps_its_leases() {
     let refused = group.apply_by(a, &caller, &put("k", 5));
     assert_eq!(refused, Err(TenantError::Suspended.into()));
     let owner = tenant.due_lease_owners(Millis(11_000))[0];
-    let expired = |now| tenant.take_due_leases(owner, Millis(now), 10, None).expired;
+    let expired = |now| tenant.take_due_leases(owner, Millis(now), 10).expired;
     assert_eq!(expired(11_000), [5]);
     group.apply(&mode(TenantMode::Frozen)).unwrap();
     assert!(tenant.is_frozen());

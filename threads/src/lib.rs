@@ -1,17 +1,11 @@
-//! How threads share the CPU: priorities, idle time, and yielding during long work.
+//! How threads share the CPU: priorities, and yielding during long work.
 
-mod class;
 mod cpu_time;
 mod cpu_yielder;
-mod demotion;
-mod idle;
 mod priority;
-mod starvation;
 mod yield_points;
 
 pub use cpu_time::thread_time;
 pub use cpu_yielder::{CpuYielder, with_cpu_yields};
-pub use demotion::{Demote, Demotion, DemotionWatchdog};
-pub use idle::run_when_idle;
 pub use priority::{Priority, lower_thread_priority};
 pub use yield_points::{ByteSteps, rare_yield_point, with_yield_points, yield_point};

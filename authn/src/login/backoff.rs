@@ -52,13 +52,6 @@ pub(super) const BUDGET: u32 = 100;
 /// Time after which one failure returns to the budget: a hundred in ten minutes.
 pub(super) const BUDGET_BACK_IN: Duration = Duration::from_secs(6);
 
-/// See [`Backoff::postpone`]. A hash takes 10 to 30 ms, so this is about a percent of a CPU.
-pub(super) const GUESS_INTERVAL: Duration = Duration::from_secs(2);
-/// A source is postponed from this many recent failures on.
-pub(super) const POSTPONED_FROM: u32 = 3;
-/// Less than the 5 s for which etcdctl waits.
-pub(super) const POSTPONED_MAX: Duration = Duration::from_secs(4);
-
 /// How long a source stays known after a login: long enough for a client with a nightly job.
 pub(super) const KNOWN_FOR: Duration = Duration::from_secs(36 * 3_600);
 /// Maximum known sources per user. The one with the oldest login is replaced.
@@ -161,7 +154,6 @@ impl Debt {
 struct Level {
     debt: Debt,
     blocked_until: Instant,
-    postponed_until: Instant,
     /// Attempts being hashed. They count as failures until they end, so that concurrent guesses
     /// gain nothing.
     pending: u32,
@@ -243,7 +235,6 @@ impl Entry for Level {
         Level {
             debt: Debt { until: now },
             blocked_until: now,
-            postponed_until: now,
             pending: 0,
         }
     }
@@ -345,8 +336,6 @@ pub(super) struct Backoff {
     pairs: Table<Level>,
     sources: Table<Level>,
     users: Table<User>,
-    /// Until when the last source was postponed.
-    postponed_until: Option<Instant>,
 }
 
 impl Backoff {
@@ -357,7 +346,6 @@ impl Backoff {
             pairs: Table::new(most_entries),
             sources: Table::new(most_entries),
             users: Table::new(most_entries),
-            postponed_until: None,
         }
     }
 
@@ -443,23 +431,6 @@ impl Backoff {
         if !user.knows(attempt.source, now) {
             user.debt.add(now, BUDGET_BACK_IN, BUDGET);
         }
-    }
-
-    /// Makes a source wait after a failed attempt, unless it was one of its first. Such sources
-    /// continue one after another, so that their free failures do not occupy a CPU for seconds.
-    pub(super) fn postpone(&mut self, attempt: &Attempt, now: Instant) {
-        let source = self.sources.entry(attempt.tenant, attempt.source, now);
-        if source.debt.count(now, FORGIVEN_IN) >= POSTPONED_FROM {
-            let last = self.postponed_until.map_or(now, |last| last.max(now));
-            source.postponed_until = (last + GUESS_INTERVAL).min(now + POSTPONED_MAX);
-            self.postponed_until = Some(source.postponed_until);
-        }
-    }
-
-    /// Whether the attempt has to be repeated later because of [`Backoff::postpone`].
-    pub(super) fn is_postponed(&self, attempt: &Attempt, now: Instant) -> bool {
-        let source = self.sources.get(attempt.source);
-        source.is_some_and(|source| now < source.postponed_until) && !self.is_known(attempt, now)
     }
 
     /// Ends an attempt with a wrong password that has already been counted.

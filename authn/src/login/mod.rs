@@ -17,11 +17,9 @@ mod tests;
 pub(crate) use backoff::BlockedBy;
 
 use backoff::{Attempt, Backoff, Source, Verdict};
-use holdfast_accounts::Ledger;
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
-use holdfast_threads::{Demotion, run_when_idle};
 use parking_lot::Mutex;
 use pool::{Begin, Pool, PoolLimits, Work};
 use prometheus::Histogram;
@@ -44,10 +42,6 @@ const MOST_NAME_BYTES: usize = 256;
 const QUEUE: usize = 64;
 /// Maximum time in the queue. Clients time out soon after.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a hash may take in idle CPU time before it is computed again with the usual priority.
-const IDLE_PATIENCE: Duration = Duration::from_millis(300);
-/// How long after a wrong password that applies. Logins after a restart must not wait for idle time.
-const GUESSING_PERIOD: Duration = Duration::from_secs(5);
 /// One thread per this many cores.
 const CORES_FOR_EACH_THREAD: usize = 4;
 
@@ -61,8 +55,6 @@ pub struct LoginOptions {
     /// Long-term share of all cores that hashing may use, at most 1. Imported hashes get the part
     /// of one thread in addition.
     pub share_of_cores: f64,
-    /// Tells whether busy accounts delay others. Guesses are then spaced, and hashed in idle time.
-    pub ledger: Arc<Ledger>,
     /// Cost of new hashes, and of the check for unknown users.
     pub params: HashParams,
     /// Receives the duration of each hash in seconds.
@@ -89,7 +81,7 @@ pub enum LoginError {
     /// Too many wrong passwords. `ResourceExhausted`.
     #[error("etcdserver: too many requests")]
     Blocked(BlockedBy),
-    /// The queue is full, the time in it exceeded its limit, or the source's guesses are spaced.
+    /// The queue is full, or the time in it exceeded its limit.
     /// `Unavailable`: clients retry only for this code, and after a restart all log in at once.
     #[error("etcdserver: too many logins at this moment, try again")]
     Busy,
@@ -115,7 +107,7 @@ pub struct LoginStats {
     pub blocked_user: u64,
     /// Refused because of earlier failures from the same address.
     pub blocked_source: u64,
-    /// Refused because the queue was full, the wait too long, or guesses were spaced.
+    /// Refused because the queue was full, or the wait too long.
     pub busy: u64,
     /// Refused because of the length.
     pub too_long: u64,
@@ -145,9 +137,6 @@ pub struct Logins {
 /// State shared by all jobs.
 struct Shared {
     backoff: Mutex<Backoff>,
-    ledger: Arc<Ledger>,
-    /// When the last password was wrong.
-    wrong_at: Mutex<Option<Instant>>,
     remembered: Remembered,
     params: HashParams,
     /// Memory for one hash with the configured cost.
@@ -209,8 +198,6 @@ impl Logins {
         let shared = Arc::new(Shared {
             backoff: Mutex::new(Backoff::new(backoff::MOST_ENTRIES)),
             remembered: Remembered::new(Instant::now())?,
-            ledger: options.ledger,
-            wrong_at: Mutex::default(),
             params: options.params,
             own_memory_bytes,
             decoy,
@@ -250,9 +237,6 @@ impl Logins {
             let (attempt, now) = (backoff.attempt(tenant, user, source), Instant::now());
             // The back-off is checked again after the queue. A refusal now saves a place in it.
             match backoff.verdict(&attempt, now) {
-                Verdict::Go | Verdict::Later if backoff.is_postponed(&attempt, now) => {
-                    return Err(self.shared.counted(LoginError::Busy));
-                }
                 Verdict::Go | Verdict::Later => (attempt, backoff.is_known(&attempt, now)),
                 Verdict::Blocked(by) => {
                     return Err(self.shared.counted(LoginError::Blocked(by)));
@@ -282,7 +266,6 @@ impl Logins {
         let task = |answer| Task::Check {
             attempt,
             stored,
-            may_run_idle: !is_trusted && !is_imported,
             answer,
         };
         let (checked, hold_back) = self
@@ -419,23 +402,6 @@ impl Shared {
         })
     }
 
-    /// Whether somebody guesses passwords while busy accounts delay others.
-    fn prefers_idle_time(&self) -> bool {
-        let is_recent = |at: Instant| at.elapsed() < GUESSING_PERIOD;
-        self.ledger.is_contended() && self.wrong_at.lock().is_some_and(is_recent)
-    }
-
-    /// Whether the password matches, and the CPU time that this took on another thread.
-    fn verify(&self, password: &[u8], hash: &PasswordHash, may_run_idle: bool) -> (bool, Duration) {
-        let demotion = Demotion::begin(may_run_idle && self.ledger.is_contended());
-        // Unlike an idle thread, a demoted one can be restored, and so never has to repeat its work.
-        if demotion.is_active() || !(may_run_idle && self.prefers_idle_time()) {
-            return (password::verify(password, hash), Duration::ZERO);
-        }
-        let (password, hash) = (Zeroizing::new(password.to_vec()), hash.clone());
-        run_when_idle(IDLE_PATIENCE, move || password::verify(&password, &hash))
-    }
-
     /// Ends an attempt whose password was compared since `begun`.
     fn conclude(
         &self,
@@ -461,12 +427,8 @@ impl Shared {
                 Some(_) => backoff.succeeded(attempt, now),
                 None => backoff.failed(attempt, now),
             }
-            if right.is_none() && self.ledger.throttled_cpus().is_some() {
-                backoff.postpone(attempt, now);
-            }
         }
         let Some(stored) = right else {
-            *self.wrong_at.lock() = Some(Instant::now());
             self.counts.wrong.fetch_add(1, Ordering::Relaxed);
             return Checked::Wrong;
         };
@@ -510,8 +472,6 @@ enum Task {
     Check {
         attempt: Attempt,
         stored: Option<PasswordHash>,
-        /// Whether it gets only idle CPU time, if [`Shared::prefers_idle_time`].
-        may_run_idle: bool,
         /// The result, and how long to delay it.
         answer: Answer<(Checked, Duration)>,
     },
@@ -538,11 +498,6 @@ impl Work for Job {
 
     fn begin(&mut self, now: Instant) -> Begin {
         match &self.task {
-            Task::Check { attempt, .. }
-                if self.shared.backoff.lock().is_postponed(attempt, now) =>
-            {
-                Begin::Refused(LoginError::Busy)
-            }
             Task::Check { attempt, .. } => match self.shared.backoff.lock().begin(attempt, now) {
                 Verdict::Go => {
                     self.is_begun = true;
@@ -574,8 +529,8 @@ impl Work for Job {
         None
     }
 
-    fn run(self: Box<Self>, waited: Duration) -> Duration {
-        let (shared, mut elsewhere) = (&self.shared, Duration::ZERO);
+    fn run(self: Box<Self>, waited: Duration) {
+        let shared = &self.shared;
         shared.waiting_seconds.observe(waited.as_secs_f64());
         let begun = Instant::now();
         let finished = || {
@@ -592,15 +547,13 @@ impl Work for Job {
             Task::Check {
                 attempt,
                 stored,
-                may_run_idle,
                 answer,
             } => {
                 let recalled = shared.recall(&attempt, &self.password, stored.as_ref());
                 let checked = recalled.unwrap_or_else(|| {
                     let (password, stored) = (&self.password, stored.as_ref());
                     let hash = stored.unwrap_or(&shared.decoy);
-                    let (matches, time) = shared.verify(password, hash, may_run_idle);
-                    elsewhere = time;
+                    let matches = password::verify(password, hash);
                     let checked = shared.conclude(&attempt, password, stored, matches, begun);
                     finished();
                     (checked, Duration::ZERO)
@@ -613,7 +566,6 @@ impl Work for Job {
                 let _ = answer.send(hash);
             }
         }
-        elsewhere
     }
 
     fn refuse(self: Box<Self>, why: LoginError) {

@@ -32,9 +32,8 @@ pub(super) trait Work: Send {
     /// Reports the result if no hashing is needed; otherwise returns the job. Called after
     /// [`Begin::Now`].
     fn recall(self: Box<Self>, waited: Duration) -> Option<Box<dyn Work>>;
-    /// Runs the job and reports the result. `waited` is the time in the queue. Returns the CPU time
-    /// that it has used on other threads.
-    fn run(self: Box<Self>, waited: Duration) -> Duration;
+    /// Runs the job and reports the result. `waited` is the time in the queue.
+    fn run(self: Box<Self>, waited: Duration);
     /// Reports an error without running the job. Also permitted after [`Begin::Now`].
     fn refuse(self: Box<Self>, why: LoginError);
 }
@@ -278,8 +277,8 @@ impl Shared {
                     });
                 } else {
                     let began = thread_time();
-                    let elsewhere = work.run(since.elapsed());
-                    used = thread_time().saturating_sub(began) + elsewhere;
+                    work.run(since.elapsed());
+                    used = thread_time().saturating_sub(began);
                     rest_until = allowance.spend(used, Instant::now());
                 }
             }

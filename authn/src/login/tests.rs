@@ -18,7 +18,6 @@ fn logins_with(memory_bytes: u64, cores: usize) -> io::Result<Arc<Logins>> {
         memory_bytes,
         cores,
         share_of_cores: 1.0,
-        ledger: Ledger::new(|_| 1, Duration::default),
         params: HashParams::default(),
         hashing_seconds: histogram("hashing"),
         waiting_seconds: histogram("waiting"),
@@ -48,42 +47,6 @@ async fn offer(
     checked
         .await
         .map(|checked| matches!(checked, Checked::Right { .. }))
-}
-
-#[tokio::test]
-async fn only_guesses_beside_modest_requests_are_hashed_in_idle_time() {
-    use holdfast_accounts::{Account, Class, TenantAccount};
-    let logins = logins();
-    let tenant = TenantAccount::new(logins.shared.ledger.clone());
-    let [busy, modest] =
-        ["a", "b"].map(|name| Account::new(tenant.clone(), Class::User, name.into()));
-    let hash = stored();
-    let verify = |may_run_idle| logins.shared.verify(b"right", &hash, may_run_idle);
-    busy.worked(LONG);
-    drop(modest.precedence().unwrap());
-    assert!(!logins.shared.prefers_idle_time());
-    assert_eq!(offer(&logins, "a", 1, "wrong", None).await, Ok(false));
-    assert!(logins.shared.prefers_idle_time());
-    assert!(verify(true).0);
-    assert_eq!(verify(false), (true, Duration::ZERO));
-}
-
-#[tokio::test]
-async fn guesses_are_spaced_while_accounts_are_throttled() {
-    let logins = logins();
-    let ledger = &logins.shared.ledger;
-    for user in ["a", "b", "c", "d"] {
-        assert_eq!(offer(&logins, user, 1, "wrong", None).await, Ok(false));
-    }
-    ledger.set_latency_target(LONG, 1);
-    ledger.observe_stall(LONG);
-    ledger.observe_latency(Duration::ZERO);
-    assert_eq!(offer(&logins, "e", 1, "wrong", None).await, Ok(false));
-    assert_eq!(
-        offer(&logins, "f", 1, "wrong", None).await,
-        Err(LoginError::Busy)
-    );
-    assert_eq!(offer(&logins, "f", 2, "wrong", None).await, Ok(false));
 }
 
 #[tokio::test]

@@ -94,9 +94,6 @@ rows! {
         "Maximum keys that one request may delete, and that one lease may have, since other writes wait for the \
          deletion. A key counts as 6 if its previous value is requested. With a limit, a transaction that writes may compare \
          or sort the values of 2,000 keys. 0 means no limit.").strict("25000");
-    LatencyTarget = Row::new(Holdfast, "latency-target", Time(0, EVER), "0s",
-        "The calls of busy users are slowed down, to a tenth of a CPU at most, while they make small writes of others take \
-         longer than this. 0 means never.").strict("2ms");
     MaxKeyBytes = Row::new(Holdfast, "max-key-bytes", Int(0, MAX), "0",
         "Maximum length of a new key. All keys are in memory, and a deletion writes them again. 0 means no limit \
          except --max-request-bytes.").strict("1024").unit("bytes");

@@ -6,7 +6,6 @@
 //! oldest one of the source address that has the most.
 
 use super::acceptor::Incoming;
-use super::pacer::HandshakePacer;
 use super::permit::Permit;
 use super::stream::{Socket, Stream};
 use super::throttle::Throttle;
@@ -24,11 +23,6 @@ use tokio::sync::oneshot;
 
 /// Log lines about failed handshakes per second.
 const LINES_PER_SECOND: u32 = 10;
-/// A handshake may be paced this long, times the square of the number that its address has in progress.
-/// An administrator's command opens a few connections in a row.
-const LONE_PACED_MAX: Duration = Duration::from_millis(100);
-/// Less than etcdctl's dial timeout of 2 s.
-const PACED_MAX: Duration = Duration::from_millis(1_500);
 
 /// Handshakes in progress on all workers. Clones share their state.
 #[derive(Clone)]
@@ -133,20 +127,6 @@ struct Turn<'a> {
     id: u64,
 }
 
-impl Turn<'_> {
-    /// The longest wait for the [`HandshakePacer`]. It must not cause timeouts or cancellations.
-    fn paced_max(&self, deadline: Duration) -> Duration {
-        let pending = self.shared.pending.lock();
-        if pending.count > self.shared.most / 2 {
-            return Duration::ZERO;
-        }
-        let own = pending.by_source.get(&self.source).map_or(0, BTreeMap::len);
-        (LONE_PACED_MAX * (own as u32).saturating_pow(2))
-            .min(PACED_MAX)
-            .min(deadline / 2)
-    }
-}
-
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.shared.pending.lock().set(self.source, self.id, None);
@@ -205,7 +185,6 @@ pub async fn establish(
     tls_mode: TlsMode<'_>,
     deadline: Duration,
     pending: &PendingHandshakes,
-    pacer: &HandshakePacer,
     metrics: &Metrics,
 ) -> Option<(Stream, Option<CertificateIdentity>, Permit)> {
     let Incoming {
@@ -214,12 +193,11 @@ pub async fn establish(
         permit,
         ..
     } = incoming;
-    let (turn, told) = pending.begin(peer.map(|peer| Source::of(peer.ip())), metrics);
-    let paced = || pacer.wait(turn.source, turn.paced_max(deadline));
+    let (_turn, told) = pending.begin(peer.map(|peer| Source::of(peer.ip())), metrics);
     let result = tokio::select! {
         // Boxed, because this future is part of each connection's task, which outlives the
         // handshake.
-        result = Box::pin(connect(stream, tls_mode, paced)) => result,
+        result = Box::pin(connect(stream, tls_mode)) => result,
         () = tokio::time::sleep(deadline) => Err(Rejection::TooSlow),
         _ = told => Err(Rejection::GaveWay),
     };
@@ -232,10 +210,9 @@ pub async fn establish(
     }
 }
 
-async fn connect<F: Future>(
+async fn connect(
     socket: Socket,
     tls_mode: TlsMode<'_>,
-    paced: impl FnOnce() -> F,
 ) -> Result<(Stream, Option<CertificateIdentity>), Rejection> {
     Ok(match socket {
         Socket::Tcp(stream) => {
@@ -250,9 +227,6 @@ async fn connect<F: Future>(
             };
             match tls {
                 Some(tls) => {
-                    // A silent client must not use up a turn.
-                    stream.readable().await?;
-                    paced().await;
                     let (stream, identity) = accept(tls, stream).await?;
                     (Stream::Tls(Box::new(stream)), identity)
                 }

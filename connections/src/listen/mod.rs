@@ -11,7 +11,6 @@
 mod acceptor;
 mod bind;
 mod handshake;
-pub(crate) mod pacer;
 mod permit;
 mod stream;
 mod throttle;
@@ -19,7 +18,6 @@ mod throttle;
 pub use acceptor::{Acceptor, AcceptorOptions, Incoming, Purpose};
 pub use bind::{Bound, ListenError, bind};
 pub use handshake::{PendingHandshakes, TlsMode, establish};
-pub use pacer::HandshakePacer;
 pub use permit::{Permit, Refusal};
 pub use stream::{Socket, Stream};
 pub use throttle::Throttle;

@@ -313,15 +313,8 @@ fn worker(
                 let (metrics, done) = (metrics.clone(), done.clone());
                 tasks.push(tokio::spawn(async move {
                     let tls_mode = tls.as_deref().map_or(TlsMode::Plaintext, TlsMode::Tls);
-                    let established = establish(
-                        incoming,
-                        tls_mode,
-                        deadline,
-                        &pending,
-                        &HandshakePacer::default(),
-                        &metrics,
-                    )
-                    .await;
+                    let established =
+                        establish(incoming, tls_mode, deadline, &pending, &metrics).await;
                     // The test may have ended.
                     let _ = done.send(established);
                 }));

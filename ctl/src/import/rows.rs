@@ -10,8 +10,7 @@ use crate::Failure;
 
 /// Larger requests would delay the writes of other tenants.
 const BATCH_BYTES: u64 = 512 << 10;
-/// The server accepts 4,096. But from 1,000 on, a request is a long command, after which the import
-/// may have to leave a gap to other writers.
+/// The server accepts 4,096, but all writes wait while a request is applied.
 const BATCH_ROWS: usize = 999;
 /// The refusal of all steps after the end of an import.
 pub(super) const NOT_IMPORTING: &str = "etcdserver: import: no import is in progress";

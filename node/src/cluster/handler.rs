@@ -10,8 +10,8 @@ use holdfast_auth::Caller;
 use holdfast_consensus::MemberChange;
 use holdfast_peer::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, Known,
-    LeaseTimes, LoadReport, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer,
-    Reply, SnapshotSink, StoreState, TimeToLive,
+    LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, Reply,
+    SnapshotSink, StoreState, TimeToLive,
 };
 use holdfast_replica::{member_change, security_change};
 use holdfast_storage::TenantId;
@@ -111,10 +111,6 @@ impl PeerHandler for Handler {
         self.node.note_revoked(peer, false);
         // The peer connection itself has already logged this at a higher level.
         tracing::debug!(member = format!("{peer:x}"), "connected to a member");
-    }
-
-    fn load_reported(&self, report: LoadReport) {
-        self.node.receive_load_report(report);
     }
 
     fn lost(&self, peer: u64) {

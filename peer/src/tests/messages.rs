@@ -50,23 +50,6 @@ fn messages_arrive_in_order_over_tls() {
 }
 
 #[test]
-fn a_load_report_arrives_without_any_message() {
-    let [one, two] = pair([plain(), plain()]);
-    one.net.send([(2, Bytes::from_static(b"first"))]);
-    two.received(1, 1);
-    let report = LoadReport {
-        timely_writes: 7,
-        late_micros: 9_000,
-        has_busy: true,
-        is_very_late: true,
-    };
-    one.net.report_load(report);
-    two.wait("the report", |told| {
-        (told == Told::Load(report)).then_some(())
-    });
-}
-
-#[test]
 fn large_messages_arrive_whole() {
     let [one, two] = pair([plain(), plain()]);
     // Below, at and above the size of a batch, an HTTP/2 frame and a window.
@@ -196,13 +179,13 @@ fn a_newer_stream_takes_the_place_of_the_older() {
     client(async {
         let mut first = connect(&one).await;
         let (old, mut old_answers) = open(&mut first, me(2).hello(1)).await.expect("welcome");
-        let _ = old.send(frame_batch(&[Bytes::from_static(b"old")], 0, 0, None));
+        let _ = old.send(frame_batch(&[Bytes::from_static(b"old")], 0, 0));
         assert_eq!(one.received(2, 1), [Bytes::from_static(b"old")]);
         let mut second = connect(&one).await;
         let (new, _new_answers) = open(&mut second, me(2).hello(1)).await.expect("welcome");
         assert!(old_answers.next().await.expect("the end").is_none());
         assert_eq!(old_answers.status().code(), tonic::Code::Aborted);
-        let _ = new.send(frame_batch(&[Bytes::from_static(b"new")], 0, 0, None));
+        let _ = new.send(frame_batch(&[Bytes::from_static(b"new")], 0, 0));
         assert_eq!(one.received(2, 1), [Bytes::from_static(b"new")]);
     });
 }
@@ -223,7 +206,7 @@ fn nonsense_ends_a_stream_and_nothing_else() {
         Bytes::from_static(&[0, 0x20, 0, 0, 0]),
         // A message whose announced length exceeds the batch.
         Bytes::from_static(&[0, 0, 0, 0, 3, 0x12, 0x7f, 1]),
-        frame_batch(&vec![Bytes::from_static(b"x"); 4_097], 0, 0, None),
+        frame_batch(&vec![Bytes::from_static(b"x"); 4_097], 0, 0),
         frame(&twice),
     ];
     client(async {
@@ -239,7 +222,7 @@ fn nonsense_ends_a_stream_and_nothing_else() {
             let (sender, _answers) = open(&mut connection, me(2).hello(1))
                 .await
                 .expect("welcome");
-            let _ = sender.send(frame_batch(std::slice::from_ref(&bytes), 0, 0, None));
+            let _ = sender.send(frame_batch(std::slice::from_ref(&bytes), 0, 0));
             assert_eq!(one.received(2, 1), [bytes]);
         }
     });
@@ -289,7 +272,6 @@ fn nonsense_instead_of_a_beginning_is_refused() {
             messages: vec![Bytes::from_static(b"early")],
             probe: 0,
             clock_ms: 0,
-            load: None,
         };
         let early = connection
             .requests

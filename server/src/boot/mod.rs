@@ -116,18 +116,18 @@ pub(crate) fn boot(
     let default_tenant = tenants
         .get(TenantId::DEFAULT)
         .ok_or(BootError::NoDefaultTenant)?;
-    let accounts = Arc::new(Accounts::new(&config, identity.profile, workers));
-    let logins = start_logins(&config, &accounts, &metrics)?;
+    let accounts = Arc::new(Accounts::new(&config, workers));
+    let logins = start_logins(&config, &metrics)?;
     let peer_tls = security.tls.clone();
     let is_new = directory.known.is_none();
     let net = start_peer_net(&config, &identity, is_new, security, &metrics)?;
     let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
     let compaction = Arc::new(Compaction::default());
-    let (observer, changes) = observer(&config, &tenants, &metrics, clock, &compaction, &accounts);
+    let (observer, changes) = observer(&config, &tenants, &metrics, clock, &compaction);
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));
     let audit = peer_audit.clone();
-    let (log_window, activity) = (observer.log_window.clone(), observer.activity.clone());
+    let activity = observer.activity.clone();
     let replica = Replica::start(
         log,
         machine,
@@ -154,7 +154,7 @@ pub(crate) fn boot(
         lease_expiry: LeaseExpiry::default(),
         accounts,
         long_answers: LongAnswers::new(),
-        log_window,
+        log_window: LogWindow::new(),
         hashes: Semaphore::new(1),
         status: group.status().clone(),
         snap_dir: data_dir.snap_dir(),
@@ -231,16 +231,12 @@ fn observer(
     metrics: &Arc<Metrics>,
     clock: Clock,
     compaction: &Arc<Compaction>,
-    accounts: &Arc<Accounts>,
 ) -> (StateObserver, Changes) {
     let (auth_changes, auth) = watch::channel(tenants.auth_changes());
     let (tenant_changes, changed_tenants) = watch::channel(tenants.registry().changes());
     let (member_changes, members) = watch::channel(tenants.members());
     let observer = StateObserver {
         compactions: tenants.compactions(),
-        log_window: LogWindow::new(),
-        accounts: accounts.clone(),
-        writer_changes: 0,
         auth_changes,
         tenant_changes,
         member_changes,
@@ -335,16 +331,11 @@ fn peer_security(config: &Config, profile: Profile) -> Result<Security, BootErro
     })
 }
 
-fn start_logins(
-    config: &Config,
-    accounts: &Accounts,
-    metrics: &Metrics,
-) -> Result<Arc<Logins>, BootError> {
+fn start_logins(config: &Config, metrics: &Metrics) -> Result<Arc<Logins>, BootError> {
     Logins::new(LoginOptions {
         memory_bytes: config.login_memory_bytes,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         share_of_cores: HASHING_SHARE,
-        ledger: accounts.ledger.clone(),
         params: HashParams::default(),
         hashing_seconds: metrics.hashing_seconds(),
         waiting_seconds: metrics.waiting_seconds(),

@@ -15,18 +15,12 @@ use holdfast_authn::login::{Checked, LoginError};
 use holdfast_authn::token_of;
 use holdfast_authn::{How, Identified, unix_now};
 use holdfast_connections::answer_body::Reply;
-use holdfast_connections::scheduler::count_caused;
 use holdfast_metrics::Rpc;
 use holdfast_node::detached::detached;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tenant::{Answer, Command, Refusal};
 use std::sync::Arc;
-use std::time::Duration;
 use tonic::{Code, Request, Status};
-
-/// What a login counts for throttling: a part of a hash, also if its password is remembered. The
-/// real time would be too little, because each of a client's addresses is an account.
-const LOGIN_TIME: Duration = Duration::from_millis(5);
 
 /// Minimum remaining validity of a token, in seconds, for a login to return it again.
 const TOKEN_LEFT_SECONDS: u64 = 30;
@@ -599,7 +593,6 @@ impl Connection {
         let user: Option<Arc<User>> = find()?.map(|(_, user)| user);
         let node = self.node();
         let stored = user.as_ref().and_then(|user| user.password.clone());
-        count_caused(LOGIN_TIME);
         let checked = node
             .logins
             .check(

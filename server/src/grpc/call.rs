@@ -143,16 +143,7 @@ impl Connection {
         {
             return Ok(());
         }
-        self.catch_up_before_denial().await
-    }
-
-    /// A flood of denied calls would otherwise keep all members busy with rounds.
-    async fn catch_up_before_denial(&self) -> Result<(), Status> {
-        if !self.delays_others() {
-            return self.linearizable().await;
-        }
-        let readable = Box::pin(self.worker.linearizable_lazily()).await;
-        readable.map_err(|error| self.unanswered(error))
+        self.linearizable().await
     }
 
     /// Finds the caller of an RPC. Some RPCs are for every valid certificate.
@@ -423,7 +414,7 @@ impl Call<'_> {
     ) -> Result<Authorized<T>, Status> {
         // A read of local state is authorized by local state, without catching up.
         if !self.for_learners && self.connection.may_lag() && self.is_refused(&request) {
-            self.connection.catch_up_before_denial().await?;
+            self.connection.linearizable().await?;
         }
         let authorized = self.authorize_now(request)?;
         self.entry.authorized(self.rpc, policy_of(self.rpc));
@@ -494,7 +485,7 @@ impl Call<'_> {
             fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
         }
         if self.connection.may_lag() && self.is_refused(&Nothing) {
-            self.connection.catch_up_before_denial().await?;
+            self.connection.linearizable().await?;
         }
         let who = self.who()?;
         let auth = self.connection.tenant.auth();
@@ -546,8 +537,6 @@ impl Call<'_> {
         &self,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let is_prompt = !waits_for_clients(self.rpc);
-        let _precedence = is_prompt.then(|| self.account().precedence());
         let unfinished = Unfinished(Some(self));
         let result = match self.check().await {
             Ok(()) => work.await,

@@ -7,7 +7,9 @@ use holdfast_connections::answer_body::{
     AnswerBody, PendingResponse, message_stream, message_stream_in_parts,
 };
 use holdfast_connections::connection_memory::{CountedRequest, Kind};
-use holdfast_connections::request_body::{CountedBody, Input, RequestBody, read_one, read_stream};
+use holdfast_connections::request_body::{
+    CountedBody, Input, RequestBody, decode, read_one, read_stream,
+};
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
 use holdfast_traces::{Phase, count, during};
@@ -97,22 +99,17 @@ impl Connection {
                 if !memory.has_room(Kind::Short) {
                     memory.room(Kind::Short).await;
                 }
-                let answer = match $request {
+                match $request {
                     Ok(request) => connection.$handler(request).await,
                     Err(status) => Err(status),
-                };
-                if let Some(delay) = answer.as_ref().err().and_then(|e| connection.delay_of(e)) {
-                    inbound.refused();
-                    delay.await;
                 }
-                answer
             }};
         }
         macro_rules! unary {
             ($handler:ident) => {
                 Box::pin(self.timeline().scope(async move {
                     let request = receive(pin!(read_one(request, max_bytes))).await;
-                    let answer = answer!(connection.decode(request).await, $handler);
+                    let answer = answer!(request.and_then(decode), $handler);
                     AnswerBody::unary(memory, inbound, answer)
                 }))
             };
@@ -121,7 +118,7 @@ impl Connection {
             ($handler:ident) => {
                 Box::pin(async move {
                     let request = read_one(request, max_bytes).await;
-                    let answers = answer!(connection.decode(request).await, $handler);
+                    let answers = answer!(request.and_then(decode), $handler);
                     drop(inbound);
                     AnswerBody::stream(memory, answers.map(message_stream))
                 })

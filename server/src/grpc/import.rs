@@ -133,7 +133,6 @@ impl Connection {
             call.check_policy().await?;
             let command = Command::Import(step().map_err(refuse)?);
             let command = call.authorize(command).await?;
-            self.pace(call.account(), &command).await?;
             let (mut cost, mut leases) = (0, Vec::new());
             match command.request() {
                 Command::Import(ImportStep::Rows { rows, .. }) => {

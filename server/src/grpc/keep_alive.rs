@@ -1,7 +1,7 @@
 //! Lease keep-alives: a stream of renewals, which the leader executes.
 
 use super::lease::{ASK_AGAIN, LeaseOf, leader_of};
-use super::{Connection, StreamEnd, StreamGuard, background_failed};
+use super::{Connection, StreamEnd, StreamGuard};
 use futures::{FutureExt, StreamExt};
 use holdfast_accounts::{Resource, units};
 use holdfast_api::status;
@@ -10,7 +10,6 @@ use holdfast_authn::Identified;
 use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_metrics::Rpc;
-use holdfast_node::detached::detached;
 use holdfast_node::lease_renewal::renew_leases;
 use holdfast_node::{Node, errors};
 use holdfast_peer::KeepAlive;
@@ -31,8 +30,6 @@ const DECODED_AT_ONCE: usize = 250;
 
 /// Attached keys whose permissions one batch may check without waiting: some 50 µs.
 const CHECKED_KEYS_MAX: u64 = 512;
-/// The wait before a batch that checks more: about twenty times as long as the checks.
-const GAP_MICROS_PER_KEY: u64 = 2;
 
 type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 
@@ -219,7 +216,7 @@ impl Connection {
     }
 
     /// The leader checks permissions on a thread that raft needs. So renewals that check many keys
-    /// are split, and spaced.
+    /// are split, and each account has one in flight.
     async fn renew_in_parts(
         self: &Arc<Self>,
         caller: &Caller,
@@ -238,16 +235,9 @@ impl Connection {
             }
             self.memory.spend(keys);
             let (connection, caller, part) = (self.clone(), caller.clone(), part.to_vec());
-            // Otherwise many streams that cannot send could pass their gaps, and later renew at once.
-            let renewed = detached(async move {
-                let end = Instant::now() + connection.node().request_timeout();
-                let gap = Duration::from_micros(keys * GAP_MICROS_PER_KEY);
-                // The gap begins with its turn.
-                let gap = async move { tokio::time::sleep(gap).await };
-                connection.run_with(Resource::LeaseChecks, end, gap).await?;
-                connection.renew(&caller, &part).await
-            });
-            ttls.extend(renewed.await.ok_or_else(background_failed)??);
+            let end = Instant::now() + self.node().request_timeout();
+            let renewed = Box::pin(async move { connection.renew(&caller, &part).await });
+            ttls.extend(self.run_with(Resource::LeaseChecks, end, renewed).await??);
         }
         Ok(ttls)
     }
@@ -260,8 +250,6 @@ impl Connection {
         loop {
             let leader = tokio::time::timeout(left(), leader_of(node)).await;
             let leader = leader.map_err(|_| errors::timed_out(node.timeout_cause()))??;
-            // The leader confirms that it leads twice, but concurrent renewals share that.
-            self.worker.count_round_trip();
             let renewed = if leader == node.identity.member {
                 let renewed = renew_leases(node, &self.tenant, caller, ids);
                 let renewed = tokio::time::timeout(left(), renewed).await;

@@ -76,7 +76,6 @@ impl Connection {
             // Authorize first: an unauthorized client must not learn about the quota or raise its
             // alarm.
             let command = call.authorize(Command::Put(put)).await?;
-            during(Phase::Queue, self.pace(call.account(), &command)).await?;
             let space = self.reserve_space(&call, &command, cost).await?;
             valid.map_err(refuse)?;
             let reserved = self.check_limits(command.request(), Some(space))?;
@@ -101,7 +100,6 @@ impl Connection {
         call.run(async {
             let delete = from_wire::delete(wire).map_err(refuse)?;
             let command = call.authorize(Command::DeleteRange(delete)).await?;
-            during(Phase::Queue, self.pace(call.account(), &command)).await?;
             let reserved = self.check_limits(command.request(), None)?;
             let committed = self.commit_rows(&call, command, reserved).await?;
             let (Answer::Delete(answer), share) = committed else {
@@ -172,9 +170,6 @@ impl Connection {
         }
         let cost = txn_cost(&txn);
         let command = call.authorize(Command::Txn(txn)).await?;
-        if valid.is_ok() {
-            during(Phase::Queue, self.pace(call.account(), &command)).await?;
-        }
         let space = match needs_space {
             true => Some(self.reserve_space(call, &command, cost).await?),
             false => None,
@@ -324,7 +319,6 @@ impl Connection {
     fn short_read_bytes(&self) -> u64 {
         match self.memory.is_crowded() {
             true => connection_memory::INCLUDED_BYTES as u64,
-            false if self.delays_others() => LONG_RANGE_BYTES / 8,
             false => LONG_RANGE_BYTES,
         }
     }
@@ -340,7 +334,7 @@ impl Connection {
     ) -> Result<Reply<pb::RangeResponse>, Status> {
         let work = self.work(range.request());
         self.spend_for(work);
-        if !self.is_long(work) {
+        if !work.is_long() {
             match self.read_now(&range, self.short_read_bytes()) {
                 Err(Unread::TooLong) => {}
                 Err(Unread::Failed(status)) => return Err(status),
@@ -364,7 +358,7 @@ impl Connection {
         read: impl Fn(&Connection) -> Result<M, Status> + Clone + Send + 'static,
     ) -> Result<Reply<M>, Status> {
         self.spend_for(work);
-        if !self.is_long(work) {
+        if !work.is_long() {
             return Ok(self.reply(read(self)?));
         }
         let read = |connection: Arc<Self>, _| {
@@ -434,7 +428,7 @@ impl Connection {
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let work = self.work_of_txn(txn.request());
         self.spend_for(work);
-        if !self.is_long(work) {
+        if !work.is_long() {
             match self.read_txn_now(&txn, self.short_read_bytes()) {
                 Err(Unread::TooLong) => {}
                 Err(Unread::Failed(status)) => return Err(status),

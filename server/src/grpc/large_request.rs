@@ -7,41 +7,21 @@ use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::over_share;
 use holdfast_connections::request_body::decode;
 use holdfast_proto::etcdserverpb as pb;
-use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tonic::{Request, Status};
 
-/// A longer request may take more than one turn of a worker to decode, validate and authorize.
-const LARGE_BYTES: usize = 8 << 10;
 /// The memory of a decoded operation. In the request, it may have only two bytes.
 const OPERATION_BYTES: u64 = 256;
 /// Operations that the memory of every call includes.
 const INCLUDED_OPERATIONS: u64 = 16;
-/// A transaction with more operations is always decoded off the runtime.
+/// A transaction with more operations is decoded off the runtime.
 const QUICK_OPERATIONS_MAX: u64 = 1_024;
 /// The decoder refuses messages that are nested more deeply.
 const DEPTH_MAX: u32 = 100;
 
 impl Connection {
-    /// Decodes the request of a unary call; off the runtime if that could delay others.
-    pub(super) async fn decode<M: Message + Default + 'static>(
-        &self,
-        request: Result<Request<Bytes>, Status>,
-    ) -> Result<Request<M>, Status> {
-        let request = request?;
-        if request.get_ref().len() > 8 * LARGE_BYTES && self.delays_others() {
-            let decoded = async {
-                let _turn = self.worker.large_request_turn(&self.memory.account()).await;
-                let decoded = self.in_turn(Resource::ReadThreads, || decode(request));
-                decoded.await?
-            };
-            return boxed(decoded).await;
-        }
-        decode(request)
-    }
-
     async fn charged_txn(
         self: &Arc<Self>,
         request: Request<Bytes>,
@@ -59,15 +39,14 @@ impl Connection {
         self.txn(decode(request)?).await
     }
 
-    /// Decodes and handles a transaction. If that would delay others, everything up to its first wait
+    /// Decodes and handles a transaction. With many operations, everything up to its first wait
     /// is done off the runtime.
     pub(super) async fn encoded_txn(
         self: &Arc<Self>,
         request: Request<Bytes>,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let count = operations(request.get_ref(), QUICK_OPERATIONS_MAX);
-        let is_large = request.get_ref().len() > LARGE_BYTES;
-        if count <= QUICK_OPERATIONS_MAX && !(is_large && self.delays_others()) {
+        if count <= QUICK_OPERATIONS_MAX {
             return self.charged_txn(request, count).await;
         }
         let connection = self.clone();
@@ -84,7 +63,7 @@ impl Connection {
         };
         let begun = boxed(async {
             let _turn = self.worker.large_request_turn(&self.memory.account()).await;
-            self.in_turn_undemoted(begin).await
+            self.in_turn(Resource::ReadThreads, begin).await
         });
         match begun.await? {
             (Poll::Ready(answer), _) => answer,

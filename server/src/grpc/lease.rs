@@ -94,7 +94,6 @@ impl Connection {
             call.entry().concerns(|| self.keys_of(wire.id));
             let command = Command::LeaseRevoke { id: wire.id };
             let command = call.authorize(command).await?;
-            self.pace(call.account(), &command).await?;
             match self.commit(&call, command).await? {
                 Answer::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
                     header: Some(self.header_at(revision)),

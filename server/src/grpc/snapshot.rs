@@ -14,8 +14,7 @@ use holdfast_backup::{ExportError, Layout, SpareFile};
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_storage::disk::is_disk_full;
-use holdfast_tenant::give_way;
-use holdfast_threads::{CpuYielder, with_yield_points};
+use holdfast_threads::CpuYielder;
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -133,9 +132,7 @@ async fn send(
     let writing = tokio::task::spawn_blocking(move || {
         // Held to the end, even if the client cancels its call.
         let _turn = held;
-        let threads = Some(Resource::Snapshots.pool());
-        let handler = give_way(writer.memory.account(), threads, true);
-        with_yield_points(handler, || write(&writer, measured, pieces))
+        write(&writer, measured, pieces)
     });
     // Without these, the thread has failed, and returns the reason below.
     let (index, length) = layout.await.unwrap_or_default();

@@ -10,7 +10,6 @@ use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_authn::{How, Identified};
 use holdfast_connections::long_answers::Share;
 use holdfast_connections::request_body::Requests;
-use holdfast_connections::scheduler::count_caused;
 use holdfast_metrics::Rpc;
 use holdfast_node::audit::Entry;
 use holdfast_proto::{encoded, etcdserverpb as pb};
@@ -23,15 +22,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
 use tonic::{Request, Status};
 
 /// Maximum number of requests handled before the next events are sent.
 const REQUESTS_PER_TURN: usize = 64;
-/// The hub's CPU time for a request.
-const HUB_TIME: Duration = Duration::from_micros(5);
 
 static NEXT_STREAM: AtomicU64 = AtomicU64::new(1);
 
@@ -192,7 +189,6 @@ impl WatchStream {
 
     /// Sends a request of the client to the hub.
     fn ask(&self, message: Message) {
-        count_caused(HUB_TIME);
         self.sink.asked(match &message {
             Message::Create { request, .. } => 2 * longest_key(&request.keys),
             _ => 0,

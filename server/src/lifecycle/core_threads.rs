@@ -3,7 +3,6 @@
 
 use super::{AnyError, chain};
 use crate::compaction::remove_compacted;
-use crate::demotion;
 use crate::idle_tenants::unload_indexes;
 use crate::persister::Persister;
 use crate::spare_segments;
@@ -11,7 +10,7 @@ use holdfast_archive::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;
 use holdfast_tenant::watch::{Hub, Message};
-use holdfast_threads::{DemotionWatchdog, Priority, lower_thread_priority};
+use holdfast_threads::{Priority, lower_thread_priority};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -30,7 +29,6 @@ pub(super) struct CoreThreads {
     persister: Arc<Persister>,
     /// Dropped to stop `hf-unload`.
     stop_unloading: mpsc::Sender<()>,
-    demotion: Option<DemotionWatchdog>,
 }
 
 impl CoreThreads {
@@ -83,14 +81,13 @@ impl CoreThreads {
             persisting,
             persister,
             stop_unloading,
-            demotion: demotion::start(node)?,
         })
     }
 
     /// Stops the threads. Returns `outcome` if it is an error, otherwise the first error of a
     /// thread.
     pub(super) fn stop(self, node: &Node, outcome: Result<(), AnyError>) -> Result<(), AnyError> {
-        drop((self.demotion, self.stop_unloading));
+        drop(self.stop_unloading);
         node.group.stop();
         node.compaction.stop();
         node.group.spares().end_waiting();

@@ -13,7 +13,6 @@ use holdfast_certs::DevCa;
 use holdfast_node::Node;
 use holdfast_node::audit;
 use holdfast_storage::datadir::DataDir;
-use holdfast_threads::Demotion;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -141,10 +140,7 @@ impl Supervisor<'_> {
     /// Reports expiring certificates in the status for clients, the metrics and the log.
     fn tell_endings(&self) {
         let cluster = &self.node.cluster;
-        // Verifying the members' certificates takes milliseconds.
-        let demotion = Demotion::begin(self.node.accounts.ledger.is_contended());
         let now = tls::endings(self.tls, cluster.tls.as_deref());
-        drop(demotion);
         self.node.metrics.certificates_ending(now.len());
         let mut known = cluster.certificate_endings.lock();
         for ending in now.iter().filter(|ending| !known.contains(ending)) {

@@ -41,7 +41,6 @@ mod scan;
 mod staged;
 #[cfg(test)]
 mod tests;
-mod writeback;
 
 pub use engine::MemoryStore;
 pub use errors::{EngineError, OpenError, PersistError, ReadError};
@@ -51,7 +50,6 @@ pub use record::RowHeader;
 pub use reopen::Reopened;
 pub use replace::{IncomingStore, ReplaceError};
 pub use scan::{RowHeaders, RowScan, StoreView};
-pub use writeback::Writeback;
 
 pub(crate) use record::{decode as decode_record, encode as encode_record};
 pub(crate) use replace::IncomingGeneration;

@@ -18,10 +18,7 @@ mod tests;
 
 pub use owners::OwnerId;
 pub use record::{LeaseRecord, Owner, RecordError};
-pub use table::{
-    AlreadyGranted, DueLeases, LeaseTable, NotPrimary, Renewal, Revocable, SMALL_LEASE_KEYS_MAX,
-    TimeToLive,
-};
+pub use table::{AlreadyGranted, DueLeases, LeaseTable, NotPrimary, Renewal, TimeToLive};
 
 /// A time on a monotonic clock of the caller's choice, or a duration, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -29,18 +29,6 @@ impl Queue {
         }
     }
 
-    /// Adds an entry, unless it exists.
-    pub(super) fn insert(&mut self, owner: OwnerId, id: i64, at: Millis) {
-        self.reschedule(owner, id, &mut { NEVER }, at);
-    }
-
-    /// Removes an entry, if it exists.
-    pub(super) fn remove(&mut self, owner: OwnerId, id: i64, mut at: Millis) {
-        if self.by_owner.contains_key(&owner) {
-            self.reschedule(owner, id, &mut at, NEVER);
-        }
-    }
-
     /// Replaces all entries of an owner.
     pub(super) fn fill(&mut self, owner: OwnerId, entries: impl Iterator<Item = (Millis, i64)>) {
         self.change(owner, |times| {

@@ -19,30 +19,6 @@ const RETRY: Millis = Millis(3_000);
 /// and a client that renews slightly late would find its lease expired. etcd has the same rate.
 const PROMOTED_PER_SEC: usize = 750;
 
-/// A lease with more keys is large: deleting them takes about a millisecond, or longer.
-pub const SMALL_LEASE_KEYS_MAX: usize = 500;
-
-/// Which expired leases [`LeaseTable::take_due`] returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Revocable {
-    /// None: only checkpoints are returned.
-    None,
-    /// Those with up to [`SMALL_LEASE_KEYS_MAX`] keys. Larger ones are due again at this time.
-    SmallUntil(Millis),
-    /// All of them.
-    All,
-}
-
-impl Revocable {
-    /// The time until which a lease with this many keys has to wait, if any.
-    fn postpones(self, keys: usize) -> Option<Millis> {
-        match self {
-            Revocable::SmallUntil(end) if keys > SMALL_LEASE_KEYS_MAX => Some(end),
-            _ => None,
-        }
-    }
-}
-
 /// All leases of one tenant. A new table is not primary: it knows the leases, but expires none.
 pub struct LeaseTable {
     /// A tree, not a hash table: it grows without long pauses, and needs less memory for a million
@@ -52,9 +28,6 @@ pub struct LeaseTable {
     /// Owners whose leases all count as expired. Empty unless this member is primary.
     deleted_owners: BTreeSet<OwnerId>,
     expiry: Queue,
-    /// Large leases that have expired and wait for their turn, by deadline. In `expiry`, they all
-    /// have the same time.
-    postponed: Queue,
     checkpoints: Queue,
     checkpoint_every: Millis,
     /// Whether this member is the leader, which counts the time. Otherwise all queues are empty.
@@ -87,15 +60,12 @@ pub struct DueLeases {
     pub checkpoints: Vec<(i64, i64)>,
     /// The number of leases that were examined, and of keys that will be deleted.
     pub cost: usize,
-    /// The number of keys of the largest lease in `expired`.
-    pub keys_max: usize,
 }
 
 impl DueLeases {
     fn expire(&mut self, id: i64, keys: usize) {
         self.expired.push(id);
         self.cost += keys;
-        self.keys_max = self.keys_max.max(keys);
     }
 }
 
@@ -145,7 +115,6 @@ impl LeaseTable {
             owners: Owners::default(),
             deleted_owners: BTreeSet::new(),
             expiry: Queue::default(),
-            postponed: Queue::default(),
             checkpoints: Queue::default(),
             checkpoint_every: checkpoint_every.max(Millis(1)),
             primary: false,
@@ -216,7 +185,6 @@ impl LeaseTable {
                 .reschedule(owner, id, &mut lease.expiry_at, NEVER);
             self.checkpoints
                 .reschedule(owner, id, &mut lease.checkpoint_at, NEVER);
-            self.postponed.remove(owner, id, lease.deadline);
         }
         self.owners.remove(owner, id);
         if self.owners.lease_count(owner) == 0 {
@@ -259,8 +227,6 @@ impl LeaseTable {
         let checkpointed = ttl.since(lease.deadline.since(now)) >= self.checkpoint_every;
         let clear_checkpoint = (lease.checkpoint_secs != 0 || checkpointed)
             && !is_planted(Defect::CheckpointNotCleared);
-        // The caller may have read the clock just before the lease was postponed.
-        self.postponed.remove(lease.owner, id, lease.deadline);
         // The queue keeps the earlier time and checks the lease again then, because renewals are
         // far more frequent than expiries.
         lease.deadline = now.plus(ttl);
@@ -399,33 +365,29 @@ impl LeaseTable {
 
     /// Examines an owner's due leases, until the cost reaches `cost_max` or none is left. An
     /// expired lease that is not revoked is returned again after a few seconds, or at once if its
-    /// owner is deleted.
+    /// owner is deleted. Without `may_revoke`, only checkpoints are returned.
     pub fn take_due(
         &mut self,
         owner: OwnerId,
         now: Millis,
         cost_max: usize,
-        revocable: Revocable,
+        may_revoke: bool,
     ) -> DueLeases {
         let mut due = DueLeases::default();
-        let may_revoke = revocable != Revocable::None;
         if may_revoke && self.deleted_owners.contains(&owner) {
             let mut leases = self.owners.leases_after(owner, None);
             while due.cost < cost_max
                 && let Some(id) = leases.next()
             {
-                let keys = self.key_count(id);
-                if revocable.postpones(keys).is_none() {
-                    due.cost += 1;
-                    due.expire(id, keys);
-                }
+                due.cost += 1;
+                due.expire(id, self.key_count(id));
             }
             return due;
         }
         while due.cost < cost_max {
             let before = due.cost;
             if may_revoke {
-                self.examine_expiry(owner, now, revocable, &mut due);
+                self.examine_expiry(owner, now, &mut due);
             }
             self.examine_checkpoint(owner, now, &mut due);
             if due.cost == before {
@@ -436,40 +398,21 @@ impl LeaseTable {
     }
 
     /// Examines an owner's first lease in the expiry queue, if it is due.
-    fn examine_expiry(
-        &mut self,
-        owner: OwnerId,
-        now: Millis,
-        revocable: Revocable,
-        due: &mut DueLeases,
-    ) {
+    fn examine_expiry(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
         let first = self.expiry.first_due(owner, now);
         let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
             return;
         };
         due.cost += 1;
-        let has_expired = lease.deadline <= lease.expiry_at;
-        let is_large = lease.keys.len() > SMALL_LEASE_KEYS_MAX;
-        if has_expired && is_large {
-            self.postponed.insert(owner, id, lease.deadline);
-        }
-        let later = match has_expired {
-            true => revocable.postpones(lease.keys.len()),
-            // A renewed lease is queued again by its new deadline.
-            false => Some(lease.deadline),
-        };
-        if let Some(at) = later {
-            return self.expiry.reschedule(owner, id, &mut lease.expiry_at, at);
-        }
-        // If another lease has waited longer, this one stays due.
-        let oldest = self.postponed.first_due(owner, now).filter(|_| is_large);
-        let id = oldest.unwrap_or(id);
-        if let Some(lease) = self.leases.get_mut(&id) {
+        let next = if lease.deadline <= lease.expiry_at {
             due.expire(id, lease.keys.len());
-            self.postponed.remove(owner, id, lease.deadline);
-            self.expiry
-                .reschedule(owner, id, &mut lease.expiry_at, now.plus(RETRY));
-        }
+            now.plus(RETRY)
+        } else {
+            // A renewed lease is queued again by its new deadline.
+            lease.deadline
+        };
+        self.expiry
+            .reschedule(owner, id, &mut lease.expiry_at, next);
     }
 
     /// Examines an owner's first lease in the checkpoint queue, if it is due.
@@ -533,7 +476,6 @@ impl LeaseTable {
     /// of one owner would expire together, the later ones get more time; none gets less.
     pub fn promote(&mut self, now: Millis, extend: Millis) {
         self.primary = true;
-        self.postponed = Queue::default();
         let mut by_owner: BTreeMap<OwnerId, Vec<(Millis, i64, &mut Lease)>> = BTreeMap::new();
         for (id, lease) in &mut self.leases {
             if !is_planted(Defect::LeasesNotExtended) {
@@ -568,7 +510,6 @@ impl LeaseTable {
         self.primary = false;
         self.deleted_owners.clear();
         self.expiry = Queue::default();
-        self.postponed = Queue::default();
         self.checkpoints = Queue::default();
     }
 
@@ -623,7 +564,7 @@ impl Lease {
 impl LeaseTable {
     /// Entries of all queues.
     pub(super) fn queued(&self) -> usize {
-        self.expiry.len() + self.postponed.len() + self.checkpoints.len()
+        self.expiry.len() + self.checkpoints.len()
     }
 
     /// At most `max` expired leases of all owners.
@@ -633,7 +574,7 @@ impl LeaseTable {
             let Some(owner) = self.expiry.due_owners(now).next() else {
                 break;
             };
-            self.examine_expiry(owner, now, Revocable::All, &mut due);
+            self.examine_expiry(owner, now, &mut due);
         }
         due.expired
     }

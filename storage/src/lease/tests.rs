@@ -589,24 +589,3 @@ fn how_long_a_hundred_thousand_leases_take() {
     println!("all end: {looks} looks, the longest {longest:?}");
     time("demote", &mut || table.demote());
 }
-
-#[test]
-fn postponed_leases_end_in_the_order_of_their_deadlines() {
-    let mut table = LeaseTable::new(EVERY);
-    table.promote(secs(0), EXTEND);
-    for id in 1..=6 {
-        table.grant(id, 10 - id, None, secs(0)).unwrap();
-        for key in 0..=SMALL_LEASE_KEYS_MAX {
-            table.attach(id, &key.to_be_bytes());
-        }
-    }
-    let owner = table.due_owners(secs(7), 1).next().unwrap();
-    let due = table.take_due(owner, secs(7), 256, Revocable::SmallUntil(secs(20)));
-    assert!(due.expired.is_empty());
-    table.revoke(5).unwrap();
-    for id in [6, 4, 3, 2, 1] {
-        let due = table.take_due(owner, secs(20), 256, Revocable::All);
-        assert_eq!(due.expired, [id]);
-        table.revoke(id).unwrap();
-    }
-}

@@ -6,7 +6,7 @@
 use super::Machine;
 use super::auth::collect_leases;
 use super::decoded::Commands;
-use super::read_cost::{READ_COST_MAX, ROW_COST, Reads, check_read_cost, keys, of_returned_rows};
+use super::read_cost::{ROW_COST, Reads, check_read_cost, keys, of_returned_rows};
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::import::ImportStep;
@@ -14,9 +14,10 @@ use crate::lease_reservation::LeaseReservation;
 use crate::read::{self, AnswerLimit};
 use crate::request::{DeleteRange, Op, Operand, Put, Txn};
 use crate::state::Tenant;
+use crate::tenants::Tenants;
 use bytes::Bytes;
+use holdfast_accounts::units;
 use holdfast_auth::{Caller, KeyRange};
-use holdfast_storage::TenantId;
 use holdfast_storage::mvcc::View;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,50 +28,43 @@ const CHECKED_KEYS_PER_COST: u64 = 5;
 /// In the limit of deleted keys, a key whose value is returned counts as this many.
 pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
 
-/// Commands that cost more take several milliseconds to apply.
-pub const SHORT_COMMAND_COST_MAX: u64 = 2_000;
-
-/// Replicating more bytes than this takes over a millisecond.
-const SHORT_COMMAND_BYTES_MAX: u64 = 256 << 10;
-
 /// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
 /// counts only afterwards.
 const READ_BYTES_PER_COST: u64 = 2_048;
 
-/// A command that is estimated below this compares or gets at most two rows. With the default size
-/// of requests, these are too few bytes to make it long.
-pub const SMALL_COMMAND_COST: u64 = 3 * ROW_COST;
-
-/// A command that all other writes notice while it is replicated or applied.
-#[derive(Clone, Debug)]
-pub struct LongCommand {
-    /// The tenant that it is for.
-    pub tenant: TenantId,
-    /// Who sent it.
-    pub caller: Caller,
-    /// Whether it is a transaction.
-    pub is_txn: bool,
-    /// The cost of what it changes.
-    pub change_cost: u64,
-    /// The cost of what changes nothing, and so can be repeated at once. It is at most what a
-    /// command may read.
-    pub read_cost: u64,
-    /// Whether it has read far more than was estimated.
-    pub is_unforeseen: bool,
-    /// See [`Command::excess_bytes`].
-    pub excess_bytes: u64,
+/// The cost of a client's command for admission control, estimated before it enters the log.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteCost {
+    /// Bytes of stored values that the command writes again (`ignore_value`).
+    pub kept_bytes: u64,
+    payload_bytes: u64,
+    /// In the unit of [`Machine::cost`].
+    apply_cost: u64,
 }
 
-impl LongCommand {
-    fn without_cost(tenant: TenantId, caller: &Caller, command: &Command) -> LongCommand {
-        LongCommand {
-            tenant,
-            caller: caller.clone(),
-            is_txn: matches!(command, Command::Txn(_)),
-            change_cost: 0,
-            read_cost: 0,
-            is_unforeseen: false,
-            excess_bytes: command.excess_bytes(),
+impl WriteCost {
+    /// The estimate in request units.
+    pub fn units(self) -> u64 {
+        units::of_write(self.payload_bytes + self.kept_bytes, self.apply_cost)
+    }
+
+    /// The request units by which the estimate was too low, given one of [`Machine::costs`].
+    pub fn excess_units(self, apply_cost: u64) -> u64 {
+        WriteCost { apply_cost, ..self }
+            .units()
+            .saturating_sub(self.units())
+    }
+}
+
+impl Tenants {
+    /// Estimates the cost of a client's command from the current state, with that of checking its
+    /// permissions.
+    pub fn write_cost(&self, tenant: &Tenant, caller: &Caller, command: &Command) -> WriteCost {
+        let of_leases = tenant.cost_of_leases(caller, command);
+        WriteCost {
+            kept_bytes: self.kept_bytes(tenant, command),
+            payload_bytes: command.payload_bytes(),
+            apply_cost: tenant.cost_of(command).saturating_add(of_leases),
         }
     }
 }
@@ -161,7 +155,7 @@ impl Machine {
         let mut cost = 0_u64;
         let (mut at, mut commands) = (0, Commands::new(entry.clone()));
         while let Some(length) = entry.get(at..).and_then(Command::length_if_short) {
-            if let Some(length) = length.filter(|bytes| *bytes as u64 <= SHORT_COMMAND_BYTES_MAX) {
+            if let Some(length) = length {
                 cost += 1;
                 at += length;
                 continue;
@@ -171,9 +165,11 @@ impl Machine {
                 // Applying it reports the error.
                 break;
             };
-            let (own, long) = self.cost_of(tenant, &caller, &command);
+            let own = self
+                .tenants
+                .get(tenant)
+                .map_or(1, |tenant| tenant.cost_of(&command));
             cost = cost.saturating_add(own);
-            commands.long.extend(long);
             let place = at..entry.len() - rest.len();
             at = place.end;
             commands.keep(place, (tenant, caller, command));
@@ -182,84 +178,14 @@ impl Machine {
         cost
     }
 
-    /// The long commands of the last applied entry, if [`Machine::cost`] was asked for it just
-    /// before. Those whose only work is to check the keys of a lease are missing.
-    pub fn long_commands(&self) -> &[LongCommand] {
-        &self.long_commands
-    }
-
-    /// Notes the command that was just applied, if it has read far more than was estimated.
-    pub(super) fn note_reads(&mut self, tenant: TenantId, caller: &Caller) {
-        let read_cost = std::mem::take(&mut self.read_cost);
-        if read_cost <= SHORT_COMMAND_COST_MAX {
-            return;
-        }
-        let has_foreseen = |long: &LongCommand| {
-            let estimate = long.change_cost.saturating_add(long.read_cost);
-            let is_own = long.tenant == tenant && long.caller == *caller;
-            is_own && !long.is_unforeseen && estimate >= read_cost / 2
-        };
-        if !self.long_commands.iter().any(has_foreseen) {
-            self.long_commands.push(LongCommand {
-                tenant,
-                caller: caller.clone(),
-                is_txn: false,
-                change_cost: 0,
-                read_cost: read_cost.min(READ_COST_MAX),
-                is_unforeseen: true,
-                excess_bytes: 0,
-            });
-        }
-    }
-
-    fn cost_of(
-        &self,
-        tenant: TenantId,
-        caller: &Caller,
-        command: &Command,
-    ) -> (u64, Option<LongCommand>) {
-        let Some(tenant) = self.tenants.get(tenant) else {
-            return (1, None);
-        };
-        match tenant.cost_of(command) {
-            cost @ ..=SHORT_COMMAND_COST_MAX if command.excess_bytes() == 0 => (cost, None),
-            cost @ ..=SHORT_COMMAND_COST_MAX => (
-                cost,
-                Some(LongCommand::without_cost(tenant.id, caller, command)),
-            ),
-            cost => (cost, tenant.as_long(caller, command)),
-        }
+    /// The cost of the rows that each command of the last applied entry has really read and written,
+    /// also if it was refused. The unit is that of [`Machine::cost`].
+    pub fn costs(&self) -> &[u64] {
+        &self.costs
     }
 }
 
 impl Tenant {
-    /// The cost of a client's command, with that of checking its permissions.
-    pub fn cost_for(&self, caller: &Caller, command: &Command) -> u64 {
-        self.cost_of(command)
-            .saturating_add(self.cost_of_leases(caller, command))
-    }
-
-    /// What a client's command costs, if it takes long to apply.
-    pub fn as_long(&self, caller: &Caller, command: &Command) -> Option<LongCommand> {
-        let cost = self.cost_for(caller, command);
-        if cost <= SHORT_COMMAND_COST_MAX {
-            return None;
-        }
-        let reads = match command {
-            Command::Txn(txn) => self
-                .index()
-                .map_or(0, |mvcc| Reads::of_txn(mvcc.view(), txn).applied_cost),
-            _ => 0,
-        };
-        let leases = self.cost_of_leases(caller, command);
-        let read_cost = reads.saturating_add(leases).min(READ_COST_MAX);
-        Some(LongCommand {
-            change_cost: cost.saturating_sub(read_cost),
-            read_cost,
-            ..LongCommand::without_cost(self.id, caller, command)
-        })
-    }
-
     /// Checks the work of deciding whether a command may attach keys to its leases.
     ///
     /// # Errors
@@ -330,16 +256,6 @@ fn of_delete(view: View<'_>, delete: &DeleteRange) -> u64 {
 }
 
 impl Command {
-    /// The bytes by which a put or transaction is larger than a short command.
-    pub fn excess_bytes(&self) -> u64 {
-        match self {
-            Command::Put(_) | Command::Txn(_) => {
-                self.payload_bytes().saturating_sub(SHORT_COMMAND_BYTES_MAX)
-            }
-            _ => 0,
-        }
-    }
-
     /// The approximate bytes of keys and values that the command takes in the log.
     pub fn payload_bytes(&self) -> u64 {
         match self {

@@ -1,6 +1,5 @@
 //! Keeps the commands that were decoded to estimate an entry's cost, until the entry is applied.
 
-use super::LongCommand;
 use crate::command::{Command, DecodeError};
 use bytes::{Buf, Bytes};
 use holdfast_auth::Caller;
@@ -22,8 +21,6 @@ pub(super) struct Commands {
     taken_bytes: usize,
     /// With their places in the entry, in ascending order.
     decoded: VecDeque<(Range<usize>, Next)>,
-    /// Those that were found to be long.
-    pub(super) long: Vec<LongCommand>,
 }
 
 impl Commands {

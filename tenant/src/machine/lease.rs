@@ -7,7 +7,7 @@ use crate::state::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::Change;
-use holdfast_storage::lease::{Millis, Owner, SMALL_LEASE_KEYS_MAX};
+use holdfast_storage::lease::{Millis, Owner};
 use std::sync::atomic::Ordering;
 
 impl Machine {
@@ -42,15 +42,8 @@ impl Machine {
         })
     }
 
-    pub(super) fn revoke(&mut self, tenant: &Tenant, caller: &Caller, id: i64) -> Outcome {
+    pub(super) fn revoke(&mut self, tenant: &Tenant, id: i64) -> Outcome {
         let mut leases = tenant.leases.lock();
-        if *caller == Caller::Server
-            && leases.key_count(id) > SMALL_LEASE_KEYS_MAX
-            && let Some((last_tenant, last)) = self.last_writer.take()
-        {
-            let is_owner = last_tenant == tenant.id && last.owner().as_deref() == leases.owner(id);
-            self.writer_changes += u64::from(!is_owner);
-        }
         let keys = leases.revoke(id).ok_or(Refusal::LeaseNotFound)?;
         tenant.lease_share.lock().set_leases(leases.len());
         drop(leases);

@@ -22,7 +22,7 @@ mod tenants;
 mod unload;
 
 pub use alarm::ALARMS_MAX;
-pub use cost::{LongCommand, SHORT_COMMAND_COST_MAX, SMALL_COMMAND_COST};
+pub use cost::WriteCost;
 pub use install::{IncomingState, InstallFault};
 pub use members::found_anew;
 pub use restore::RestoreError;
@@ -138,36 +138,18 @@ pub struct Machine {
     applied_rows_max: Option<u64>,
     /// Bytes of the values that the current entry has kept so far: see [`ENTRY_KEPT_BYTES_MAX`].
     kept_bytes: u64,
-    /// The client of the last command.
-    last_writer: Option<(TenantId, Caller)>,
-    writer_changes: u64,
     /// What [`Machine::cost`] has decoded of its last entry.
     decoded: Mutex<Commands>,
-    long_commands: Vec<LongCommand>,
-    /// The cost of the rows that the current command has read.
-    read_cost: u64,
+    /// See [`Machine::costs`].
+    costs: Vec<u64>,
+    /// The cost of the rows that the current command has read and written so far.
+    command_cost: u64,
 }
 
 impl Machine {
     /// The state, for readers.
     pub fn tenants(&self) -> &Arc<Tenants> {
         &self.tenants
-    }
-
-    /// How often a command came from another client than the one before, through any member. The
-    /// expiry of a large lease counts as a command of its owner.
-    pub fn writer_changes(&self) -> u64 {
-        self.writer_changes
-    }
-
-    fn note_writer(&mut self, tenant: TenantId, mut caller: Caller) {
-        match &mut caller {
-            Caller::Server => return,
-            Caller::User { token, .. } => *token = None,
-            Caller::Anonymous | Caller::External { .. } => {}
-        }
-        let last = self.last_writer.replace((tenant, caller));
-        self.writer_changes += u64::from(last.is_some() && last != self.last_writer);
     }
 
     /// The last applied entry.
@@ -245,7 +227,7 @@ impl Machine {
         self.leave_given_up(position.term);
         let mut touched: Vec<Arc<Tenant>> = Vec::new();
         let mut commands = std::mem::take(self.decoded.get_mut()).or_those_of(entry);
-        self.long_commands = std::mem::take(&mut commands.long);
+        self.costs.clear();
         while let Some((id, caller, command)) = commands.next()? {
             let Some(tenant) = touched
                 .iter()
@@ -255,6 +237,7 @@ impl Machine {
             else {
                 // Removed since this was proposed.
                 outcomes.push(Err(TenantError::NotFound.into()));
+                self.costs.push(0);
                 continue;
             };
             let outcome = self.command(&tenant, &caller, &command, now);
@@ -262,8 +245,7 @@ impl Machine {
                 return Err(ApplyError::Unreadable(reason));
             }
             outcomes.push(outcome);
-            self.note_reads(id, &caller);
-            self.note_writer(id, caller);
+            self.costs.push(std::mem::take(&mut self.command_cost));
             if !touched.iter().any(|other| other.id == id) {
                 touched.push(tenant);
             }
@@ -374,7 +356,7 @@ impl Machine {
             Command::Txn(txn) => self.txn(tenant, writer(tenant, caller), txn),
             Command::Compact { revision } => self.compact(tenant, *revision),
             Command::LeaseGrant { id, ttl } => self.grant(tenant, caller, *id, *ttl, now),
-            Command::LeaseRevoke { id } => self.revoke(tenant, caller, *id),
+            Command::LeaseRevoke { id } => self.revoke(tenant, *id),
             Command::LeaseCheckpoint(items) => self.checkpoint(tenant, items),
             Command::EnableLeaseOwnership => self.enable_lease_ownership(tenant),
             Command::RaiseAlarm(alarm) => self.raise(tenant, caller, *alarm),
@@ -447,7 +429,7 @@ impl Machine {
             }
             execution.run(txn, &verdict).map(Answer::Txn)
         });
-        self.read_cost += cost::of_taken(&values);
+        self.command_cost += cost::of_taken(&values);
         outcome
     }
 
@@ -475,6 +457,7 @@ impl Machine {
         let mut events: Vec<Event> = Vec::new();
         let before = mvcc.revision();
         let rows = self.rows.entry(tenant.id).or_default();
+        let rows_before = rows.len();
         let mut execution = Execution {
             txn: mvcc.begin(),
             store: &self.tenants.store,
@@ -512,7 +495,8 @@ impl Machine {
             });
         }
         self.kept_bytes += execution.kept_bytes;
-        self.read_cost += cost::of_taken(&execution.limit)
+        self.command_cost += (execution.rows.len() - rows_before) as u64
+            + cost::of_taken(&execution.limit)
             + read_cost::of_unread_rows(execution.deferred_rows, execution.bare_rows);
         let main = execution.txn.finish();
         if main > before && !events.is_empty() {

@@ -124,11 +124,9 @@ impl Machine {
             keeps_answers: true,
             applied_rows_max: None,
             kept_bytes: 0,
-            last_writer: None,
-            writer_changes: 0,
             decoded: Default::default(),
-            long_commands: Vec::new(),
-            read_cost: 0,
+            costs: Vec::new(),
+            command_cost: 0,
         })
     }
 }

@@ -248,7 +248,7 @@ async fn an_import_needs_no_gaps_while_others_write() {
     holdfast_only!();
     default_tenant_only!();
     let site = Site::new();
-    let server = site.strict(&["--latency-target=0"]);
+    let server = site.strict(&[]);
     let root = server.root().await;
     for first in (0..15_000).step_by(100) {
         let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());

@@ -6,21 +6,16 @@ use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
 use holdfast_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
-    TxnRequest, WatchCreateRequest,
-    compare::{CompareResult, CompareTarget, TargetUnion},
+    WatchCreateRequest,
+    compare::CompareResult,
     range_request::{SortOrder, SortTarget},
 };
 use holdfast_tests::{
-    PATIENCE, Raw, RawWatch,
-    cluster::{Cluster, ClusterOptions},
-    eventually,
+    PATIENCE, Raw, RawWatch, eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
-    wire::{
-        Against, IntoOp, always, cmp, del, del_range, exists, get, put, put_leased, range, txn,
-    },
+    wire::{Against, IntoOp, always, cmp, del, get, put, put_leased, range, txn},
 };
-use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
 const SMALL_BUDGET: &str = "--memory-budget-bytes=16777216";
@@ -41,11 +36,6 @@ pub(super) async fn top(raw: &Raw) -> Result<pb::TopResponse, Status> {
     };
     let mut admin = AdminClient::new(raw.carrier.clone());
     Ok(admin.top(request).await?.into_inner())
-}
-
-pub(super) fn retry_after_millis(status: &Status) -> u32 {
-    let wait = status.metadata().get("retry-after-ms").unwrap();
-    wait.to_str().unwrap().parse().unwrap()
 }
 
 /// Creates watches until one is refused. Returns their number and the reason.
@@ -275,47 +265,7 @@ async fn checks_of_the_keys_of_other_users_leases_are_charged() {
 }
 
 #[tokio::test]
-async fn a_flood_of_refused_requests_is_slowed_down_while_others_are_served() {
-    let site = Site::new();
-    let server = site.strict(&[]);
-    let a = create(&server.root().await, "a").await;
-    let root = a.raw(&server, "root").await;
-    let alice = user(&server, &a, &root, "alice").await;
-    let bob = user(&server, &a, &root, "bob").await;
-    let refuse = || async {
-        let begun = Instant::now();
-        let status = alice.range(get("denied")).await.unwrap_err();
-        assert_eq!(status.code(), Code::PermissionDenied);
-        begun.elapsed()
-    };
-    // A slow machine would also delay the permitted reads.
-    let are_delayed = || async {
-        join_all((0..200).map(|_| alice.range(get("k")))).await;
-        bob.range(get("k")).await.unwrap();
-        let begun = Instant::now();
-        let permitted = async { alice.range(get("k")).await.map(|_| begun.elapsed()) };
-        let (refused, permitted) = tokio::join!(refuse(), permitted);
-        refused >= permitted.unwrap() + Duration::from_millis(80)
-    };
-    let deadline = Instant::now() + PATIENCE;
-    while !(are_delayed().await && are_delayed().await && are_delayed().await) {
-        assert!(Instant::now() < deadline, "refusals are not delayed");
-    }
-    let is_prompt = || async { (refuse().await < Duration::from_millis(50)).then_some(()) };
-    eventually(PATIENCE, "a refusal without delay", is_prompt).await;
-}
-
-/// A put of `key` after a number of compares with all keys from `k0` to `k9…`.
-fn compare_all_and_put(times: usize, key: &str) -> TxnRequest {
-    let all_exist = Compare {
-        range_end: "k:".into(),
-        ..exists("k0")
-    };
-    txn(vec![all_exist; times], vec![put(key, "").op()], vec![])
-}
-
-#[tokio::test]
-async fn long_compares_in_writes_are_spaced_but_reads_and_those_of_a_lock_are_not() {
+async fn reads_and_compares_in_writes_are_refused_only_beyond_their_limits() {
     const KEYS: usize = 3_000;
     let site = Site::new();
     let server = site.strict(&[]);
@@ -363,184 +313,4 @@ async fn long_compares_in_writes_are_spaced_but_reads_and_those_of_a_lock_are_no
     let text = "may compare or sort the values of 2000 keys, and this one has 3000";
     assert!(status.message().ends_with(text), "{status}");
     assert!(alice.txn(compare_values("k1")).await.unwrap().succeeded);
-
-    bob.put(put("m", "")).await.unwrap();
-    alice.txn(compare_all_and_put(30, "m")).await.unwrap();
-    bob.put(put("m", "")).await.unwrap();
-    let status = alice.txn(compare_all_and_put(1, "m")).await.unwrap_err();
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    assert!(
-        status
-            .message()
-            .contains("user alice sends too many writes")
-    );
-    assert!((4_500..=23_000).contains(&retry_after_millis(&status)));
-    write_and(vec![get("k0")]).await.unwrap();
-    bob.txn(compare_all_and_put(1, "m")).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_command_through_one_member_delays_the_next_through_all() {
-    let options = ClusterOptions::new().tls().flag("--max-deleted-keys=25000");
-    let cluster = Cluster::start(3, options);
-    cluster.enable_auth(&[("alice", "k"), ("bob", "k")]).await;
-    let bob = cluster.raw_as(1, "bob");
-    let alice = [0, 1, 2].map(|member| cluster.raw_as(member, "alice"));
-    for first in (0..3_000).step_by(100) {
-        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
-        bob.txn(always(puts.collect())).await.unwrap();
-    }
-    for member in &alice {
-        member.put(put("k", "")).await.unwrap();
-    }
-    let long = || compare_all_and_put(30, "k");
-
-    bob.put(put("k", "")).await.unwrap();
-    alice[0].txn(long()).await.unwrap();
-    for member in &alice {
-        bob.put(put("k", "")).await.unwrap();
-        member.put(put("k", "")).await.unwrap();
-        let status = member.txn(long()).await.unwrap_err();
-        assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
-        // One gap is 22.5 s.
-        assert!(retry_after_millis(&status) < 23_000);
-    }
-    bob.txn(long()).await.unwrap();
-}
-
-#[tokio::test]
-async fn reads_of_large_values_in_writes_are_spaced_afterwards() {
-    let site = Site::new();
-    let server = site.strict(&[]);
-    let a = create(&server.root().await, "a").await;
-    let root = a.raw(&server, "root").await;
-    let alice = user(&server, &a, &root, "alice").await;
-    let bob = user(&server, &a, &root, "bob").await;
-    root.put(put("k", &"v".repeat(1 << 20))).await.unwrap();
-    let write_and_compare = async |times: usize| {
-        bob.put(put("m", "")).await?;
-        let mut txn = always(vec![put("m", "").op()]);
-        let is_not_empty = Compare {
-            key: "k".into(),
-            result: CompareResult::NotEqual.into(),
-            target: CompareTarget::Value.into(),
-            target_union: Some(TargetUnion::Value(Default::default())),
-            ..Compare::default()
-        };
-        txn.compare = vec![is_not_empty; times];
-        alice.txn(txn).await
-    };
-
-    // Each earns a gap of 1.9 s.
-    let deadline = Instant::now() + PATIENCE;
-    let status = loop {
-        assert!(Instant::now() < deadline, "nothing is refused");
-        if let Err(status) = write_and_compare(15).await {
-            break status;
-        }
-    };
-    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
-    let text = "user alice sends too many writes that each read megabytes";
-    assert!(status.message().contains(text), "{status}");
-    assert!((1..=2_000).contains(&retry_after_millis(&status)));
-    write_and_compare(1).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_refused_command_earns_no_gap() {
-    let site = Site::new();
-    let server = site.strict(&["--max-deleted-keys=3000"]);
-    let a = create(&server.root().await, "a").await;
-    let root = a.raw(&server, "root").await;
-    let alice = user(&server, &a, &root, "alice").await;
-    for first in (0..4_000).step_by(100) {
-        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
-        root.txn(always(puts.collect())).await.unwrap();
-    }
-    alice.put(put("m", "")).await.unwrap();
-    let deletions = (0..10).map(|_| alice.delete(del_range("k", "l")));
-    for result in join_all(deletions).await {
-        assert_eq!(result.unwrap_err().code(), Code::InvalidArgument);
-    }
-    let too_many_keys = vec![del_range("k", "l").op()];
-    let duplicate_key = vec![range("k", "l").op(), put("m", "").op(), put("m", "").op()];
-    for steps in [too_many_keys, duplicate_key] {
-        for result in join_all((0..10).map(|_| alice.txn(always(steps.clone())))).await {
-            assert_eq!(result.unwrap_err().code(), Code::InvalidArgument);
-        }
-    }
-}
-
-#[tokio::test]
-async fn an_owner_leaves_a_gap_after_the_end_of_each_large_lease() {
-    let site = Site::new();
-    let server = site.strict(&[]);
-    let a = create(&server.root().await, "a").await;
-    let root = a.raw(&server, "root").await;
-    let alice = user(&server, &a, &root, "alice").await;
-    for id in 1..=4 {
-        alice
-            .grant(LeaseGrantRequest { id, ttl: 600 })
-            .await
-            .unwrap();
-        for first in (0..10_000).step_by(100) {
-            let puts = (first..first + 100).map(|n| put_leased(&format!("k{id}/{n}"), "", id).op());
-            alice.txn(always(puts.collect())).await.unwrap();
-        }
-    }
-    let begun = Instant::now();
-    root.user_delete("alice").await.unwrap();
-    let have_ended = async || (root.range(get("k4/0")).await.unwrap().count == 0).then_some(());
-    eventually(3 * PATIENCE, "the leases end", have_ended).await;
-    let took = begun.elapsed();
-    assert!(took >= 3 * Duration::from_millis(399), "{took:?}");
-    assert_eq!(root.range(range("k", "l")).await.unwrap().count, 0);
-}
-
-#[tokio::test]
-async fn large_leases_expire_with_the_gaps_of_revocations_but_a_lock_does_not_wait() {
-    const TTL: Duration = Duration::from_secs(10);
-    const LOCK: i64 = 5;
-    let site = Site::new();
-    let server = site.strict(&[]);
-    let a = create(&server.root().await, "a").await;
-    let root = a.raw(&server, "root").await;
-    let alice = user(&server, &a, &root, "alice").await;
-    let bob = user(&server, &a, &root, "bob").await;
-    let ttl = TTL.as_secs() as i64;
-    for id in 1..=LOCK {
-        alice.grant(LeaseGrantRequest { id, ttl }).await.unwrap();
-    }
-    alice.put(put_leased("lock", "", LOCK)).await.unwrap();
-    let mut renewed_at = Instant::now();
-    for first in (0..6_000).step_by(100) {
-        for id in 1..LOCK {
-            let puts = (first..first + 100).map(|n| put_leased(&format!("k{id}/{n}"), "", id).op());
-            alice.txn(always(puts.collect())).await.unwrap();
-        }
-        renewed_at = Instant::now();
-        for id in 1..=LOCK {
-            assert_eq!(alice.keep_alive(id).await.unwrap(), ttl);
-        }
-    }
-
-    // Alice is silent from here on, so that only the expiry shows that two users write.
-    let count = async |from: &str, to: &str| {
-        let request = RangeRequest {
-            count_only: true,
-            ..range(from, to)
-        };
-        bob.put(put("m", "")).await.unwrap();
-        bob.range(request).await.unwrap().count
-    };
-    let is_unlocked = async || (count("l", "m").await == 0).then_some(());
-    eventually(TTL + PATIENCE, "the lock ends", is_unlocked).await;
-    assert!(count("k", "l").await > 0, "the lock has waited");
-    assert_eq!(alice.keep_alive(LOCK - 1).await.unwrap(), 0);
-    assert!(count("k", "l").await > 0, "the keep-alive has waited");
-    let have_ended = async || (count("k", "l").await == 0).then_some(());
-    eventually(3 * PATIENCE, "the leases end", have_ended).await;
-    // The first gap is a short one.
-    let took = renewed_at.elapsed();
-    assert!(took >= TTL + 2 * Duration::from_millis(1_500), "{took:?}");
 }

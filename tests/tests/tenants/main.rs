@@ -7,9 +7,9 @@
 )]
 
 mod administrators;
+mod admission;
 mod audit_floods;
 mod compaction;
-mod demotion;
 mod fair_shares;
 mod hostnames;
 mod idle;
@@ -21,7 +21,6 @@ mod login_floods;
 mod long_responses;
 mod metrics;
 mod scale;
-mod throttling;
 mod user_limits;
 
 use holdfast_certs::Issued;

@@ -1,6 +1,5 @@
 use super::super::backoff::{
-    BUDGET, FORGIVEN_IN, GUESS_INTERVAL, KNOWN_FOR, LONGEST_WAIT, MOST_ENTRIES, MOST_KNOWN, PAIR,
-    POSTPONED_FROM, POSTPONED_MAX, SOURCE,
+    BUDGET, FORGIVEN_IN, KNOWN_FOR, LONGEST_WAIT, MOST_ENTRIES, MOST_KNOWN, PAIR, SOURCE,
 };
 use super::*;
 
@@ -297,31 +296,4 @@ fn a_tenant_that_fills_the_tables_evicts_its_own_entries() {
     }
     assert!(world.backoff.is_known(&world.attempt("ann", 1), world.now));
     assert_eq!(world.guess("bob", 500), Verdict::Blocked(BlockedBy::User));
-}
-
-#[test]
-fn postponed_sources_continue_in_turn_and_delay_no_known_user() {
-    let mut world = World::new();
-    world.log_in("bob", 1);
-    let waits = |world: &World, user, source| {
-        world
-            .backoff
-            .is_postponed(&world.attempt(user, source), world.now)
-    };
-    for source in 1..=9 {
-        for _ in 0..POSTPONED_FROM {
-            assert!(!waits(&world, "eve", source));
-            world.guess("ann", source);
-            world
-                .backoff
-                .postpone(&world.attempt("ann", source), world.now);
-        }
-        assert!(waits(&world, "eve", source));
-    }
-    assert!(!waits(&world, "bob", 1) && !waits(&world, "root", 1));
-    let begun = world.now;
-    world.now = begun + GUESS_INTERVAL;
-    assert!(!waits(&world, "eve", 1) && waits(&world, "eve", 2));
-    world.now = begun + POSTPONED_MAX;
-    assert!(!waits(&world, "eve", 9));
 }

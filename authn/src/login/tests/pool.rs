@@ -61,7 +61,7 @@ impl Work for Piece {
         Some(self)
     }
 
-    fn run(self: Box<Self>, _: Duration) -> Duration {
+    fn run(self: Box<Self>, _: Duration) {
         let begun = thread_time();
         while thread_time() - begun < self.uses {}
         self.seen.send(Seen::Ran(self.name)).unwrap();
@@ -69,7 +69,6 @@ impl Work for Piece {
             // Dropping the sender also ends the job.
             let _ = end.recv_timeout(LONG);
         }
-        Duration::ZERO
     }
 
     fn refuse(self: Box<Self>, why: LoginError) {

@@ -123,7 +123,7 @@ fn batch(bytes: Bytes) -> bool {
     let read: usize = batch.messages.iter().map(Bytes::len).sum();
     assert!(read <= bytes.len());
     if batch.hello.is_none() {
-        let framed = frames::frame_batch(&batch.messages, batch.probe, batch.clock_ms, batch.load);
+        let framed = frames::frame_batch(&batch.messages, batch.probe, batch.clock_ms);
         assert_eq!(framed, frames::frame(&batch));
         let again = frames::batch(framed.slice(5..)).expect("what was read is written");
         assert_eq!(again, batch);

@@ -94,7 +94,7 @@ pub(crate) fn frames() -> Vec<(&'static str, Vec<u8>)> {
     let seed = |kind: u8, sizes: &[u8], stream: &[u8]| {
         [vec![kind], short(sizes), stream.to_vec()].concat()
     };
-    let batches = [frame_batch(&two, 7, 9, None), frame_batch(&[], 8, 0, None)].concat();
+    let batches = [frame_batch(&two, 7, 9), frame_batch(&[], 8, 0)].concat();
     let snapshot = pieces.map(|piece| frame(&piece)).concat();
     vec![
         ("hello", seed(0, &[3], &frame(&first))),

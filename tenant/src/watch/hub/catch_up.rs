@@ -13,8 +13,6 @@ use std::collections::HashMap;
 const CATCH_UP_REVISIONS: usize = 1000;
 /// Maximum bytes of rows read in one catch-up round: limits its memory and the size of its answers.
 const CATCH_UP_BYTES: usize = 2 << 20;
-/// The same for an account that delays others: a worker copies an answer in one turn.
-const CONTENDED_CATCH_UP_BYTES: usize = 128 << 10;
 /// Maximum bytes of events encoded in one catch-up round, for all its watches: with previous rows,
 /// events are longer than their own rows.
 const ROUND_BYTES: usize = 8 * CATCH_UP_BYTES;
@@ -31,11 +29,7 @@ impl Shard {
     pub(super) fn catch_up(&mut self) {
         let (tenant, readable) = (self.tenant, self.readable);
         let (from, chosen) = self.choose();
-        let bytes_max = match &self.charges {
-            Some(charges) if charges.account().delays_others() => CONTENDED_CATCH_UP_BYTES,
-            _ => CATCH_UP_BYTES,
-        };
-        let read = read_history(&*self.history, tenant, from, readable, bytes_max);
+        let read = read_history(&*self.history, tenant, from, readable);
         let compacted = self.history.compacted(tenant);
         let (rows, through) = match read {
             Ok(read) => read,
@@ -57,7 +51,6 @@ impl Shard {
             encoded: HashMap::new(),
             bytes: 0,
             visits: 0,
-            bytes_max,
             delivery_bytes_max: self.delivery_bytes_max(),
         };
         for index in chosen {
@@ -149,8 +142,6 @@ struct Round<'a> {
     encoded: HashMap<(usize, bool), Bytes>,
     bytes: usize,
     visits: u64,
-    /// An answer ends with the revision in which it reaches this size.
-    bytes_max: usize,
     delivery_bytes_max: usize,
 }
 
@@ -177,7 +168,7 @@ impl Round<'_> {
                 holdfast_threads::yield_point();
             }
             if row.revision.main > last {
-                if bytes >= self.bytes_max {
+                if bytes >= CATCH_UP_BYTES {
                     return (events, last);
                 }
                 (last, earlier) = (row.revision.main, events.len());
@@ -222,18 +213,15 @@ fn read_history(
     tenant: TenantId,
     from: i64,
     readable: i64,
-    bytes_max: usize,
 ) -> Result<(Vec<Row>, i64), String> {
     if from > readable {
         return Ok((Vec::new(), readable));
     }
     // A scan begins by sorting all staged rows of its range, however few of them are read.
     let near = readable.min(from.saturating_add(CATCH_UP_REVISIONS as i64 - 1));
-    match scan(history, tenant, from, near, bytes_max)? {
+    match scan(history, tenant, from, near)? {
         // After an import, any number of revisions may have no rows.
-        (rows, _) if rows.is_empty() && near < readable => {
-            scan(history, tenant, from, readable, bytes_max)
-        }
+        (rows, _) if rows.is_empty() && near < readable => scan(history, tenant, from, readable),
         read => Ok(read),
     }
 }
@@ -244,7 +232,6 @@ fn scan(
     tenant: TenantId,
     from: i64,
     readable: i64,
-    bytes_max: usize,
 ) -> Result<(Vec<Row>, i64), String> {
     let mut rows: Vec<Row> = Vec::new();
     let (mut bytes, mut revisions, mut cut) = (0usize, 0usize, false);
@@ -254,7 +241,7 @@ fn scan(
             .last()
             .is_none_or(|last| last.revision.main != row.revision.main);
         if is_new {
-            if revisions >= CATCH_UP_REVISIONS || bytes >= bytes_max {
+            if revisions >= CATCH_UP_REVISIONS || bytes >= CATCH_UP_BYTES {
                 cut = true;
                 return false;
             }

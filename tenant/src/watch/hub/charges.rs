@@ -25,10 +25,6 @@ impl WatchCharges {
         }
     }
 
-    pub(super) fn account(&self) -> &Arc<Account> {
-        self.watches.account()
-    }
-
     pub(super) fn delivery_bytes_max(&self) -> usize {
         let most = self.watches.account().ceiling(Resource::LongEvents);
         usize::try_from(most).unwrap_or(usize::MAX)

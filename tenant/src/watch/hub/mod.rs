@@ -18,12 +18,10 @@ mod slab;
 
 use super::intervals::Intervals;
 use super::{EncodeEvent, History, Inbox, Message, StreamId, Wake};
-use crate::give_way;
 use backlog::{Backlog, Position};
 use holdfast_accounts::{Account, FairQueue, Flow};
 use holdfast_auth::KeyRange;
 use holdfast_storage::TenantId;
-use holdfast_threads::with_yield_points;
 use parking_lot::Mutex;
 use shard::Shard;
 use slab::Slab;
@@ -40,9 +38,6 @@ const LONE_TURN_NANOS: u64 = 4_000_000;
 /// Minimum time between two turns on the thread that applies entries. At higher rates the hub's
 /// thread runs in parallel, and a wake-up serves many transactions.
 const INLINE_INTERVAL: Duration = Duration::from_micros(500);
-
-/// How long the [`SlowLane`] counts as shared after it has served two shards.
-const LANE_SHARED_PERIOD: Duration = Duration::from_millis(200);
 
 /// The hub's limits.
 #[derive(Clone, Copy, Debug)]
@@ -117,23 +112,8 @@ pub struct SlowLane {
 impl SlowLane {
     /// Runs until the hub is dropped.
     pub fn run(self) {
-        let (mut last, mut shared_until) = (None, Instant::now());
         for (id, mut shard) in self.work {
-            // A demoted job would delay the shards behind it.
-            let now = Instant::now();
-            if last.replace(id).is_some_and(|last| last != id) {
-                shared_until = now + LANE_SHARED_PERIOD;
-            }
-            let is_alone = now >= shared_until;
-            let account = shard
-                .charges
-                .as_ref()
-                .map(|charges| charges.account().clone());
-            let mut work = || shard.continue_job(10 * TURN_NANOS);
-            match account {
-                Some(account) => with_yield_points(give_way(account, None, is_alone), work),
-                None => work(),
-            }
+            shard.continue_job(10 * TURN_NANOS);
             if self.done.send((id, shard)).is_err() {
                 return;
             }
@@ -169,8 +149,6 @@ pub struct Hub {
     /// The shards that wait for the slow lane, and whether it has one.
     slow: FairQueue<Lent>,
     is_lane_busy: bool,
-    /// [`Account::delays_others`] of the last turn.
-    delays_others: bool,
     next_tick: Instant,
     next_inline_turn: Instant,
     stopped: bool,
@@ -212,7 +190,6 @@ impl Hub {
             slow_lane: None,
             slow: FairQueue::default(),
             is_lane_busy: false,
-            delays_others: false,
             next_tick: now + limits.progress_interval,
             next_inline_turn: now,
             stopped: false,
@@ -243,7 +220,7 @@ impl Hub {
             let mut hub = shared.lock();
             let more = hub.step(Instant::now());
             let (stopped, next_tick) = (hub.stopped, hub.next_tick);
-            let is_shared = hub.slots.len() > 1 || hub.delays_others;
+            let is_shared = hub.slots.len() > 1;
             drop(hub);
             if stopped {
                 return;
@@ -312,7 +289,7 @@ impl Hub {
     }
 
     /// `is_alone`: nobody else waits for this thread.
-    fn work(&mut self, mut is_alone: bool) {
+    fn work(&mut self, is_alone: bool) {
         let mut left = if is_alone {
             LONE_TURN_NANOS
         } else {
@@ -335,11 +312,6 @@ impl Hub {
             let Some(mut shard) = slot.shard.take() else {
                 continue;
             };
-            self.delays_others = slot.account.as_deref().is_some_and(Account::delays_others);
-            if self.delays_others {
-                // Those who wait for the CPU may have no watches here.
-                (is_alone, left) = (false, left.min(TURN_NANOS));
-            }
             let leaves_slow = self.slow_lane.is_some() && !is_alone;
             self.backlog_bytes -= slot.backlog.bytes();
             let is_slow = shard.work(&mut slot.backlog, left, leaves_slow);
@@ -388,7 +360,6 @@ impl Hub {
         self.ready.charge(slot.flow(), cost);
         if let Some(account) = &slot.account {
             account.spend(rows);
-            account.worked(Duration::from_nanos(cost));
         }
         let before = std::mem::replace(&mut slot.load, shard.load());
         self.load.0 = self.load.0 - before.0 + slot.load.0;

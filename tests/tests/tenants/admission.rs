@@ -1,0 +1,138 @@
+//! Admission control: a neighbour makes no write fail, and a command is charged what it has cost.
+
+use super::fair_shares::user;
+use super::{create, look};
+use futures::future::join_all;
+use holdfast_proto::etcdserverpb::{Compare, LeaseGrantRequest, compare::CompareResult};
+use holdfast_tests::{
+    Kind, PATIENCE, Raw,
+    cluster::{Cluster, ClusterOptions, Link},
+    eventually,
+    security::Site,
+    wire::{Against, IntoOp, always, cmp, del_range, exists, put, put_leased, range, txn},
+};
+use std::time::Duration;
+use tonic::Code;
+
+/// Stores `count` keys that begin with `prefix`.
+async fn fill(raw: &Raw, prefix: &str, count: usize, lease: i64) {
+    for first in (0..count).step_by(100) {
+        let puts = (first..first + 100).map(|n| put_leased(&format!("{prefix}{n}"), "", lease));
+        raw.txn(always(puts.map(IntoOp::op).collect()))
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn long_commands_and_large_values_succeed_beside_other_tenants_and_users() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let (a, b) = (create(&admin, "a").await, create(&admin, "b").await);
+    let (root, other) = (a.raw(&server, "root").await, b.raw(&server, "root").await);
+    let alice = user(&server, &a, &root, "alice").await;
+    let neighbours = async {
+        loop {
+            root.put(put("m", "")).await.unwrap();
+            other.put(put("m", "")).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let work = async {
+        fill(&alice, "k", 2_100, 0).await;
+        let all_exist = Compare {
+            range_end: "l".into(),
+            ..exists("k")
+        };
+        let guarded = txn(vec![all_exist; 10], vec![put("n", "").op()], vec![]);
+        for result in join_all((0..50).map(|_| alice.txn(guarded.clone()))).await {
+            assert!(result.unwrap().succeeded);
+        }
+        let value = "v".repeat(800 << 10);
+        for result in join_all((0..12).map(|_| alice.put(put("n", &value)))).await {
+            result.unwrap();
+        }
+        let deletions = join_all((0..20).map(|_| alice.delete(del_range("k", "l")))).await;
+        let deleted = deletions.into_iter().map(|result| result.unwrap().deleted);
+        assert_eq!(deleted.sum::<i64>(), 2_100);
+    };
+    tokio::select! {
+        () = work => {}
+        _ = neighbours => {}
+    }
+}
+
+#[tokio::test]
+async fn compared_values_are_charged_by_their_size_also_if_the_command_is_refused() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let root = create(&admin, "a").await.raw(&server, "root").await;
+    root.put(put("k", &"v".repeat(1 << 20))).await.unwrap();
+    let units = async || look(&admin, "a").await.unwrap().usage.unwrap().units;
+    let is_set = cmp("k", CompareResult::NotEqual, Against::Value("".into()));
+    for (megabytes, is_accepted) in [(15, true), (17, false)] {
+        let before = units().await;
+        let guarded = txn(
+            vec![is_set.clone(); megabytes],
+            vec![put("m", "").op()],
+            vec![],
+        );
+        assert_eq!(root.txn(guarded).await.is_ok(), is_accepted);
+        let used = units().await - before;
+        assert!(used > 15_000, "{used} units for {megabytes} MiB");
+    }
+}
+
+#[tokio::test]
+async fn all_large_leases_of_a_deleted_user_end() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let a = create(&server.root().await, "a").await;
+    let root = a.raw(&server, "root").await;
+    let alice = user(&server, &a, &root, "alice").await;
+    for id in 1..=4 {
+        alice
+            .grant(LeaseGrantRequest { id, ttl: 600 })
+            .await
+            .unwrap();
+        fill(&alice, &format!("k{id}/"), 1_000, id).await;
+    }
+    root.user_delete("alice").await.unwrap();
+    let have_ended = async || (root.range(range("k", "l")).await.unwrap().count == 0).then_some(());
+    eventually(PATIENCE, "the leases end", have_ended).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_of_denied_calls_does_not_hide_a_grant_from_a_member_that_lags() {
+    let options = ClusterOptions::new().tls().links().steady();
+    let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[("alice", "k")]).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let root = cluster.raw_as(leader, "root");
+    let alice = cluster.raw_as(follower, "alice");
+    let lag = Link {
+        delay: Duration::from_millis(200),
+        ..Link::default()
+    };
+    cluster.network().set(leader, follower, lag);
+    let denials = join_all((0..300).map(async |_| {
+        loop {
+            let status = alice.put(put("z", "")).await.unwrap_err();
+            assert_eq!(status.code(), Code::PermissionDenied, "{status}");
+        }
+    }));
+    let grants = async {
+        for number in 0..10 {
+            let key = format!("m{number}");
+            let granted = root.role_grant("alice", (Kind::Readwrite, &key, "")).await;
+            granted.unwrap();
+            alice.put(put(&key, "")).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = grants => {}
+        _ = denials => {}
+    }
+}
