@@ -60,16 +60,12 @@ pub struct Reply<T> {
 impl<T: Message> Reply<T> {
     /// Encodes a response. Encode a large one outside the async runtime, because it takes long.
     pub fn new(answer: T) -> Reply<T> {
-        Reply::encoded_by(answer.encoded_len(), |message| answer.encode_raw(message))
-    }
-
-    /// A response of `length` bytes, which `encode` appends.
-    pub fn encoded_by(length: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Reply<T> {
+        let length = answer.encoded_len();
         // Short writes to a `Vec` are cheaper than to a `BytesMut`. It is not zeroed first: for a large
         // one, the allocator would take fresh pages from the kernel.
         let mut message = Vec::with_capacity(PREFIX_BYTES + length);
         put_prefix(&mut message, length);
-        encode(&mut message);
+        answer.encode_raw(&mut message);
         Reply {
             message: large_buffer::into_bytes(message),
             share: None,

@@ -31,7 +31,6 @@ impl Rows for CommittedRows<'_> {
             let mut found = self.read(&rest[..rest.len().min(ROWS_AT_ONCE)])?;
             self.limit.take(&found)?;
             rows.append(&mut found);
-            holdfast_threads::yield_point();
         }
         Ok(rows)
     }

@@ -8,7 +8,6 @@ use crate::tenants::Tenants;
 use bytes::BufMut;
 use holdfast_storage::mvcc::{KeySpan, View};
 use holdfast_storage::{Revision, Row};
-use holdfast_threads::ByteSteps;
 
 /// A checksum and what it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,10 +66,8 @@ impl Tenants {
         let none_lives = view.count_at(KeySpan::ALL, until) == 0;
         let mut hash = holdfast_storage::crc32c(0, TABLE);
         let mut encoded = Vec::new();
-        let mut steps = ByteSteps::default();
         for row in rows {
             let row = row.map_err(|error| Refusal::Storage(error.to_string()))?;
-            steps.count_row(row.key.len() + row.value.len());
             if row.revision.main <= view.compacted() && !is_kept(view, &row, until, none_lives) {
                 continue;
             }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::{KeySpan, Version, View};
 use holdfast_storage::{Revision, Row};
-use holdfast_threads::rare_yield_point;
 use std::cell::Cell;
 use std::cmp::Ordering;
 
@@ -233,9 +232,7 @@ fn select_page(
         Order::Natural | Order::SortedPrefix(_) if !range.filter.is_set() => limit,
         _ => usize::MAX,
     };
-    // A read under the index's lock visits too few keys to yield.
-    let mut step = rare_yield_point();
-    let scan = view.range_at(keys, at).inspect(|_| step());
+    let scan = view.range_at(keys, at);
     let admitted = |(_, version): &(&[u8], Version)| {
         range
             .filter
@@ -326,9 +323,7 @@ fn sort(
     target: SortTarget,
     descending: bool,
 ) -> Result<Option<Vec<Row>>, Refusal> {
-    let mut step = rare_yield_point();
-    let mut direct = |order: Ordering| {
-        step();
+    let direct = |order: Ordering| {
         if descending { order.reverse() } else { order }
     };
     let mut by = |number: fn(&Version) -> i64| {

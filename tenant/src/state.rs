@@ -381,16 +381,11 @@ impl Tenant {
                 None => all.extend(leases.deadlines_after(last).take(LEASES_LISTED_AT_ONCE)),
             }
             MutexGuard::unlock_fair(leases);
-            holdfast_threads::yield_point();
             if all.len() < before + LEASES_LISTED_AT_ONCE {
                 break;
             }
         }
-        let mut step = holdfast_threads::rare_yield_point();
-        all.sort_unstable_by(|a, b| {
-            step();
-            a.cmp(b)
-        });
+        all.sort_unstable();
         all.into_iter().map(|(_, id)| id).collect()
     }
 

@@ -151,7 +151,6 @@ fn changes_of(arm: &[Op]) -> Result<Changes, Refusal> {
             for (start, end) in success.deletes.into_iter().chain(failure.deletes) {
                 all.delete(start, end);
             }
-            holdfast_threads::yield_point();
         }
     }
     for op in arm {

@@ -103,17 +103,3 @@ fn a_revision_has_one_hash_on_all_members_while_they_go_on() {
         }
     });
 }
-
-#[test]
-fn a_hash_can_pause_between_rows() {
-    let mut group = Group::found(&[founder(1)]);
-    for command in history() {
-        group.apply(&command).unwrap();
-    }
-    let tenants = group.machine().tenants();
-    let tenant = tenants.get(TenantId::DEFAULT).unwrap();
-    let (point, points) = std::sync::mpsc::channel();
-    let hash = || tenants.hash_kv(&tenant, 0);
-    holdfast_threads::with_yield_points(move || point.send(()).unwrap(), hash).unwrap();
-    assert!(points.try_iter().count() >= 10);
-}

@@ -35,11 +35,6 @@ impl CpuYielder {
             return;
         }
         self.steps = 0;
-        crate::yield_point();
-        self.yield_now();
-    }
-
-    fn yield_now(&mut self) {
         self.turn(Instant::now(), || {
             std::thread::yield_now();
             Instant::now()
@@ -51,12 +46,6 @@ impl CpuYielder {
             self.given += yield_until().saturating_duration_since(now);
         }
     }
-}
-
-/// Runs `work`, and yields the CPU at each [`crate::yield_point`] in it, like a [`CpuYielder`].
-pub fn with_cpu_yields<T>(work: impl FnOnce() -> T) -> T {
-    let mut yielder = CpuYielder::default();
-    crate::with_yield_points(move || yielder.yield_now(), work)
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use super::call::Call;
 use super::commit::{Reserved, RowsShare};
-use super::long_message::{LongMessage, encoded_in_steps};
 use super::range_stream::Pages;
 use super::report::{count_keys, count_keys_of_txn, encoded};
 use super::work::{LONG_RANGE_BYTES, Work};
@@ -345,14 +344,14 @@ impl Connection {
         // Also encode off the runtime, which takes as long as the read.
         let read = |connection: Arc<Self>, most| {
             let range = range.clone();
-            move || connection.read_now(&range, most).map(encoded_in_steps)
+            move || connection.read_now(&range, most).map(encoded)
         };
         let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
     }
 
     /// Reads and encodes a list other than a range, off the runtime if it is long.
-    pub(super) async fn read_list<M: LongMessage + 'static>(
+    pub(super) async fn read_list<M: prost::Message + 'static>(
         self: &Arc<Self>,
         work: Work,
         read: impl Fn(&Connection) -> Result<M, Status> + Clone + Send + 'static,
@@ -363,7 +362,7 @@ impl Connection {
         }
         let read = |connection: Arc<Self>, _| {
             let read = read.clone();
-            move || Ok(encoded_in_steps(read(&connection)?))
+            move || Ok(encoded(read(&connection)?))
         };
         let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
@@ -438,7 +437,7 @@ impl Connection {
         let txn = Arc::new(txn);
         let read = |connection: Arc<Self>, most| {
             let txn = txn.clone();
-            move || connection.read_txn_now(&txn, most).map(encoded_in_steps)
+            move || connection.read_txn_now(&txn, most).map(encoded)
         };
         let (reply, share) = Box::pin(self.read_long(work, read)).await?;
         Ok(reply.with_share(share))
@@ -503,7 +502,7 @@ impl Connection {
     }
 
     /// Encodes a response that may have reserved memory; large ones are encoded off the runtime.
-    async fn answer<M: LongMessage + 'static>(
+    async fn answer<M: prost::Message + 'static>(
         &self,
         answer: M,
         share: Option<RowsShare>,
@@ -522,7 +521,7 @@ impl Connection {
         share.shrink(bytes);
         let encode = || {
             enter(Phase::Encoding, Instant::now());
-            encoded_in_steps(answer)
+            encoded(answer)
         };
         let reply = match bytes > LONG_RANGE_BYTES {
             true => self.in_turn(Resource::ReadThreads, encode).await?,

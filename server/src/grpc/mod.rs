@@ -19,7 +19,6 @@ mod kv;
 mod large_request;
 mod lease;
 mod lock;
-mod long_message;
 mod maintenance;
 mod quota;
 mod range_stream;

@@ -10,7 +10,6 @@ use holdfast_config::AuditSink;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
 use holdfast_tenant::DEFAULT_TENANT;
-use holdfast_threads::ByteSteps;
 use std::path::Path;
 use std::sync::Arc;
 use tonic::{Code, Request, Status};
@@ -19,8 +18,6 @@ use tonic::{Code, Request, Status};
 const PAGE_BYTES: usize = 64 << 10;
 /// Lines that are read before the caller is checked again: some 20 ms.
 const LINES_AT_ONCE: usize = 10_000;
-/// Lines that are skipped take as long as the others, but their length is not known.
-const USUAL_LINE_BYTES: usize = 512;
 
 struct AuditRecords;
 
@@ -178,9 +175,7 @@ async fn next(
 fn read_page(mut search: Search) -> (Search, Result<Vec<String>, Status>) {
     let mut records = Vec::new();
     let mut bytes = 0;
-    let mut steps = ByteSteps::default();
     for _ in 0..LINES_AT_ONCE {
-        steps.count_row(USUAL_LINE_BYTES);
         let Some(log) = search.logs.first_mut() else {
             break;
         };

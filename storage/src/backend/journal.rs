@@ -8,7 +8,6 @@
 //! u64 | key len u16 | value len u32 | stored len u32 | key | value` or `4 | keyspace u64`, then `3
 //! | xxh3 of the items u64 | "FJL" 3`.
 
-use holdfast_threads::ByteSteps;
 use rustix::io::Errno;
 use std::{
     fs::File,
@@ -81,7 +80,6 @@ pub(super) fn walk(
         at: progress.len,
         crc: progress.crc,
         hash: Xxh3::new(),
-        steps: ByteSteps::default(),
     };
     loop {
         let first = *progress == Progress::default();
@@ -152,7 +150,6 @@ struct Walker {
     at: u64,
     crc: u32,
     hash: Xxh3,
-    steps: ByteSteps,
 }
 
 impl Walker {
@@ -285,7 +282,6 @@ impl Walker {
             self.at += n as u64;
             self.left -= n as u64;
             count -= n as u64;
-            self.steps.count_row(n);
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ use super::{
 use crate::planted::{Defect, is_planted};
 use crate::types::{LogPosition, Revision, TenantId};
 use bytes::Bytes;
-use holdfast_threads::{ByteSteps, CpuYielder, yield_point};
+use holdfast_threads::CpuYielder;
 use std::{
     collections::{BTreeMap, HashSet},
     path::PathBuf,
@@ -104,13 +104,11 @@ impl<'a> Batch<'a> {
                 .map(|(_, of_tenant)| of_tenant.rows.len())
                 .sum(),
         );
-        let mut steps = ByteSteps::default();
         for (&tenant, of_tenant) in of_tenants() {
             for row in &of_tenant.rows {
                 if batch.drops.is_empty() || !batch.drops.contains(&(tenant, row.revision)) {
                     batch.rows.push((tenant, row.revision, record::encode(row)));
                 }
-                steps.count_row(row.value.len());
                 if let Some(yielder) = &mut filling {
                     yielder.tick();
                 }
@@ -325,9 +323,7 @@ impl Persister {
         let count = fitting.count().max(1);
         let batch = Batch::new(&segments[..count], self.persisted, self.writer.filling());
         batch.check()?;
-        yield_point();
         let rows = self.writer.write(&batch, options)?;
-        yield_point();
         self.persisted = batch.position;
         settle_cache(&batch, cache, self.writer.engine().generation());
         Ok((count, rows))

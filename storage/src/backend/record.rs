@@ -7,7 +7,6 @@
 
 use crate::types::{Revision, Row};
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_threads::ByteSteps;
 
 const RECORD_VERSION: u8 = 1;
 const FLAG_TOMBSTONE: u8 = 1;
@@ -77,7 +76,7 @@ pub(crate) fn encode(row: &Row) -> Bytes {
         put_varint(&mut out, *number);
     }
     out.extend_from_slice(&row.key);
-    ByteSteps::default().in_pieces(&row.value, |piece| out.extend_from_slice(piece));
+    out.extend_from_slice(&row.value);
     out.freeze()
 }
 

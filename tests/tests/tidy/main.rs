@@ -233,12 +233,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "holdfast-tenant",
-        &[
-            "holdfast-accounts",
-            "holdfast-auth",
-            "holdfast-storage",
-            "holdfast-threads",
-        ],
+        &["holdfast-accounts", "holdfast-auth", "holdfast-storage"],
     ),
     ("holdfast-tests", &["holdfast-certs", "holdfast-proto"]),
     ("holdfast-terminal", &[]),

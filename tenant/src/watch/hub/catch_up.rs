@@ -6,7 +6,6 @@ use crate::watch::permission::UNREADABLE;
 use crate::watch::{EncodeEvent, History};
 use bytes::Bytes;
 use holdfast_storage::{Row, TenantId};
-use holdfast_threads::ByteSteps;
 use std::collections::HashMap;
 
 /// Maximum distinct revisions in one catch-up answer (etcd's limit).
@@ -20,8 +19,6 @@ const ROUND_BYTES: usize = 8 * CATCH_UP_BYTES;
 const ROUND_VISITS: u64 = 1 << 19;
 /// Maximum watches served by one catch-up round (etcd's limit).
 const CATCH_UP_WATCHES: usize = 512;
-
-const VISITS_BETWEEN_YIELDS: usize = 1_024;
 
 impl Shard {
     /// One round: serves the watch that has waited longest, and those that need the same part of
@@ -61,7 +58,6 @@ impl Shard {
                 self.end(index, 0, compacted, String::new());
                 continue;
             }
-            holdfast_threads::yield_point();
             if !watch.sink.has_room() {
                 watch.state = State::Stalled;
                 continue;
@@ -164,9 +160,6 @@ impl Round<'_> {
         let (mut bytes, mut last, mut earlier) = (0, watch.next, 0);
         for (at, row) in self.rows.iter().enumerate().skip(first) {
             self.visits += 1;
-            if at % VISITS_BETWEEN_YIELDS == VISITS_BETWEEN_YIELDS - 1 {
-                holdfast_threads::yield_point();
-            }
             if row.revision.main > last {
                 if bytes >= CATCH_UP_BYTES {
                     return (events, last);
@@ -235,7 +228,6 @@ fn scan(
 ) -> Result<(Vec<Row>, i64), String> {
     let mut rows: Vec<Row> = Vec::new();
     let (mut bytes, mut revisions, mut cut) = (0usize, 0usize, false);
-    let mut steps = ByteSteps::default();
     history.scan(tenant, from, readable, &mut |row| {
         let is_new = rows
             .last()
@@ -248,7 +240,6 @@ fn scan(
             revisions += 1;
         }
         bytes += size_of::<Row>() + row.key.len() + row.value.len();
-        steps.count_row(row.key.len() + row.value.len());
         rows.push(row);
         true
     })?;
