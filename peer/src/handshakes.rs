@@ -4,7 +4,7 @@
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -38,7 +38,7 @@ impl Handshakes {
         let stopped = stop.clone();
         let thread = std::thread::Builder::new().name("hf-handshake".to_owned());
         let thread = thread.spawn(move || {
-            lower_thread_priority(Priority::BehindRequests);
+            lower_thread_priority();
             runtime.block_on(async {
                 tokio::select! {
                     () = work(waiting) => {}

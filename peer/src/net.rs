@@ -22,7 +22,7 @@ use crate::metrics::PeerMetrics;
 use bytes::Bytes;
 use holdfast_certs::{MemberPublicKey, Target};
 use holdfast_proto::peer as pb;
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use std::io;
@@ -158,7 +158,7 @@ impl PeerNet {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS)
-            .on_thread_start(|| lower_thread_priority(Priority::Background))
+            .on_thread_start(lower_thread_priority)
             .thread_name("hf-peer-blocking")
             .build()?;
         options.metrics.set_local(options.me.member);

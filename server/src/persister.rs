@@ -3,7 +3,7 @@
 
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -58,7 +58,7 @@ impl Persister {
         node: &Node,
         mut checkpointer: Checkpointer,
     ) -> Result<(), CheckpointError> {
-        lower_thread_priority(Priority::BehindRequests);
+        lower_thread_priority();
         let mut offered_at = None;
         let (mut interval, begun) = (PERSIST_INTERVAL, Instant::now());
         let (mut persisted_at, mut gathers) = (begun, false);

@@ -24,7 +24,7 @@ use holdfast_node::worker::Worker;
 use holdfast_node::{Node, request_timeout};
 use holdfast_storage::TenantId;
 use holdfast_tenant::Tenant;
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
@@ -80,7 +80,7 @@ pub(crate) fn spawn_worker(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(blocking_threads(shared.node.mailboxes.workers()))
-        .on_thread_start(|| lower_thread_priority(Priority::BehindRequests))
+        .on_thread_start(lower_thread_priority)
         .thread_name(format!("hf-blocking-{index}"))
         .build()?;
     let thread = std::thread::Builder::new()

@@ -3,7 +3,7 @@
 
 use holdfast_node::Node;
 use holdfast_storage::log::LogError;
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use std::time::Duration;
 
 /// How often to retry on a full disk.
@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// The log's disk failed for another reason than lack of space. The process must stop.
 pub(crate) fn keep_ready(node: &Node) -> Result<(), LogError> {
-    lower_thread_priority(Priority::BehindRequests);
+    lower_thread_priority();
     let spares = node.group.spares();
     let mut is_starting = spares.has_work();
     while spares.wait_for_work() {

@@ -6,4 +6,4 @@ mod priority;
 
 pub use cpu_time::thread_time;
 pub use cpu_yielder::CpuYielder;
-pub use priority::{Priority, lower_thread_priority};
+pub use priority::lower_thread_priority;

@@ -9,7 +9,7 @@ use holdfast_proto::otlp::{
     ExportTraceServiceRequest, Resource, ResourceSpans, ScopeSpans,
     trace_service_client::TraceServiceClient,
 };
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use std::error::Error;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -87,7 +87,7 @@ impl Exporter {
         std::thread::Builder::new()
             .name("hf-traces".to_owned())
             .spawn(move || {
-                lower_thread_priority(Priority::BehindRequests);
+                lower_thread_priority();
                 runtime.block_on(sender.run(traces, stop));
             })?;
         Ok(Exporter {

@@ -9,9 +9,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Niceness of the threads. If requests use all cores, a hashing thread still gets about a tenth of
-/// a core (kernel weights 110 and 1,024). Logins continue, and requests are hardly affected.
-const NICENESS: i32 = 10;
 /// The queue holds as many jobs as this many full classes.
 const FULL_CLASSES_MAX: usize = 4;
 /// What a job is charged when it starts, so that other threads serve other accounts meanwhile.
@@ -239,10 +236,7 @@ impl Shared {
 
     /// Main loop of a thread.
     fn work(&self) {
-        // On Linux, the niceness applies to a single thread.
-        if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-            tracing::debug!(%error, "cannot lower a thread's priority");
-        }
+        holdfast_threads::lower_thread_priority();
         let mut allowance = Allowance::new(self.limits.share, Instant::now());
         let mut rest_until = Instant::now();
         loop {

@@ -5,7 +5,7 @@ use holdfast_config::Config;
 use holdfast_consensus::Status;
 use holdfast_metrics::BackupMetrics;
 use holdfast_node::Node;
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +89,7 @@ pub(crate) fn start_uploads(
     std::thread::Builder::new()
         .name("hf-backup".to_owned())
         .spawn(move || {
-            lower_thread_priority(Priority::Background);
+            lower_thread_priority();
             runtime.block_on(running.run());
         })?;
     Ok(Some(uploader))

@@ -8,7 +8,7 @@ use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -122,7 +122,7 @@ impl Directory {
         let opened = std::thread::scope(|scope| {
             scope
                 .spawn(|| {
-                    lower_thread_priority(Priority::BehindRequests);
+                    lower_thread_priority();
                     Store::open(&store_dir, options)
                 })
                 .join()

@@ -10,7 +10,7 @@ use holdfast_archive::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;
 use holdfast_tenant::watch::{Hub, Message};
-use holdfast_threads::{Priority, lower_thread_priority};
+use holdfast_threads::lower_thread_priority;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -66,7 +66,7 @@ impl CoreThreads {
                 Ok(())
             })?,
             spawn("watch-slow", failed, move || {
-                lower_thread_priority(Priority::BehindRequests);
+                lower_thread_priority();
                 slow_lane.run();
                 Ok(())
             })?,
