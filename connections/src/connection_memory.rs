@@ -14,7 +14,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tonic::Status;
 
 /// Bytes of unsent responses of one connection at which its next calls wait.
@@ -78,8 +78,8 @@ pub struct ConnectionMemory {
     /// Notified when the client has read enough.
     read: Notify,
     /// Permits for commands that return few or many rows.
-    few_rows_permits: Semaphore,
-    many_rows_permits: Semaphore,
+    few_rows_permits: Arc<Semaphore>,
+    many_rows_permits: Arc<Semaphore>,
     read_permits: Semaphore,
     /// Whether the connection must be closed.
     closing: watch::Sender<bool>,
@@ -118,8 +118,8 @@ impl ConnectionMemory {
             taken: AtomicU64::new(0),
             received: AtomicU64::new(0),
             read: Notify::new(),
-            few_rows_permits: Semaphore::new(PERMITS as usize),
-            many_rows_permits: Semaphore::new(MANY_ROWS_PERMITS as usize),
+            few_rows_permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            many_rows_permits: Arc::new(Semaphore::new(MANY_ROWS_PERMITS as usize)),
             read_permits: Semaphore::new(READ_PERMITS),
             closing: watch::Sender::new(false),
         })
@@ -195,7 +195,7 @@ impl ConnectionMemory {
         }
     }
 
-    fn permits(&self, returns_many: bool) -> &Semaphore {
+    fn permits(&self, returns_many: bool) -> &Arc<Semaphore> {
         match returns_many {
             true => &self.many_rows_permits,
             false => &self.few_rows_permits,
@@ -209,8 +209,12 @@ impl ConnectionMemory {
 
     /// Waits for a permit to send a command that returns rows. The semaphore is never closed, so
     /// this returns `Some`.
-    pub async fn permit(&self, returns_many: bool) -> Option<SemaphorePermit<'_>> {
-        self.permits(returns_many).acquire().await.ok()
+    pub async fn permit(&self, returns_many: bool) -> Option<OwnedSemaphorePermit> {
+        self.permits(returns_many)
+            .clone()
+            .acquire_owned()
+            .await
+            .ok()
     }
 
     /// The same for a long read, or a page of a streamed range.

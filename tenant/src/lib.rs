@@ -65,7 +65,9 @@ pub use registry::{
 };
 pub use request_limits::KeyReservation;
 pub use space::{RowBytes, SpaceRefusal, SpaceReservation};
-pub use state::{DEFAULT_TENANT, LEASE_COST_BYTES, ROW_OVERHEAD_BYTES, Tenant, put_cost, txn_cost};
+pub use state::{
+    DEFAULT_TENANT, LEASE_QUOTA_BYTES, ROW_OVERHEAD_BYTES, Tenant, put_quota_bytes, txn_quota_bytes,
+};
 pub use tenants::Tenants;
 pub use token_key::{KID_BYTES_MAX, TokenKeyRecord};
 pub use validate::{check_key_lengths, validate_put, validate_txn};

@@ -492,20 +492,20 @@ pub(crate) fn alarm_bit(kind: AlarmKind) -> u8 {
 }
 
 /// The size of a put for the quota, in bytes (etcd's estimate).
-pub fn put_cost(put: &Put) -> u64 {
+pub fn put_quota_bytes(put: &Put) -> u64 {
     256 + put.key.len() as u64 + put.value.len() as u64
 }
 
 /// The size of a lease for the quota, in bytes (etcd's estimate).
-pub const LEASE_COST_BYTES: u64 = 64;
+pub const LEASE_QUOTA_BYTES: u64 = 64;
 
 /// The size of a transaction for the quota, in bytes: that of its larger arm.
-pub fn txn_cost(txn: &Txn) -> u64 {
+pub fn txn_quota_bytes(txn: &Txn) -> u64 {
     let arm = |ops: &[Op]| {
         ops.iter()
             .map(|op| match op {
-                Op::Put(put) => put_cost(put),
-                Op::Txn(txn) => txn_cost(txn),
+                Op::Put(put) => put_quota_bytes(put),
+                Op::Txn(txn) => txn_quota_bytes(txn),
                 Op::Range(_) | Op::DeleteRange(_) => 0,
             })
             .sum::<u64>()

@@ -529,19 +529,8 @@ impl Connection {
         let command = call.authorize(Command::Auth(change)).await?;
         let (connection, account) = (self.clone(), call.account().clone());
         // The tenant's other changes wait for the permit.
-        let committed = detached(async move {
-            let Command::Auth(change) = command.request() else {
-                return Err(unexpected());
-            };
-            let (tenant, traffic) = (&connection.tenant, &connection.traffic);
-            let permit = traffic.admit_auth_change(tenant, &account, change).await;
-            let proposed = connection.worker.propose(tenant, &account, command, permit);
-            match proposed.await {
-                Ok((answer, _permit)) => Ok(answer),
-                Err(error) => Err(connection.unanswered(error)),
-            }
-        });
-        match committed.await.ok_or_else(background_failed)?? {
+        let committed = detached(async move { connection.write(&account, command).await });
+        match committed.await.ok_or_else(background_failed)??.0 {
             Answer::Done { revision, .. } => {
                 call.entry().revision(revision);
                 Ok(self.header_at(revision))

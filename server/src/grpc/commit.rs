@@ -1,28 +1,17 @@
-//! Commits a call's command through the log, and reserves memory for the rows that it returns.
+//! Commits a call's command through the log, and completes the rows that it returns.
 
 use super::Connection;
+use super::admission::ResponsePermit;
 use super::call::Call;
 use super::kv::refuse;
-use super::work::returns_rows;
-use holdfast_accounts::Resource;
+use holdfast_accounts::{Account, Resource};
 use holdfast_auth::Authorized;
-use holdfast_connections::connection_memory;
 use holdfast_connections::long_answers::Share;
-use holdfast_tenant::{
-    ANSWER_BYTES_MAX, Answer, AnswerSize, Command, DeferredAnswer, KeyReservation,
-    LeaseReservation, Refusal, SpaceReservation,
-};
-use holdfast_traces::{Phase, during, enter};
+use holdfast_tenant::{ANSWER_BYTES_MAX, Answer, AnswerSize, Command, DeferredAnswer, Refusal};
+use holdfast_traces::{Phase, enter};
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::Status;
-
-/// What a command may add to the tenant's keys, leases and size.
-pub(super) type Reserved = (
-    Option<KeyReservation>,
-    Option<LeaseReservation>,
-    Option<SpaceReservation>,
-);
 
 /// The memory reserved for the rows that a command returns.
 pub(super) enum RowsShare {
@@ -30,8 +19,6 @@ pub(super) enum RowsShare {
     UntilRead(Share),
 }
 
-/// Commands that may return more rows have a lower concurrency limit per connection.
-const FEW_ROWS: u64 = 8;
 /// Assumed maximum length of a value, to reserve memory before it is read.
 const VALUE_BYTES_ASSUMED: u64 = 2 << 20;
 
@@ -52,95 +39,45 @@ fn revision_of(answer: &Answer) -> i64 {
 }
 
 impl Connection {
-    /// Commits a command through the log and waits for its result.
+    /// Admits a command, commits it through the log and waits for its result.
     ///
     /// # Errors
     /// The command was rejected, or its result is unknown.
+    pub(super) async fn write(
+        &self,
+        account: &Arc<Account>,
+        command: Authorized<Command>,
+    ) -> Result<(Answer, Option<ResponsePermit>), Status> {
+        let permit = self.admit_write(account, &command).await?;
+        let proposed = self.worker.propose(&self.tenant, account, command, permit);
+        let (answer, permit) = proposed.await.map_err(|error| self.unanswered(error))?;
+        Ok((answer, permit.applied()))
+    }
+
+    /// Like [`write`](Self::write), for a call that returns no rows. Its audit record gets the revision.
     pub(super) async fn commit(
         &self,
         call: &Call<'_>,
         command: Authorized<Command>,
     ) -> Result<Answer, Status> {
-        self.commit_reserved(call, command, ()).await
-    }
-
-    /// Like [`commit`](Self::commit), for commands that reserve a part of a limit.
-    pub(super) async fn commit_reserved<R: Send + 'static>(
-        &self,
-        call: &Call<'_>,
-        command: Authorized<Command>,
-        reserved: R,
-    ) -> Result<Answer, Status> {
-        let proposed = self
-            .worker
-            .propose(&self.tenant, call.account(), command, reserved);
-        let (answer, _reserved) = proposed.await.map_err(|error| self.unanswered(error))?;
+        let (answer, _) = self.write(call.account(), command).await?;
         call.entry().revision(revision_of(&answer));
         Ok(answer)
     }
 
-    /// Like [`commit`](Self::commit), for commands that may return rows. Such responses can be
-    /// large, so their number is limited. If there may be more than a few rows, memory stays
-    /// reserved until the client has read them.
+    /// Like [`commit`](Self::commit), for commands that may return rows.
     pub(super) async fn commit_rows(
         self: &Arc<Self>,
         call: &Call<'_>,
         command: Authorized<Command>,
-        reserved: Reserved,
     ) -> Result<(Answer, Option<RowsShare>), Status> {
-        if !returns_rows(command.request()) {
-            let answer = match reserved {
-                (None, None, None) => self.commit(call, command).await?,
-                reserved => self.commit_reserved(call, command, reserved).await?,
-            };
-            return Ok((answer, None));
-        }
-        let rows = self.rows_answered(command.request());
-        // Commands before it may add keys to ranges that are empty now.
-        let most = self.bytes_of_rows(rows.max(1));
-        let is_many = rows > FEW_ROWS;
-        let resource = match is_many {
-            true => Resource::ManyRows,
-            // A separate resource, so that these writes do not wait for other clients to read.
-            false => Resource::FewRows,
-        };
-        let mut waits = !self.memory.has_permits(is_many);
-        let _turn = during(Phase::Queue, self.memory.permit(is_many)).await;
-        let share = loop {
-            during(
-                Phase::Queue,
-                self.memory.room(connection_memory::Kind::Short),
-            )
-            .await;
-            let at_once = self
-                .node()
-                .long_answers
-                .try_take(resource, most, &self.memory);
-            waits |= at_once.is_none();
-            let share = match at_once {
-                Some(share) => share,
-                None => self.share_of(resource, most).await?,
-            };
-            // Other responses of the connection may have been built during the wait.
-            if self.memory.has_room(connection_memory::Kind::Short) {
-                break share;
-            }
-        };
-        if waits {
-            // Let a cancelled call be dropped here. Otherwise, of thousands of cancelled calls,
-            // each would still send its command.
-            tokio::task::yield_now().await;
-        }
-        let held = (share, reserved);
-        let proposed = self
-            .worker
-            .propose(&self.tenant, call.account(), command, held);
-        let (answer, (share, reserved)) = proposed.await.map_err(|error| self.unanswered(error))?;
-        drop(reserved);
+        let (answer, permit) = self.write(call.account(), command).await?;
         call.entry().revision(revision_of(&answer));
-        let mut share = match is_many {
-            true => RowsShare::UntilRead(share),
-            false => RowsShare::UntilMade(share),
+        let Some(ResponsePermit {
+            rows, mut share, ..
+        }) = permit
+        else {
+            return Ok((answer, None));
         };
         let size = answer.size();
         if size.rows + size.missing_rows > rows {
@@ -154,7 +91,7 @@ impl Connection {
     }
 
     /// The memory to reserve for rows of unknown size.
-    fn bytes_of_rows(&self, rows: u64) -> u64 {
+    pub(super) fn bytes_of_rows(&self, rows: u64) -> u64 {
         // A value is at most as long as a request. If that limit is above 2 MiB, assume that few
         // values are longer.
         let value = (self.node().config.max_request_bytes as u64).min(VALUE_BYTES_ASSUMED);

@@ -12,8 +12,7 @@ use holdfast_proto::admin as pb;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
 use holdfast_tenant::{
-    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, LEASE_COST_BYTES,
-    ROW_OVERHEAD_BYTES, Refusal,
+    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal,
 };
 use prost::Message;
 use std::sync::Arc;
@@ -133,30 +132,7 @@ impl Connection {
             call.check_policy().await?;
             let command = Command::Import(step().map_err(refuse)?);
             let command = call.authorize(command).await?;
-            let (mut cost, mut leases) = (0, Vec::new());
-            match command.request() {
-                Command::Import(ImportStep::Rows { rows, .. }) => {
-                    let overhead = rows.len() as u64 * ROW_OVERHEAD_BYTES;
-                    cost = command.request().payload_bytes()
-                        + overhead
-                        + self.tenant.held_rows().bytes;
-                }
-                Command::Import(ImportStep::Leases(all)) => {
-                    cost = LEASE_COST_BYTES;
-                    let most = self.node().config.max_leases as u64;
-                    for (id, _) in all.iter().filter(|(id, _)| !self.tenant.has_lease(*id)) {
-                        let reserved = self.tenant.reserve_lease(command.caller(), *id, most);
-                        leases.push(reserved.map_err(refuse)?);
-                    }
-                }
-                _ => {}
-            }
-            let space = match cost {
-                0 => None,
-                cost => Some(self.reserve_space(call, &command, cost).await?),
-            };
-            let reserved = (self.check_limits(command.request(), space)?, leases);
-            match self.commit_reserved(call, command, reserved).await? {
+            match self.commit(call, command).await? {
                 Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
                 _ => Err(unexpected()),
             }

@@ -316,14 +316,9 @@ impl Key {
         let command = Command::Txn(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
         let command = self.observer.authorize(command)?;
         let (connection, account) = (&self.observer.connection, &self.observer.account);
-        match connection
-            .worker
-            .propose(&connection.tenant, account, command, ())
-            .await
-        {
-            Ok((Answer::Txn(answer), ())) => Ok(answer.succeeded),
-            Ok(_) => Err(unexpected()),
-            Err(error) => Err(connection.unanswered(error)),
+        match connection.write(account, command).await? {
+            (Answer::Txn(answer), _) => Ok(answer.succeeded),
+            _ => Err(unexpected()),
         }
     }
 }

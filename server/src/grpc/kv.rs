@@ -1,7 +1,7 @@
 //! The KV service.
 
 use super::call::Call;
-use super::commit::{Reserved, RowsShare};
+use super::commit::RowsShare;
 use super::range_stream::Pages;
 use super::report::{count_keys, count_keys_of_txn, encoded};
 use super::work::{LONG_RANGE_BYTES, Work};
@@ -15,10 +15,7 @@ use holdfast_connections::long_answers::Share;
 use holdfast_metrics::Rpc;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tenant::request::{Order, Range, Txn};
-use holdfast_tenant::{
-    Answer, Command, Refusal, SpaceReservation, check_key_lengths, put_cost, txn_cost,
-    validate_put, validate_txn,
-};
+use holdfast_tenant::{Answer, Command, Refusal};
 use holdfast_traces::{Phase, count, during, enter};
 use std::pin::pin;
 use std::sync::Arc;
@@ -69,16 +66,8 @@ impl Connection {
     ) -> Result<Reply<pb::PutResponse>, Status> {
         let (call, wire) = self.begin(Rpc::Put, request).await;
         call.run(pin!(async {
-            let put = from_wire::put(wire);
-            let cost = put_cost(&put);
-            let valid = validate_put(&put);
-            // Authorize first: an unauthorized client must not learn about the quota or raise its
-            // alarm.
-            let command = call.authorize(Command::Put(put)).await?;
-            let space = self.reserve_space(&call, &command, cost).await?;
-            valid.map_err(refuse)?;
-            let reserved = self.check_limits(command.request(), Some(space))?;
-            let committed = self.commit_rows(&call, command, reserved).await?;
+            let command = call.authorize(Command::Put(from_wire::put(wire))).await?;
+            let committed = self.commit_rows(&call, command).await?;
             let (Answer::Put(answer), share) = committed else {
                 return Err(unexpected());
             };
@@ -99,8 +88,7 @@ impl Connection {
         call.run(async {
             let delete = from_wire::delete(wire).map_err(refuse)?;
             let command = call.authorize(Command::DeleteRange(delete)).await?;
-            let reserved = self.check_limits(command.request(), None)?;
-            let committed = self.commit_rows(&call, command, reserved).await?;
+            let committed = self.commit_rows(&call, command).await?;
             let (Answer::Delete(answer), share) = committed else {
                 return Err(unexpected());
             };
@@ -150,10 +138,8 @@ impl Connection {
                 return Err(refuse(refusal));
             }
         };
-        let valid = validate_txn(&txn);
         if txn.is_read_only() {
             let mut txn = call.authorize(txn).await?;
-            valid.map_err(refuse)?;
             let checked = self.tenant.check_operations(txn.request());
             checked.map_err(refuse)?;
             if !serializable {
@@ -167,16 +153,8 @@ impl Connection {
             .await;
             return self.read_txn(txn).await;
         }
-        let cost = txn_cost(&txn);
         let command = call.authorize(Command::Txn(txn)).await?;
-        let space = match needs_space {
-            true => Some(self.reserve_space(call, &command, cost).await?),
-            false => None,
-        };
-        valid.map_err(refuse)?;
-        self.check_reads(&command)?;
-        let reserved = self.check_limits(command.request(), space)?;
-        let committed = self.commit_rows(call, command, reserved).await?;
+        let committed = self.commit_rows(call, command).await?;
         let (Answer::Txn(answer), share) = committed else {
             return Err(unexpected());
         };
@@ -280,40 +258,6 @@ const READ_KEY_BYTES: u64 = 128;
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl Connection {
-    /// Rejects requests that would block other writes for too long, now or when the keys are
-    /// deleted. Returns what the command reserves until it is applied.
-    pub(super) fn check_limits(
-        &self,
-        command: &Command,
-        space: Option<SpaceReservation>,
-    ) -> Result<Reserved, Status> {
-        let keys = self.tenant.check_request_limits(command).map_err(refuse)?;
-        let settings = self.node().settings();
-        if let Some(limit) = settings.max_key_bytes {
-            check_key_lengths(command, limit.get()).map_err(refuse)?;
-        }
-        let Some(limit) = settings.max_deleted_keys else {
-            return Ok((keys, None, space));
-        };
-        let tenants = &self.node().tenants;
-        let checked = tenants.check_deletes(&self.tenant, command, limit.get());
-        Ok((keys, checked.map_err(refuse)?, space))
-    }
-
-    /// Rejects a transaction that would read too much while it is applied.
-    pub(super) fn check_reads(&self, command: &Authorized<Command>) -> Result<(), Status> {
-        let (caller, command) = (command.caller(), command.request());
-        let Command::Txn(txn) = command else {
-            return Ok(());
-        };
-        let limits_values = self.node().settings().max_deleted_keys.is_some();
-        let tenants = &self.node().tenants;
-        let checked = tenants.check_admitted_reads(&self.tenant, txn, limits_values);
-        checked
-            .and_then(|()| self.tenant.check_lease_cost(caller, command))
-            .map_err(refuse)
-    }
-
     /// The size up to which a response is built on the runtime, without reserving memory.
     fn short_read_bytes(&self) -> u64 {
         match self.memory.is_crowded() {

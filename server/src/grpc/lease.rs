@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::keep_alive::KeepAlives;
-use super::kv::{refuse, unexpected};
+use super::kv::unexpected;
 use super::work::Work;
 use super::{AnswerStream, Connection, background_failed};
 use holdfast_accounts::{Charge, Resource};
@@ -17,13 +17,10 @@ use holdfast_node::detached::start_with;
 use holdfast_node::errors;
 use holdfast_peer::{CallError, LeaseTimes, TimeToLive};
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tenant::{Answer, Command, LEASE_COST_BYTES, LeaseLife, Refusal, caller_bytes};
+use holdfast_tenant::{Answer, Command, LeaseLife, caller_bytes};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
-
-/// Maximum TTL of a lease in seconds, as in etcd.
-const MAX_TTL_SECS: i64 = 9_000_000_000;
 
 /// Maximum number of a lease's keys that the audit log lists individually.
 const TOLD_KEYS_MAX: usize = 1_000;
@@ -64,15 +61,7 @@ impl Connection {
             ttl: wire.ttl.max(self.minimum_ttl_secs()),
         };
         let command = call.authorize(command).await?;
-        // A lease needs free space, as in etcd, but does not add to the size.
-        self.reserve_space(call, &command, LEASE_COST_BYTES).await?;
-        if wire.ttl > MAX_TTL_SECS {
-            return Err(refuse(Refusal::LeaseTtlTooLarge));
-        }
-        let max_leases = self.node().config.max_leases as u64;
-        let reserved = self.tenant.reserve_lease(command.caller(), id, max_leases);
-        let reserved = reserved.map_err(refuse)?;
-        match self.commit_reserved(call, command, reserved).await? {
+        match self.commit(call, command).await? {
             Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
                 header: Some(self.header_at(revision)),
                 id,

@@ -2,6 +2,7 @@
 
 mod account;
 mod admin;
+mod admission;
 mod audited;
 mod auth;
 mod call;

@@ -2,7 +2,7 @@
 //! so this runs after authorization.
 
 use super::Connection;
-use super::call::Call;
+use holdfast_accounts::Account;
 use holdfast_api::status;
 use holdfast_auth::{AuthChange, Authorized};
 use holdfast_node::errors;
@@ -23,14 +23,14 @@ const ATTEMPTS_MAX: usize = 45;
 const REMOVAL_ATTEMPTS: usize = 25;
 
 impl Connection {
-    /// Reserves `cost` bytes in the quotas of the caller and of the tenant, and the values that the
+    /// Reserves `bytes` in the quotas of the caller and of the tenant, and the values that the
     /// command keeps. Commands in flight may store nothing, so near a quota this waits for them.
     /// Compacted rows count until they are removed, again after a crash, so it waits for that, too.
     pub(super) async fn reserve_space(
         &self,
-        call: &Call<'_>,
+        account: &Account,
         command: &Authorized<Command>,
-        cost: u64,
+        bytes: u64,
     ) -> Result<SpaceReservation, Status> {
         let (node, tenant) = (self.node(), &self.tenant);
         let (caller, command) = (command.caller(), command.request());
@@ -38,29 +38,29 @@ impl Connection {
         if quota.is_some() && !tenant.auth().records_writers() {
             Box::pin(self.record_writers()).await?;
         }
-        let reserve = |cost| {
+        let reserve = |bytes| {
             node.tenants
-                .reserve_space(tenant, caller, command, cost, quota)
+                .reserve_space(tenant, caller, command, bytes, quota)
         };
         let mut delay = RETRY_DELAY_MIN;
         let mut may_shrink = true;
         for attempt in 0..ATTEMPTS_MAX {
             self.check_growth()?;
             // Kept values are read only when the command need not wait: they may change until then.
-            let reserved =
-                reserve(cost).and_then(|reserved| match node.tenants.kept_bytes(tenant, command) {
+            let reserved = reserve(bytes).and_then(|reserved| {
+                match node.tenants.kept_bytes(tenant, command) {
                     0 => Ok(reserved),
                     kept => {
                         drop(reserved);
-                        reserve(cost + kept)
+                        reserve(bytes + kept)
                     }
-                });
+                }
+            });
             // The rare futures are boxed, so that they do not enlarge that of each put.
             match reserved {
                 Ok(reserved) => return Ok(reserved),
                 Err(SpaceRefusal::User { stored, quota }) => {
-                    let name = call.who()?.name.as_deref().unwrap_or_default();
-                    return Err(user_quota_exceeded(name, stored, quota));
+                    return Err(user_quota_exceeded(account.name(), stored, quota));
                 }
                 Err(SpaceRefusal::Tenant) if may_shrink && tenant.compacted() > 0 => {
                     // One more attempt follows: the removal may have ended since this one.
