@@ -83,10 +83,22 @@ pub fn delete(wire: pb::DeleteRangeRequest) -> Result<DeleteRange, Refusal> {
     })
 }
 
+/// A transaction may have this many times `--max-txn-ops` operations and compares in all. By default
+/// that is twice the largest list of lists, 64 × 64. etcd's rule alone permits millions.
+const NESTED_OPS_FACTOR: usize = 64;
+
 /// Converts a transaction. Validates it in etcd's order: its length, the compares, then the
 /// operations of both branches, including nested transactions. A nested transaction may have as
-/// many operations as its parent has left.
+/// many operations as its parent has left. Unlike in etcd, their total is limited, too.
 pub fn txn(wire: pb::TxnRequest, max_ops: usize) -> Result<Txn, Refusal> {
+    let txn = nested_txn(wire, max_ops)?;
+    if txn.operations() > max_ops.saturating_mul(NESTED_OPS_FACTOR) as u64 {
+        return Err(Refusal::TooManyOps);
+    }
+    Ok(txn)
+}
+
+fn nested_txn(wire: pb::TxnRequest, max_ops: usize) -> Result<Txn, Refusal> {
     let longest = wire
         .compare
         .len()
@@ -123,7 +135,7 @@ fn op(wire: pb::RequestOp, max_ops: usize) -> Result<Op, Refusal> {
             Op::Put(put)
         }
         Some(Request::RequestDeleteRange(wire)) => Op::DeleteRange(delete(wire)?),
-        Some(Request::RequestTxn(wire)) => Op::Txn(txn(wire, max_ops)?),
+        Some(Request::RequestTxn(wire)) => Op::Txn(nested_txn(wire, max_ops)?),
         None => return Err(Refusal::KeyNotFound),
     })
 }

@@ -189,6 +189,15 @@ impl Txn {
         })
     }
 
+    /// The number of operations and compares, those of nested transactions included.
+    pub fn operations(&self) -> u64 {
+        let nested = self.arms().map(|op| match op {
+            Op::Txn(inner) => 1 + inner.operations(),
+            Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => 1,
+        });
+        self.compares.len() as u64 + nested.sum::<u64>()
+    }
+
     /// Collects the keys of all puts that keep a value, at any depth.
     pub(crate) fn kept_keys<'a>(&'a self, keys: &mut Vec<&'a Bytes>) {
         for op in self.arms() {

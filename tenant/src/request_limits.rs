@@ -62,7 +62,7 @@ impl Tenant {
     /// [`Refusal::TooManyOps`]
     pub fn check_operations(&self, txn: &Txn) -> Result<(), Refusal> {
         match self.limit(TenantLimit::TxnOperations) {
-            Some(limit) if operations(txn) > limit => Err(Refusal::TooManyOps),
+            Some(limit) if txn.operations() > limit => Err(Refusal::TooManyOps),
             _ => Ok(()),
         }
     }
@@ -117,15 +117,6 @@ impl Drop for KeyReservation {
         let reserved = &self.tenant.reserved_keys;
         reserved.fetch_sub(self.keys, Ordering::Relaxed);
     }
-}
-
-/// The operations and comparisons of a transaction, those of nested ones included.
-fn operations(txn: &Txn) -> u64 {
-    let nested = txn.arms().map(|op| match op {
-        Op::Txn(inner) => 1 + operations(inner),
-        Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => 1,
-    });
-    txn.compares.len() as u64 + nested.sum::<u64>()
 }
 
 fn visit_puts<'a>(

@@ -45,11 +45,11 @@ fn all_below(prefix: &str) -> pb::RangeRequest {
     }
 }
 
-/// Nested transactions with as many reads as etcd's operation limit allows: 40 × 40 × 25.
+/// Nested transactions with nearly as many reads as the limit of operations allows: 7 × 40 × 25.
 fn many_times(read: &pb::RangeRequest) -> pb::TxnRequest {
     let reads = txn(vec![], vec![read.clone().op(); 25], vec![]);
     let middle = txn(vec![], vec![reads.op(); 40], vec![]);
-    txn(vec![], vec![middle.op(); 40], vec![])
+    txn(vec![], vec![middle.op(); 7], vec![])
 }
 
 /// Sends a transaction while another client writes. Returns its status and the duration of the
@@ -110,8 +110,7 @@ async fn one_large_value_read_many_times_fills_no_memory() {
     let mut reads = many_times(&get("large"));
     let (answer, _) = beside_writes(&server, reads.clone()).await;
     assert_eq!(answer.unwrap_err().code(), Code::ResourceExhausted);
-    // Few enough keys for a proposal, but with a response of 14 GB.
-    reads.success.truncate(10);
+    // Few enough keys for a proposal, but with a response of 10 GB.
     reads.success.push(put("mine", "v").op());
     let (answer, longest) = beside_writes(&server, reads).await;
     assert_eq!(answer.unwrap_err().code(), Code::ResourceExhausted);

@@ -213,7 +213,7 @@ rows! {
         .older(&["experimental-backend-bbolt-freelist-type"])
         .standing(Ignored(NO_BBOLT));
     MaxTxnOps = Row::new(Member, "max-txn-ops", Int(1, 1_000_000), "128",
-        "Maximum operations in a transaction.");
+        "Maximum operations in a transaction. With all nested ones and their compares, it may have 64 times as many.");
     MaxRequestBytes = Row::new(Member, "max-request-bytes", Int(1, 256 * MIB), "1572864",
         "Maximum size of a client request. Must be the same on all members.").unit("bytes");
     MaxConcurrentStreams = Row::new(Member, "max-concurrent-streams", Int(1, u32::MAX as i64), "4294967295",

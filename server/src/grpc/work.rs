@@ -113,7 +113,7 @@ impl Connection {
         }
         let of_the_past = range.revision > 0;
         if range.count_only && !of_the_past {
-            return Work::default();
+            return Work { keys: 1, bytes: 0 };
         }
         // A read of the past also visits keys that were deleted since, and may return them.
         let (keys, rows) = match of_the_past {
@@ -131,7 +131,7 @@ impl Connection {
             range.order == Order::Natural && !range.filter.is_set() && !of_the_past;
         let each = self.tenant.size_bytes() / rows.max(1);
         Work {
-            keys: if bounded_by_limit { wanted } else { keys },
+            keys: if bounded_by_limit { wanted } else { keys }.max(1),
             bytes: if range.count_only || range.keys_only {
                 0
             } else {
@@ -144,7 +144,7 @@ impl Connection {
         let compares = txn.compares.iter().map(|compare| Work {
             keys: match &compare.keys {
                 KeyRange::Point(_) => 1,
-                keys => self.keys_in(keys),
+                keys => self.keys_in(keys).max(1),
             },
             bytes: 0,
         });

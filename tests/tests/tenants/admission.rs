@@ -86,6 +86,33 @@ async fn compared_values_are_charged_by_their_size_also_if_the_command_is_refuse
 }
 
 #[tokio::test]
+async fn nested_operations_are_limited_in_total() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let root = create(&server.root().await, "a")
+        .await
+        .raw(&server, "root")
+        .await;
+    // 32 × (1 + 15 × (1 + 16)) = 8,192 operations.
+    let reads = always(vec![range("k", "l").op(); 16]);
+    let most = always(vec![always(vec![reads.op(); 15]).op(); 32]);
+    root.txn(most.clone()).await.unwrap();
+    for (compares, failure) in [
+        (vec![exists("k")], vec![]),
+        (vec![], vec![put("k", "").op()]),
+    ] {
+        let refusal = root
+            .txn(txn(compares, most.success.clone(), failure))
+            .await
+            .unwrap_err();
+        assert_eq!(
+            refusal.message(),
+            "etcdserver: too many operations in txn request"
+        );
+    }
+}
+
+#[tokio::test]
 async fn all_large_leases_of_a_deleted_user_end() {
     let site = Site::new();
     let server = site.strict(&[]);
