@@ -21,6 +21,9 @@ const OLD_KEYS_PER_COST: u64 = 5;
 /// of 1.
 const SORTED_KEYS_PER_COST: u64 = 2;
 
+/// The number of keys whose revision, version or lease can be compared at a cost of 1.
+const COMPARED_KEYS_PER_COST: u64 = 20;
+
 /// The number of rows that can be selected for a [deferred](crate::deferred) read at a cost of 1.
 const DEFERRED_ROWS_PER_COST: u64 = 10;
 
@@ -76,7 +79,11 @@ impl Reads {
         let keys = keys(view, &compare.keys);
         match compare.operand {
             Operand::Value(_) => Reads::applied(keys * ROW_COST, keys),
-            _ => Reads::applied(keys, 0),
+            _ => Reads {
+                total_cost: keys,
+                applied_cost: keys.div_ceil(COMPARED_KEYS_PER_COST),
+                examined_values: 0,
+            },
         }
     }
 
