@@ -1,11 +1,12 @@
 //! The subcommands and their flags.
 
 use crate::{
-    cluster::{self, ClusterError},
-    compare::{self, CompareError, Comparison, Cost, Mode},
+    cluster,
+    compare::{self, Comparison},
+    error::BenchError,
     flag_tables,
     flags::{FlagError, Flags, help},
-    hostile::{self, HostileError},
+    hostile,
     load::{self, Load, LoadError, Settings},
     noop::{self, NoopError, NoopSettings, ServerFiles},
     progress::Progress,
@@ -13,7 +14,7 @@ use crate::{
     tls::{ConnectError, Dialer, TlsFiles},
 };
 use holdfast_certs::{DevCa, IssueError};
-use std::{fmt::Write, path::PathBuf, process::ExitCode, time::Duration};
+use std::{fmt::Write, path::PathBuf, process::ExitCode};
 
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -29,11 +30,7 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Noop(#[from] NoopError),
     #[error(transparent)]
-    Compare(#[from] CompareError),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Hostile(#[from] HostileError),
+    Bench(#[from] BenchError),
     #[error("cannot make certificates: {0}")]
     Certificates(#[from] IssueError),
     #[error("make-certs needs a directory")]
@@ -56,7 +53,6 @@ pub(crate) fn run(command: Option<&str>, arguments: Vec<String>) -> Result<ExitC
         Some("noop-server") => noop_server(arguments),
         Some("make-certs") => make_certs(arguments),
         Some("compare") => run_comparison(arguments),
-        Some("secured") => run_secured(arguments),
         Some("cluster") => cluster::run_cluster(arguments),
         Some("failover") => cluster::run_failover(arguments),
         Some("catchup") => cluster::run_catchup(arguments),
@@ -73,7 +69,7 @@ fn overview() -> String {
     let mut text = String::from(
         "holdfast-bench: a load generator for any etcd endpoint.\n\n\
          Usage: holdfast-bench LOAD [flags]\n       \
-         holdfast-bench noop-server | make-certs DIR | compare | secured | cluster | failover | catchup | hostile | tenants fleet [flags]\n       \
+         holdfast-bench noop-server | make-certs DIR | compare | cluster | failover | catchup | hostile | tenants fleet [flags]\n       \
          (each has its own --help)\n\n\
          Loads (a closed loop of --in-flight requests, or an open loop with --rate):\n",
     );
@@ -85,7 +81,6 @@ fn overview() -> String {
          noop-server        a tonic server with constant responses: the upper bound\n  \
          make-certs DIR     a CA with a server and a client certificate for loopback\n  \
          compare            the same loads against etcd, Holdfast and the do-nothing server, with ratios\n  \
-         secured            cost of certificates, users and an audit log, with ratios\n  \
          cluster            three members of each server: throughput, latency, CPU and memory, with ratios\n  \
          failover           time without acknowledged writes after the leader is killed or stopped\n  \
          catchup            cost of a member that returns after a million writes\n  \
@@ -126,7 +121,6 @@ fn run_load(load: Load, arguments: Vec<String>) -> Result<ExitCode, CommandError
 fn settings(load: Load, flags: &Flags) -> Result<Settings, CommandError> {
     const COUNT: &str = "a number of at least 1";
     const SIZE: &str = "a number";
-    const SECONDS: &str = "a number of seconds";
     let files = TlsFiles {
         ca: flags.optional("cacert").map(PathBuf::from),
         cert: flags.optional("cert").map(PathBuf::from),
@@ -135,11 +129,6 @@ fn settings(load: Load, flags: &Flags) -> Result<Settings, CommandError> {
         server_name: flags.optional("server-name").map(str::to_owned),
     };
     let given = |name| flags.optional(name).is_some();
-    let seconds = |name, least| {
-        flags
-            .number(name, least, SECONDS)
-            .map(|seconds: f64| Duration::from_secs_f64(seconds.min(86_400.0)))
-    };
     let mut endpoints = flags.text("endpoint").split(',');
     let first = Dialer::new(endpoints.next().unwrap_or_default(), &files)?;
     let mut settings = Settings {
@@ -150,8 +139,8 @@ fn settings(load: Load, flags: &Flags) -> Result<Settings, CommandError> {
         value_bytes: flags.number("value-bytes", 0, SIZE)?,
         prefix: flags.text("prefix").to_owned(),
         sequential: flags.switch("sequential"),
-        warmup: seconds("warmup", 0.0)?,
-        duration: seconds("seconds", 0.01)?,
+        warmup: flags.seconds("warmup", 0.0)?,
+        duration: flags.seconds("seconds", 0.01)?,
         limit: flags.number("limit", 0, SIZE)?,
         page_keys: flags.number("page-keys", 0, SIZE)?,
         watches_per_stream: flags.number("watches-per-stream", 1, COUNT)?,
@@ -251,46 +240,6 @@ fn make_certs(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_secured(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
-    let flags = Flags::parse(arguments, flag_tables::SECURED, 0)?;
-    if flags.switch("help") {
-        print!(
-            "Usage: holdfast-bench secured --holdfast PATH [--etcd PATH] [flags]\n{}\n\
-             Exit status: 0 success, 1 a missed floor or a failed request, 2 any other error.\n",
-            help(flag_tables::SECURED),
-        );
-        return Ok(ExitCode::SUCCESS);
-    }
-    let seconds = |name, least| {
-        flags
-            .number(name, least, "a number of seconds")
-            .map(|seconds: f64| Duration::from_secs_f64(seconds.min(86_400.0)))
-    };
-    let Some(holdfast) = flags.optional("holdfast") else {
-        return Err(CommandError::Flag(FlagError::Invalid {
-            name: "holdfast",
-            value: String::new(),
-            expected: "the path of the binary",
-        }));
-    };
-    let cost = Cost {
-        etcd: flags.optional("etcd").map(PathBuf::from),
-        holdfast: PathBuf::from(holdfast),
-        rounds: flags.number("rounds", 1, "a number of at least 1")?,
-        duration: seconds("seconds", 0.1)?,
-        warmup: seconds("warmup", 0.0)?,
-        directory: PathBuf::from(flags.text("dir")),
-        progress: Progress {
-            visible: !flags.switch("quiet"),
-        },
-    };
-    Ok(if cost.run()? {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::from(1)
-    })
-}
-
 fn run_comparison(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     let flags = Flags::parse(arguments, flag_tables::COMPARE, 0)?;
     if flags.switch("help") {
@@ -302,20 +251,14 @@ fn run_comparison(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
         );
         return Ok(ExitCode::SUCCESS);
     }
-    let seconds = |name, least| {
-        flags
-            .number(name, least, "a number of seconds")
-            .map(|seconds: f64| Duration::from_secs_f64(seconds.min(86_400.0)))
-    };
     let directory = PathBuf::from(flags.text("dir"));
     let comparison = Comparison {
         etcd: flags.optional("etcd").map(PathBuf::from),
         before: flags.optional("before").map(PathBuf::from),
         holdfast: flags.optional("holdfast").map(PathBuf::from),
         rounds: flags.number("rounds", 1, "a number of at least 1")?,
-        duration: seconds("seconds", 0.1)?,
-        warmup: seconds("warmup", 0.0)?,
-        modes: Mode::parse(flags.text("tls"))?,
+        duration: flags.seconds("seconds", 0.1)?,
+        warmup: flags.seconds("warmup", 0.0)?,
         cases: compare::select(flags.text("loads"))?,
         million: flags.number("million", 1, "a number of at least 1")?,
         output: flags

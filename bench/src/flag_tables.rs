@@ -306,13 +306,6 @@ const HELP: Flag = Flag {
     help: "this text",
 };
 
-const TLS: Flag = Flag {
-    name: "tls",
-    placeholder: "MODE",
-    default: "both",
-    help: "plain, mtls or both",
-};
-
 const OUT: Flag = Flag {
     name: "out",
     placeholder: "FILE",
@@ -333,7 +326,6 @@ pub(crate) const COMPARE: &[Group] = &[
                 default: "",
                 help: "Holdfast binary from before a change, as a fourth server",
             },
-            TLS,
             DIR,
         ],
     },
@@ -372,27 +364,11 @@ pub(crate) const COMPARE: &[Group] = &[
     },
 ];
 
-/// Flags of `secured`.
-pub(crate) const SECURED: &[Group] = &[
-    Group {
-        title: "Servers",
-        flags: &[ETCD, HOLDFAST, DIR],
-    },
-    Group {
-        title: "Loads",
-        flags: &[ROUNDS, SECONDS, WARMUP],
-    },
-    Group {
-        title: "Output",
-        flags: &[QUIET, HELP],
-    },
-];
-
 /// Flags of `cluster`.
 pub(crate) const CLUSTER: &[Group] = &[
     Group {
         title: "Servers",
-        flags: &[ETCD, HOLDFAST, TLS, DIR],
+        flags: &[ETCD, HOLDFAST, DIR],
     },
     Group {
         title: "Loads",
@@ -424,15 +400,7 @@ pub(crate) const CLUSTER: &[Group] = &[
 pub(crate) const FAILOVER: &[Group] = &[
     Group {
         title: "Servers",
-        flags: &[
-            ETCD,
-            HOLDFAST,
-            Flag {
-                default: "mtls",
-                ..TLS
-            },
-            DIR,
-        ],
+        flags: &[ETCD, HOLDFAST, DIR],
     },
     Group {
         title: "Failures",
@@ -461,15 +429,7 @@ pub(crate) const FAILOVER: &[Group] = &[
 pub(crate) const CATCHUP: &[Group] = &[
     Group {
         title: "Servers",
-        flags: &[
-            ETCD,
-            HOLDFAST,
-            Flag {
-                default: "plain",
-                ..TLS
-            },
-            DIR,
-        ],
+        flags: &[ETCD, HOLDFAST, DIR],
     },
     Group {
         title: "Loads",

@@ -1,7 +1,7 @@
 //! Command line flags as tables. Each row has the flag, its default and its help text, so that the
 //! help always matches the parser.
 
-use std::{collections::HashMap, fmt::Write, str::FromStr};
+use std::{collections::HashMap, fmt::Write, str::FromStr, time::Duration};
 
 /// A flag. `placeholder` is empty for a boolean flag, which takes no value.
 pub(crate) struct Flag {
@@ -34,6 +34,14 @@ pub(crate) enum FlagError {
         value: String,
         expected: &'static str,
     },
+}
+
+pub(crate) fn invalid(name: &'static str, value: &str, expected: &'static str) -> FlagError {
+    FlagError::Invalid {
+        name,
+        value: value.to_owned(),
+        expected,
+    }
 }
 
 /// The parsed flags, with the defaults from the tables.
@@ -116,6 +124,21 @@ impl Flags {
                 value: value.to_owned(),
                 expected,
             }),
+        }
+    }
+
+    /// A duration of at least `least` seconds, and at most a day.
+    pub(crate) fn seconds(&self, name: &'static str, least: f64) -> Result<Duration, FlagError> {
+        let seconds: f64 = self.number(name, least, "a number of seconds")?;
+        Ok(Duration::from_secs_f64(seconds.min(86_400.0)))
+    }
+
+    /// The value of `--members`.
+    pub(crate) fn members(&self) -> Result<usize, FlagError> {
+        match self.text("members") {
+            "1" => Ok(1),
+            "3" => Ok(3),
+            other => Err(invalid("members", other, "1 or 3")),
         }
     }
 

@@ -9,9 +9,12 @@
 )]
 
 mod answer;
+mod client_thread;
 mod cluster;
 mod commands;
 mod compare;
+mod deployment;
+mod error;
 mod flag_tables;
 mod flags;
 mod grpc;
@@ -22,6 +25,7 @@ mod noop;
 mod process;
 mod progress;
 mod report;
+mod requests;
 mod server_process;
 mod tenants;
 mod tls;

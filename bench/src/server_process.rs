@@ -1,6 +1,5 @@
 //! Starts and stops server processes. They are also killed when a signal ends this program.
 
-use crate::grpc::CallError;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -41,10 +40,6 @@ pub(crate) enum ServerError {
     Ended { name: &'static str, log: String },
     #[error("{name} was not ready in time; its log ends with:\n{log}")]
     Deadline { name: &'static str, log: String },
-    #[error("cannot create the users: {0}")]
-    Users(#[from] CallError),
-    #[error("cannot connect to a server: {0}")]
-    Dialer(#[from] crate::tls::ConnectError),
 }
 
 /// Adds a description of the failed operation to an I/O error.
@@ -238,17 +233,4 @@ fn signal(pid: u32, signal: Signal) {
 
 fn contains(text: &[u8], wanted: &[u8]) -> bool {
     text.windows(wanted.len()).any(|window| window == wanted)
-}
-
-/// The first line of `--version`.
-pub(crate) fn version(kind: Kind, binary: &Path) -> Result<String, ServerError> {
-    if kind == Kind::Noop {
-        return Ok(format!("holdfast-bench {}", env!("CARGO_PKG_VERSION")));
-    }
-    let output = Command::new(binary)
-        .arg("--version")
-        .output()
-        .map_err(failed(format!("run {}", binary.display())))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    Ok(text.lines().next().unwrap_or("unknown").to_owned())
 }

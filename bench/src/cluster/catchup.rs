@@ -1,14 +1,13 @@
 //! Measures the cost of a member that catches up after missing a million writes, under load.
 
 use super::{
-    Arena, ClusterError, mebibytes,
-    members::{Cluster, MEMBERS, member_name},
-    plan,
+    Arena, mebibytes,
     verdict::{Floor, largest, median, p99},
     windows::{latencies, p99_by_second},
 };
 use crate::{
-    compare::Mode,
+    deployment::{Deployment, MEMBERS, member_name},
+    error::{BenchError, Result},
     load::{self, Load, LoadError, PacedPuts, Settings},
     server_process::Kind,
 };
@@ -83,7 +82,7 @@ struct Growth {
 impl Catchup {
     /// Runs the measurement and prints results and verdicts. Returns true if all requirements were
     /// met. etcd is measured for comparison, without requirements.
-    pub(crate) fn run(&self) -> Result<bool, ClusterError> {
+    pub(crate) fn run(&self) -> Result<bool> {
         let scratch = self.arena.open()?;
         println!(
             "{} writes of 256 bytes over {} keys while a member is away; then {} writes/s to the leader",
@@ -91,24 +90,17 @@ impl Catchup {
         );
         let mut good = true;
         let mut documents = Vec::new();
-        for mode in &self.arena.modes {
-            for (kind, binary) in self.arena.kinds() {
-                let cluster = Cluster::start(plan(&scratch, *mode, kind, binary))?;
-                documents.push(self.measure(*mode, cluster, &mut good)?);
-            }
+        for program in &scratch.programs {
+            let cluster = Deployment::start_with_user(&scratch, program, MEMBERS)?;
+            documents.push(self.measure(cluster, &mut good)?);
         }
         self.arena.write(&json!({ "catchup": documents }))?;
         Ok(good)
     }
 
-    fn measure(
-        &self,
-        mode: Mode,
-        mut cluster: Cluster,
-        good: &mut bool,
-    ) -> Result<Value, ClusterError> {
+    fn measure(&self, mut cluster: Deployment, good: &mut bool) -> Result<Value> {
         let kind = cluster.kind();
-        let title = format!("catch-up, {}, {}", kind.name(), mode.name());
+        let title = format!("catch-up, {}", kind.name());
         println!("\n{title}");
         let leader = cluster.await_health()?;
         let roles = Roles {
@@ -181,7 +173,6 @@ impl Catchup {
             snapshots.1,
             Floor::AtLeast(1.0).verdict(by_snapshot, "", good)
         );
-        cluster.discard();
         Ok(json!({
             "title": title,
             "missed_writes": missed,
@@ -201,7 +192,7 @@ impl Catchup {
     }
 
     /// Writes what the stopped member misses, and returns the number of writes.
-    fn write(&self, cluster: &Cluster, roles: Roles) -> Result<u64, ClusterError> {
+    fn write(&self, cluster: &Deployment, roles: Roles) -> Result<u64> {
         let settings = Settings {
             requests: Some(self.writes),
             rate: None,
@@ -218,11 +209,11 @@ impl Catchup {
         }
     }
 
-    fn settings(&self, cluster: &Cluster, roles: Roles) -> Result<Settings, ClusterError> {
+    fn settings(&self, cluster: &Deployment, roles: Roles) -> Result<Settings> {
         let mut dialers = cluster.dialers().into_iter();
         let leader = dialers
             .nth(roles.leader)
-            .ok_or_else(|| ClusterError::Unhealthy {
+            .ok_or_else(|| BenchError::Unhealthy {
                 name: cluster.kind().name(),
                 what: "the cluster has no leader".to_owned(),
             })?;
@@ -276,7 +267,7 @@ impl Catchup {
 }
 
 /// Number of snapshots sent so far by the running members.
-fn sent(cluster: &Cluster, roles: Roles) -> Result<f64, ClusterError> {
+fn sent(cluster: &Deployment, roles: Roles) -> Result<f64> {
     let mut sum = 0.0;
     for member in [roles.leader, roles.other] {
         sum += cluster.counter(member, SENT)?.unwrap_or(0.0);
@@ -285,11 +276,7 @@ fn sent(cluster: &Cluster, roles: Roles) -> Result<f64, ClusterError> {
 }
 
 /// Waits until the member has applied the revision that the leader had at the start.
-fn await_catch_up(
-    cluster: &mut Cluster,
-    roles: Roles,
-    restart: Instant,
-) -> Result<Instant, ClusterError> {
+fn await_catch_up(cluster: &mut Deployment, roles: Roles, restart: Instant) -> Result<Instant> {
     loop {
         let leader = cluster.status(roles.leader);
         let away = cluster.status(roles.away);
@@ -300,7 +287,7 @@ fn await_catch_up(
             return Ok(now);
         }
         if now - restart > CAUGHT_UP_WITHIN {
-            return Err(ClusterError::Unhealthy {
+            return Err(BenchError::Unhealthy {
                 name: cluster.kind().name(),
                 what: format!("the member did not catch up: {away:?}, leader {leader:?}"),
             });

@@ -1,13 +1,16 @@
 //! Measures the write downtime after the leader is killed, and after it is shut down cleanly.
 
 use super::{
-    Arena, ClusterError,
-    members::{Cluster, Leader, member_name},
+    Arena,
     verdict::{Floor, largest, median},
     windows::longest_gap,
     writers::{ATTEMPT, WRITERS, Writers},
 };
-use crate::{compare::Mode, server_process::Kind};
+use crate::{
+    deployment::{Deployment, Leader, member_name},
+    error::{BenchError, Result},
+    server_process::Kind,
+};
 use serde_json::{Value, json};
 use std::{
     thread,
@@ -50,7 +53,7 @@ struct Strike {
 impl Failover {
     /// Runs the measurement and prints results and verdicts. Returns true if all requirements were
     /// met.
-    pub(crate) fn run(&self) -> Result<bool, ClusterError> {
+    pub(crate) fn run(&self) -> Result<bool> {
         let scratch = self.arena.open()?;
         println!(
             "{WRITERS} clients write every {0} s in turn, and ask the next member after {0} s; seconds without an acknowledged write",
@@ -58,16 +61,11 @@ impl Failover {
         );
         let mut good = true;
         let mut documents = Vec::new();
-        for mode in &self.arena.modes {
-            let mut clusters = self.arena.clusters(&scratch, *mode)?;
-            for (graceful, count) in [(false, self.kills), (true, self.stops)] {
-                if count > 0 {
-                    let document = self.series(*mode, graceful, count, &mut clusters, &mut good)?;
-                    documents.push(document);
-                }
-            }
-            for cluster in clusters {
-                cluster.discard();
+        let mut clusters = super::start_clusters(&scratch)?;
+        for (graceful, count) in [(false, self.kills), (true, self.stops)] {
+            if count > 0 {
+                let document = self.series(graceful, count, &mut clusters, &mut good)?;
+                documents.push(document);
             }
         }
         self.arena.write(&json!({ "failover": documents }))?;
@@ -76,14 +74,13 @@ impl Failover {
 
     fn series(
         &self,
-        mode: Mode,
         graceful: bool,
         count: usize,
-        clusters: &mut [Cluster],
+        clusters: &mut [Deployment],
         good: &mut bool,
-    ) -> Result<Value, ClusterError> {
+    ) -> Result<Value> {
         let what = if graceful { "SIGTERM" } else { "kill -9" };
-        let title = format!("{what} of the leader, {}", mode.name());
+        let title = format!("{what} of the leader");
         let mut strikes: Vec<Vec<Strike>> = clusters.iter().map(|_| Vec::new()).collect();
         for round in 0..count {
             for at in 0..clusters.len() {
@@ -110,17 +107,17 @@ impl Failover {
         for (cluster, strikes) in clusters.iter().zip(&strikes) {
             print(cluster.kind(), strikes);
         }
-        let all: Vec<_> = clusters.iter().map(Cluster::kind).zip(strikes).collect();
+        let all: Vec<_> = clusters.iter().map(Deployment::kind).zip(strikes).collect();
         judge(graceful, &all, good);
         Ok(document(&title, &all))
     }
 }
 
 /// Stops the leader under load and restarts it.
-fn strike(cluster: &mut Cluster, graceful: bool) -> Result<Strike, ClusterError> {
+fn strike(cluster: &mut Deployment, graceful: bool) -> Result<Strike> {
     let before = cluster.await_health()?;
     let name = cluster.kind().name();
-    let unhealthy = |what: &str| ClusterError::Unhealthy {
+    let unhealthy = |what: &str| BenchError::Unhealthy {
         name,
         what: what.to_owned(),
     };

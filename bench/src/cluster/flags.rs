@@ -3,12 +3,11 @@
 use super::{Arena, catchup::Catchup, failover::Failover, throughput::Throughput};
 use crate::{
     commands::CommandError,
-    compare::Mode,
     flag_tables,
     flags::{FlagError, Flags, Group, help},
     progress::Progress,
 };
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode};
 
 const COUNT: &str = "a number of at least 1";
 
@@ -20,8 +19,8 @@ pub(crate) fn run_cluster(arguments: Vec<String>) -> Result<ExitCode, CommandErr
     let throughput = Throughput {
         arena: arena(&flags)?,
         rounds: flags.number("rounds", 1, COUNT)?,
-        duration: seconds(&flags, "seconds", 0.1)?,
-        warmup: seconds(&flags, "warmup", 0.0)?,
+        duration: flags.seconds("seconds", 0.1)?,
+        warmup: flags.seconds("warmup", 0.0)?,
         puts: flags.number("puts", 1, COUNT)?,
         connections: flags.number("connections", 1, COUNT)?,
     };
@@ -55,7 +54,7 @@ pub(crate) fn run_catchup(arguments: Vec<String>) -> Result<ExitCode, CommandErr
         writes: flags.number("writes", 1, COUNT)?,
         keys: flags.number("keys", 1, COUNT)?,
         rate: flags.number("rate", 1.0, "a rate of at least 1")?,
-        base: seconds(&flags, "seconds", 1.0)?,
+        base: flags.seconds("seconds", 1.0)?,
     };
     Ok(code(catchup.run()?))
 }
@@ -89,18 +88,12 @@ fn arena(flags: &Flags) -> Result<Arena, FlagError> {
     Ok(Arena {
         etcd: flags.optional("etcd").map(PathBuf::from),
         holdfast: PathBuf::from(holdfast),
-        modes: Mode::parse(flags.text("tls"))?,
         directory: PathBuf::from(flags.text("dir")),
         output: flags.optional("out").map(PathBuf::from),
         progress: Progress {
             visible: !flags.switch("quiet"),
         },
     })
-}
-
-fn seconds(flags: &Flags, name: &'static str, least: f64) -> Result<Duration, FlagError> {
-    let seconds: f64 = flags.number(name, least, "a number of seconds")?;
-    Ok(Duration::from_secs_f64(seconds.min(86_400.0)))
 }
 
 fn code(good: bool) -> ExitCode {

@@ -4,13 +4,13 @@
 //! other one is measured and printed.
 
 use super::{
-    Arena, ClusterError, mebibytes,
-    members::{Cluster, Leader, MEMBERS},
+    Arena, mebibytes,
     table::{self, Row},
     verdict::Floor,
 };
 use crate::{
-    compare::Mode,
+    deployment::{Deployment, Leader, MEMBERS},
+    error::Result,
     load::{self, Load, Settings},
     report::Report,
 };
@@ -52,12 +52,11 @@ struct Case {
     figures: &'static [Figure],
 }
 
-/// A figure of a run, and its requirement in each mode.
+/// A figure of a run, and its requirement.
 struct Figure {
     name: &'static str,
     of: fn(&Run) -> f64,
-    plain: Option<Floor>,
-    mtls: Option<Floor>,
+    floor: Option<Floor>,
 }
 
 /// The result of one load on one cluster.
@@ -71,17 +70,15 @@ const fn shown(name: &'static str, of: fn(&Run) -> f64) -> Figure {
     Figure {
         name,
         of,
-        plain: None,
-        mtls: None,
+        floor: None,
     }
 }
 
-const fn floor(name: &'static str, of: fn(&Run) -> f64, plain: Floor, mtls: Floor) -> Figure {
+const fn floor(name: &'static str, of: fn(&Run) -> f64, floor: Floor) -> Figure {
     Figure {
         name,
         of,
-        plain: Some(plain),
-        mtls: Some(mtls),
+        floor: Some(floor),
     }
 }
 
@@ -105,22 +102,21 @@ const RATE: &str = "requests/s";
 const CPU: &str = "CPU µs/request, all members";
 
 const PUT_FIGURES: &[Figure] = &[
-    floor(RATE, rate, Floor::AtLeast(2.5), Floor::AtLeast(4.0)),
+    floor(RATE, rate, Floor::AtLeast(4.0)),
     shown("p50 µs", |run| run.report.latency_us.p50),
     floor(
         "p99 µs",
         |run| run.report.latency_us.p99,
         Floor::AtMost(0.5),
-        Floor::AtMost(0.5),
     ),
-    floor(CPU, cpu, Floor::AtMost(0.4), Floor::AtMost(0.4)),
+    floor(CPU, cpu, Floor::AtMost(0.4)),
     shown("RSS MiB, all members, at the end", resident),
     shown("peak RSS MiB since the start", peak),
     shown("the other cluster's CPU %", |run| run.others_cpu_percent),
 ];
 
 const GET_FIGURES: &[Figure] = &[
-    floor(RATE, rate, Floor::AtLeast(2.0), Floor::AtLeast(2.0)),
+    floor(RATE, rate, Floor::AtLeast(2.0)),
     shown("p50 µs", |run| run.report.latency_us.p50),
     shown("p99 µs", |run| run.report.latency_us.p99),
     shown(CPU, cpu),
@@ -151,7 +147,7 @@ const CASES: &[Case] = &[
 impl Throughput {
     /// Runs the measurement and prints results and verdicts. Returns true if all requirements were
     /// met and all requests succeeded.
-    pub(crate) fn run(&self) -> Result<bool, ClusterError> {
+    pub(crate) fn run(&self) -> Result<bool> {
         let scratch = self.arena.open()?;
         println!(
             "medians of {} rounds of {} s, interleaved; 256-byte values, 100 in flight on {} connections",
@@ -161,15 +157,10 @@ impl Throughput {
         );
         let mut good = true;
         let mut documents = Vec::new();
-        for mode in &self.arena.modes {
-            let mut clusters = self.arena.clusters(&scratch, *mode)?;
-            documents.push(self.memory(*mode, &mut clusters, &mut good)?);
-            for case in CASES {
-                documents.push(self.case(case, *mode, &mut clusters, &mut good)?);
-            }
-            for cluster in clusters {
-                cluster.discard();
-            }
+        let mut clusters = super::start_clusters(&scratch)?;
+        documents.push(self.memory(&mut clusters, &mut good)?);
+        for case in CASES {
+            documents.push(self.case(case, &mut clusters, &mut good)?);
         }
         self.arena.write(&json!({ "cluster": documents }))?;
         Ok(good)
@@ -177,13 +168,8 @@ impl Throughput {
 
     /// Measures memory after the same number of puts on each server. In the later rounds, a faster
     /// server stores more.
-    fn memory(
-        &self,
-        mode: Mode,
-        clusters: &mut [Cluster],
-        good: &mut bool,
-    ) -> Result<Value, ClusterError> {
-        let title = format!("{} puts, {}", self.puts, mode.name());
+    fn memory(&self, clusters: &mut [Deployment], good: &mut bool) -> Result<Value> {
+        let title = format!("{} puts", self.puts);
         let mut rows = [
             ("RSS MiB, all members, 5 s after", Some(Floor::AtMost(0.5))),
             ("peak RSS MiB, all members", None),
@@ -223,14 +209,8 @@ impl Throughput {
         Ok(document(&title, &rows))
     }
 
-    fn case(
-        &self,
-        case: &Case,
-        mode: Mode,
-        clusters: &mut [Cluster],
-        good: &mut bool,
-    ) -> Result<Value, ClusterError> {
-        let title = format!("{}, {}", case.name, mode.name());
+    fn case(&self, case: &Case, clusters: &mut [Deployment], good: &mut bool) -> Result<Value> {
+        let title = case.name.to_owned();
         let mut rows: Vec<_> = case
             .figures
             .iter()
@@ -238,10 +218,7 @@ impl Throughput {
                 name: figure.name,
                 etcd: Vec::new(),
                 holdfast: Vec::new(),
-                floor: match mode {
-                    Mode::Plain => figure.plain,
-                    Mode::Mtls => figure.mtls,
-                },
+                floor: figure.floor,
             })
             .collect();
         for round in 0..self.rounds {
@@ -282,9 +259,9 @@ impl Throughput {
         &self,
         title: &str,
         case: &Case,
-        cluster: &mut Cluster,
+        cluster: &mut Deployment,
         good: &mut bool,
-    ) -> Result<Report, ClusterError> {
+    ) -> Result<Report> {
         let leader = cluster.await_health()?;
         let settings = self.settings(case.load, case.target, cluster, leader);
         let report = load::run(case.load, &settings, self.arena.progress)?;
@@ -299,7 +276,13 @@ impl Throughput {
         Ok(report)
     }
 
-    fn settings(&self, load: Load, target: Target, cluster: &Cluster, leader: Leader) -> Settings {
+    fn settings(
+        &self,
+        load: Load,
+        target: Target,
+        cluster: &Deployment,
+        leader: Leader,
+    ) -> Settings {
         let mut dialers = cluster.dialers();
         match target {
             Target::All => {}
@@ -328,7 +311,7 @@ impl Throughput {
 }
 
 /// CPU time of all clusters except one.
-fn others_cpu(clusters: &[Cluster], but: usize) -> Result<Duration, ClusterError> {
+fn others_cpu(clusters: &[Deployment], but: usize) -> Result<Duration> {
     let mut sum = Duration::ZERO;
     for (at, cluster) in clusters.iter().enumerate() {
         if at != but {
@@ -338,7 +321,7 @@ fn others_cpu(clusters: &[Cluster], but: usize) -> Result<Duration, ClusterError
     Ok(sum)
 }
 
-fn failures(title: &str, cluster: &Cluster, report: &Report, good: &mut bool) {
+fn failures(title: &str, cluster: &Deployment, report: &Report, good: &mut bool) {
     if let Some(error) = &report.first_error {
         println!(
             "FAILED: {title}, {}: {} errors, first: {error}",

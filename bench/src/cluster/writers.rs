@@ -1,8 +1,8 @@
 //! Clients that write continuously and try the next member after a timeout.
 
-use super::ClusterError;
 use crate::{
     answer::Answer,
+    error::BenchError,
     grpc::{CallError, Connection},
     server_process::failed,
     tls::Dialer,
@@ -65,7 +65,7 @@ pub(crate) struct Writers {
 impl Writers {
     /// Starts the clients. Each has connections to all members; the first member differs between
     /// clients.
-    pub(crate) fn start(dialers: &[Dialer]) -> Result<Self, ClusterError> {
+    pub(crate) fn start(dialers: &[Dialer]) -> Result<Self, BenchError> {
         let (stop, stopped) = watch::channel(false);
         let record = Arc::new(Mutex::new(Record::default()));
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -125,7 +125,7 @@ struct Writer {
 impl Writer {
     async fn run(mut self) {
         let request = pb::PutRequest {
-            key: Bytes::from(format!("/failover/{}", self.number)),
+            key: Bytes::from(format!("/bench/failover/{}", self.number)),
             value: Bytes::from(vec![b'x'; 256]),
             ..Default::default()
         };

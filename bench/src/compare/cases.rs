@@ -62,8 +62,6 @@ impl Figure {
 pub(crate) enum Against {
     Etcd,
     Noop,
-    /// Holdfast without TLS.
-    OwnPlain,
     /// None: the figure itself is compared with the bound.
     Nothing,
 }
@@ -75,47 +73,30 @@ pub(crate) enum Bound {
     AtMost,
 }
 
-/// A performance target. In a mode without a bound, there is no target.
+/// A performance target.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     pub(crate) figure: Figure,
     pub(crate) against: Against,
     pub(crate) bound: Bound,
-    pub(crate) plain: Option<f64>,
-    pub(crate) mtls: Option<f64>,
+    pub(crate) limit: f64,
 }
 
-const fn at_least(figure: Figure, against: Against, plain: f64, mtls: f64) -> Target {
+const fn at_least(figure: Figure, against: Against, limit: f64) -> Target {
     Target {
         figure,
         against,
         bound: Bound::AtLeast,
-        plain: Some(plain),
-        mtls: Some(mtls),
+        limit,
     }
 }
 
-const fn at_most(figure: Figure, against: Against, plain: f64, mtls: f64) -> Target {
+const fn at_most(figure: Figure, against: Against, limit: f64) -> Target {
     Target {
         figure,
         against,
         bound: Bound::AtMost,
-        plain: Some(plain),
-        mtls: Some(mtls),
-    }
-}
-
-const fn only_plain(target: Target) -> Target {
-    Target {
-        mtls: None,
-        ..target
-    }
-}
-
-const fn only_mtls(target: Target) -> Target {
-    Target {
-        plain: None,
-        ..target
+        limit,
     }
 }
 
@@ -148,7 +129,7 @@ impl Case {
     }
 }
 
-use Against::{Etcd, Noop, Nothing, OwnPlain};
+use Against::{Etcd, Noop, Nothing};
 use Figure::{
     CpuPerEvent, DeliveryP99, EventsPerSecond, P50, P99, Restart, Rss, ScanP99Ratio, ServerCpu,
     Throughput,
@@ -166,10 +147,7 @@ pub(crate) const CASES: &[Case] = &[
         rate: None,
         noop: true,
         shown: REQUEST_FIGURES,
-        targets: &[
-            at_most(ServerCpu, Etcd, 0.6, 0.4),
-            at_most(P50, Etcd, 1.1, 0.75),
-        ],
+        targets: &[at_most(ServerCpu, Etcd, 0.4), at_most(P50, Etcd, 0.75)],
     },
     Case {
         name: "put-100",
@@ -179,11 +157,9 @@ pub(crate) const CASES: &[Case] = &[
         noop: true,
         shown: REQUEST_FIGURES,
         targets: &[
-            at_least(Throughput, Etcd, 4.5, 5.0),
-            at_most(ServerCpu, Etcd, 0.35, 0.2),
-            only_plain(at_most(P99, Etcd, 0.5, 0.5)),
-            only_plain(at_least(Throughput, Noop, 0.65, 0.65)),
-            only_mtls(at_least(Throughput, OwnPlain, 0.8, 0.8)),
+            at_least(Throughput, Etcd, 5.0),
+            at_most(ServerCpu, Etcd, 0.2),
+            at_most(P99, Etcd, 0.5),
         ],
     },
     Case {
@@ -194,8 +170,8 @@ pub(crate) const CASES: &[Case] = &[
         noop: true,
         shown: REQUEST_FIGURES,
         targets: &[
-            at_least(Throughput, Etcd, 2.5, 4.0),
-            at_most(ServerCpu, Etcd, 0.35, 0.35),
+            at_least(Throughput, Etcd, 4.0),
+            at_most(ServerCpu, Etcd, 0.35),
         ],
     },
     Case {
@@ -206,9 +182,9 @@ pub(crate) const CASES: &[Case] = &[
         noop: true,
         shown: REQUEST_FIGURES,
         targets: &[
-            at_least(Throughput, Etcd, 5.0, 8.0),
-            at_most(ServerCpu, Etcd, 0.4, 0.4),
-            at_least(Throughput, Noop, 1.0, 1.0),
+            at_least(Throughput, Etcd, 8.0),
+            at_most(ServerCpu, Etcd, 0.4),
+            at_least(Throughput, Noop, 1.0),
         ],
     },
     Case {
@@ -219,8 +195,8 @@ pub(crate) const CASES: &[Case] = &[
         noop: true,
         shown: REQUEST_FIGURES,
         targets: &[
-            at_least(Throughput, Etcd, 3.0, 3.0),
-            at_most(ServerCpu, Etcd, 0.3, 0.3),
+            at_least(Throughput, Etcd, 3.0),
+            at_most(ServerCpu, Etcd, 0.3),
         ],
     },
     Case {
@@ -231,8 +207,8 @@ pub(crate) const CASES: &[Case] = &[
         noop: true,
         shown: REQUEST_FIGURES,
         targets: &[
-            at_least(Throughput, Etcd, 5.0, 5.0),
-            at_most(ServerCpu, Etcd, 0.15, 0.15),
+            at_least(Throughput, Etcd, 5.0),
+            at_most(ServerCpu, Etcd, 0.15),
         ],
     },
     Case {
@@ -242,7 +218,7 @@ pub(crate) const CASES: &[Case] = &[
         rate: None,
         noop: true,
         shown: REQUEST_FIGURES,
-        targets: &[at_least(Throughput, Etcd, 1.0, 1.0)],
+        targets: &[at_least(Throughput, Etcd, 1.0)],
     },
     Case {
         name: "watch-prefix",
@@ -252,8 +228,8 @@ pub(crate) const CASES: &[Case] = &[
         noop: false,
         shown: EVENT_FIGURES,
         targets: &[
-            at_least(EventsPerSecond, Etcd, 1.5, 1.5),
-            at_most(CpuPerEvent, Etcd, 0.6, 0.6),
+            at_least(EventsPerSecond, Etcd, 1.5),
+            at_most(CpuPerEvent, Etcd, 0.6),
         ],
     },
     Case {
@@ -263,7 +239,7 @@ pub(crate) const CASES: &[Case] = &[
         rate: Some(200.0),
         noop: false,
         shown: EVENT_FIGURES,
-        targets: &[at_most(DeliveryP99, Etcd, 1.0, 1.0)],
+        targets: &[at_most(DeliveryP99, Etcd, 1.0)],
     },
     Case {
         name: "watch-keys",
@@ -273,8 +249,8 @@ pub(crate) const CASES: &[Case] = &[
         noop: false,
         shown: &[Throughput, ServerCpu, P50, DeliveryP99],
         targets: &[
-            at_least(Throughput, Etcd, 1.1, 1.1),
-            at_most(ServerCpu, Etcd, 0.5, 0.5),
+            at_least(Throughput, Etcd, 1.1),
+            at_most(ServerCpu, Etcd, 0.5),
         ],
     },
     Case {
@@ -284,10 +260,7 @@ pub(crate) const CASES: &[Case] = &[
         rate: None,
         noop: false,
         shown: &[Throughput, Rss, Restart],
-        targets: &[
-            only_plain(at_most(Rss, Etcd, 0.5, 0.5)),
-            only_plain(at_most(Restart, Etcd, 0.5, 0.5)),
-        ],
+        targets: &[at_most(Rss, Etcd, 0.5), at_most(Restart, Etcd, 0.5)],
     },
     Case {
         name: "million-keys-count",
@@ -296,7 +269,7 @@ pub(crate) const CASES: &[Case] = &[
         rate: None,
         noop: false,
         shown: &[P50, P99],
-        targets: &[at_most(P50, Nothing, 1_000.0, 1_000.0)],
+        targets: &[at_most(P50, Nothing, 1_000.0)],
     },
     Case {
         name: "million-keys-scan",
@@ -305,7 +278,7 @@ pub(crate) const CASES: &[Case] = &[
         rate: Some(500.0),
         noop: false,
         shown: &[ScanP99Ratio, P99],
-        targets: &[at_most(ScanP99Ratio, Nothing, 3.0, 3.0)],
+        targets: &[at_most(ScanP99Ratio, Nothing, 3.0)],
     },
 ];
 

@@ -4,10 +4,9 @@ use super::{
     Site,
     cases::{Case, Figure, MILLION_KEYS},
     results::{Results, Run},
-    server::Server,
     table,
 };
-use crate::{load, process::Process};
+use crate::{deployment::Deployment, load};
 use std::{thread, time::Duration};
 
 /// Delay for background writes and garbage collection before memory is measured. After a burst,
@@ -30,37 +29,34 @@ pub(super) fn run(site: &Site<'_>, results: &mut Results) {
     }
     thread::sleep(SETTLE);
     for server in &servers {
-        memory(site, server, results);
+        memory(server, results);
     }
     for round in 0..comparison.rounds {
         if followers.iter().any(|case| case.name == MILLION_KEYS) {
             for server in &mut servers {
-                restart(site, round, server, results);
+                restart(round, server, results);
             }
         }
     }
     if followers.iter().any(|case| case.name == MILLION_KEYS) {
-        print!("{}", table::case(results, fill, site.mode));
+        print!("{}", table::case(results, fill));
     }
     for case in followers {
         if case.name != MILLION_KEYS {
             for round in 0..comparison.rounds {
                 site.round(case, round, &servers, true, results);
             }
-            print!("{}", table::case(results, case, site.mode));
+            print!("{}", table::case(results, case));
         }
-    }
-    for server in servers {
-        server.discard();
     }
 }
 
 /// Writes every key once.
-fn put_all(site: &Site<'_>, case: &'static Case, server: &Server, results: &mut Results) {
+fn put_all(site: &Site<'_>, case: &'static Case, server: &Deployment, results: &mut Results) {
     let name = server.kind().name();
     eprintln!("{}: writing the keys to {name}", case.name);
     let settings = load::Settings {
-        pids: server.pid().into_iter().collect(),
+        pids: server.pids(),
         sequential: true,
         requests: Some(site.comparison.million),
         ..site.settings(case, server)
@@ -68,7 +64,6 @@ fn put_all(site: &Site<'_>, case: &'static Case, server: &Server, results: &mut 
     match load::run(case.load, &settings, site.comparison.progress) {
         Ok(report) => results.add(Run {
             case: case.name,
-            mode: site.mode,
             server: server.kind(),
             round: 0,
             report,
@@ -77,21 +72,18 @@ fn put_all(site: &Site<'_>, case: &'static Case, server: &Server, results: &mut 
     }
 }
 
-fn memory(site: &Site<'_>, server: &Server, results: &mut Results) {
-    let read = server.pid().map(|pid| Process::of(pid).memory());
-    match read {
-        Some(Ok(memory)) => results.measure(
+fn memory(server: &Deployment, results: &mut Results) {
+    match server.memory(0) {
+        Ok(memory) => results.measure(
             MILLION_KEYS,
-            site.mode,
             server.kind(),
             Figure::Rss,
             load::to_float(memory.resident) / f64::from(1 << 20),
         ),
-        Some(Err(error)) => results.fail(format!(
+        Err(error) => results.fail(format!(
             "reading the memory usage of {}: {error}",
             server.kind().name()
         )),
-        None => {}
     }
     eprintln!(
         "{} holds {} MiB on disk",
@@ -100,13 +92,13 @@ fn memory(site: &Site<'_>, server: &Server, results: &mut Results) {
     );
 }
 
-fn restart(site: &Site<'_>, round: usize, server: &mut Server, results: &mut Results) {
+fn restart(round: usize, server: &mut Deployment, results: &mut Results) {
     let name = server.kind().name();
     eprintln!("{MILLION_KEYS}: restart {} of {name}", round + 1);
-    match server.restart() {
+    server.stop(0);
+    match server.restart(0) {
         Ok(time) => results.measure(
             MILLION_KEYS,
-            site.mode,
             server.kind(),
             Figure::Restart,
             time.as_secs_f64() * 1e3,

@@ -8,60 +8,18 @@
 mod cases;
 mod million;
 mod results;
-mod secured;
-mod server;
 mod table;
 
 use crate::{
-    flags::FlagError,
-    load::{self, LoadError},
+    deployment::{Deployment, Scratch},
+    error::{BenchError, Result},
+    load,
     progress::Progress,
-    server_process::{self, Kind, ServerError},
+    server_process::{Kind, failed},
 };
 use cases::{CASES, Case, MILLION_KEYS};
-use holdfast_certs::{DevCa, DevCaFiles, IssueError};
 use results::{Results, Run};
-pub(crate) use secured::Cost;
-pub(crate) use server::QUOTA_BYTES;
-use server::{Recipe, Server};
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
-
-/// File system type of tmpfs in `statfs(2)`. A sync costs nothing there.
-const TMPFS_MAGIC: i64 = 0x0102_1994;
-
-/// Whether connections use plaintext or mutual TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
-    Plain,
-    Mtls,
-}
-
-impl Mode {
-    /// Parses the value of `--tls`.
-    pub(crate) fn parse(value: &str) -> Result<Vec<Self>, FlagError> {
-        match value {
-            "plain" => Ok(vec![Self::Plain]),
-            "mtls" => Ok(vec![Self::Mtls]),
-            "both" => Ok(vec![Self::Plain, Self::Mtls]),
-            other => Err(FlagError::Invalid {
-                name: "tls",
-                value: other.to_owned(),
-                expected: "plain, mtls or both",
-            }),
-        }
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "plain",
-            Self::Mtls => "mTLS",
-        }
-    }
-}
+use std::{fs, path::PathBuf, time::Duration};
 
 /// The settings of a comparison.
 pub(crate) struct Comparison {
@@ -71,7 +29,6 @@ pub(crate) struct Comparison {
     pub(crate) rounds: usize,
     pub(crate) duration: Duration,
     pub(crate) warmup: Duration,
-    pub(crate) modes: Vec<Mode>,
     pub(crate) cases: Vec<&'static Case>,
     /// Number of keys in the million-key cases.
     pub(crate) million: u64,
@@ -81,37 +38,15 @@ pub(crate) struct Comparison {
     pub(crate) progress: Progress,
 }
 
-/// The reason why a comparison failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CompareError {
-    #[error("cannot {context}: {source}")]
-    Io { context: String, source: io::Error },
-    #[error("cannot make certificates: {0}")]
-    Certificates(#[from] IssueError),
-    #[error(transparent)]
-    Server(#[from] ServerError),
-    #[error(transparent)]
-    Load(#[from] LoadError),
-    #[error("unknown load `{0}`; expected one of: {1}")]
-    UnknownCase(String, String),
-    #[error("cannot write JSON: {0}")]
-    Json(#[from] serde_json::Error),
-}
-
-fn failed(context: impl Into<String>) -> impl FnOnce(io::Error) -> CompareError {
-    let context = context.into();
-    move |source| CompareError::Io { context, source }
-}
-
 /// Parses a comma-separated list of cases; an empty list means all.
-pub(crate) fn select(list: &str) -> Result<Vec<&'static Case>, CompareError> {
+pub(crate) fn select(list: &str) -> Result<Vec<&'static Case>> {
     if list.is_empty() {
         return Ok(CASES.iter().collect());
     }
     list.split(',')
         .map(|name| {
             Case::named(name)
-                .ok_or_else(|| CompareError::UnknownCase(name.to_owned(), names().join(", ")))
+                .ok_or_else(|| BenchError::UnknownName(name.to_owned(), names().join(", ")))
         })
         .collect()
 }
@@ -124,41 +59,29 @@ pub(crate) fn names() -> Vec<&'static str> {
 impl Comparison {
     /// Runs the comparison, prints each case when it is finished, and the verdicts at the end.
     /// Returns true if all targets were met and all requests succeeded.
-    pub(crate) fn run(&self) -> Result<bool, CompareError> {
-        fs::create_dir_all(&self.directory)
-            .map_err(failed(format!("create {}", self.directory.display())))?;
-        let scratch = tempfile::Builder::new()
-            .prefix("run-")
-            .tempdir_in(&self.directory)
-            .map_err(failed("create a temporary directory"))?;
-        server_process::end_servers_on_signals(scratch.path())?;
-        let ca = DevCa::open_or_create(&scratch.path().join("certs"))?;
-        let mut results = Results::new(self, self.versions()?);
-        if on_tmpfs(scratch.path()) {
-            results.fail(format!(
-                "{} is in memory, where a sync costs nothing: latencies and ratios mean little",
-                self.directory.display()
-            ));
+    pub(crate) fn run(&self) -> Result<bool> {
+        let scratch = Scratch::open(&self.directory, &self.kinds())?;
+        let programs = scratch.programs.iter();
+        let versions = programs.map(|program| (program.kind, program.version.clone()));
+        let mut results = Results::new(self, versions.collect());
+        if scratch.is_in_memory() {
+            results.fail(format!("{} is in memory", self.directory.display()));
         }
-        print!("{}", table::head(&results));
-        for mode in &self.modes {
-            let site = Site {
-                comparison: self,
-                scratch: scratch.path(),
-                mode: *mode,
-                certs: (*mode == Mode::Mtls).then(|| ca.files()),
-            };
-            for case in &self.cases {
-                if !case.name.starts_with(MILLION_KEYS) {
-                    site.interleave(case, &mut results);
-                    print!("{}", table::case(&results, case, *mode));
-                }
-            }
-            // Memory per key does not depend on TLS, so one mode is enough.
-            if *mode == Mode::Plain || !self.modes.contains(&Mode::Plain) {
-                million::run(&site, &mut results);
+        println!(
+            "medians of {} rounds of {} s, interleaved",
+            results.rounds, results.seconds
+        );
+        let site = Site {
+            comparison: self,
+            scratch: &scratch,
+        };
+        for case in &self.cases {
+            if !case.name.starts_with(MILLION_KEYS) {
+                site.interleave(case, &mut results);
+                print!("{}", table::case(&results, case));
             }
         }
+        million::run(&site, &mut results);
         print!("{}", table::verdicts(&results));
         let file = fs::File::create(&self.output)
             .map_err(failed(format!("create {}", self.output.display())))?;
@@ -179,50 +102,24 @@ impl Comparison {
         .filter_map(|(kind, binary)| binary.map(|binary| (kind, binary)))
         .collect()
     }
-
-    fn versions(&self) -> Result<Vec<(Kind, String)>, CompareError> {
-        self.kinds()
-            .iter()
-            .map(|(kind, binary)| Ok((*kind, server_process::version(*kind, binary)?)))
-            .collect()
-    }
 }
 
-/// Whether the path is on tmpfs, where syncs are free and results mean little.
-pub(crate) fn on_tmpfs(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS_MAGIC)
-}
-
-/// The environment for the cases of one mode.
+/// The environment of the cases.
 struct Site<'a> {
     comparison: &'a Comparison,
-    scratch: &'a Path,
-    mode: Mode,
-    certs: Option<DevCaFiles>,
+    scratch: &'a Scratch,
 }
 
 impl Site<'_> {
     /// Starts every server that supports the case, with an empty data directory. A server that
     /// fails to start is recorded as a failure and skipped.
-    fn servers(&self, case: &Case, results: &mut Results) -> Vec<Server> {
+    fn servers(&self, case: &Case, results: &mut Results) -> Vec<Deployment> {
         let mut servers = Vec::new();
-        for (kind, binary) in self.comparison.kinds() {
-            if !kind.stores() && !case.noop {
+        for program in &self.scratch.programs {
+            if !program.kind.stores() && !case.noop {
                 continue;
             }
-            let started = Server::start(Recipe {
-                kind,
-                binary,
-                directory: self.scratch.join(format!(
-                    "{}-{}-{}",
-                    case.name,
-                    self.mode.name(),
-                    kind.name()
-                )),
-                certs: self.certs.clone(),
-                secured: None,
-            });
-            match started {
+            match Deployment::start_with_user(self.scratch, program, 1) {
                 Ok(server) => servers.push(server),
                 Err(error) => results.fail(format!("{}: {error}", case.name)),
             }
@@ -236,9 +133,6 @@ impl Site<'_> {
         for round in 0..self.comparison.rounds {
             self.round(case, round, &servers, round > 0, results);
         }
-        for server in servers {
-            server.discard();
-        }
     }
 
     /// Runs the case once against each server.
@@ -246,7 +140,7 @@ impl Site<'_> {
         &self,
         case: &'static Case,
         round: usize,
-        servers: &[Server],
+        servers: &[Deployment],
         skip_setup: bool,
         results: &mut Results,
     ) {
@@ -256,15 +150,14 @@ impl Site<'_> {
         }
         for server in order {
             eprintln!(
-                "{} {} round {}/{}: {}",
+                "{} round {}/{}: {}",
                 case.name,
-                self.mode.name(),
                 round + 1,
                 self.comparison.rounds,
                 server.kind().name()
             );
             let settings = load::Settings {
-                pids: server.pid().into_iter().collect(),
+                pids: server.pids(),
                 duration: self.comparison.duration,
                 warmup: self.comparison.warmup,
                 skip_setup: skip_setup || !server.kind().stores(),
@@ -273,23 +166,21 @@ impl Site<'_> {
             match load::run(case.load, &settings, self.comparison.progress) {
                 Ok(report) => results.add(Run {
                     case: case.name,
-                    mode: self.mode,
                     server: server.kind(),
                     round,
                     report,
                 }),
                 Err(error) => results.fail(format!(
-                    "{} {} on {}: {error}",
+                    "{} on {}: {error}",
                     case.name,
-                    self.mode.name(),
                     server.kind().name()
                 )),
             }
         }
     }
 
-    fn settings(&self, case: &Case, server: &Server) -> load::Settings {
-        let settings = case.settings(server.dialer.clone());
+    fn settings(&self, case: &Case, server: &Deployment) -> load::Settings {
+        let settings = case.settings(server.dialers().swap_remove(0));
         if case.name.starts_with(MILLION_KEYS) {
             load::Settings {
                 keys: self.comparison.million,

@@ -1,7 +1,7 @@
 //! Results of a comparison, their ratios and verdicts.
 
 use super::{
-    Comparison, Mode,
+    Comparison,
     cases::{Against, Bound, Case, Figure, Target},
 };
 use crate::{report::Report, server_process::Kind};
@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 /// The result of one case with one server.
 pub(crate) struct Run {
     pub(crate) case: &'static str,
-    pub(crate) mode: Mode,
     pub(crate) server: Kind,
     pub(crate) round: usize,
     pub(crate) report: Report,
@@ -19,7 +18,6 @@ pub(crate) struct Run {
 /// A figure that is not part of a load's report.
 struct Measure {
     case: &'static str,
-    mode: Mode,
     server: Kind,
     figure: Figure,
     value: f64,
@@ -28,7 +26,6 @@ struct Measure {
 /// Whether a target was met.
 pub(crate) struct Verdict {
     pub(crate) case: &'static Case,
-    pub(crate) mode: Mode,
     pub(crate) target: Target,
     pub(crate) limit: f64,
     /// The ratio, or the figure itself if there is no baseline.
@@ -42,7 +39,6 @@ pub(crate) struct Results {
     pub(crate) rounds: usize,
     pub(crate) seconds: f64,
     cases: Vec<&'static Case>,
-    modes: Vec<Mode>,
     runs: Vec<Run>,
     measures: Vec<Measure>,
     failures: Vec<String>,
@@ -55,7 +51,6 @@ impl Results {
             rounds: comparison.rounds,
             seconds: comparison.duration.as_secs_f64(),
             cases: comparison.cases.clone(),
-            modes: comparison.modes.clone(),
             runs: Vec::new(),
             measures: Vec::new(),
             failures: Vec::new(),
@@ -65,9 +60,8 @@ impl Results {
     pub(crate) fn add(&mut self, run: Run) {
         if let Some(error) = &run.report.first_error {
             self.fail(format!(
-                "{} {} on {}, round {}: {} errors, first: {error}",
+                "{} on {}, round {}: {} errors, first: {error}",
                 run.case,
-                run.mode.name(),
                 run.server.name(),
                 run.round + 1,
                 run.report.errors
@@ -76,17 +70,9 @@ impl Results {
         self.runs.push(run);
     }
 
-    pub(crate) fn measure(
-        &mut self,
-        case: &'static str,
-        mode: Mode,
-        server: Kind,
-        figure: Figure,
-        value: f64,
-    ) {
+    pub(crate) fn measure(&mut self, case: &'static str, server: Kind, figure: Figure, value: f64) {
         self.measures.push(Measure {
             case,
-            mode,
             server,
             figure,
             value,
@@ -104,36 +90,28 @@ impl Results {
     }
 
     /// The values of one figure, in the order of the rounds.
-    pub(crate) fn values(&self, case: &str, mode: Mode, server: Kind, figure: Figure) -> Vec<f64> {
+    pub(crate) fn values(&self, case: &str, server: Kind, figure: Figure) -> Vec<f64> {
         let runs = self
             .runs
             .iter()
-            .filter(|run| (run.case, run.mode, run.server) == (case, mode, server))
+            .filter(|run| (run.case, run.server) == (case, server))
             .filter_map(|run| figure.of(&run.report));
         let measures = self
             .measures
             .iter()
-            .filter(|found| {
-                (found.case, found.mode, found.server, found.figure) == (case, mode, server, figure)
-            })
+            .filter(|found| (found.case, found.server, found.figure) == (case, server, figure))
             .map(|found| found.value);
         runs.chain(measures).collect()
     }
 
-    pub(crate) fn median(
-        &self,
-        case: &str,
-        mode: Mode,
-        server: Kind,
-        figure: Figure,
-    ) -> Option<f64> {
-        median(self.values(case, mode, server, figure))
+    pub(crate) fn median(&self, case: &str, server: Kind, figure: Figure) -> Option<f64> {
+        median(self.values(case, server, figure))
     }
 
     /// The median of the ratios between Holdfast and `other` in each round.
-    pub(crate) fn ratio(&self, case: &str, mode: Mode, other: Kind, figure: Figure) -> Option<f64> {
-        let own = self.values(case, mode, Kind::Holdfast, figure);
-        let others = self.values(case, mode, other, figure);
+    pub(crate) fn ratio(&self, case: &str, other: Kind, figure: Figure) -> Option<f64> {
+        let own = self.values(case, Kind::Holdfast, figure);
+        let others = self.values(case, other, figure);
         // After a failed run, values cannot be matched by round; compare the medians instead.
         if own.len() != others.len() {
             return Some(median(own)? / median(others)?);
@@ -146,31 +124,23 @@ impl Results {
     pub(crate) fn verdicts(&self) -> Vec<Verdict> {
         let mut verdicts = Vec::new();
         for case in &self.cases {
-            for mode in &self.modes {
-                for target in case.targets {
-                    verdicts.extend(self.verdict(case, *mode, *target));
-                }
+            for target in case.targets {
+                verdicts.extend(self.verdict(case, *target));
             }
         }
         verdicts
     }
 
-    fn verdict(&self, case: &'static Case, mode: Mode, target: Target) -> Option<Verdict> {
-        let limit = match mode {
-            Mode::Plain => target.plain,
-            Mode::Mtls => target.mtls,
-        }?;
+    fn verdict(&self, case: &'static Case, target: Target) -> Option<Verdict> {
+        let limit = target.limit;
         let figure = target.figure;
-        let own = |mode| self.median(case.name, mode, Kind::Holdfast, figure);
         let value = match target.against {
-            Against::Etcd => self.ratio(case.name, mode, Kind::Etcd, figure)?,
-            Against::Noop => self.ratio(case.name, mode, Kind::Noop, figure)?,
-            Against::OwnPlain => own(mode)? / own(Mode::Plain)?,
-            Against::Nothing => own(mode)?,
+            Against::Etcd => self.ratio(case.name, Kind::Etcd, figure)?,
+            Against::Noop => self.ratio(case.name, Kind::Noop, figure)?,
+            Against::Nothing => self.median(case.name, Kind::Holdfast, figure)?,
         };
         Some(Verdict {
             case,
-            mode,
             target,
             limit,
             value,
@@ -196,21 +166,19 @@ impl Results {
         let medians: Vec<_> = self
             .cases
             .iter()
-            .flat_map(|case| self.modes.iter().map(move |mode| (case, *mode)))
-            .flat_map(|(case, mode)| case.shown.iter().map(move |figure| (case, mode, *figure)))
-            .map(|(case, mode, figure)| {
-                let of = |kind| self.median(case.name, mode, kind, figure);
+            .flat_map(|case| case.shown.iter().map(move |figure| (case, *figure)))
+            .map(|(case, figure)| {
+                let of = |kind| self.median(case.name, kind, figure);
                 json!({
                     "case": case.name,
-                    "mode": mode.name(),
                     "figure": figure.name(),
                     "etcd": of(Kind::Etcd),
                     "holdfast": of(Kind::Holdfast),
                     "before": of(Kind::Before),
                     "noop": of(Kind::Noop),
-                    "holdfast_to_etcd": self.ratio(case.name, mode, Kind::Etcd, figure),
-                    "holdfast_to_before": self.ratio(case.name, mode, Kind::Before, figure),
-                    "holdfast_to_noop": self.ratio(case.name, mode, Kind::Noop, figure),
+                    "holdfast_to_etcd": self.ratio(case.name, Kind::Etcd, figure),
+                    "holdfast_to_before": self.ratio(case.name, Kind::Before, figure),
+                    "holdfast_to_noop": self.ratio(case.name, Kind::Noop, figure),
                 })
             })
             .collect();
@@ -220,7 +188,6 @@ impl Results {
             .map(|verdict| {
                 json!({
                     "case": verdict.case.name,
-                    "mode": verdict.mode.name(),
                     "figure": verdict.target.figure.name(),
                     "against": against(verdict.target.against),
                     "bound": bound(verdict.target.bound),
@@ -236,7 +203,6 @@ impl Results {
             .map(|run| {
                 json!({
                     "case": run.case,
-                    "mode": run.mode.name(),
                     "server": run.server.name(),
                     "round": run.round + 1,
                     "report": run.report,
@@ -249,7 +215,6 @@ impl Results {
             .map(|found| {
                 json!({
                     "case": found.case,
-                    "mode": found.mode.name(),
                     "server": found.server.name(),
                     "figure": found.figure.name(),
                     "value": found.value,
@@ -274,7 +239,6 @@ pub(crate) fn against(against: Against) -> &'static str {
     match against {
         Against::Etcd => "etcd",
         Against::Noop => "do-nothing server",
-        Against::OwnPlain => "own plain figure",
         Against::Nothing => "",
     }
 }
@@ -314,7 +278,6 @@ mod tests {
             rounds: 3,
             seconds: 1.0,
             cases: Case::named("million-keys").into_iter().collect(),
-            modes: vec![Mode::Plain],
             runs: Vec::new(),
             measures: Vec::new(),
             failures: Vec::new(),
@@ -327,10 +290,10 @@ mod tests {
         // In the second round, both servers are three times slower.
         for (etcd, own) in [(100.0, 40.0), (300.0, 120.0), (110.0, 44.0)] {
             for (kind, value) in [(Kind::Etcd, etcd), (Kind::Holdfast, own)] {
-                results.measure("million-keys", Mode::Plain, kind, Figure::Restart, value);
+                results.measure("million-keys", kind, Figure::Restart, value);
             }
         }
-        let ratio = results.ratio("million-keys", Mode::Plain, Kind::Etcd, Figure::Restart);
+        let ratio = results.ratio("million-keys", Kind::Etcd, Figure::Restart);
         assert_eq!(ratio, Some(0.4));
         let verdicts = results.verdicts();
         assert_eq!(verdicts.len(), 1);

@@ -1,30 +1,14 @@
 //! Result tables of the comparison.
 
 use super::{
-    Mode,
     cases::{Against, Case},
     results::{Results, against, bound},
 };
 use crate::server_process::Kind;
 use std::fmt::Write;
 
-/// The server versions and the test conditions.
-pub(super) fn head(results: &Results) -> String {
-    let mut text = String::new();
-    for (kind, version) in &results.versions {
-        let _ = writeln!(text, "{:<10} {version}", kind.name());
-    }
-    let processors = std::thread::available_parallelism().map_or(0, usize::from);
-    let _ = writeln!(
-        text,
-        "{processors} processors shared with the client; medians of {} rounds of {} s, interleaved",
-        results.rounds, results.seconds
-    );
-    text
-}
-
 /// The medians of one case.
-pub(super) fn case(results: &Results, case: &Case, mode: Mode) -> String {
+pub(super) fn case(results: &Results, case: &Case) -> String {
     let has_before = results
         .versions
         .iter()
@@ -32,7 +16,7 @@ pub(super) fn case(results: &Results, case: &Case, mode: Mode) -> String {
     let mut kinds = vec![Kind::Etcd, Kind::Holdfast, Kind::Noop];
     kinds.extend(has_before.then_some(Kind::Before));
     let others = || kinds.iter().copied().filter(|kind| *kind != Kind::Holdfast);
-    let mut text = format!("\n{:<34}", format!("{} {}", case.name, mode.name()));
+    let mut text = format!("\n{:<34}", case.name);
     for kind in &kinds {
         let _ = write!(text, "{:>12}", kind.name());
     }
@@ -43,11 +27,11 @@ pub(super) fn case(results: &Results, case: &Case, mode: Mode) -> String {
     for figure in case.shown {
         let _ = write!(text, "  {:<32}", figure.name());
         for kind in &kinds {
-            let value = results.median(case.name, mode, *kind, *figure);
+            let value = results.median(case.name, *kind, *figure);
             let _ = write!(text, "{:>12}", number(value));
         }
         for other in others() {
-            let ratio = results.ratio(case.name, mode, other, *figure);
+            let ratio = results.ratio(case.name, other, *figure);
             let ratio = ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}×"));
             let _ = write!(text, "{ratio:>10}");
         }
@@ -79,7 +63,7 @@ pub(super) fn verdicts(results: &Results) -> String {
             text,
             "  {} {:<28}{:<24}{:<28}{:>10.2}",
             if verdict.pass { "pass" } else { "MISS" },
-            format!("{} {}", verdict.case.name, verdict.mode.name()),
+            verdict.case.name,
             target.figure.name(),
             wanted,
             verdict.value

@@ -1,12 +1,12 @@
 //! What root does during an attack.
 
-use super::{
-    REQUEST_TIMEOUT, Result,
-    deployment::{Deployment, Identity, PASSWORD},
+use super::PASSWORD;
+use crate::{
+    deployment::{Deployment, Identity},
+    error::Result,
+    grpc::frame,
     requests::*,
-    with_timeout,
 };
-use crate::grpc::frame;
 use holdfast_proto::etcdserverpb as pb;
 use std::{
     collections::BTreeSet,
@@ -30,25 +30,26 @@ pub(super) struct Step {
     pub(super) result: Result,
 }
 
-/// Gives the platform's root a password. It logs in once, so that the server knows its address.
-pub(super) fn prepare(deployment: &Deployment, root: &Identity) -> Result {
+/// Gives root a password. It logs in once, so that the server knows its address.
+pub(super) fn prepare(deployment: &Deployment, root: &Identity, anonymous: &Identity) -> Result {
     let request = pb::AuthUserChangePasswordRequest {
         name: "root".into(),
         password: PASSWORD.into(),
         ..Default::default()
     };
     deployment.send(root, 1, [(CHANGE_PASSWORD, frame(&request))])?;
-    log_in(deployment)
+    log_in(deployment, anonymous)
 }
 
-fn log_in(deployment: &Deployment) -> Result {
+fn log_in(deployment: &Deployment, anonymous: &Identity) -> Result {
     let request = frame(&login("root", PASSWORD));
-    deployment.send(&deployment.nobody()?, 1, [(AUTHENTICATE, request)])
+    deployment.send(anonymous, 1, [(AUTHENTICATE, request)])
 }
 
-/// The platform's root logs in and looks at the usage. Then root of alice's tenant removes her.
+/// Root logs in, the platform's root looks at the usage, and root of alice's tenant removes her.
 pub(super) fn intervene(
     deployment: &Deployment,
+    anonymous: &Identity,
     platform_root: &Identity,
     tenant_root: &Identity,
 ) -> Vec<Step> {
@@ -56,7 +57,7 @@ pub(super) fn intervene(
     let limit = ["user", "limit", "alice", "units-per-second=1000"];
     let delete = ["user", "delete", "alice"];
     vec![
-        timed("login", || log_in(deployment)),
+        timed("login", || log_in(deployment, anonymous)),
         timed("top", || deployment.ctl(platform_root, &top)),
         timed("limit", || deployment.ctl(tenant_root, &limit)),
         timed("delete", || deployment.ctl(tenant_root, &delete)),

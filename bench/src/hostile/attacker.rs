@@ -1,8 +1,10 @@
 //! The loops of which attacks consist. They go on after every refusal and disconnection.
 
-use super::{HostileError, Result, Scale, deployment::Identity};
+use super::Scale;
 use crate::low_priority::{yield_if_due, yielding};
 use crate::{
+    deployment::Identity,
+    error::{BenchError, Result},
     grpc::{CONNECTION_WINDOW, CallError, Connection, frame},
     tls::Dialer,
 };
@@ -206,7 +208,7 @@ impl Attacker {
                 continue;
             };
             self.count_refusal(&error);
-            if !matches!(error, HostileError::Call(CallError::Status { .. })) {
+            if !matches!(error, BenchError::Call(CallError::Status { .. })) {
                 sleep(RETRY_DELAY).await;
                 if !connection.is_open().await {
                     return;

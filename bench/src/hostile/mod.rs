@@ -3,26 +3,21 @@
 mod administration;
 mod attacker;
 mod attacks;
-mod client_thread;
-mod deployment;
 mod report;
-mod requests;
 mod trial;
 mod victim;
 mod weights;
 
 use crate::{
-    cluster::{ClusterError, Scratch},
     commands::CommandError,
+    deployment::{Deployment, Mode, Scratch},
+    error::{BenchError, Result},
     flag_tables,
-    flags::{FlagError, Flags, help},
-    grpc::CallError,
+    flags::{FlagError, Flags, help, invalid},
     low_priority::keep_cpus_awake,
-    server_process::{Kind, ServerError, failed},
-    tenants::{holdfast_binary, invalid, raise_file_limit},
-    tls::ConnectError,
+    server_process::{Kind, failed},
+    tenants::holdfast_binary,
 };
-use holdfast_certs::IssueError;
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
@@ -37,46 +32,14 @@ runs everything in --list.";
 /// The name that selects the measurement of weights.
 const WEIGHTS: &str = "weights";
 
-/// Time after which a request of B or root counts as failed.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The password of all users that have one. It is useless without a client certificate.
+const PASSWORD: &str = "password of the benchmark";
+
+/// A quota that no attack reaches.
+const AMPLE_QUOTA_BYTES: usize = 64 << 30;
 
 /// The server's default of `--memory-budget-bytes`.
 const DEFAULT_MEMORY_BUDGET_BYTES: u64 = 1 << 30;
-
-/// The reason why a measurement or one of its steps failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum HostileError {
-    #[error("unknown attack `{0}`; see --list")]
-    UnknownAttack(String),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Server(#[from] ServerError),
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
-    #[error(transparent)]
-    Call(#[from] CallError),
-    #[error("cannot make certificates: {0}")]
-    Certificates(#[from] IssueError),
-    #[error("holdfastctl {command}: {message}")]
-    Ctl { command: String, message: String },
-    #[error("the watch was canceled: {0}")]
-    Canceled(String),
-    #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
-    Timeout,
-    #[error("a client thread panicked")]
-    Panicked,
-}
-
-type Result<T = (), E = HostileError> = std::result::Result<T, E>;
-
-/// What competes for the server.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    /// Users of the tenant `default`.
-    Users,
-    Tenants,
-}
 
 /// Which servers A and B use.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,6 +110,14 @@ impl Settings {
         })
     }
 
+    /// Starts a fresh cluster.
+    fn deploy(&self, scratch: &Scratch, quota_bytes: usize, flags: &[&str]) -> Result<Deployment> {
+        let mut all_flags = vec![format!("--quota-backend-bytes={quota_bytes}")];
+        all_flags.extend(flags.iter().map(ToString::to_string));
+        all_flags.extend_from_slice(&self.server_flags);
+        Deployment::start(scratch, &scratch.programs[0], self.members, &all_flags)
+    }
+
     /// Length of the measurement without an attack.
     fn calm_duration(&self) -> Duration {
         self.duration * 2 / 5
@@ -183,21 +154,19 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::SUCCESS);
     }
     let names = &flags.positional;
-    let exists = |name: &str| name == WEIGHTS || attacks::ALL.iter().any(|a| a.name == name);
-    if let Some(name) = names.iter().find(|name| !exists(name)) {
-        return Err(HostileError::UnknownAttack(name.clone()).into());
+    let known: Vec<_> = attacks::ALL
+        .iter()
+        .map(|a| a.name)
+        .chain([WEIGHTS])
+        .collect();
+    if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
+        return Err(BenchError::UnknownName(name.clone(), known.join(", ")).into());
     }
-    let modes: &[Mode] = match flags.text("mode") {
-        "users" => &[Mode::Users],
-        "tenants" => &[Mode::Tenants],
-        "both" => &[Mode::Users, Mode::Tenants],
-        other => return Err(invalid("mode", other, "users, tenants or both").into()),
-    };
+    let modes = Mode::selected(&flags)?;
     let settings = Settings::read(&flags)?;
-    raise_file_limit();
     let awake = flags.switch("keep-awake").then(keep_cpus_awake).transpose();
     let awake = awake.map_err(failed("keep the CPUs awake"));
-    let _awake = awake.map_err(HostileError::from)?;
+    let _awake = awake.map_err(BenchError::from)?;
     let servers = [(Kind::Holdfast, settings.binary.clone())];
     let scratch = Scratch::open(Path::new(flags.text("dir")), &servers)?;
     let verdicts: Vec<_> = modes
@@ -240,18 +209,4 @@ fn run_mode(settings: &Settings, scratch: &Scratch, mode: Mode, names: &[String]
         verdicts.push(verdict(WEIGHTS, weights::run(settings, scratch, mode)));
     }
     verdicts
-}
-
-/// Limits a request to [`REQUEST_TIMEOUT`].
-fn with_timeout<T, E: Into<HostileError>>(
-    request: impl Future<Output = Result<T, E>>,
-) -> impl Future<Output = Result<T>> {
-    // Futures with a TLS handshake are large.
-    let request = Box::pin(request);
-    async {
-        match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-            Ok(result) => result.map_err(Into::into),
-            Err(_) => Err(HostileError::Timeout),
-        }
-    }
 }

@@ -1,11 +1,11 @@
 //! Judges an attack, and prints its row.
 
 use super::{
-    HostileError, Mode, Placement, Settings,
+    Placement, Settings,
     administration::{ROLE_CHANGES, Step},
     victim::{Observations, Samples},
 };
-use crate::load::to_float;
+use crate::{deployment::Mode, error::BenchError, load::to_float};
 use std::{
     ops::Range,
     time::{Duration, Instant},
@@ -58,15 +58,12 @@ pub(super) struct Row {
     pub(super) peak_memory_bytes: Option<u64>,
     pub(super) steps: Vec<Step>,
     /// Failures of root's requests other than the steps.
-    pub(super) root_errors: Vec<HostileError>,
+    pub(super) root_errors: Vec<BenchError>,
     pub(super) audited_role_changes: Option<usize>,
 }
 
 pub(super) fn print_heading(settings: &Settings, mode: Mode) {
-    let parties = match mode {
-        Mode::Users => "two users of one tenant",
-        Mode::Tenants => "two tenants",
-    };
+    let parties = mode.description();
     let place = match settings.placement {
         Placement::Together => "",
         Placement::Apart => ", on different members",

@@ -1,15 +1,20 @@
 //! One attack on a fresh cluster: setup, calm period, attack, administration.
 
 use super::{
-    HostileError, Mode, Placement, REQUEST_TIMEOUT, Result, Settings, administration,
+    AMPLE_QUOTA_BYTES, PASSWORD, Placement, Settings, administration,
     attacker::{Attacker, Tally},
     attacks::{Attack, Data, MANY_USERS, Privilege, Target},
-    client_thread::{ClientThread, SideThread},
-    deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity, PASSWORD},
     report::Row,
     victim::{self, LOCK_TTL},
 };
-use crate::{cluster::Scratch, process::MachineTicks, server_process::failed};
+use crate::{
+    client_thread::{ClientThread, SideThread},
+    deployment::{Deployment, Identity, Mode, Scratch},
+    error::{BenchError, Result},
+    process::MachineTicks,
+    requests::REQUEST_TIMEOUT,
+    server_process::failed,
+};
 use std::{
     sync::{
         Arc,
@@ -39,6 +44,10 @@ const LONG_LIST_KEYS: usize = 5_000;
 struct Clients {
     attacker: Identity,
     victim: Identity,
+    /// The root who logs in and changes roles: the tenant's between users, else the platform's.
+    administrator: Identity,
+    /// A certificate for the administrator's login. It names no existing user.
+    anonymous: Identity,
     platform_root: Identity,
     /// Root of the attacker's tenant.
     tenant_root: Identity,
@@ -76,7 +85,7 @@ fn run_once(
         ),
         Target::AuditLog => (AMPLE_QUOTA_BYTES, SMALL_AUDIT_FILES),
     };
-    let start = || Deployment::start(settings, scratch, quota_bytes, flags);
+    let start = || settings.deploy(scratch, quota_bytes, flags);
     let deployment = match settings.placement {
         Placement::Together | Placement::Apart => start()?,
         Placement::Separate => with_low_priority(start)?,
@@ -85,12 +94,12 @@ fn run_once(
     let separate = (settings.placement == Placement::Separate).then(start);
     let separate = separate.transpose()?;
     if let Some(own) = &separate {
-        clients.victim = own.add_user(&own.default_tenant()?, "bob", None)?;
+        clients.victim = own.add_user(&own.create_tenant("b")?, "bob", None)?;
     }
     let mut limited = Ok(());
     if attack.target == Target::Quota && mode == Mode::Users {
         let limit = format!("user-quota-bytes={}", quota_bytes / 2);
-        let command = ["tenant", "update", "default", "--limit", &limit];
+        let command = ["tenant", "update", "a", "--limit", &limit];
         limited = deployment.ctl(&clients.platform_root, &command);
     }
     let of_victim = separate.as_ref().unwrap_or(&deployment);
@@ -105,7 +114,7 @@ fn with_low_priority(start: impl FnOnce() -> Result<Deployment> + Send) -> Resul
         crate::low_priority::enter().map_err(failed("lower the priority of A's servers"))?;
         start()
     };
-    thread::scope(|scope| scope.spawn(lowered).join()).map_err(|_| HostileError::Panicked)?
+    thread::scope(|scope| scope.spawn(lowered).join()).map_err(|_| BenchError::Panicked)?
 }
 
 fn create_clients(
@@ -115,25 +124,23 @@ fn create_clients(
     attack: &Attack,
 ) -> Result<Clients> {
     let platform = deployment.default_tenant()?;
-    let (a, b) = match mode {
-        Mode::Users => (&platform, &platform),
-        Mode::Tenants => (
-            &deployment.create_tenant(&platform, "a")?,
-            &deployment.create_tenant(&platform, "b")?,
-        ),
+    let a = &deployment.create_tenant("a")?;
+    let (b, administered) = match mode {
+        Mode::Users => (a, a),
+        Mode::Tenants => (&deployment.create_tenant("b")?, &platform),
     };
     let alice = deployment.add_user(a, "alice", Some(PASSWORD))?;
     attack.data.store(deployment, &alice, settings.scale)?;
-    let mut attacker = match (attack.privilege, mode) {
-        (Privilege::Nobody, Mode::Users) => deployment.nobody()?,
-        (Privilege::Nobody, Mode::Tenants) => deployment.certificate(a, "nobody")?,
-        (Privilege::User | Privilege::ManyUsers, _) => alice,
-        (Privilege::Root, _) => {
+    let mut attacker = match attack.privilege {
+        Privilege::Nobody => deployment.certificate(a, "nobody")?,
+        Privilege::User | Privilege::ManyUsers => alice,
+        Privilege::Root => {
             deployment.ctl(&a.root, &["user", "grant-role", "alice", "root"])?;
             alice
         }
     };
-    administration::prepare(deployment, &platform.root)?;
+    let anonymous = deployment.certificate(administered, "anonymous")?;
+    administration::prepare(deployment, &administered.root, &anonymous)?;
     let mut victim = deployment.add_user(b, "bob", None)?;
     if settings.placement == Placement::Apart {
         attacker.dialers.pop();
@@ -150,6 +157,8 @@ fn create_clients(
     Ok(Clients {
         attacker,
         victim,
+        administrator: administered.root.clone(),
+        anonymous,
         platform_root: platform.root.clone(),
         tenant_root: a.root.clone(),
     })
@@ -180,8 +189,6 @@ fn measure(
         long_list_keys,
         is_paused.clone(),
     )?;
-    // What the setup and the previous trial have left to write would delay the calm period.
-    deployment.sync_disk()?;
     thread::sleep(settings.calm_duration().min(WARM_UP_MAX));
     let (calm_begin, calm_ticks) = (Instant::now(), MachineTicks::now());
     thread::sleep(settings.calm_duration());
@@ -196,7 +203,7 @@ fn measure(
     let floods_audit_log = attack.target == Target::AuditLog;
     let mut root_errors = Vec::new();
     if floods_audit_log {
-        let changes = administration::change_roles(&clients.platform_root, settings.duration);
+        let changes = administration::change_roles(&clients.administrator, settings.duration);
         root_errors.extend(deployment.runtime.block_on(changes).err());
     }
     thread::sleep(end.saturating_duration_since(Instant::now()));
@@ -207,11 +214,16 @@ fn measure(
     ];
     let (ok, refused) = (tally.ok.load(Relaxed), tally.refused.load(Relaxed));
     let first_refusal = tally.first_refusal.get().cloned();
-    let steps = administration::intervene(deployment, &clients.platform_root, &clients.tenant_root);
+    let steps = administration::intervene(
+        deployment,
+        &clients.anonymous,
+        &clients.platform_root,
+        &clients.tenant_root,
+    );
     let observations = victim.stop()?;
     attacker.stop()?;
     let peak_memory_bytes = (0..settings.members).try_fold(0, |peak: u64, member| {
-        Some(peak.max(deployment.cluster.memory(member).ok()?.peak))
+        Some(peak.max(deployment.memory(member).ok()?.peak))
     });
     Ok(Row {
         calm: calm_begin..attack_begin,
@@ -227,8 +239,9 @@ fn measure(
         peak_memory_bytes,
         steps,
         root_errors,
-        audited_role_changes: floods_audit_log
-            .then(|| administration::audited_role_changes(&deployment.audit_directory())),
+        audited_role_changes: floods_audit_log.then(|| {
+            administration::audited_role_changes(&deployment.data_directory().join("audit"))
+        }),
     })
 }
 

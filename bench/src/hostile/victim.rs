@@ -1,13 +1,12 @@
 //! The well-behaved client B. It never retries: each failure is an error.
 
-use super::{
-    HostileError, REQUEST_TIMEOUT, Result,
+use crate::{
     client_thread::{ClientThread, SideThread, StopSignal},
     deployment::{Deployment, Identity},
+    error::{BenchError, Result},
+    grpc::{CallError, Connection, Inbound, Outbound, frame},
     requests::*,
-    with_timeout,
 };
-use crate::grpc::{CallError, Connection, Inbound, Outbound, frame};
 use bytes::{Buf, Bytes};
 use holdfast_proto::{
     etcdserverpb::{
@@ -133,7 +132,7 @@ pub(super) fn start(
     })?;
     match readiness.recv() {
         Ok(()) => Ok(thread),
-        Err(_) => thread.stop().and(Err(HostileError::Panicked)),
+        Err(_) => thread.stop().and(Err(BenchError::Panicked)),
     }
 }
 
@@ -353,8 +352,8 @@ async fn watch_response(inbound: &mut Inbound) -> Result<pb::WatchResponse> {
     let response: pb::WatchResponse = inbound.message().await?;
     match (response.canceled, response.compact_revision) {
         (false, _) => Ok(response),
-        (true, 0) => Err(HostileError::Canceled(response.cancel_reason)),
-        (true, revision) => Err(HostileError::Canceled(format!("compacted at {revision}"))),
+        (true, 0) => Err(BenchError::Canceled(response.cancel_reason)),
+        (true, revision) => Err(BenchError::Canceled(format!("compacted at {revision}"))),
     }
 }
 

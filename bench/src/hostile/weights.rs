@@ -1,16 +1,19 @@
 //! The shares of throughput that ten users or tenants with different weights get under overload.
 
 use super::{
-    Mode, Result, Scale, Settings,
+    AMPLE_QUOTA_BYTES, Scale, Settings,
     attacker::{Attacker, Tally},
-    client_thread::ClientThread,
-    deployment::{AMPLE_QUOTA_BYTES, Deployment, Identity},
     report::readable,
-    requests::{PUT, put, random_value},
     trial::wait_until,
 };
 use crate::{
-    cluster::Scratch, load::to_float, low_priority::lower_process, server_process::failed,
+    client_thread::ClientThread,
+    deployment::{Deployment, Identity, Mode, Scratch},
+    error::Result,
+    load::to_float,
+    low_priority::lower_process,
+    requests::{PUT, put, random_value},
+    server_process::failed,
 };
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -59,11 +62,11 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
         "\nWeights, with {in_flight} puts in flight for each. Members: {}.\n",
         settings.members
     );
-    let deployment = Deployment::start(settings, scratch, AMPLE_QUOTA_BYTES, &[])?;
+    let deployment = settings.deploy(scratch, AMPLE_QUOTA_BYTES, &[])?;
     let (parties, weighted) = create_parties(&deployment, mode)?;
     let writers = parties.clone();
     // One thread competes with dozens. The backlog must be in the servers, not in this client.
-    for pid in deployment.cluster.pids() {
+    for pid in deployment.pids() {
         lower_process(pid).map_err(failed("lower the priority of a member"))?;
     }
     let load = ClientThread::spawn("writers", async move |stop| {
@@ -98,7 +101,11 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
 
 /// Also returns whether the weights could be set. A server without weights is still measured.
 fn create_parties(deployment: &Deployment, mode: Mode) -> Result<(Vec<Party>, Result)> {
-    let platform = deployment.default_tenant()?;
+    // Root of this tenant sets the weights.
+    let parent = match mode {
+        Mode::Users => deployment.create_tenant("shared")?,
+        Mode::Tenants => deployment.default_tenant()?,
+    };
     let mut parties = Vec::new();
     let mut weighted = Ok(());
     for (number, (weight, user_count)) in PARTIES.into_iter().enumerate() {
@@ -108,19 +115,19 @@ fn create_parties(deployment: &Deployment, mode: Mode) -> Result<(Vec<Party>, Re
         let command = match mode {
             Mode::Users => {
                 name = format!("user-{number}");
-                users.push((name.clone(), deployment.add_user(&platform, &name, None)?));
+                users.push((name.clone(), deployment.add_user(&parent, &name, None)?));
                 vec!["user", "limit", &name, &limit]
             }
             Mode::Tenants => {
                 name = format!("tenant-{number}");
-                let tenant = deployment.create_tenant(&platform, &name)?;
+                let tenant = deployment.create_tenant(&name)?;
                 for user in (0..user_count).map(|number| format!("user-{number}")) {
                     users.push((user.clone(), deployment.add_user(&tenant, &user, None)?));
                 }
                 vec!["tenant", "update", &name, "--limit", &limit]
             }
         };
-        weighted = weighted.and_then(|()| deployment.ctl(&platform.root, &command));
+        weighted = weighted.and_then(|()| deployment.ctl(&parent.root, &command));
         parties.push(Party {
             name,
             weight,

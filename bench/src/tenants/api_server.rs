@@ -46,6 +46,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 pub(super) struct Tenant {
     /// One for each member of the server.
     pub(super) dialers: Vec<Dialer>,
+    /// For the compactor, because only root may compact.
+    pub(super) root: Dialer,
     /// Its position among all tenants.
     pub(super) number: usize,
     /// See [`Shared`].
@@ -82,10 +84,10 @@ impl ApiServer {
             .chain(quiet);
         let mut storages = Vec::new();
         // Each API server begins with another member, so that all have the same load.
-        let mut dialers = tenant.dialers.iter().cycle().skip(tenant.number);
+        let dialers = tenant.dialers.iter().cycle().skip(tenant.number);
         let to_seed = |number| u64::try_from(number).unwrap_or(0);
         let seed = to_seed(tenant.number);
-        for ((name, resource), dialer) in resources.zip(&mut dialers) {
+        for ((name, resource), dialer) in resources.zip(dialers) {
             let seed = seed * 1_000 + to_seed(storages.len());
             let storage = Storage::open(name, resource, dialer, seed, Arc::clone(&shared)).await?;
             let storage = Arc::new(storage);
@@ -97,10 +99,7 @@ impl ApiServer {
             let received = Watch::start(Arc::clone(&storage)).await?;
             storages.push((storage, received));
         }
-        let Some(dialer) = dialers.next() else {
-            return Err(CallError::Wrong("a tenant has no server"));
-        };
-        let mut compactor = Compactor::open(dialer, shared).await?;
+        let mut compactor = Compactor::open(&tenant.root, shared).await?;
         compactor
             .skip_revisions(seed % 10 * revision_gap(rate))
             .await?;

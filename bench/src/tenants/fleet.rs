@@ -8,17 +8,18 @@ use super::{
 };
 use crate::{
     cluster::{
-        ClusterError, Scratch, mebibytes,
+        mebibytes,
         table::{self, Row},
         verdict::Floor,
         write_document,
     },
+    deployment::Scratch,
+    error::Result,
     load::{LoadError, to_float},
     process::Process,
     server_process::{Kind, failed},
 };
 use futures::future::{join_all, try_join_all};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::{
     path::PathBuf,
@@ -135,8 +136,7 @@ const FIGURES: &[Figure] = &[
 impl Fleet {
     /// Runs the measurement and prints the results. Returns true if there was no error. A missed
     /// target is no error.
-    pub(super) fn run(&self) -> Result<bool, ClusterError> {
-        raise_file_limit();
+    pub(super) fn run(&self) -> Result<bool> {
         let scratch = Scratch::open(&self.directory, &self.servers)?;
         let title = format!(
             "{} tenants, {} member{}, {} s",
@@ -157,17 +157,17 @@ impl Fleet {
             .collect();
         let mut errors = Vec::new();
         for round in 0..self.rounds {
-            let mut order: Vec<_> = self.servers.iter().collect();
+            let mut order: Vec<_> = scratch.programs.iter().collect();
             if round % 2 == 1 {
                 order.reverse();
             }
-            for (kind, binary) in order {
+            for program in order {
+                let kind = program.kind;
                 eprintln!("round {}/{}: {}", round + 1, self.rounds, kind.name());
-                let servers = Servers::start(&scratch, *kind, binary, self.members, self.tenants)?;
+                let servers = Servers::start(&scratch, program, self.members, self.tenants)?;
                 let run = self.measure(&servers)?;
-                servers.discard();
                 for ((_, value, _), row) in &mut rows {
-                    row.add(*kind, value(&run));
+                    row.add(kind, value(&run));
                 }
                 errors.extend(run.errors.into_iter().map(|(text, count)| {
                     format!(
@@ -196,7 +196,7 @@ impl Fleet {
     }
 
     /// Runs the load of all tenants, in a thread of its own.
-    fn measure(&self, servers: &Servers) -> Result<Run, ClusterError> {
+    fn measure(&self, servers: &Servers) -> Result<Run> {
         let tally = Arc::new(Tally::new()?);
         let (stop, stopped) = watch::channel(false);
         let (ready, readiness) = mpsc::channel();
@@ -279,15 +279,4 @@ async fn run_load(
             let _ = ready.send(Err(LoadError::Setup(error)));
         }
     }
-}
-
-/// Each tenant has about 60 connections, and many systems allow only 1,024 open files at first.
-pub(crate) fn raise_file_limit() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let limit = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    // With fewer connections than the limit, this is not needed.
-    let _ = setrlimit(Resource::Nofile, limit);
 }

@@ -19,6 +19,7 @@
 //! Some times are shorter than in Kubernetes, so that their effects occur in a run of minutes: a
 //! compaction every 5 s instead of 5 min, and a TTL of events of one minute instead of one hour.
 
+use crate::deployment::Program;
 use std::{ops::Range, time::Duration};
 
 /// How often a node renews its lease object.
@@ -42,10 +43,17 @@ pub(super) const PAGE_KEYS: i64 = 500;
 pub(super) const PAGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Flags that kubeadm sets for etcd. Holdfast has the same ones.
-pub(super) const SERVER_FLAGS: &[&str] = &[
-    "--snapshot-count=10000",
-    "--experimental-watch-progress-notify-interval=5s",
-];
+pub(super) fn server_flags(program: &Program) -> [String; 2] {
+    let prefix = if program.is_etcd_before((3, 6)) {
+        "experimental-"
+    } else {
+        ""
+    };
+    [
+        "--snapshot-count=10000".to_owned(),
+        format!("--{prefix}watch-progress-notify-interval=5s"),
+    ]
+}
 
 /// One type of Kubernetes objects. The rates are multiples of the tenant's rate of writes.
 pub(super) struct Resource {

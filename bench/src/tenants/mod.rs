@@ -14,17 +14,14 @@ mod watches;
 use crate::{
     commands::CommandError,
     flag_tables,
-    flags::{FlagError, Flags, help},
+    flags::{FlagError, Flags, help, invalid},
     server_process::Kind,
 };
 use fleet::Fleet;
-pub(crate) use fleet::raise_file_limit;
-pub(crate) use servers::await_service;
 use std::{
     env,
     path::{Path, PathBuf},
     process::ExitCode,
-    time::Duration,
 };
 
 const ABOUT: &str = "\
@@ -49,22 +46,13 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
         return Err(CommandError::Unknown(format!("tenants {other}")));
     }
     const COUNT: &str = "a number of at least 1";
-    let seconds = |name, least| {
-        flags
-            .number(name, least, "a number of seconds")
-            .map(|seconds: f64| Duration::from_secs_f64(seconds.min(86_400.0)))
-    };
     let fleet = Fleet {
         servers: servers(&flags)?,
-        members: match flags.text("members") {
-            "1" => 1,
-            "3" => 3,
-            other => return Err(invalid("members", other, "1 or 3").into()),
-        },
+        members: flags.members()?,
         tenants: flags.number("tenants", 1, COUNT)?,
         rounds: flags.number("rounds", 1, COUNT)?,
-        duration: seconds("seconds", 1.0)?,
-        warmup: seconds("warmup", 0.0)?,
+        duration: flags.seconds("seconds", 1.0)?,
+        warmup: flags.seconds("warmup", 0.0)?,
         rate: flags.number("rate", 1.0, "a rate of at least 1")?,
         directory: PathBuf::from(flags.text("dir")),
         output: flags.optional("out").map(PathBuf::from),
@@ -74,14 +62,6 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     } else {
         ExitCode::from(1)
     })
-}
-
-pub(crate) fn invalid(name: &'static str, value: &str, expected: &'static str) -> FlagError {
-    FlagError::Invalid {
-        name,
-        value: value.to_owned(),
-        expected,
-    }
 }
 
 /// The servers to measure with their binaries.

@@ -2,7 +2,8 @@
 
 use crate::{
     grpc::frame,
-    hostile::{attacker::Attacker, deployment::PASSWORD, requests::*},
+    hostile::{PASSWORD, attacker::Attacker},
+    requests::*,
 };
 use holdfast_proto::etcdserverpb as pb;
 

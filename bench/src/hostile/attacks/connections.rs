@@ -3,7 +3,8 @@
 use super::{BIG_VALUE_BYTES, HOT_KEY, STORED};
 use crate::{
     grpc::{CallError, Connection, frame},
-    hostile::{Result, attacker::Attacker, requests::*},
+    hostile::{Result, attacker::Attacker},
+    requests::*,
     server_process::failed,
 };
 use prost::Message;

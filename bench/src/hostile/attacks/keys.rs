@@ -3,10 +3,7 @@
 use super::{
     HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SMALL_KEYS, STORED, WRITTEN, big_values_prefix,
 };
-use crate::{
-    grpc::frame,
-    hostile::{attacker::Attacker, requests::*},
-};
+use crate::{grpc::frame, hostile::attacker::Attacker, requests::*};
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
     self as pb,

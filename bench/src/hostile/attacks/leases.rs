@@ -3,7 +3,8 @@
 use super::{LONG_TTL_SECONDS, WRITTEN};
 use crate::{
     grpc::{CallError, frame},
-    hostile::{attacker::Attacker, requests::*},
+    hostile::attacker::Attacker,
+    requests::*,
 };
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;

@@ -1,10 +1,7 @@
 //! Attacks with the calls of a tenant's administrator.
 
 use super::{STORED, connections::leave_unread};
-use crate::{
-    grpc::frame,
-    hostile::{attacker::Attacker, requests::*},
-};
+use crate::{grpc::frame, hostile::attacker::Attacker, requests::*};
 use holdfast_proto::etcdserverpb as pb;
 
 pub(super) fn snapshots(attacker: &Attacker) {

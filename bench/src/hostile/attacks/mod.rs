@@ -7,13 +7,13 @@ mod leases;
 mod maintenance;
 mod watches;
 
-use super::{
-    Mode, Result, Scale,
-    attacker::Attacker,
-    deployment::{Deployment, Identity},
+use super::{Scale, attacker::Attacker};
+use crate::{
+    deployment::{Deployment, Identity, Mode},
+    error::Result,
+    grpc::frame,
     requests::*,
 };
-use crate::grpc::frame;
 use std::iter::repeat_n;
 
 /// Prefix of the keys that A stores before an attack.

@@ -3,7 +3,8 @@
 use super::{HOT_KEY, STORED, WRITTEN, connections, keys};
 use crate::{
     grpc::{CallError, Connection, Inbound, frame},
-    hostile::{Result, attacker::Attacker, requests::*},
+    hostile::{Result, attacker::Attacker},
+    requests::*,
 };
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};

@@ -1,7 +1,8 @@
 //! Queries the status of members over persistent connections.
 
-use super::ClusterError;
 use crate::{
+    client_thread::runtime,
+    error::Result,
     grpc::{CallError, Connection},
     server_process::{ServerError, failed},
     tls::Dialer,
@@ -39,11 +40,8 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn new(dialers: Vec<Dialer>) -> Result<Self, ClusterError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(failed("start a runtime"))?;
+    pub(crate) fn new(dialers: Vec<Dialer>) -> Result<Self> {
+        let runtime = runtime()?;
         let members = dialers.into_iter().map(|dialer| (dialer, None)).collect();
         Ok(Self { runtime, members })
     }

@@ -1,26 +1,36 @@
-//! Starts, stops, restarts and monitors a cluster on the loopback interface.
+//! The one way in which benchmarks run servers: as in production, but on the loopback interface.
+//!
+//! Clients and peers use mutual TLS, authentication is on, and servers have no privileges. Holdfast
+//! runs with profile `strict`, which includes the audit log.
 
-use super::{
-    ClusterError,
-    certificates::Certificates,
-    probe::{self, Probe, Status},
-};
+mod accounts;
+mod certificates;
+mod probe;
+mod scratch;
+
 use crate::{
-    compare::QUOTA_BYTES,
+    client_thread::runtime,
+    error::{BenchError, Result},
     process::{Memory, Process},
     server_process::{Kind, ServerError, ServerProcess, failed},
     tls::{Dialer, TlsFiles},
 };
+pub(crate) use accounts::{Identity, Mode};
+use certificates::Certificates;
+use probe::{Probe, Status};
 use rand::Rng;
+pub(crate) use scratch::{Program, Scratch};
 use std::{
     fs,
     net::{Ipv4Addr, TcpListener},
-    os::unix::process::CommandExt,
-    path::PathBuf,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
     process::Command,
     thread,
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 /// Number of members in all measurements that do not choose it.
 pub(crate) const MEMBERS: usize = 3;
@@ -36,20 +46,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// range could even connect to itself.
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 
-/// The settings of a cluster.
-#[derive(Clone)]
-pub(crate) struct Plan {
-    pub(crate) kind: Kind,
-    pub(crate) binary: PathBuf,
-    /// Number of members, at most [`MEMBERS`].
-    pub(crate) members: usize,
-    /// Additional flags of every member.
-    pub(crate) flags: Vec<String>,
-    /// Parent of the data directories and logs.
-    pub(crate) directory: PathBuf,
-    /// Enables mutual TLS for clients and peers, if set.
-    pub(crate) certificates: Option<Certificates>,
-}
+/// The quota, unless a flag sets another: the largest that etcd recommends.
+const QUOTA_BYTES: u64 = 8 << 30;
 
 /// The leader on which all members agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,61 +67,109 @@ struct Member {
     name: String,
     ports: Ports,
     process: ServerProcess,
+    /// Connects as root, or as the user of [`Deployment::start_with_user`].
     dialer: Dialer,
 }
 
-/// A running cluster. Its members are killed on drop.
-pub(crate) struct Cluster {
-    plan: Plan,
+/// A running cluster. On drop, its members are killed and its data is deleted.
+pub(crate) struct Deployment {
+    /// For the setup and for root's requests.
+    pub(crate) runtime: Runtime,
+    program: Program,
+    flags: Vec<String>,
+    certificates: Certificates,
     members: Vec<Member>,
+    /// The index of the member that won the first election.
+    first_leader: usize,
     probe: Probe,
+    directory: TempDir,
 }
 
-impl Cluster {
-    /// Starts the cluster with empty data directories, and waits until all members are healthy.
-    pub(crate) fn start(plan: Plan) -> Result<Self, ClusterError> {
-        let directory = &plan.directory;
-        fs::create_dir_all(directory).map_err(failed(format!("create {}", directory.display())))?;
+impl Deployment {
+    /// Starts at most [`MEMBERS`] members with empty data directories and further `flags`, and
+    /// waits until all are healthy.
+    pub(crate) fn start(
+        scratch: &Scratch,
+        program: &Program,
+        member_count: usize,
+        flags: &[String],
+    ) -> Result<Self> {
+        let directory = scratch::temporary_directory(scratch.directory.path())?;
+        let certificates = scratch.certificates.clone();
+        let root = TlsFiles {
+            ca: Some(certificates.client.ca_cert.clone()),
+            cert: Some(certificates.client.client_cert.clone()),
+            key: Some(certificates.client.client_key.clone()),
+            ..TlsFiles::default()
+        };
         let mut members = Vec::new();
-        for (number, ports) in free_ports(plan.members)?.into_iter().enumerate() {
+        for (number, ports) in free_ports(member_count)?.into_iter().enumerate() {
             let name = member_name(number);
-            let process = ServerProcess::new(plan.kind, directory.join(format!("{name}.log")));
-            let files = plan.certificates.as_ref().map(|certificates| TlsFiles {
-                ca: Some(certificates.client.ca_cert.clone()),
-                cert: Some(certificates.client.client_cert.clone()),
-                key: Some(certificates.client.client_key.clone()),
-                ..TlsFiles::default()
-            });
-            let dialer = Dialer::new(
-                &format!("{}://127.0.0.1:{}", scheme(&plan), ports.client),
-                &files.unwrap_or_default(),
-            )?;
+            let data = directory.path().join(&name);
+            fs::DirBuilder::new()
+                .mode(0o700)
+                .create(&data)
+                .and_then(|()| scratch::chown_to_server(&data))
+                .map_err(failed(format!("create {}", data.display())))?;
             members.push(Member {
                 name,
+                process: ServerProcess::new(program.kind, data.with_extension("log")),
+                dialer: Dialer::new(&url(ports.client), &root)?,
                 ports,
-                process,
-                dialer,
             });
         }
         let dialers = members.iter().map(|member| member.dialer.clone()).collect();
-        let mut cluster = Self {
-            plan,
+        let mut deployment = Self {
+            runtime: runtime()?,
+            program: program.clone(),
+            flags: flags.to_vec(),
+            certificates,
             members,
+            first_leader: 0,
             probe: Probe::new(dialers)?,
+            directory,
         };
         // Start all members before waiting, because none is ready without a quorum.
-        let begins = (0..cluster.members.len())
-            .map(|member| cluster.launch(member))
+        let begins = (0..member_count)
+            .map(|member| deployment.launch(member))
             .collect::<Result<Vec<_>, _>>()?;
-        for (member, begin) in cluster.members.iter_mut().zip(begins) {
+        for (member, begin) in deployment.members.iter_mut().zip(begins) {
             member.process.await_readiness(begin)?;
         }
-        cluster.await_health()?;
-        Ok(cluster)
+        if program.kind.stores() {
+            deployment.first_leader = deployment.await_health()?.index;
+        }
+        if program.kind == Kind::Etcd {
+            deployment.enable_authentication()?;
+        }
+        Ok(deployment)
+    }
+
+    /// Starts a cluster for a single client. [`Self::dialers`] connect as a user of a new tenant,
+    /// who may use the keys below `/bench/`.
+    pub(crate) fn start_with_user(
+        scratch: &Scratch,
+        program: &Program,
+        member_count: usize,
+    ) -> Result<Self> {
+        let mut deployment = Self::start(scratch, program, member_count, &[])?;
+        if program.kind.stores() {
+            let tenant = deployment.create_tenant("bench")?;
+            let mut dialers = deployment.add_user(&tenant, "bench", None)?.dialers;
+            dialers.rotate_right(deployment.first_leader);
+            // A status has the revision of the caller's tenant.
+            let mut roots = tenant.root.dialers;
+            roots.rotate_right(deployment.first_leader);
+            deployment.probe = Probe::new(roots)?;
+            for (member, dialer) in deployment.members.iter_mut().zip(dialers) {
+                member.dialer = dialer;
+            }
+        }
+        Ok(deployment)
     }
 
     pub(crate) fn kind(&self) -> Kind {
-        self.plan.kind
+        self.program.kind
     }
 
     pub(crate) fn dialers(&self) -> Vec<Dialer> {
@@ -137,7 +183,7 @@ impl Cluster {
     }
 
     /// Total CPU time of all members so far.
-    pub(crate) fn cpu(&self) -> Result<Duration, ClusterError> {
+    pub(crate) fn cpu(&self) -> Result<Duration> {
         self.pids().iter().try_fold(Duration::ZERO, |sum, pid| {
             let cpu = Process::of(*pid).cpu().map_err(usage(*pid))?;
             Ok(sum + cpu)
@@ -145,18 +191,18 @@ impl Cluster {
     }
 
     /// Memory usage of a running member.
-    pub(crate) fn memory(&self, member: usize) -> Result<Memory, ClusterError> {
+    pub(crate) fn memory(&self, member: usize) -> Result<Memory> {
         let pid = self.pid(member)?;
         Ok(Process::of(pid).memory().map_err(usage(pid))?)
     }
 
     /// Resets the peak memory of a member.
-    pub(crate) fn reset_peak(&self, member: usize) -> Result<(), ClusterError> {
+    pub(crate) fn reset_peak(&self, member: usize) -> Result {
         let pid = self.pid(member)?;
         Ok(Process::of(pid).reset_peak().map_err(usage(pid))?)
     }
 
-    fn pid(&self, member: usize) -> Result<u32, ClusterError> {
+    fn pid(&self, member: usize) -> Result<u32> {
         let pid = self
             .members
             .get(member)
@@ -184,7 +230,7 @@ impl Cluster {
 
     /// Waits until a stopped member has exited, restarts it with its data, and waits until it is
     /// ready.
-    pub(crate) fn restart(&mut self, member: usize) -> Result<Duration, ClusterError> {
+    pub(crate) fn restart(&mut self, member: usize) -> Result<Duration> {
         if let Some(member) = self.members.get_mut(member) {
             member.process.await_end();
         }
@@ -211,7 +257,7 @@ impl Cluster {
 
     /// Waits until all members answer and report the same leader and revision. There must be no
     /// concurrent writes.
-    pub(crate) fn await_health(&mut self) -> Result<Leader, ClusterError> {
+    pub(crate) fn await_health(&mut self) -> Result<Leader> {
         let begin = Instant::now();
         loop {
             let statuses: Vec<_> = (0..self.members.len())
@@ -230,38 +276,48 @@ impl Cluster {
     }
 
     /// The value of a counter on one member, summed over its labels; `None` if it does not exist.
-    pub(crate) fn counter(&self, member: usize, name: &str) -> Result<Option<f64>, ClusterError> {
+    pub(crate) fn counter(&self, member: usize, name: &str) -> Result<Option<f64>> {
         match self.members.get(member) {
             Some(member) => Ok(probe::counter(member.ports.metrics, name)?),
             None => Ok(None),
         }
     }
 
-    /// Stops the cluster and deletes its data.
-    pub(crate) fn discard(self) {
-        let directory = self.plan.directory.clone();
-        drop(self);
-        // Anything left is deleted with the scratch directory.
-        let _ = fs::remove_dir_all(directory);
+    /// The data directory of the first leader.
+    pub(crate) fn data_directory(&self) -> PathBuf {
+        self.directory.path().join(member_name(self.first_leader))
     }
 
-    fn unhealthy(&self, what: String) -> ClusterError {
-        ClusterError::Unhealthy {
-            name: self.plan.kind.name(),
+    /// Size of [`Self::data_directory`] on disk.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        size_of_tree(&self.data_directory())
+    }
+
+    fn unhealthy(&self, what: String) -> BenchError {
+        BenchError::Unhealthy {
+            name: self.program.kind.name(),
             what,
         }
     }
 
     fn command(&self, member: usize) -> Command {
-        let mut command = Command::new(&self.plan.binary);
-        // Under this name, Holdfast allows plaintext connections as etcd does.
-        command.arg0("etcd");
+        let mut command = self.program.command();
         let Some(own) = self.members.get(member) else {
             return command;
         };
-        let scheme = scheme(&self.plan);
-        let client = format!("{scheme}://127.0.0.1:{}", own.ports.client);
-        let peer = |member: &Member| format!("{scheme}://127.0.0.1:{}", member.ports.peer);
+        if self.kind() == Kind::Noop {
+            let address = format!("127.0.0.1:{}", own.ports.client);
+            command.args(["noop-server", "--listen", &address]);
+            self.certificates.add_client_flags(&mut command);
+            return command;
+        }
+        if self.kind() != Kind::Etcd {
+            command.arg("--profile=strict");
+        }
+        self.certificates.add_client_flags(&mut command);
+        self.certificates.add_peer_flags(&mut command, member);
+        let client = url(own.ports.client);
+        let peer = |member: &Member| url(member.ports.peer);
         let all: Vec<_> = self
             .members
             .iter()
@@ -269,7 +325,7 @@ impl Cluster {
             .collect();
         command
             .args(["--name", &own.name, "--data-dir"])
-            .arg(self.plan.directory.join(&own.name))
+            .arg(self.directory.path().join(&own.name))
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer(own)])
@@ -279,16 +335,14 @@ impl Cluster {
             .args(["--initial-cluster-token", "bench"])
             .arg("--listen-metrics-urls")
             .arg(format!("http://127.0.0.1:{}", own.ports.metrics))
-            .args(["--quota-backend-bytes", QUOTA_BYTES])
-            .args(&self.plan.flags);
-        if let Some(certificates) = &self.plan.certificates {
-            certificates.add_to(&mut command, member);
-        }
+            .arg("--client-cert-auth")
+            .arg(format!("--quota-backend-bytes={QUOTA_BYTES}"))
+            .args(&self.flags);
         command
     }
 }
 
-impl Drop for Cluster {
+impl Drop for Deployment {
     fn drop(&mut self) {
         // No clean shutdown is needed, because the data is deleted.
         for member in &mut self.members {
@@ -302,12 +356,24 @@ pub(crate) fn member_name(number: usize) -> String {
     format!("bench-{}", number + 1)
 }
 
-fn scheme(plan: &Plan) -> &'static str {
-    if plan.certificates.is_some() {
-        "https"
-    } else {
-        "http"
-    }
+fn url(port: u16) -> String {
+    format!("https://127.0.0.1:{port}")
+}
+
+fn size_of_tree(path: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+
+    let Ok(entries) = fs::read_dir(path) else {
+        return 0;
+    };
+    entries
+        .flatten()
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => size_of_tree(&entry.path()),
+            Ok(metadata) => metadata.blocks() * 512,
+            Err(_) => 0,
+        })
+        .sum()
 }
 
 fn usage(pid: u32) -> impl FnOnce(std::io::Error) -> ServerError {

@@ -1,7 +1,10 @@
 //! Runs a client on its own thread and runtime, so that clients do not wait for each other.
 
-use super::{HostileError, Result};
-use crate::{low_priority, server_process::failed};
+use crate::{
+    error::{BenchError, Result},
+    low_priority,
+    server_process::failed,
+};
 use std::{
     sync::mpsc,
     thread::{self, JoinHandle},
@@ -13,17 +16,17 @@ use tokio::{
 };
 
 /// Completes when the client must stop.
-pub(super) type StopSignal = oneshot::Receiver<()>;
+pub(crate) type StopSignal = oneshot::Receiver<()>;
 
 /// A running client. It is told to stop on drop.
-pub(super) struct ClientThread<T> {
+pub(crate) struct ClientThread<T> {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<Result<T>>,
 }
 
 impl<T: Send + 'static> ClientThread<T> {
     /// Starts `client`. The tasks that it spawns end with it.
-    pub(super) fn spawn(
+    pub(crate) fn spawn(
         name: &str,
         client: impl AsyncFnOnce(StopSignal) -> Result<T> + Send + 'static,
     ) -> Result<Self> {
@@ -36,21 +39,21 @@ impl<T: Send + 'static> ClientThread<T> {
     }
 
     /// Tells the client to stop, and waits for its result.
-    pub(super) fn stop(self) -> Result<T> {
+    pub(crate) fn stop(self) -> Result<T> {
         drop(self.stop);
-        self.thread.join().map_err(|_| HostileError::Panicked)?
+        self.thread.join().map_err(|_| BenchError::Panicked)?
     }
 }
 
 /// A thread for work that would delay the measurements of a client's own thread.
-pub(super) struct SideThread {
+pub(crate) struct SideThread {
     runtime: Handle,
     _thread: ClientThread<()>,
 }
 
 impl SideThread {
     /// With `is_low_priority`, the thread gets only the CPU time that others leave.
-    pub(super) fn spawn(name: &str, is_low_priority: bool) -> Result<Self> {
+    pub(crate) fn spawn(name: &str, is_low_priority: bool) -> Result<Self> {
         let (started, runtime) = mpsc::channel();
         let thread = ClientThread::spawn(name, async move |stop| {
             if is_low_priority {
@@ -65,21 +68,21 @@ impl SideThread {
                 runtime,
                 _thread: thread,
             }),
-            Err(_) => thread.stop().and(Err(HostileError::Panicked)),
+            Err(_) => thread.stop().and(Err(BenchError::Panicked)),
         }
     }
 
     /// Runs `work` on this thread. The connections that it opens stay there.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let task = self.runtime.spawn(low_priority::yielding(work));
-        task.await.map_err(|_| HostileError::Panicked)?
+        task.await.map_err(|_| BenchError::Panicked)?
     }
 }
 
-pub(super) fn runtime() -> Result<Runtime> {
+pub(crate) fn runtime() -> Result<Runtime> {
     let runtime = Builder::new_current_thread().enable_all().build();
     Ok(runtime.map_err(failed("start a runtime"))?)
 }
