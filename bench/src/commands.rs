@@ -8,6 +8,7 @@ use crate::{
     flags::{FlagError, Flags, help},
     hostile,
     load::{self, Load, LoadError, Settings},
+    neighbours,
     noop::{self, NoopError, NoopSettings, ServerFiles},
     progress::Progress,
     tenants,
@@ -57,6 +58,7 @@ pub(crate) fn run(command: Option<&str>, arguments: Vec<String>) -> Result<ExitC
         Some("failover") => cluster::run_failover(arguments),
         Some("catchup") => cluster::run_catchup(arguments),
         Some("hostile") => hostile::run(arguments),
+        Some("neighbours") => neighbours::run(arguments),
         Some("tenants") => tenants::run(arguments),
         Some(name) => match Load::named(name) {
             Some(load) => run_load(load, arguments),
@@ -69,7 +71,7 @@ fn overview() -> String {
     let mut text = String::from(
         "holdfast-bench: a load generator for any etcd endpoint.\n\n\
          Usage: holdfast-bench LOAD [flags]\n       \
-         holdfast-bench noop-server | make-certs DIR | compare | cluster | failover | catchup | hostile | tenants fleet [flags]\n       \
+         holdfast-bench noop-server | make-certs DIR | compare | cluster | failover | catchup | neighbours | hostile | tenants fleet [flags]\n       \
          (each has its own --help)\n\n\
          Loads (a closed loop of --in-flight requests, or an open loop with --rate):\n",
     );
@@ -84,6 +86,7 @@ fn overview() -> String {
          cluster            three members of each server: throughput, latency, CPU and memory, with ratios\n  \
          failover           time without acknowledged writes after the leader is killed or stopped\n  \
          catchup            cost of a member that returns after a million writes\n  \
+         neighbours         what a busy and a quiet user or tenant cost each other\n  \
          hostile            what one user or tenant notices of the attacks of another\n  \
          tenants fleet      ten tenants of one Holdfast and ten etcds under a Kubernetes-like load: CPU and memory\n",
     );

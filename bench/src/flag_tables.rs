@@ -531,6 +531,56 @@ pub(crate) const FLEET: &[Group] = &[
     },
 ];
 
+const SERVER_FLAGS: Flag = Flag {
+    name: "server-flags",
+    placeholder: "FLAGS",
+    default: "",
+    help: "further flags of every Holdfast member, separated by spaces",
+};
+
+const MEMBERS: Flag = Flag {
+    name: "members",
+    placeholder: "N",
+    default: "1",
+    help: "members of the cluster: 1 or 3",
+};
+
+const MODE: Flag = Flag {
+    name: "mode",
+    placeholder: "MODE",
+    default: "both",
+    help: "what the clients are: users (of one tenant), tenants, or both in turn",
+};
+
+/// Flags of `neighbours`.
+pub(crate) const NEIGHBOURS: &[Group] = &[Group {
+    title: "Flags",
+    flags: &[
+        Flag {
+            help: "Holdfast binary (default: the one beside this program)",
+            ..HOLDFAST
+        },
+        ETCD,
+        SERVER_FLAGS,
+        MEMBERS,
+        DIR,
+        Flag {
+            default: "tenants",
+            ..MODE
+        },
+        Flag {
+            default: "3",
+            ..ROUNDS
+        },
+        Flag {
+            default: "5",
+            ..SECONDS
+        },
+        WARMUP,
+        HELP,
+    ],
+}];
+
 /// Flags of `hostile`.
 pub(crate) const HOSTILE: &[Group] = &[
     Group {
@@ -540,30 +590,15 @@ pub(crate) const HOSTILE: &[Group] = &[
                 help: "Holdfast binary, with holdfastctl beside it (default: beside this program)",
                 ..HOLDFAST
             },
-            Flag {
-                name: "server-flags",
-                placeholder: "FLAGS",
-                default: "",
-                help: "further flags of every member, separated by spaces",
-            },
-            Flag {
-                name: "members",
-                placeholder: "N",
-                default: "1",
-                help: "members of the cluster: 1 or 3",
-            },
+            SERVER_FLAGS,
+            MEMBERS,
             DIR,
         ],
     },
     Group {
         title: "Load",
         flags: &[
-            Flag {
-                name: "mode",
-                placeholder: "MODE",
-                default: "both",
-                help: "what A and B are: users (of one tenant), tenants, or both in turn",
-            },
+            MODE,
             Flag {
                 default: "5",
                 help: "length of each attack at its full size, in seconds",

@@ -21,6 +21,7 @@ mod grpc;
 mod hostile;
 mod load;
 mod low_priority;
+mod neighbours;
 mod noop;
 mod process;
 mod progress;

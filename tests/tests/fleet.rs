@@ -1,6 +1,6 @@
 //! `holdfast-bench tenants fleet` checks every response and event of its load. Here it runs for a
 //! few seconds, with Holdfast and with a real etcd. `holdfast-bench hostile` runs a few small
-//! attacks, and with `HOLDFAST_FULL=1` all of them.
+//! attacks, and with `HOLDFAST_FULL=1` all of them. `holdfast-bench neighbours` runs all cases.
 
 #![expect(
     clippy::unwrap_used,
@@ -51,6 +51,17 @@ fn one_etcd_for_each_tenant() {
         Some(etcd) => run("etcd", &etcd, "1"),
         None => skip_without("etcd to compare with (ETCD_BIN, or `etcd` on PATH)"),
     }
+}
+
+#[test]
+fn a_busy_and_a_quiet_client_get_no_errors() {
+    holdfast_only!();
+    check(
+        bench()
+            .args(["neighbours", "--mode=both", "--rounds=1"])
+            .args(["--warmup=0", "--seconds=0.3", "--holdfast"])
+            .arg(server_binary()),
+    );
 }
 
 /// Runs `few` attacks, or at full size and without `flags` all of them. Durations and the shares by

@@ -68,7 +68,7 @@ impl Row {
     }
 }
 
-fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     if value.is_nan() {
         "-".to_owned()
     } else if value >= 100.0 {
