@@ -2,15 +2,11 @@
 
 use crate::{
     error::{BenchError, Result},
-    low_priority,
     server_process::failed,
 };
-use std::{
-    sync::mpsc,
-    thread::{self, JoinHandle},
-};
+use std::thread::{self, JoinHandle};
 use tokio::{
-    runtime::{Builder, Handle, Runtime},
+    runtime::{Builder, Runtime},
     sync::oneshot,
     task::LocalSet,
 };
@@ -42,43 +38,6 @@ impl<T: Send + 'static> ClientThread<T> {
     pub(crate) fn stop(self) -> Result<T> {
         drop(self.stop);
         self.thread.join().map_err(|_| BenchError::Panicked)?
-    }
-}
-
-/// A thread for work that would delay the measurements of a client's own thread.
-pub(crate) struct SideThread {
-    runtime: Handle,
-    _thread: ClientThread<()>,
-}
-
-impl SideThread {
-    /// With `is_low_priority`, the thread gets only the CPU time that others leave.
-    pub(crate) fn spawn(name: &str, is_low_priority: bool) -> Result<Self> {
-        let (started, runtime) = mpsc::channel();
-        let thread = ClientThread::spawn(name, async move |stop| {
-            if is_low_priority {
-                low_priority::enter().map_err(failed("lower a thread's priority"))?;
-            }
-            let _ = started.send(Handle::current());
-            let _ = stop.await;
-            Ok(())
-        })?;
-        match runtime.recv() {
-            Ok(runtime) => Ok(Self {
-                runtime,
-                _thread: thread,
-            }),
-            Err(_) => thread.stop().and(Err(BenchError::Panicked)),
-        }
-    }
-
-    /// Runs `work` on this thread. The connections that it opens stay there.
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let task = self.runtime.spawn(low_priority::yielding(work));
-        task.await.map_err(|_| BenchError::Panicked)?
     }
 }
 

@@ -617,34 +617,16 @@ pub(crate) const HOSTILE: &[Group] = &[
                 help: "for weights: puts in flight of each user or tenant",
             },
             Flag {
-                name: "keep-awake",
-                placeholder: "",
-                default: "",
-                help: "keep idle CPUs from sleeping: less noise on virtual machines",
-            },
-            Flag {
-                name: "retries",
-                placeholder: "N",
-                default: "0",
-                help: "repeat an attack up to N times while the host takes over 1 % of the CPU time",
-            },
-            Flag {
                 name: "placement",
                 placeholder: "HOW",
                 default: "together",
-                help: "A and B are: together, apart (on different members), or separate (clusters)",
+                help: "A and B are: together, or apart (on different members)",
             },
         ],
     },
     Group {
         title: "Output",
         flags: &[
-            Flag {
-                name: "ignore-latency",
-                placeholder: "",
-                default: "",
-                help: "judge no durations except timeouts, for machines with other load",
-            },
             Flag {
                 name: "list",
                 placeholder: "",

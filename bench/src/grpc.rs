@@ -70,7 +70,7 @@ impl Connection {
             .handshake(dialer.dial().await?)
             .await?;
         // Every stream reports the errors of the connection, so the task's result is ignored.
-        drop(tokio::spawn(crate::low_priority::yielding(connection)));
+        drop(tokio::spawn(connection));
         let mut headers = HeaderMap::with_capacity(3);
         headers.insert(
             header::CONTENT_TYPE,

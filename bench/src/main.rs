@@ -20,7 +20,6 @@ mod flags;
 mod grpc;
 mod hostile;
 mod load;
-mod low_priority;
 mod neighbours;
 mod noop;
 mod process;

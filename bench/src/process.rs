@@ -1,7 +1,5 @@
-//! CPU time and memory of a process, from `/proc` (proc_pid_stat(5), proc_pid_status(5)), and the
-//! CPU time that a virtual machine has lost (proc_stat(5)).
+//! CPU time and memory of a process, from `/proc` (proc_pid_stat(5), proc_pid_status(5)).
 
-use crate::load::to_float;
 use std::{fs, io, time::Duration};
 
 /// Linux reports CPU times in ticks of 1/100 s to user space on every architecture (`USER_HZ`).
@@ -80,40 +78,6 @@ impl Process {
     }
 }
 
-/// The ticks of all CPUs since the machine started.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MachineTicks {
-    all: u64,
-    /// Those in which a virtual CPU had work, but the host did not run it.
-    stolen: u64,
-}
-
-impl MachineTicks {
-    /// Zero if the system does not report them.
-    pub(crate) fn now() -> Self {
-        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-        Self::parse(&stat).unwrap_or_default()
-    }
-
-    fn parse(stat: &str) -> Option<Self> {
-        // The fields after `steal` repeat parts of earlier ones.
-        let fields = stat.strip_prefix("cpu ")?.split_whitespace().take(8);
-        let ticks: Vec<u64> = fields
-            .map(|field| field.parse().ok())
-            .collect::<Option<_>>()?;
-        Some(Self {
-            stolen: *ticks.get(7)?,
-            all: ticks.iter().sum(),
-        })
-    }
-
-    /// The percentage of the CPU time since `earlier` that the host has taken.
-    pub(crate) fn stolen_percent_since(self, earlier: Self) -> f64 {
-        let all = self.all.saturating_sub(earlier.all).max(1);
-        100.0 * to_float(self.stolen.saturating_sub(earlier.stolen)) / to_float(all)
-    }
-}
-
 fn parse_cpu(stat: &str) -> Option<Duration> {
     // The second field is the program name in parentheses, which can contain spaces and
     // parentheses.
@@ -147,17 +111,6 @@ mod tests {
         let stat = "7 (a) b) (c) S 1 7 7 0 -1 4194560 1 2 3 4 250 50 9 9 20 0 3 0 1 2 3";
         assert_eq!(parse_cpu(stat), Some(Duration::from_secs(3)));
         assert_eq!(parse_cpu("7 (x) S 1"), None);
-    }
-
-    #[test]
-    fn reads_stolen_time() {
-        let [before, after] = [
-            "cpu  10 0 5 80 0 0 0 5 7 0\ncpu0 1",
-            "cpu  60 0 5 220 0 0 0 15 40 0\ncpu0 1",
-        ]
-        .map(|stat| MachineTicks::parse(stat).unwrap_or_default());
-        assert!((after.stolen_percent_since(before) - 5.0).abs() < 1e-9);
-        assert!(MachineTicks::parse("cpu  10 0 5 80\ncpu0 1 2 3 4").is_none());
     }
 
     #[test]

@@ -64,12 +64,12 @@ fn a_busy_and_a_quiet_client_get_no_errors() {
     );
 }
 
-/// Runs `few` attacks, or at full size and without `flags` all of them. Durations and the shares by
-/// weight are not judged, because other tests use the same CPUs.
+/// Runs `few` attacks, or at full size and without `flags` all of them. The shares by weight are
+/// not measured, because other tests use the same CPUs.
 #[track_caller]
 fn attack(mode: &str, flags: &[&str], few: &[&str]) {
     let mut command = bench();
-    command.args(["hostile", "--mode", mode, "--seconds=2", "--ignore-latency"]);
+    command.args(["hostile", "--mode", mode, "--seconds=2"]);
     command.args(flags);
     if full_size() && flags.is_empty() {
         let list = bench().args(["hostile", "--list"]).output().unwrap();

@@ -1,7 +1,6 @@
 //! The loops of which attacks consist. They go on after every refusal and disconnection.
 
 use super::Scale;
-use crate::low_priority::{yield_if_due, yielding};
 use crate::{
     deployment::Identity,
     error::{BenchError, Result},
@@ -63,8 +62,6 @@ impl Tally {
 #[derive(Clone)]
 pub(super) struct Attacker {
     pub(super) scale: Scale,
-    /// Length of the attack at its full size.
-    pub(super) duration: Duration,
     dialers: Rc<[Dialer]>,
     window: u32,
     tally: Arc<Tally>,
@@ -75,15 +72,9 @@ pub(super) struct Attacker {
 }
 
 impl Attacker {
-    pub(super) fn new(
-        identity: &Identity,
-        scale: Scale,
-        duration: Duration,
-        tally: Arc<Tally>,
-    ) -> Self {
+    pub(super) fn new(identity: &Identity, scale: Scale, tally: Arc<Tally>) -> Self {
         Self {
             scale,
-            duration,
             dialers: identity.dialers.as_slice().into(),
             window: CONNECTION_WINDOW,
             tally,
@@ -131,7 +122,6 @@ impl Attacker {
     }
 
     fn count(&self, counter: &AtomicU64) {
-        yield_if_due();
         counter.fetch_add(1, Relaxed);
         let left = self.build_up_left.get();
         self.build_up_left.set(left.saturating_sub(1));
@@ -152,14 +142,14 @@ impl Attacker {
             let host = 2 + (number % SOURCE_ADDRESSES) as u8;
             let dialer = dialer.with_source(Ipv4Addr::new(127, 0, 0, host));
             let (attacker, step) = (self.clone(), step.clone());
-            spawn_local(yielding(async move {
+            spawn_local(async move {
                 loop {
                     if let Err(error) = step(&attacker, &dialer).await {
                         attacker.count_refusal(&error);
                         sleep(RETRY_DELAY).await;
                     }
                 }
-            }));
+            });
         }
     }
 
@@ -186,11 +176,11 @@ impl Attacker {
             attacker.tally.has_begun.store(true, Relaxed);
             let mut loops = JoinSet::new();
             for _ in 0..loops_each {
-                loops.spawn_local(yielding(
+                loops.spawn_local(
                     attacker
                         .clone()
                         .repeat_until_closed(connection.clone(), step.clone()),
-                ));
+                );
             }
             loops.join_next().await;
             Ok(())

@@ -14,8 +14,7 @@ use crate::{
     error::{BenchError, Result},
     flag_tables,
     flags::{FlagError, Flags, help, invalid},
-    low_priority::keep_cpus_awake,
-    server_process::{Kind, failed},
+    server_process::Kind,
     tenants::holdfast_binary,
 };
 use std::{
@@ -26,7 +25,7 @@ use std::{
 
 const ABOUT: &str = "\
 Starts a server for each attack. A attacks it, while B sends 200 requests a second, holds locks and
-watches a prefix. Then root throttles and deletes A. Prints what B and root noticed. Without names,
+watches a prefix. Then root limits and deletes A. Prints what B and root noticed. Without names,
 runs everything in --list.";
 
 /// The name that selects the measurement of weights.
@@ -48,8 +47,6 @@ enum Placement {
     Together,
     /// They use different members.
     Apart,
-    /// Each has a cluster, and A's has the lowest priority. What B then notices is due to the machine.
-    Separate,
 }
 
 /// A factor for the sizes of attacks.
@@ -63,6 +60,7 @@ impl Scale {
     }
 }
 
+#[derive(Clone)]
 struct Settings {
     binary: PathBuf,
     server_flags: Vec<String>,
@@ -73,40 +71,31 @@ struct Settings {
     duration: Duration,
     scale: Scale,
     in_flight: usize,
-    /// How often a trial is repeated while the host is noisy.
-    retries: usize,
-    judges_latency: bool,
 }
 
 impl Settings {
     fn read(flags: &Flags) -> Result<Self, FlagError> {
         let server_flags = flags.text("server-flags");
-        let seconds: f64 = flags.number("seconds", 2.0, "at least 2 seconds")?;
         let scale: f64 = flags.number("scale", 0.001, "a factor of at least 0.001")?;
         let placement = match flags.text("placement") {
             "together" => Placement::Together,
             "apart" => Placement::Apart,
-            "separate" => Placement::Separate,
-            other => return Err(invalid("placement", other, "together, apart or separate")),
+            other => return Err(invalid("placement", other, "together or apart")),
         };
         Ok(Self {
             placement,
             binary: holdfast_binary(flags)?,
             server_flags: server_flags.split_whitespace().map(str::to_owned).collect(),
             memory_budget_bytes: memory_budget_bytes(server_flags)?,
-            members: match flags.text("members") {
-                "1" if placement == Placement::Apart => {
+            members: match flags.members()? {
+                1 if placement == Placement::Apart => {
                     return Err(invalid("members", "1", "3, with --placement apart"));
                 }
-                "1" => 1,
-                "3" => 3,
-                other => return Err(invalid("members", other, "1 or 3")),
+                members => members,
             },
-            duration: Duration::from_secs_f64(seconds.min(3_600.0)),
+            duration: flags.seconds("seconds", 2.0)?,
             scale: Scale(scale.min(10.0)),
             in_flight: flags.number("in-flight", 1, "a number of at least 1")?,
-            retries: flags.number("retries", 0, "a number")?,
-            judges_latency: !flags.switch("ignore-latency"),
         })
     }
 
@@ -141,7 +130,8 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     if flags.switch("help") {
         print!(
             "Usage: holdfast-bench hostile [NAME]... [flags]\n\n{ABOUT}\n{}\n\
-             Exit status: 0 success, 1 a measurement failed, 2 any other error.\n",
+             Exit status: 0 success, even if a target is missed, 1 a requirement does not hold, \
+             2 any other error.\n",
             help(flag_tables::HOSTILE)
         );
         return Ok(ExitCode::SUCCESS);
@@ -164,9 +154,6 @@ pub(crate) fn run(arguments: Vec<String>) -> Result<ExitCode, CommandError> {
     }
     let modes = Mode::selected(&flags)?;
     let settings = Settings::read(&flags)?;
-    let awake = flags.switch("keep-awake").then(keep_cpus_awake).transpose();
-    let awake = awake.map_err(failed("keep the CPUs awake"));
-    let _awake = awake.map_err(BenchError::from)?;
     let servers = [(Kind::Holdfast, settings.binary.clone())];
     let scratch = Scratch::open(Path::new(flags.text("dir")), &servers)?;
     let verdicts: Vec<_> = modes

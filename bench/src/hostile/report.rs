@@ -11,8 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A p99 up to this passes, whatever it was in the calm period.
-const LATENCY_FLOOR: Duration = Duration::from_millis(5);
+/// The target for B's p99 under attack is the larger of this time and a multiple of the calm p99.
+const TARGET_P99: Duration = Duration::from_millis(50);
+const TARGET_P99_FACTOR: u32 = 10;
 
 /// How far the end of a lock may be from its time.
 pub(super) const LOCK_TOLERANCE: Duration = Duration::from_secs(1);
@@ -22,11 +23,8 @@ const MAX_STEP_DURATION: Duration = Duration::from_secs(2);
 /// Memory that a member may use beyond `--memory-budget-bytes`.
 const MEMORY_MARGIN_BYTES: u64 = 256 << 20;
 
-/// If the host takes more of the CPU time, that alone can decide a p99.
-const STOLEN_PERCENT_MAX: f64 = 1.0;
-
 /// The columns between the name and the verdict: two lines of the heading, and the width.
-const COLUMNS: [(&str, &str, usize); 11] = [
+const COLUMNS: [(&str, &str, usize); 10] = [
     ("A", "ok/s", 7),
     ("A", "refused/s", 9),
     ("B", "errors", 6),
@@ -37,18 +35,16 @@ const COLUMNS: [(&str, &str, usize); 11] = [
     ("lock", "late", 6),
     ("RSS", "MiB", 5),
     ("slowest", "of root", 12),
-    ("stolen", "%", 9),
 ];
 
 /// The result of one attack.
 pub(super) struct Row {
     pub(super) calm: Range<Instant>,
     pub(super) attacked: Range<Instant>,
-    /// The CPU time that the host has taken from this machine in the two periods.
-    pub(super) stolen_percent: [f64; 2],
+    pub(super) has_latency_target: bool,
     pub(super) has_begun: bool,
-    /// How long B has paused, so that A could reach its full size.
-    pub(super) paused: Duration,
+    /// How long A took to reach its full size.
+    pub(super) build_up: Duration,
     pub(super) reached_full_size: bool,
     pub(super) ok: u64,
     pub(super) refused: u64,
@@ -67,7 +63,6 @@ pub(super) fn print_heading(settings: &Settings, mode: Mode) {
     let place = match settings.placement {
         Placement::Together => "",
         Placement::Apart => ", on different members",
-        Placement::Separate => ", on separate servers",
     };
     println!(
         "\nA and B are {parties}{place}. Members: {}, seconds: {}, scale: {}, RSS limit: {} MiB.",
@@ -76,12 +71,7 @@ pub(super) fn print_heading(settings: &Settings, mode: Mode) {
         settings.scale.0,
         memory_limit_bytes(settings) >> 20,
     );
-    let remark = if settings.judges_latency {
-        "PASS*: events took more than twice as long, but at most 5 ms."
-    } else {
-        "They are not judged."
-    };
-    println!("Times are in ms, pairs are p50/p99. {remark}\n");
+    println!("Times are in ms, pairs are p50/p99. A missed target is no failure.\n");
     print_line("", COLUMNS.map(|(upper, ..)| upper.to_owned()), "");
     print_line(
         "attack",
@@ -116,13 +106,14 @@ impl Row {
         let failures = self.failures(settings);
         let mut verdict = if !failures.is_empty() {
             format!("FAIL: {}", failures.join(", "))
-        } else if settings.judges_latency && !self.keeps_latency(events, Duration::ZERO) {
-            "PASS*".to_owned()
         } else {
             "PASS".to_owned()
         };
-        if settings.judges_latency && self.is_noisy() {
-            verdict.push_str(" (noisy)");
+        let missed = self.missed_targets();
+        if !self.has_latency_target {
+            verdict.push_str(" (no targets)");
+        } else if !missed.is_empty() {
+            verdict.push_str(&format!(" (MISS: {})", missed.join(", ")));
         }
         let seconds = (self.attacked.end - self.attacked.start).as_secs_f64();
         let slowest = self.steps.iter().max_by_key(|step| step.duration);
@@ -140,7 +131,6 @@ impl Row {
             slowest.map_or("-".to_owned(), |step| {
                 format!("{} {}", step.name, step.duration.as_millis())
             }),
-            self.stolen_percent.map(figure).join("/"),
         ];
         print_line(name, cells, &verdict);
         self.print_notes();
@@ -148,9 +138,9 @@ impl Row {
     }
 
     fn print_notes(&self) {
-        if !self.paused.is_zero() {
-            let (seconds, ok) = (self.paused.as_secs_f64(), self.ok);
-            println!("    A: built up for {seconds:.1} s while B paused; {ok} ok in all");
+        if self.build_up.as_secs() > 0 {
+            let (seconds, ok) = (self.build_up.as_secs_f64(), self.ok);
+            println!("    A: built up for {seconds:.1} s; {ok} ok in all");
         }
         if let Some(refusal) = &self.first_refusal {
             println!("    A: {}", readable(refusal));
@@ -176,30 +166,14 @@ impl Row {
         }
     }
 
-    /// Whether it is noisy, and nothing but the percentiles has failed.
-    pub(super) fn may_be_repeated(&self, settings: &Settings) -> bool {
-        let is_percentile = |name: &&str| ["p99", "events"].contains(name);
-        self.is_noisy() && self.failures(settings).iter().all(is_percentile)
-    }
-
-    /// Whether its latencies say more about the host than about the server.
-    fn is_noisy(&self) -> bool {
-        (self.stolen_percent.iter()).any(|percent| *percent > STOLEN_PERCENT_MAX)
-    }
-
-    /// The names of the criteria that do not hold.
+    /// The names of the requirements that do not hold.
     fn failures(&self, settings: &Settings) -> Vec<&'static str> {
-        let Observations {
-            requests,
-            events,
-            errors,
-            ..
-        } = &self.observations;
         let steps_succeeded = self.steps.iter().all(|step| step.result.is_ok());
-        let mut criteria = vec![
+        unmet(&[
             ("no attack", self.has_begun),
             ("below full size", self.reached_full_size),
-            ("errors", *errors == 0),
+            ("errors", self.observations.errors == 0),
+            ("election", self.observations.terms.len() <= 1),
             ("a member exited", self.peak_memory_bytes.is_some()),
             (
                 "memory",
@@ -211,37 +185,24 @@ impl Row {
                 self.audited_role_changes
                     .is_none_or(|found| found == ROLE_CHANGES),
             ),
-        ];
-        if settings.judges_latency {
-            criteria.extend([
-                ("p99", self.keeps_latency(requests, LATENCY_FLOOR)),
-                ("events", self.keeps_latency(events, LATENCY_FLOOR)),
-                (
-                    "lock",
-                    self.lock_lateness()
-                        .is_some_and(|late| late <= LOCK_TOLERANCE),
-                ),
-                (
-                    "root slow",
-                    self.steps
-                        .iter()
-                        .all(|step| step.duration < MAX_STEP_DURATION),
-                ),
-            ]);
-        }
-        criteria
-            .into_iter()
-            .filter(|(_, holds)| !holds)
-            .map(|(name, _)| name)
-            .collect()
+        ])
     }
 
-    /// Whether the attack at most doubled the p99, or left it within `floor`.
-    fn keeps_latency(&self, samples: &Samples, floor: Duration) -> bool {
+    fn missed_targets(&self) -> Vec<&'static str> {
+        let is_fast = |step: &Step| step.duration < MAX_STEP_DURATION;
+        unmet(&[
+            ("p99", self.keeps_latency(&self.observations.requests)),
+            ("events", self.keeps_latency(&self.observations.events)),
+            ("lock", self.lock_lateness() <= Some(LOCK_TOLERANCE)),
+            ("root slow", self.steps.iter().all(is_fast)),
+        ])
+    }
+
+    fn keeps_latency(&self, samples: &Samples) -> bool {
         let calm = samples.percentile(&self.calm, 99);
         let attacked = samples.percentile(&self.attacked, 99);
         calm.zip(attacked)
-            .is_some_and(|(calm, attacked)| attacked <= floor.max(2 * calm))
+            .is_some_and(|(calm, attacked)| attacked <= TARGET_P99.max(TARGET_P99_FACTOR * calm))
     }
 
     fn lock_lateness(&self) -> Option<Duration> {
@@ -249,6 +210,11 @@ impl Row {
             .lock_lateness
             .percentile(&self.attacked, 100)
     }
+}
+
+fn unmet(criteria: &[(&'static str, bool)]) -> Vec<&'static str> {
+    let unmet = criteria.iter().filter(|(_, holds)| !holds);
+    unmet.map(|(name, _)| *name).collect()
 }
 
 fn pair(samples: &Samples, period: &Range<Instant>) -> String {

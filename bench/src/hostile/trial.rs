@@ -8,26 +8,21 @@ use super::{
     victim::{self, LOCK_TTL},
 };
 use crate::{
-    client_thread::{ClientThread, SideThread},
+    client_thread::ClientThread,
     deployment::{Deployment, Identity, Mode, Scratch},
-    error::{BenchError, Result},
-    process::MachineTicks,
+    error::Result,
     requests::REQUEST_TIMEOUT,
-    server_process::failed,
 };
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
-/// The longest build-up while B pauses, as a multiple of `--seconds`.
+/// The longest build-up, as a multiple of `--seconds`.
 const MAX_BUILD_UP_FACTOR: u32 = 12;
 
-const WARM_UP_MAX: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_millis(300);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -53,25 +48,7 @@ struct Clients {
     tenant_root: Identity,
 }
 
-/// Measures an attack, and repeats that while the host is noisy. The percentiles have no influence on
-/// which trial counts, and no other failure is dropped.
 pub(super) fn run(
-    settings: &Settings,
-    scratch: &Scratch,
-    mode: Mode,
-    attack: &'static Attack,
-) -> Result<Row> {
-    let mut row = run_once(settings, scratch, mode, attack)?;
-    for _ in 0..settings.retries {
-        if !row.may_be_repeated(settings) {
-            break;
-        }
-        row = run_once(settings, scratch, mode, attack)?;
-    }
-    Ok(row)
-}
-
-fn run_once(
     settings: &Settings,
     scratch: &Scratch,
     mode: Mode,
@@ -85,36 +62,17 @@ fn run_once(
         ),
         Target::AuditLog => (AMPLE_QUOTA_BYTES, SMALL_AUDIT_FILES),
     };
-    let start = || settings.deploy(scratch, quota_bytes, flags);
-    let deployment = match settings.placement {
-        Placement::Together | Placement::Apart => start()?,
-        Placement::Separate => with_low_priority(start)?,
-    };
-    let mut clients = create_clients(&deployment, settings, mode, attack)?;
-    let separate = (settings.placement == Placement::Separate).then(start);
-    let separate = separate.transpose()?;
-    if let Some(own) = &separate {
-        clients.victim = own.add_user(&own.create_tenant("b")?, "bob", None)?;
-    }
+    let deployment = settings.deploy(scratch, quota_bytes, flags)?;
+    let clients = create_clients(&deployment, settings, mode, attack)?;
     let mut limited = Ok(());
     if attack.target == Target::Quota && mode == Mode::Users {
         let limit = format!("user-quota-bytes={}", quota_bytes / 2);
         let command = ["tenant", "update", "a", "--limit", &limit];
         limited = deployment.ctl(&clients.platform_root, &command);
     }
-    let of_victim = separate.as_ref().unwrap_or(&deployment);
-    let mut row = measure(&deployment, of_victim, settings, attack, clients)?;
+    let mut row = measure(&deployment, settings, attack, clients)?;
     row.root_errors.extend(limited.err());
     Ok(row)
-}
-
-/// Processes inherit the priority of the thread that starts them.
-fn with_low_priority(start: impl FnOnce() -> Result<Deployment> + Send) -> Result<Deployment> {
-    let lowered = || {
-        crate::low_priority::enter().map_err(failed("lower the priority of A's servers"))?;
-        start()
-    };
-    thread::scope(|scope| scope.spawn(lowered).join()).map_err(|_| BenchError::Panicked)?
 }
 
 fn create_clients(
@@ -164,10 +122,8 @@ fn create_clients(
     })
 }
 
-/// A attacks `deployment`, and B uses `of_victim`.
 fn measure(
     deployment: &Deployment,
-    of_victim: &Deployment,
     settings: &Settings,
     attack: &'static Attack,
     clients: Clients,
@@ -178,25 +134,18 @@ fn measure(
         Data::None => 0,
         _ => settings.scale.of(LONG_LIST_KEYS),
     };
-    // Beside other programs, as in tests, a thread of the lowest priority could time out.
-    let side_thread = SideThread::spawn("victim-side", settings.judges_latency)?;
-    let is_paused = Arc::new(AtomicBool::new(false));
-    let victim = victim::start(
-        of_victim,
-        clients.victim,
-        side_thread,
-        lock_ttl,
-        long_list_keys,
-        is_paused.clone(),
-    )?;
-    thread::sleep(settings.calm_duration().min(WARM_UP_MAX));
-    let (calm_begin, calm_ticks) = (Instant::now(), MachineTicks::now());
+    let victim = victim::start(deployment, clients.victim, lock_ttl, long_list_keys)?;
+    thread::sleep(WARM_UP);
+    let calm_begin = Instant::now();
     thread::sleep(settings.calm_duration());
-    let (attack_begin, attack_ticks) = (Instant::now(), MachineTicks::now());
+    let attack_begin = Instant::now();
     let tally = Arc::new(Tally::default());
     let attacker = start_attacker(settings, attack, clients.attacker, tally.clone())?;
     wait_until(3 * REQUEST_TIMEOUT, || tally.has_begun.load(Relaxed));
-    let paused = build_up(settings, &tally, &is_paused);
+    wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
+        tally.has_full_size()
+    });
+    let build_up = attack_begin.elapsed();
     let reached_full_size = tally.has_full_size();
     tally.is_building_up.store(false, Relaxed);
     let end = Instant::now() + settings.duration;
@@ -208,10 +157,6 @@ fn measure(
     }
     thread::sleep(end.saturating_duration_since(Instant::now()));
     let attacked = attack_begin..Instant::now();
-    let stolen_percent = [
-        attack_ticks.stolen_percent_since(calm_ticks),
-        MachineTicks::now().stolen_percent_since(attack_ticks),
-    ];
     let (ok, refused) = (tally.ok.load(Relaxed), tally.refused.load(Relaxed));
     let first_refusal = tally.first_refusal.get().cloned();
     let steps = administration::intervene(
@@ -228,9 +173,9 @@ fn measure(
     Ok(Row {
         calm: calm_begin..attack_begin,
         attacked,
-        stolen_percent,
+        has_latency_target: attack.has_latency_target,
         has_begun: tally.has_begun.load(Relaxed),
-        paused,
+        build_up,
         reached_full_size,
         ok,
         refused,
@@ -245,32 +190,15 @@ fn measure(
     })
 }
 
-/// Waits until the attack has its full size, and returns how long B has paused for that. Beside B,
-/// the server throttles A, which would need minutes.
-fn build_up(settings: &Settings, tally: &Tally, is_paused: &AtomicBool) -> Duration {
-    wait_until(settings.duration, || tally.has_full_size());
-    if tally.has_full_size() {
-        return Duration::ZERO;
-    }
-    let begin = Instant::now();
-    is_paused.store(true, Relaxed);
-    wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
-        tally.has_full_size()
-    });
-    is_paused.store(false, Relaxed);
-    begin.elapsed()
-}
-
 fn start_attacker(
     settings: &Settings,
     attack: &'static Attack,
     identity: Identity,
     tally: Arc<Tally>,
 ) -> Result<ClientThread<()>> {
-    let (scale, duration) = (settings.scale, settings.duration);
+    let scale = settings.scale;
     ClientThread::spawn("attacker", async move |stop| {
-        crate::low_priority::enter().map_err(failed("lower the attacker's priority"))?;
-        (attack.start)(&Attacker::new(&identity, scale, duration, tally));
+        (attack.start)(&Attacker::new(&identity, scale, tally));
         let _ = stop.await;
         Ok(())
     })

@@ -1,7 +1,7 @@
 //! The well-behaved client B. It never retries: each failure is an error.
 
 use crate::{
-    client_thread::{ClientThread, SideThread, StopSignal},
+    client_thread::{ClientThread, StopSignal},
     deployment::{Deployment, Identity},
     error::{BenchError, Result},
     grpc::{CallError, Connection, Inbound, Outbound, frame},
@@ -18,15 +18,11 @@ use holdfast_proto::{
 };
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fmt::Display,
     ops::Range,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-        mpsc,
-    },
+    sync::mpsc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -80,18 +76,16 @@ pub(super) struct Observations {
     /// From the time at which a lock should end to the event of its deletion.
     pub(super) lock_lateness: Samples,
     pub(super) long_lists: Samples,
+    /// The raft terms in the responses to reads. A second one means an election.
+    pub(super) terms: BTreeSet<u64>,
     pub(super) errors: u64,
     pub(super) first_error: Option<String>,
 }
 
 struct Victim {
     identity: Identity,
-    /// For TLS handshakes and long lists. They take the client milliseconds, and one request in a
-    /// hundred would wait for them, which decides the p99.
-    side_thread: SideThread,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
-    is_paused: Arc<AtomicBool>,
     observations: RefCell<Observations>,
     in_flight: Cell<usize>,
     /// When each write was sent whose event has not arrived, by the number in its value.
@@ -100,15 +94,12 @@ struct Victim {
     ending_locks: RefCell<HashMap<Bytes, Instant>>,
 }
 
-/// Stores B's keys and starts B. Without `long_list_keys`, B reads no long list. While `is_paused`
-/// is set, it only keeps its watch and its locks.
+/// Stores B's keys and starts B. Without `long_list_keys`, B reads no long list.
 pub(super) fn start(
     deployment: &Deployment,
     identity: Identity,
-    side_thread: SideThread,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
-    is_paused: Arc<AtomicBool>,
 ) -> Result<ClientThread<Observations>> {
     deployment.store_keys(&identity, STORED, STORED_KEYS)?;
     deployment.store_keys(&identity, LONG_LIST, long_list_keys)?;
@@ -116,10 +107,8 @@ pub(super) fn start(
     let thread = ClientThread::spawn("victim", async move |stop| {
         let victim = Rc::new(Victim {
             identity,
-            side_thread,
             ending_lock_ttl,
             long_list_keys,
-            is_paused,
             observations: RefCell::default(),
             in_flight: Cell::new(0),
             awaited_events: RefCell::default(),
@@ -161,9 +150,6 @@ impl Victim {
             tokio::select! {
                 _ = &mut stop => return,
                 _ = ticks.tick() => {}
-            }
-            if self.is_paused.load(Relaxed) {
-                continue;
             }
             let connection = connection.clone();
             self.spawn("request", async move |victim| {
@@ -224,6 +210,8 @@ impl Victim {
                 _ => (get(&numbered(STORED, number % STORED_KEYS)), 1),
             };
             let response: pb::RangeResponse = connection.unary(RANGE, &request).await?;
+            let term = response.header.map(|header| header.raft_term);
+            self.observations.borrow_mut().terms.extend(term);
             return require(response.kvs.len() == keys, "keys are missing");
         }
         let id = number as u64;
@@ -249,7 +237,7 @@ impl Victim {
     /// and lease, which A may have used up.
     async fn abandon_lock(&self, number: usize) -> Result {
         let key = numbered(ENDING_LOCKS, number);
-        let mut connection = self.new_connection().await?;
+        let mut connection = self.identity.connect().await?;
         let _watch = create_watch(&mut connection, get(&key)).await?;
         let end = Instant::now() + self.ending_lock_ttl;
         // The event of the deletion could arrive before a delayed response.
@@ -263,17 +251,10 @@ impl Victim {
         result.map(drop)
     }
 
-    async fn new_connection(&self) -> Result<Connection> {
-        let identity = self.identity.clone();
-        let connect = async move { identity.connect().await };
-        self.side_thread.run(connect).await
-    }
-
     async fn long_list(&self) -> Result {
-        let mut connection = self.new_connection().await?;
+        let mut connection = self.identity.connect().await?;
         let begin = Instant::now();
-        let read = async move { Ok(connection.execute(RANGE, frame(&list(LONG_LIST))).await?) };
-        self.side_thread.run(read).await?;
+        connection.execute(RANGE, frame(&list(LONG_LIST))).await?;
         self.observations
             .borrow_mut()
             .long_lists

@@ -11,11 +11,12 @@ use crate::{
     deployment::{Deployment, Identity, Mode, Scratch},
     error::Result,
     load::to_float,
-    low_priority::lower_process,
     requests::{PUT, put, random_value},
     server_process::failed,
 };
+use rustix::process::{Pid, getpriority_process, setpriority_process};
 use std::{
+    io,
     sync::{Arc, atomic::Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
@@ -35,7 +36,6 @@ const PARTIES: [(u32, usize); 10] = [
     (1_000, 6),
 ];
 
-/// In a cluster, this is one for each member.
 const CONNECTIONS_PER_USER: usize = 3;
 
 /// The permitted deviation, relative to the expected share.
@@ -45,6 +45,9 @@ const TOLERANCE: f64 = 0.15;
 /// the last handshakes and the first responses for low weights take seconds.
 const WARM_UP_ROUNDS: u64 = 3;
 const WARM_UP_MAX: Duration = Duration::from_secs(30);
+
+/// The increase of the niceness of the server's threads.
+const SERVER_NICENESS: i32 = 9;
 
 /// A user or tenant with a weight.
 #[derive(Clone)]
@@ -58,14 +61,16 @@ struct Party {
 /// Prints the table, and returns whether all shares are within the tolerance.
 pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<bool> {
     let (in_flight, duration) = (settings.in_flight, settings.duration);
-    println!(
-        "\nWeights, with {in_flight} puts in flight for each. Members: {}.\n",
-        settings.members
-    );
+    println!("\nWeights on one member, with {in_flight} puts in flight for each.\n");
+    // Weights apply to the queues of a member, not across members.
+    let settings = Settings {
+        members: 1,
+        ..settings.clone()
+    };
     let deployment = settings.deploy(scratch, AMPLE_QUOTA_BYTES, &[])?;
     let (parties, weighted) = create_parties(&deployment, mode)?;
     let writers = parties.clone();
-    // One thread competes with dozens. The backlog must be in the servers, not in this client.
+    // One thread competes with dozens. The backlog must be in the server, not in this client.
     for pid in deployment.pids() {
         lower_process(pid).map_err(failed("lower the priority of a member"))?;
     }
@@ -74,7 +79,7 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
         for party in &writers {
             let in_flight = in_flight.div_ceil(party.users.len());
             for (name, identity) in &party.users {
-                let writer = Attacker::new(identity, Scale(1.0), duration, party.tally.clone());
+                let writer = Attacker::new(identity, Scale(1.0), party.tally.clone());
                 let request = put(&format!("/{name}/key"), &value);
                 writer.flood(CONNECTIONS_PER_USER, in_flight, PUT, &request);
             }
@@ -97,6 +102,25 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
         println!("    root: {error}");
     }
     Ok(passed && weighted.is_ok())
+}
+
+/// Lowers the priority of all threads of another process by the same amount.
+fn lower_process(pid: u32) -> io::Result<()> {
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let id = thread?
+            .file_name()
+            .to_string_lossy()
+            .parse()
+            .ok()
+            .and_then(Pid::from_raw);
+        // The thread may have ended.
+        if id.is_some()
+            && let Ok(niceness) = getpriority_process(id)
+        {
+            let _ = setpriority_process(id, niceness + SERVER_NICENESS);
+        }
+    }
+    Ok(())
 }
 
 /// Also returns whether the weights could be set. A server without weights is still measured.

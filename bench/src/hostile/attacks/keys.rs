@@ -98,7 +98,7 @@ pub(super) fn huge_txns(attacker: &Attacker) {
 }
 
 /// Stays just below the default of `--max-deleted-keys`. It also deletes stored keys, because
-/// throttling may keep it from writing enough new ones.
+/// a short attack may not write enough new ones.
 pub(super) fn mass_deletes(attacker: &Attacker) {
     let deleted = Cell::new(0);
     attacker.repeat(1, 1, async move |attacker, connection| {

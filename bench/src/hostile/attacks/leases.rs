@@ -18,10 +18,11 @@ const RENEWALS_IN_FLIGHT: usize = 500;
 
 const LARGE_LEASES: usize = 8;
 
-/// The time in which A fills its leases after B has paused.
+/// The time in which A fills its leases. At small scales, it must still exceed the margin.
 const FILLING_TIME: Duration = Duration::from_secs(8);
+const MIN_FILLING_TIME: Duration = Duration::from_secs(2);
 
-/// B continues this long before the first lease ends.
+/// The build-up ends this long before the first lease ends.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 pub(super) fn hoard(attacker: &Attacker) {
@@ -40,7 +41,7 @@ pub(super) fn hoard(attacker: &Attacker) {
 
 /// Returns when A's leases must end. The build-up lasts until just before.
 fn build_up_until_expiry(attacker: &Attacker) -> Instant {
-    let end = Instant::now() + attacker.duration + FILLING_TIME.mul_f64(attacker.scale.0);
+    let end = Instant::now() + FILLING_TIME.mul_f64(attacker.scale.0).max(MIN_FILLING_TIME);
     attacker.set_building_up(true);
     let attacker = attacker.clone();
     spawn_local(async move {

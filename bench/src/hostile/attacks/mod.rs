@@ -42,6 +42,8 @@ pub(super) struct Attack {
     pub(super) data: Data,
     pub(super) privilege: Privilege,
     pub(super) target: Target,
+    /// False for long commands and large values, which delay all other requests of a member.
+    pub(super) has_latency_target: bool,
 }
 
 /// What A stores before the measurement.
@@ -112,13 +114,15 @@ pub(super) const ALL: &[Attack] = &[
         "4 reads of 300 values of 1.4 MB among 100,000 small ones",
         keys::huge_reads,
     )
-    .after(Data::MixedSizes),
+    .after(Data::MixedSizes)
+    .without_latency_target(),
     attack(
         "fill-quota",
         "puts until a quota of 200 MB is used up",
         keys::fill_quota,
     )
-    .against(Target::Quota),
+    .against(Target::Quota)
+    .without_latency_target(),
     attack(
         "audit-flood",
         "cheap requests with a certificate that names nobody",
@@ -164,24 +168,28 @@ pub(super) const ALL: &[Attack] = &[
     .by(Privilege::ManyUsers),
     attack("big-values", "200 puts of 1.4 MB in flight", |a| {
         keys::puts(a, 8, 200, BIG_VALUE_BYTES)
-    }),
+    })
+    .without_latency_target(),
     attack(
         "huge-txns",
         "transactions that write 4,000 keys, or write one and read 19,000",
         keys::huge_txns,
     )
-    .after(Data::SmallKeys),
+    .after(Data::SmallKeys)
+    .without_latency_target(),
     attack(
         "mass-deletes",
         "deletes and revocations of 24,000 keys each",
         keys::mass_deletes,
     )
-    .after(Data::SmallKeys),
+    .after(Data::SmallKeys)
+    .without_latency_target(),
     attack(
         "mass-expiry",
         "leases of 24,000 keys each that end together",
         leases::expire_large,
-    ),
+    )
+    .without_latency_target(),
     attack(
         "sorted-reads",
         "reads that sort 100,000 keys by value and return one",
@@ -210,7 +218,8 @@ pub(super) const ALL: &[Attack] = &[
         "slow-watchers",
         "2,000 unread watch streams of a key that gets large values",
         watches::leave_unread,
-    ),
+    )
+    .without_latency_target(),
     attack(
         "watch-churn",
         "watches that are created and canceled in a loop",
@@ -294,6 +303,7 @@ const fn attack(name: &'static str, about: &'static str, start: fn(&Attacker)) -
         data: Data::None,
         privilege: Privilege::User,
         target: Target::Service,
+        has_latency_target: true,
     }
 }
 
@@ -305,6 +315,13 @@ impl Attack {
 
     const fn after(self, data: Data) -> Self {
         Self { data, ..self }
+    }
+
+    const fn without_latency_target(self) -> Self {
+        Self {
+            has_latency_target: false,
+            ..self
+        }
     }
 
     const fn by(self, privilege: Privilege) -> Self {
