@@ -5,12 +5,14 @@ use crate::{
     deployment::Identity,
     error::{BenchError, Result},
     grpc::{CONNECTION_WINDOW, CallError, Connection, frame},
+    requests::TXN,
     tls::Dialer,
 };
 use bytes::Bytes;
+use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     fmt::Display,
     net::Ipv4Addr,
     rc::Rc,
@@ -38,12 +40,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// HTTP/2's initial window (RFC 9113 §6.9.2).
 const SMALLEST_WINDOW: u32 = 65_535;
 
+/// The gRPC status of "too many operations in txn request", and of the other limits on a command.
+const INVALID_ARGUMENT: &str = "3";
+
 /// What an attack has achieved so far.
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) ok: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) first_refusal: OnceLock<String>,
+    /// The size at which [`Attacker::flood_largest_txn`] has succeeded.
+    pub(super) accepted_operations: OnceLock<usize>,
     /// Whether the attack has reached the server.
     pub(super) has_begun: AtomicBool,
     /// Whether the attack has yet to reach its full size.
@@ -217,6 +224,35 @@ impl Attacker {
     ) {
         let request = frame(request);
         self.flood_with(connections, in_flight, path, move |_| request.clone());
+    }
+
+    /// Keeps transactions with `operations` (scaled) operations in flight. Halves that number while
+    /// the server refuses them as too large. The build-up lasts until the first other response.
+    pub(super) fn flood_largest_txn(
+        &self,
+        connections: usize,
+        in_flight: usize,
+        operations: usize,
+        build: impl Fn(usize) -> TxnRequest + 'static,
+    ) {
+        self.set_building_up(true);
+        let sized = move |count| (count, frame(&build(count)));
+        let current = RefCell::new(sized(self.scale.of(operations)));
+        self.repeat(connections, in_flight, async move |attacker, connection| {
+            let (count, request) = current.borrow().clone();
+            let result = connection.execute(TXN, request).await;
+            let is_too_large =
+                matches!(&result, Err(CallError::Status { code, .. }) if code == INVALID_ARGUMENT);
+            if !is_too_large {
+                attacker.set_building_up(false);
+            } else if current.borrow().0 == count {
+                // No other loop has halved the number yet.
+                current.replace(sized(count.div_ceil(2)));
+            }
+            result?;
+            attacker.tally.accepted_operations.get_or_init(|| count);
+            Ok(())
+        });
     }
 
     /// Keeps requests in flight that `request` makes from a sequence number.

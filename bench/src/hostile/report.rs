@@ -49,6 +49,7 @@ pub(super) struct Row {
     pub(super) ok: u64,
     pub(super) refused: u64,
     pub(super) first_refusal: Option<String>,
+    pub(super) accepted_operations: Option<usize>,
     pub(super) observations: Observations,
     /// The highest of all members; `None` if one has exited.
     pub(super) peak_memory_bytes: Option<u64>,
@@ -144,6 +145,9 @@ impl Row {
         }
         if let Some(refusal) = &self.first_refusal {
             println!("    A: {}", readable(refusal));
+        }
+        if let Some(count) = self.accepted_operations {
+            println!("    A: a transaction with {count} nested operations was accepted");
         }
         if let Some(error) = &self.observations.first_error {
             println!("    B: {}", readable(error));

@@ -3,7 +3,7 @@
 use super::{
     AMPLE_QUOTA_BYTES, PASSWORD, Placement, Settings, administration,
     attacker::{Attacker, Tally},
-    attacks::{Attack, Data, MANY_USERS, Privilege, Target},
+    attacks::{Attack, Data, MANY_USERS, Privilege, SHORT_PREFIX, Target},
     report::Row,
     victim::{self, LOCK_TTL},
 };
@@ -88,6 +88,7 @@ fn create_clients(
         Mode::Tenants => (&deployment.create_tenant("b")?, &platform),
     };
     let alice = deployment.add_user(a, "alice", Some(PASSWORD))?;
+    deployment.grant_prefix(a, "alice", SHORT_PREFIX)?;
     attack.data.store(deployment, &alice, settings.scale)?;
     let mut attacker = match attack.privilege {
         Privilege::Nobody => deployment.certificate(a, "nobody")?,
@@ -180,6 +181,7 @@ fn measure(
         ok,
         refused,
         first_refusal,
+        accepted_operations: tally.accepted_operations.get().copied(),
         observations,
         peak_memory_bytes,
         steps,

@@ -1,7 +1,8 @@
 //! Attacks with reads, writes and transactions.
 
 use super::{
-    HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SMALL_KEYS, STORED, WRITTEN, big_values_prefix,
+    HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SHORT_PREFIX, SMALL_KEYS, STORED, WRITTEN,
+    big_values_prefix,
 };
 use crate::{grpc::frame, hostile::attacker::Attacker, requests::*};
 use bytes::Bytes;
@@ -63,17 +64,41 @@ pub(super) fn sorted_reads(attacker: &Attacker) {
     attacker.flood(8, 200, RANGE, &request);
 }
 
+/// Groups operations into nested transactions, until one short list is left.
+fn nest(mut operations: Vec<Request>) -> Vec<Request> {
+    // A list can have as many operations as its parents leave of `--max-txn-ops`.
+    const WIDTH: usize = MAX_TXN_OPERATIONS / 5;
+    while operations.len() > WIDTH {
+        let group = |chunk: &[Request]| Request::RequestTxn(txn(chunk.to_vec()));
+        operations = operations.chunks(WIDTH).map(group).collect();
+    }
+    operations
+}
+
+/// The put sends the transaction through the log, so other writes wait for its ranges.
+pub(super) fn nested_ranges(attacker: &Attacker) {
+    attacker.flood_largest_txn(1, 1, 96_000, |count| {
+        let range = pb::RangeRequest {
+            count_only: true,
+            ..list(SHORT_PREFIX)
+        };
+        let write = Request::RequestPut(put(HOT_KEY, &Bytes::new()));
+        txn([write]
+            .into_iter()
+            .chain(nest(vec![Request::RequestRange(range); count])))
+    });
+}
+
 /// Many puts, a long read, and many compared values. Each stays just below the limits for one
 /// command that writes.
 pub(super) fn huge_txns(attacker: &Attacker) {
     let value = random_value(100);
-    // A nested list can have as many operations as its parent leaves of `--max-txn-ops`.
-    let width = MAX_TXN_OPERATIONS / 2 - 1;
-    let nested = (0..attacker.scale.of(width).min(width)).map(|number| {
-        let first = number * width;
-        Request::RequestTxn(put_all(WRITTEN, first..first + width, &value, 0))
+    attacker.flood_largest_txn(4, 32, 4_000, |count| {
+        let write = |number| put(&numbered(WRITTEN, number), &random_value(100));
+        txn(nest(
+            (0..count).map(write).map(Request::RequestPut).collect(),
+        ))
     });
-    attacker.flood(4, 32, TXN, &txn(nested));
     let read = pb::RangeRequest {
         range_end: numbered(STORED, 19_000).into(),
         ..get(STORED)

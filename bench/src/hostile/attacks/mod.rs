@@ -22,6 +22,9 @@ const STORED: &str = "/alice/stored/";
 /// Prefix of the keys that A writes during an attack.
 const WRITTEN: &str = "/alice/written/";
 
+/// With a longer prefix, 96,000 ranges would exceed `--max-request-bytes`.
+pub(super) const SHORT_PREFIX: &str = "a";
+
 const HOT_KEY: &str = "/alice/hot";
 
 const SMALL_KEYS: usize = 100_000;
@@ -51,6 +54,8 @@ pub(super) struct Attack {
 pub(super) enum Data {
     None,
     SmallKeys,
+    /// Small keys below [`SHORT_PREFIX`].
+    ShortKeys,
     /// Small keys, and big values next to each other in their midst.
     MixedSizes,
     /// Many revisions of a few keys.
@@ -176,6 +181,13 @@ pub(super) const ALL: &[Attack] = &[
         keys::huge_txns,
     )
     .after(Data::SmallKeys)
+    .without_latency_target(),
+    attack(
+        "nested-ranges",
+        "a put with 96,000 nested counts of 100,000 keys, halved until it is accepted",
+        keys::nested_ranges,
+    )
+    .after(Data::ShortKeys)
     .without_latency_target(),
     attack(
         "mass-deletes",
@@ -338,6 +350,7 @@ impl Data {
         match self {
             Self::None => Ok(()),
             Self::SmallKeys => deployment.store_keys(alice, STORED, scale.of(SMALL_KEYS)),
+            Self::ShortKeys => deployment.store_keys(alice, SHORT_PREFIX, scale.of(SMALL_KEYS)),
             Self::MixedSizes => {
                 let (prefix, value) = (big_values_prefix(scale), random_value(BIG_VALUE_BYTES));
                 let request = |number| (PUT, frame(&put(&numbered(&prefix, number), &value)));
