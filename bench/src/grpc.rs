@@ -29,7 +29,8 @@ pub(crate) enum CallError {
     Http2(#[from] h2::Error),
     #[error("HTTP status {0}")]
     Http(StatusCode),
-    #[error("gRPC status {code}: {message}")]
+    /// Servers may percent-encode the spaces in the message.
+    #[error("gRPC status {code}: {}", .message.replace("%20", " "))]
     Status { code: String, message: String },
     #[error(transparent)]
     Malformed(#[from] Malformed),

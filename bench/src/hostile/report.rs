@@ -144,13 +144,13 @@ impl Row {
             println!("    A: built up for {seconds:.1} s; {ok} ok in all");
         }
         if let Some(refusal) = &self.first_refusal {
-            println!("    A: {}", readable(refusal));
+            println!("    A: {refusal}");
         }
         if let Some(count) = self.accepted_operations {
             println!("    A: a transaction with {count} nested operations was accepted");
         }
         if let Some(error) = &self.observations.first_error {
-            println!("    B: {}", readable(error));
+            println!("    B: {error}");
         }
         let lists = &self.observations.long_lists;
         if lists.percentile(&self.calm, 50).is_some() {
@@ -159,11 +159,11 @@ impl Row {
         }
         for step in &self.steps {
             if let Err(error) = &step.result {
-                println!("    root, {}: {}", step.name, readable(error));
+                println!("    root, {}: {error}", step.name);
             }
         }
         for error in &self.root_errors {
-            println!("    root: {}", readable(error));
+            println!("    root: {error}");
         }
         if let Some(found) = self.audited_role_changes {
             println!("    audit log: {found} of {ROLE_CHANGES} role changes");
@@ -236,9 +236,4 @@ fn milliseconds(duration: Option<Duration>) -> String {
 fn figure(value: f64) -> String {
     let decimals = usize::from(value > 0.0 && value < 100.0);
     format!("{value:.decimals$}")
-}
-
-/// Servers percent-encode the spaces in gRPC's status messages.
-pub(super) fn readable(error: &impl ToString) -> String {
-    error.to_string().replace("%20", " ")
 }

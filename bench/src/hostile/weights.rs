@@ -3,7 +3,6 @@
 use super::{
     AMPLE_QUOTA_BYTES, Scale, Settings,
     attacker::{Attacker, Tally},
-    report::readable,
     trial::wait_until,
 };
 use crate::{
@@ -192,7 +191,7 @@ fn print_table(parties: &[Party], counts: &[(u64, u64)], duration: Duration) -> 
         .iter()
         .find_map(|party| party.tally.first_refusal.get())
     {
-        println!("    refused: {}", readable(refusal));
+        println!("    refused: {refusal}");
     }
     passed
 }
