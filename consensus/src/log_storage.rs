@@ -10,12 +10,23 @@ use raft::eraftpb::{Entry as RaftEntry, HardState as RaftHardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::{RefCell, RefMut};
 
+/// What raft gets when it reads entries for a follower; see `core/flow_control.rs`.
+#[derive(Clone, Copy)]
+pub(crate) enum AppendReads {
+    /// Raft sends nothing.
+    Deferred,
+    /// Raft sends an append without entries. The follower rejects it if earlier ones were lost.
+    Empty,
+    Allowed,
+}
+
 pub(crate) struct LogStorage<D: Disk> {
     pub(crate) log: RaftLog<D>,
     /// The index that the state machine had applied at startup, at least the log's mark.
     pub(crate) applied: u64,
     /// The members at the applied position.
     pub(crate) members: Members,
+    pub(crate) append_reads: AppendReads,
     wanted: RefCell<Wanted>,
 }
 
@@ -25,6 +36,7 @@ impl<D: Disk> LogStorage<D> {
             log,
             applied,
             members,
+            append_reads: AppendReads::Deferred,
             wanted: RefCell::default(),
         }
     }
@@ -50,8 +62,16 @@ impl<D: Disk> Storage for LogStorage<D> {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<RaftEntry>> {
+        // Only reads for followers may be asynchronous.
+        match (context.can_async(), self.append_reads) {
+            (true, AppendReads::Deferred) => {
+                return Err(StorageError::LogTemporarilyUnavailable.into());
+            }
+            (true, AppendReads::Empty) => return Ok(Vec::new()),
+            _ => {}
+        }
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let entries = self.log.entries(low, high, max_bytes).map_err(lower)?;
         entries.into_iter().map(to_raft_entry).collect()

@@ -38,7 +38,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             self.fail_in_flight(Failure::DiskFull, io.done);
             return Ok(());
         }
-        self.answered.clear();
         self.applying.begin_advance();
         self.apply_postponed(io)?;
         self.begin_work(io);
@@ -74,6 +73,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 }
             }
         }
+        self.fill_windows();
         // A follower repeats the request if half an election timeout brought no answer.
         let deadline = self
             .now

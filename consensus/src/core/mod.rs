@@ -3,6 +3,7 @@
 mod apply;
 mod conditions;
 mod drive;
+mod flow_control;
 mod log_cut;
 mod peers;
 mod propose;
@@ -37,6 +38,7 @@ use holdfast_storage::planted::{Defect, is_planted};
 use raft::eraftpb::{Entry as RaftEntry, Message};
 use raft::{Config, RawNode, ReadOnlyOption, Ready, StateRole};
 use start::{check_reach, record_installed};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -116,8 +118,7 @@ pub struct Core<M: StateMachine, D: Disk> {
     /// A snapshot whose message raft has not accepted yet.
     incoming: Option<(LogPosition, M::Incoming)>,
     outbox: Vec<Outgoing<M::View>>,
-    /// Members that have asked for more entries since the last round.
-    answered: Vec<u64>,
+    last_appends: BTreeMap<u64, flow_control::LastAppend>,
     options: CoreOptions,
     status: Arc<Status>,
     observer: Arc<dyn Observer>,
@@ -252,7 +253,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             conditions: Conditions::default(),
             incoming: None,
             outbox: Vec::new(),
-            answered: Vec::new(),
+            last_appends: BTreeMap::new(),
             options,
             status: Arc::new(Status::default()),
             observer,

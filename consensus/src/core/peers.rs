@@ -2,6 +2,7 @@
 
 use super::{Completed, Core, FastElection, HURRIED_CAMPAIGNS, fail};
 use crate::failure::Failure;
+use crate::log_storage::AppendReads;
 use crate::machine::{Admission, Outgoing, StateMachine};
 use crate::message::{self, Forwarded, MessageFault, PeerMessage};
 use crate::proposals::Origin;
@@ -103,14 +104,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // goes on with the other members meanwhile.
             return Ok(());
         }
-        if makes_leader_send(&message) {
-            if self.answered.contains(&from) {
-                // Each such message makes a leader resend a megabyte to a slow member. One per
-                // round is enough.
-                return Ok(());
-            }
-            self.answered.push(from);
-        }
         match validate::check(&self.node, from, &message)? {
             Verdict::Sound => {}
             Verdict::Late => return Ok(()),
@@ -123,10 +116,14 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 return Err(MessageFault::Invalid("it replaces a committed entry"));
             }
         }
+        if message.msg_type == MessageType::MsgHeartbeatResponse {
+            self.node.mut_store().append_reads = AppendReads::Empty;
+        }
         // An error means that raft cannot use the message.
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, from, "raft ignored a message");
         }
+        self.node.mut_store().append_reads = AppendReads::Deferred;
         Ok(())
     }
 
@@ -242,14 +239,5 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 fail(tickets, Failure::Overloaded, done);
             }
         }
-    }
-}
-
-/// Whether a message is a response that only makes the leader send more.
-fn makes_leader_send(message: &Message) -> bool {
-    match message.msg_type {
-        MessageType::MsgHeartbeatResponse => message.context.is_empty(),
-        MessageType::MsgAppendResponse => message.reject,
-        _ => false,
     }
 }

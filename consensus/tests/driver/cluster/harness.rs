@@ -34,6 +34,8 @@ pub(crate) struct Cluster {
     pub(crate) cut: BTreeSet<u64>,
     pub(crate) incarnations: u64,
     pub(crate) snapshots: usize,
+    /// Bytes of all delivered messages.
+    pub(crate) sent_bytes: usize,
     /// Bytes of log for members that were sent no snapshot.
     pub(crate) kept_for_those_behind: u64,
 }
@@ -153,6 +155,7 @@ impl Cluster {
             };
             match packet {
                 Packet::Message(bytes) => {
+                    self.sent_bytes += bytes.len();
                     member.core.receive(from, bytes, &mut member.done).unwrap();
                     self.work(to);
                 }

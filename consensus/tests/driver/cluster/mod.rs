@@ -1,6 +1,7 @@
 //! Several members on in-memory disks, connected by queues that a test can cut. The simulator tests
 //! more combinations; these tests show each feature by itself.
 
+mod flow_control;
 mod harness;
 mod log;
 

@@ -1,0 +1,76 @@
+//! Flow control from the leader to each follower: a sliding window of unacknowledged bytes.
+//!
+//! Raft's own window counts messages, and each heartbeat response opens it again. So raft sends only
+//! new entries by itself. Entries that must be read from the log are sent from here.
+
+use super::{Core, IN_FLIGHT_MESSAGES_MAX};
+use crate::log_storage::AppendReads;
+use crate::machine::StateMachine;
+use holdfast_storage::disk::Disk;
+use raft::{Progress, ProgressState, StateRole};
+
+/// Unacknowledged bytes at which a follower gets no more entries. The send queue must hold them,
+/// and writes wait while the leader reads them.
+const WINDOW_BYTES: u64 = 8 << 20;
+/// The same in entries: limits the time for adding up their sizes.
+const WINDOW_ENTRIES: u64 = 4_096;
+
+/// What was last read from the log for a follower.
+#[derive(Default)]
+pub(super) struct LastAppend {
+    first_index: u64,
+    /// The tick from which entries may be sent a second time.
+    resend_at: u64,
+}
+
+impl<M: StateMachine, D: Disk> Core<M, D> {
+    /// Sends each follower the entries that it lacks, as far as its window permits.
+    pub(super) fn fill_windows(&mut self) {
+        if self.node.raft.state != StateRole::Leader {
+            return self.last_appends.clear();
+        }
+        let members = &self.members;
+        let all = members.voters.iter().chain(&members.learners).copied();
+        let followers: Vec<u64> = all.filter(|id| *id != self.options.member).collect();
+        self.node.mut_store().append_reads = AppendReads::Allowed;
+        for to in followers {
+            while self.admit_append(to) {
+                self.node.raft.send_append(to);
+            }
+        }
+        self.node.mut_store().append_reads = AppendReads::Deferred;
+    }
+
+    /// Whether to send a follower one more message from the log.
+    fn admit_append(&mut self, to: u64) -> bool {
+        let raft = &mut self.node.raft;
+        let Some(progress) = raft.prs().get(to) else {
+            return false;
+        };
+        let (log, next) = (&raft.store().log, progress.next_idx);
+        let sent = log.last_index().min(next.saturating_sub(1));
+        let entries = sent.saturating_sub(progress.matched).min(WINDOW_ENTRIES);
+        let is_full = progress.state == ProgressState::Replicate
+            && log.reach_back(sent, entries, WINDOW_BYTES) > progress.matched;
+        let is_in_log = (log.first_index()..=log.last_index()).contains(&next);
+        // A full window also stops the new entries, which raft sends by itself.
+        let messages = match is_full {
+            true => progress.ins.count().max(1),
+            false => IN_FLIGHT_MESSAGES_MAX,
+        };
+        raft.adjust_max_inflight_msgs(to, messages);
+        if is_full || !is_in_log || raft.prs().get(to).is_none_or(Progress::is_paused) {
+            return false;
+        }
+        let last = self.last_appends.entry(to).or_default();
+        if next <= last.first_index {
+            // A follower that drops or rejects entries must not keep the leader reading.
+            if self.now < last.resend_at {
+                return false;
+            }
+            last.resend_at = self.now + self.options.heartbeat_ticks as u64;
+        }
+        last.first_index = next;
+        true
+    }
+}
