@@ -27,6 +27,10 @@ pub(crate) struct Wanted {
 #[derive(Default)]
 pub(crate) struct Transfers {
     to: BTreeMap<u64, Transfer>,
+    /// Ticks for which writers were slowed for such members.
+    pub(crate) slowed_ticks: u64,
+    /// The tick at which `slowed_ticks` is reset.
+    pub(crate) renew_at: u64,
 }
 
 struct Transfer {

@@ -80,7 +80,7 @@ impl Status {
         self.log_bytes.load(Ordering::Relaxed)
     }
     /// Bytes of log that are kept for a member to which this leader sent a snapshot; 0 if all have
-    /// caught up.
+    /// caught up, or if writers were slowed for too long already.
     pub fn catch_up_log_bytes(&self) -> u64 {
         self.catch_up_log_bytes.load(Ordering::Relaxed)
     }

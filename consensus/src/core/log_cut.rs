@@ -12,6 +12,13 @@ use std::sync::atomic::Ordering;
 /// has installed its snapshot.
 const SILENT_ELECTION_TIMEOUTS: u64 = 10;
 
+/// Election timeouts for which writers may be slowed in total, for members that were sent snapshots.
+/// A member that the quorum needs requires no rate limit: commits wait for it.
+const SLOWED_ELECTION_TIMEOUTS_MAX: u64 = 30;
+/// That time starts anew after this many election timeouts without such members. Catching up does
+/// not renew it, because a member can fall behind again, or lie.
+const RENEWAL_ELECTION_TIMEOUTS: u64 = 600;
+
 /// Maximum entries kept for such members, however short these are: each takes 12 bytes of memory.
 const ENTRIES_MAX: u64 = 4 << 20;
 
@@ -53,8 +60,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let mut index = checkpointed;
         if raft.state == StateRole::Leader {
             index = index.min(self.needed_by_others(checkpointed, allowance));
-        } else {
-            self.transfers.clear();
         }
         let log = &self.node.store().log;
         if self.members.len() > 1 {
@@ -87,13 +92,38 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         Ok(())
     }
 
-    /// The index behind which the log is needed by members that lack entries up to `checkpointed`.
-    fn needed_by_others(&mut self, checkpointed: u64, allowance: LogAllowance) -> u64 {
+    /// Updates [`Status::catch_up_log_bytes`](crate::Status::catch_up_log_bytes), once per tick.
+    pub(super) fn track_catch_up(&mut self) {
+        if self.node.raft.state != StateRole::Leader {
+            self.transfers.clear();
+        }
+        self.follow_transfers(u64::MAX);
+        let (transfers, timeout) = (&mut self.transfers, self.options.election_ticks as u64);
+        if !transfers.is_empty() {
+            transfers.renew_at = self.now + RENEWAL_ELECTION_TIMEOUTS * timeout;
+        } else if self.now >= transfers.renew_at {
+            transfers.slowed_ticks = 0;
+        }
+        transfers.slowed_ticks += u64::from(self.status.condition().write_rate > 0);
+        let bytes = match transfers.slowed_ticks < SLOWED_ELECTION_TIMEOUTS_MAX * timeout {
+            true => self.node.store().log.disk_bytes_behind(transfers.least()),
+            false => 0,
+        };
+        let status = &self.status;
+        status.catch_up_log_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn follow_transfers(&mut self, target: u64) {
         let raft = &self.node.raft;
         let silent = SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64;
         let matched = |to| raft.prs().get(to).map(|progress| progress.matched);
-        self.transfers
-            .follow(self.now, silent, checkpointed, matched);
+        self.transfers.follow(self.now, silent, target, matched);
+    }
+
+    /// The index behind which the log is needed by members that lack entries up to `checkpointed`.
+    fn needed_by_others(&mut self, checkpointed: u64, allowance: LogAllowance) -> u64 {
+        self.follow_transfers(checkpointed);
+        let raft = &self.node.raft;
         let log = &self.node.store().log;
         let fewest = log.last_index().saturating_sub(ENTRIES_MAX);
         let reach = |bytes| log.reach_back_on_disk(bytes).max(fewest);

@@ -319,6 +319,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // Raft has begun work that this member cannot finish yet.
             return;
         }
+        self.track_catch_up();
         self.tell_condition();
         let raft = &mut self.node.raft;
         let (least, span) = (self.options.election_ticks, self.options.election_ticks);
@@ -454,15 +455,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .log_bytes
             .store(self.node.store().log.disk_bytes(), Ordering::Relaxed);
         let is_leader = raft.state == StateRole::Leader;
-        let needed = if is_leader && !self.transfers.is_empty() {
-            self.node
-                .store()
-                .log
-                .disk_bytes_behind(self.transfers.least())
-        } else {
-            0
-        };
-        status.catch_up_log_bytes.store(needed, Ordering::Relaxed);
         if is_leader
             && self.led_term != raft.term
             && let Some(machine) = &mut self.machine

@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Packet, SEGMENT_BYTES, ticket};
 use crate::machine::{LEARNER, LONG, REMOVE};
-use holdfast_consensus::{Done, Io, MemberChange};
+use holdfast_consensus::{Condition, Done, Io, MemberChange};
 use holdfast_storage::disk::Disk;
 #[test]
 fn a_member_that_the_log_does_not_reach_gets_a_snapshot_and_goes_on() {
@@ -244,4 +244,67 @@ fn a_member_whose_log_is_full_goes_on_when_its_store_has_everything() {
         }
         assert!(!is_full(&cluster), "round {round}: it stays full");
     }
+}
+
+/// Makes a follower need a snapshot, and delivers it. The follower is disconnected afterwards.
+fn send_a_snapshot(cluster: &mut Cluster, leader: u64, away: u64) {
+    cluster.cut.insert(away);
+    for number in 0..150 {
+        cluster.propose(leader, number);
+        cluster.tick();
+    }
+    cluster.checkpoint(leader);
+    cluster.cut.clear();
+    let before = cluster.snapshots;
+    for _ in 0..5 {
+        cluster.tick();
+    }
+    assert_eq!(cluster.snapshots, before + 1);
+    cluster.cut.insert(away);
+}
+
+/// Writes for some ticks, with a rate limit whenever the leader asks for one. Returns the number of
+/// ticks with a limit.
+fn limited_ticks(cluster: &mut Cluster, leader: u64, ticks: u32) -> u32 {
+    let status = cluster.members[&leader].core.status().clone();
+    let mut limited = 0;
+    for number in 0..ticks {
+        cluster.propose(leader, number);
+        cluster.tick();
+        limited += u32::from(status.write_rate() > 0);
+        status.set_condition(Condition {
+            is_disk_low: false,
+            write_rate: status.catch_up_log_bytes(),
+        });
+    }
+    status.set_condition(Condition::default());
+    limited
+}
+
+#[test]
+fn a_member_that_needs_snapshots_again_and_again_slows_writers_for_a_bounded_time() {
+    let mut cluster = Cluster::of(&[1, 2, 3]);
+    let (leader, away) = cluster.lose_a_follower();
+    let mut limited = 0;
+    for _ in 0..40 {
+        send_a_snapshot(&mut cluster, leader, away);
+        limited += limited_ticks(&mut cluster, leader, 50);
+    }
+    assert!((290..=310).contains(&limited), "{limited} ticks");
+
+    // After a long time without snapshots, a member is waited for again.
+    for _ in 0..6_200 {
+        cluster.tick();
+    }
+    send_a_snapshot(&mut cluster, leader, away);
+    assert!(limited_ticks(&mut cluster, leader, 50) > 0);
+}
+
+#[test]
+fn a_member_that_has_caught_up_stops_slowing_writers_at_once() {
+    let mut cluster = Cluster::of(&[1, 2, 3]);
+    let (leader, away) = cluster.lose_a_follower();
+    send_a_snapshot(&mut cluster, leader, away);
+    cluster.cut.clear();
+    assert_eq!(limited_ticks(&mut cluster, leader, 50), 0);
 }
