@@ -184,9 +184,7 @@ impl PeerHandler for Handler {
             from,
             message,
             installer,
-            begun: Instant::now(),
             judged: Instant::now(),
-            bytes: 0,
         }))
     }
 
@@ -310,10 +308,8 @@ struct Sink {
     from: u64,
     message: Bytes,
     installer: Installer,
-    begun: Instant,
     /// When this member last checked whether it still needs the snapshot.
     judged: Instant,
-    bytes: u64,
 }
 
 /// Interval of this check.
@@ -323,16 +319,11 @@ fn not_ahead() -> Status {
     Status::failed_precondition("the snapshot is not newer than this member's data")
 }
 
-/// Rate limit for a received snapshot, in bytes per second. A higher rate would take disk bandwidth
-/// and, on a shared machine, CPU time from members that serve clients.
-const RECEIVED_PER_SECOND: f64 = (16 << 20) as f64;
-
 impl SnapshotSink for Sink {
     fn push(&mut self, piece: Bytes) -> Result<(), Status> {
         self.installer
             .push(&piece)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.bytes += piece.len() as u64;
         if self.judged.elapsed() >= JUDGE_INTERVAL {
             self.judged = Instant::now();
             // The snapshot may be obsolete after a leader change.
@@ -341,8 +332,6 @@ impl SnapshotSink for Sink {
                 return Err(not_ahead());
             }
         }
-        let due = Duration::from_secs_f64(self.bytes as f64 / RECEIVED_PER_SECOND);
-        std::thread::sleep(due.saturating_sub(self.begun.elapsed()).min(PAUSE_MAX));
         Ok(())
     }
 
@@ -386,9 +375,6 @@ impl SnapshotSink for Sink {
         Ok(())
     }
 }
-
-/// Maximum pause between two chunks.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Timeout for the installation of a received snapshot.
 const INSTALL_MAX: Duration = Duration::from_secs(60);
