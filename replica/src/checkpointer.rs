@@ -300,6 +300,8 @@ impl Checkpointer {
         LogAllowance {
             after_snapshot: twice.min(room),
             behind: once.min(options.behind_bytes_max).min(room),
+            // On a small disk, the store's merges and snapshot transfers need the space more.
+            recent: twice.min((room / 8).max(LOW_DISK_LOG_BYTES)),
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct LogAllowance {
     pub after_snapshot: u64,
     /// For any other member, which may be offline. More than the size of a snapshot is useless.
     pub behind: u64,
+    /// For the last entries, which are kept even if no member is known to need them.
+    pub recent: u64,
 }
 
 impl LogAllowance {
@@ -37,6 +39,7 @@ impl LogAllowance {
     pub const AFTER_SNAPSHOTS_ONLY: LogAllowance = LogAllowance {
         after_snapshot: u64::MAX,
         behind: 0,
+        recent: u64::MAX,
     };
 }
 
@@ -66,7 +69,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             let keep = log.reach_back(
                 checkpointed,
                 self.options.keep_entries,
-                self.options.keep_bytes.min(allowance.after_snapshot),
+                self.options.keep_bytes.min(allowance.recent),
             );
             index = index.min(keep);
         }

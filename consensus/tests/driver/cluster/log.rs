@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Packet, SEGMENT_BYTES, ticket};
 use crate::machine::{LEARNER, LONG, REMOVE};
-use holdfast_consensus::{Condition, Done, Io, MemberChange};
+use holdfast_consensus::{Condition, Done, Io, LogAllowance, MemberChange};
 use holdfast_storage::disk::Disk;
 #[test]
 fn a_member_that_the_log_does_not_reach_gets_a_snapshot_and_goes_on() {
@@ -307,4 +307,26 @@ fn a_member_that_has_caught_up_stops_slowing_writers_at_once() {
     send_a_snapshot(&mut cluster, leader, away);
     cluster.cut.clear();
     assert_eq!(limited_ticks(&mut cluster, leader, 50), 0);
+}
+
+#[test]
+fn the_last_entries_are_kept_only_as_far_as_the_disk_allows() {
+    for (recent, snapshots) in [(u64::MAX, 0), (0, 1)] {
+        let mut cluster = Cluster::of(&[1, 2, 3]);
+        let (leader, _) = cluster.lose_a_follower();
+        cluster.propose(leader, 1);
+        cluster.settle();
+        let member = cluster.members.get_mut(&leader).unwrap();
+        let position = member.state.lock().position();
+        let allowance = LogAllowance {
+            recent,
+            ..LogAllowance::AFTER_SNAPSHOTS_ONLY
+        };
+        member.core.cut_log(position, allowance).unwrap();
+        cluster.cut.clear();
+        for _ in 0..10 {
+            cluster.tick();
+        }
+        assert_eq!(cluster.snapshots, snapshots);
+    }
 }
