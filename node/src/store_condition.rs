@@ -11,7 +11,7 @@ pub struct StoreCondition {
     pub is_stopped: AtomicBool,
     /// Length of the raft log in bytes at which writes wait until it is truncated.
     pub log_bytes_max: AtomicU64,
-    /// How much of the raft log may be kept for a lagging member, in bytes.
+    /// Bytes of raft log that a lagging member needs when writers reach their lowest rate.
     pub catch_up_bytes_max: AtomicU64,
     /// Number of batches that were delayed for such a member.
     pub writes_slowed: AtomicU64,

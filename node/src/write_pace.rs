@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Rate in bytes per second for all workers of a member when the limit takes effect. It decreases
-/// to [`RATE_MIN`] as the log approaches its size limit.
+/// to [`RATE_MIN`] as the log approaches `catch_up_bytes_max`.
 const RATE_MAX: f64 = 64e6;
 const RATE_MIN: f64 = 1e6;
 /// Number of delayed batches per log message.
@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Node {
     /// The write rate in bytes per second that lets a lagging member catch up; 0 for no limit.
-    /// There is no limit while it needs at most half of the log that may be kept for it.
+    /// There is no limit while it needs at most half of `catch_up_bytes_max`.
     pub fn catch_up_rate(&self) -> u64 {
         let needed = self.status.catch_up_log_bytes();
         let limit = self
@@ -49,7 +49,7 @@ impl Node {
     }
 }
 
-/// The rate in bytes per second if `needed` bytes of log are kept and `limit` bytes may be.
+/// The rate in bytes per second if `needed` bytes of log are kept. It is lowest at `limit`.
 fn rate(needed: u64, limit: u64) -> u64 {
     let left = 1.0 - needed as f64 / limit.max(1) as f64;
     if needed == 0 || left >= 0.5 {

@@ -133,9 +133,11 @@ fn checkpoint(
 ) -> Result<(), CheckpointError> {
     let (store, now) = (node.tenants.store(), node.clock.now());
     checkpointer.checkpoint(store, &node.status, &node.disks, now, at_once, |cut| {
+        // During a transfer the store grows as much as the log, which shrinks the next allowance.
+        // So writers reach their lowest rate at half of this one.
         node.store_condition
             .catch_up_bytes_max
-            .store(cut.allowance.after_snapshot, Ordering::Relaxed);
+            .store(cut.allowance.after_snapshot / 2, Ordering::Relaxed);
         node.group.cut_log(cut.position, cut.allowance)?;
         if cut.entries > 0 {
             tracing::debug!(index = cut.position.index, "saved snapshot");
