@@ -225,6 +225,11 @@ impl Worker {
             let placed_units = proposal.cost.units();
             drop(proposal.kept);
             proposal = Proposal::new(&self.node, tenant, account, proposal.command)?;
+            if proposal.cost.units() > placed_units {
+                let (caller, command) = (proposal.command.caller(), proposal.command.request());
+                let (tenants, settings) = (&self.node.tenants, self.node.settings());
+                tenants.check_apply_limits(tenant, caller, command, settings.max_deleted_keys)?;
+            }
             if proposal.cost.units() / 2 <= placed_units {
                 return Ok((proposal, place));
             }

@@ -4,9 +4,8 @@ use crate::answer::{RangeAnswer, Refusal, TxnAnswer};
 use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::index::Indexes;
-use crate::lease_reservation::LeaseReservation;
 use crate::lease_shares::LeaseTotals;
-use crate::machine::{ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads, check_deletes};
+use crate::machine::{ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads};
 use crate::membership::Membership;
 use crate::read::{self, AnswerLimit, Rows};
 use crate::registry::Registry;
@@ -257,7 +256,7 @@ impl Tenants {
     /// compared or sorted.
     ///
     /// # Errors
-    /// [`Refusal::TooManyReads`], [`Refusal::TooManyValues`]
+    /// [`Refusal::TooManyReads`], [`Refusal::TooManyValues`], [`Refusal::TooManyOps`]
     pub fn check_admitted_reads(
         &self,
         tenant: &Tenant,
@@ -289,21 +288,6 @@ impl Tenants {
             // More than a command may keep, or overwritten and compacted meanwhile.
             Err(_) => ENTRY_KEPT_BYTES_MAX,
         }
-    }
-
-    /// Refuses a command that would delete more than `limit` keys, or leave a lease with more:
-    /// revoking it deletes them all at once. Returns a reservation if the command attaches keys to
-    /// leases.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyDeletes`], [`Refusal::TooManyLeaseKeys`]
-    pub fn check_deletes(
-        &self,
-        tenant: &Arc<Tenant>,
-        command: &Command,
-        limit: u64,
-    ) -> Result<Option<LeaseReservation>, Refusal> {
-        check_deletes(tenant, command, limit)
     }
 
     pub(crate) fn committed(&self, tenant: TenantId) -> CommittedRows<'_> {

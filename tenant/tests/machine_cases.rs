@@ -358,6 +358,25 @@ fn a_transaction_that_writes_may_not_count_many_old_keys_many_times() {
 }
 
 #[test]
+fn ranges_of_old_revisions_are_limited_also_while_they_are_empty() {
+    let mut node = Node::new();
+    let old = Range {
+        keys: KeyRange::From("x".into()),
+        limit: 0,
+        revision: 1,
+        order: Order::Natural,
+        keys_only: false,
+        count_only: true,
+        filter: RevisionFilter::default(),
+    };
+    let tenant = node.tenant(TenantId::DEFAULT);
+    let tenants = node.machine().tenants();
+    let check = |count| tenants.check_admitted_reads(&tenant, &many_reads(count, &old), false);
+    assert_eq!(check(128), Ok(()));
+    assert_eq!(check(129), Err(Refusal::TooManyOps));
+}
+
+#[test]
 fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
     let mut node = Node::new();
     let tenant = node.tenant(TenantId::DEFAULT);

@@ -67,7 +67,12 @@ impl Connection {
         let space = space.filter(|_| !matches!(command, Command::LeaseGrant { .. }));
         self.validate(caller, command).map_err(refuse)?;
         let keys = tenant.check_request_limits(command).map_err(refuse)?;
-        let lease_keys = self.check_deletes(command).map_err(refuse)?;
+        let lease_keys = match self.node().settings().max_deleted_keys {
+            Some(limit) => tenant
+                .reserve_lease_keys(command, limit.get())
+                .map_err(refuse)?,
+            None => None,
+        };
         let leases = self.reserve_leases(caller, command).map_err(refuse)?;
         let auth_change = match command {
             Command::Auth(change) => {
@@ -105,36 +110,21 @@ impl Connection {
         }
     }
 
-    /// Rejects invalid commands, and those that would read too much while all other writes wait.
+    /// Rejects invalid commands, and those that would stop all other writes for long.
     fn validate(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
         let (tenants, settings) = (&self.node().tenants, self.node().settings());
         match command {
             Command::Put(put) => validate_put(put)?,
-            Command::Txn(txn) => {
-                validate_txn(txn)?;
-                let limits_values = settings.max_deleted_keys.is_some();
-                tenants.check_admitted_reads(&self.tenant, txn, limits_values)?;
-                self.tenant.check_lease_cost(caller, command)?;
-            }
+            Command::Txn(txn) => validate_txn(txn)?,
             Command::LeaseGrant { ttl, .. } if *ttl > MAX_TTL_SECS => {
                 return Err(Refusal::LeaseTtlTooLarge);
             }
             _ => {}
         }
+        tenants.check_apply_limits(&self.tenant, caller, command, settings.max_deleted_keys)?;
         settings
             .max_key_bytes
             .map_or(Ok(()), |limit| check_key_lengths(command, limit.get()))
-    }
-
-    /// Checks `--max-deleted-keys`, and reserves the keys that a command attaches to leases.
-    fn check_deletes(&self, command: &Command) -> Result<Option<LeaseReservation>, Refusal> {
-        match (command, self.node().settings().max_deleted_keys) {
-            (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_), Some(limit)) => self
-                .node()
-                .tenants
-                .check_deletes(&self.tenant, command, limit.get()),
-            _ => Ok(None),
-        }
     }
 
     /// Reserves the leases that a command creates.

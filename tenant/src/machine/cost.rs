@@ -20,6 +20,7 @@ use holdfast_accounts::units;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_storage::mvcc::View;
 use std::collections::HashSet;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The number of a lease's keys whose permission can be checked at a cost of 1.
@@ -57,6 +58,35 @@ impl WriteCost {
 }
 
 impl Tenants {
+    /// Refuses a client's command that would stop all other writes for long, in the current state.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyDeletes`], and those of [`Tenants::check_admitted_reads`].
+    pub fn check_apply_limits(
+        &self,
+        tenant: &Tenant,
+        caller: &Caller,
+        command: &Command,
+        max_deleted_keys: Option<NonZeroU64>,
+    ) -> Result<(), Refusal> {
+        if let Command::Txn(txn) = command {
+            self.check_admitted_reads(tenant, txn, max_deleted_keys.is_some())?;
+            check_read_cost(tenant.cost_of_leases(caller, command))?;
+        }
+        let Some(limit) = max_deleted_keys.map(NonZeroU64::get) else {
+            return Ok(());
+        };
+        let found = match command {
+            Command::DeleteRange(delete) => deleted_keys(tenant.index()?.view(), delete),
+            Command::Txn(txn) => deleted_keys_of_txn(tenant.index()?.view(), txn),
+            _ => 0,
+        };
+        if found > limit {
+            return Err(Refusal::TooManyDeletes { limit, found });
+        }
+        Ok(())
+    }
+
     /// Estimates the cost of a client's command from the current state, with that of checking its
     /// permissions.
     pub fn write_cost(&self, tenant: &Tenant, caller: &Caller, command: &Command) -> WriteCost {
@@ -75,71 +105,35 @@ pub(super) fn of_taken(limit: &AnswerLimit) -> u64 {
     (rows * ROW_COST).max(bytes / READ_BYTES_PER_COST)
 }
 
-/// Checks how many keys a command would delete, based on the state before it. Also checks how many
-/// keys its leases would then have, since a revocation deletes them all, and reserves them.
-pub(crate) fn check_deletes(
-    tenant: &Arc<Tenant>,
-    command: &Command,
-    limit: u64,
-) -> Result<Option<LeaseReservation>, Refusal> {
-    if matches!(command, Command::Put(put) if put.lease == 0) {
-        // Most writes are like this, and need no lock.
-        return Ok(None);
-    }
-    let mut work = Deletes::default();
-    {
-        let mvcc = tenant.index()?;
-        match command {
-            Command::Put(put) => work.put(put),
-            Command::DeleteRange(delete) => work.delete(mvcc.view(), delete),
-            Command::Txn(txn) => work.txn(mvcc.view(), txn),
-            _ => {}
-        }
-    }
-    if work.deleted > limit {
-        return Err(Refusal::TooManyDeletes {
-            limit,
-            found: work.deleted,
-        });
-    }
-    if !work.attaches_keys {
-        return Ok(None);
-    }
-    LeaseReservation::of_keys(tenant, command, limit).map(Some)
+/// What a deletion counts in the limit of deleted keys.
+fn deleted_keys(view: View<'_>, delete: &DeleteRange) -> u64 {
+    let each = match delete.previous {
+        true => PREVIOUS_VALUE_COST,
+        false => 1,
+    };
+    keys(view, &delete.keys) * each
 }
 
-/// The deletions that a command causes, now or later.
-#[derive(Default)]
-struct Deletes {
-    deleted: u64,
-    /// Whether a lease gets keys, which its revocation deletes.
-    attaches_keys: bool,
+/// Counts both arms: which one runs is known only after the compares.
+fn deleted_keys_of_txn(view: View<'_>, txn: &Txn) -> u64 {
+    let counts = txn.arms().map(|op| match op {
+        Op::DeleteRange(delete) => deleted_keys(view, delete),
+        Op::Txn(inner) => deleted_keys_of_txn(view, inner),
+        Op::Put(_) | Op::Range(_) => 0,
+    });
+    counts.fold(0, u64::saturating_add)
 }
 
-impl Deletes {
-    fn put(&mut self, put: &Put) {
-        self.attaches_keys |= put.lease != 0;
-    }
-
-    fn delete(&mut self, view: View<'_>, delete: &DeleteRange) {
-        let each = if delete.previous {
-            PREVIOUS_VALUE_COST
-        } else {
-            1
-        };
-        self.deleted = self.deleted.saturating_add(keys(view, &delete.keys) * each);
-    }
-
-    /// Counts both arms: which one runs is known only after the compares.
-    fn txn(&mut self, view: View<'_>, txn: &Txn) {
-        for op in txn.arms() {
-            match op {
-                Op::Put(put) => self.put(put),
-                Op::DeleteRange(delete) => self.delete(view, delete),
-                Op::Txn(inner) => self.txn(view, inner),
-                Op::Range(_) => {}
-            }
+/// The leases to which a command may attach keys.
+fn attached_leases(command: &Command) -> Vec<i64> {
+    match command {
+        Command::Put(put) if put.lease != 0 => vec![put.lease],
+        Command::Txn(txn) => {
+            let mut leases = HashSet::new();
+            collect_leases(txn, &mut leases);
+            Vec::from_iter(leases)
         }
+        _ => Vec::new(),
     }
 }
 
@@ -186,24 +180,24 @@ impl Machine {
 }
 
 impl Tenant {
-    /// Checks the work of deciding whether a command may attach keys to its leases.
+    /// Reserves the keys that a command attaches to leases, if any. A lease may have `limit` keys,
+    /// because its revocation deletes them all at once.
     ///
     /// # Errors
-    /// [`Refusal::TooManyReads`].
-    pub fn check_lease_cost(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
-        check_read_cost(self.cost_of_leases(caller, command))
+    /// [`Refusal::TooManyLeaseKeys`]
+    pub fn reserve_lease_keys(
+        self: &Arc<Self>,
+        command: &Command,
+        limit: u64,
+    ) -> Result<Option<LeaseReservation>, Refusal> {
+        if attached_leases(command).is_empty() {
+            return Ok(None);
+        }
+        LeaseReservation::of_keys(self, command, limit).map(Some)
     }
 
     fn cost_of_leases(&self, caller: &Caller, command: &Command) -> u64 {
-        let leases = match command {
-            Command::Put(put) if put.lease != 0 => vec![put.lease],
-            Command::Txn(txn) => {
-                let mut leases = HashSet::new();
-                collect_leases(txn, &mut leases);
-                Vec::from_iter(leases)
-            }
-            _ => Vec::new(),
-        };
+        let leases = attached_leases(command);
         if leases.is_empty() {
             return 0;
         }

@@ -45,7 +45,7 @@ use crate::txn::{self, PendingRows};
 use crate::watch::{Deferred, Event, Message, Transaction};
 use applied_reads::check_applied_reads;
 use bytes::Bytes;
-pub(crate) use cost::{PREVIOUS_VALUE_COST, check_deletes};
+pub(crate) use cost::PREVIOUS_VALUE_COST;
 use decoded::Commands;
 use holdfast_auth::Caller;
 use holdfast_storage::lease::Millis;

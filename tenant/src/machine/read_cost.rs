@@ -34,6 +34,10 @@ pub(super) const READ_COST_MAX: u64 = 20_000 * ROW_COST;
 /// cannot be deferred, and take up to 10 ms.
 const EXAMINED_VALUES_MAX: u64 = 2_000;
 
+/// Maximum ranges of old revisions in such a transaction. Commands that precede it in the log can
+/// fill them with deleted keys, which no check sees.
+const OLD_RANGES_MAX: u64 = 128;
+
 /// The reads and compares at every level and in both arms: which one runs is known only after the
 /// compares.
 #[derive(Clone, Copy, Default)]
@@ -43,7 +47,7 @@ pub(super) struct Reads {
     /// The cost of what is done while the transaction is applied.
     pub(super) applied_cost: u64,
     /// Values that are compared or sorted.
-    examined_values: u64,
+    pub(super) examined_values: u64,
 }
 
 impl Reads {
@@ -89,8 +93,7 @@ impl Reads {
 
     fn of_range(view: View<'_>, range: &Range, puts: &OwnPuts<'_>) -> Reads {
         let added = puts.count(&range.keys);
-        let is_old = range.revision > 0 && !matches!(range.keys, KeyRange::Point(_));
-        let (all, visits) = if is_old {
+        let (all, visits) = if is_old(range) {
             // Both the search for the first keys and the count may visit every key.
             let stored = view.stored_keys(read::span(&range.keys)).max(1) + added;
             let visited = if range.count_only { stored } else { 2 * stored };
@@ -123,6 +126,20 @@ impl Reads {
     }
 }
 
+/// Whether the index has to visit each key of the range, deleted ones included.
+fn is_old(range: &Range) -> bool {
+    range.revision > 0 && !matches!(range.keys, KeyRange::Point(_))
+}
+
+fn old_ranges(txn: &Txn) -> u64 {
+    let counts = txn.arms().map(|op| match op {
+        Op::Range(range) => u64::from(is_old(range)),
+        Op::Txn(inner) => old_ranges(inner),
+        Op::Put(_) | Op::DeleteRange(_) => 0,
+    });
+    counts.sum()
+}
+
 /// What it has cost to select the rows of an answer that were not read from the store.
 pub(super) fn of_unread_rows(deferred: u64, bare: u64) -> u64 {
     deferred / DEFERRED_ROWS_PER_COST + bare / SORTED_KEYS_PER_COST
@@ -151,6 +168,9 @@ pub(crate) fn check_admitted_reads(
     check_applied_reads(view, txn)?;
     let reads = Reads::of_txn(view, txn);
     check_read_cost(reads.total_cost)?;
+    if old_ranges(txn) > OLD_RANGES_MAX {
+        return Err(Refusal::TooManyOps);
+    }
     if limits_values && reads.examined_values > EXAMINED_VALUES_MAX {
         return Err(Refusal::TooManyValues {
             limit: EXAMINED_VALUES_MAX,

@@ -86,6 +86,24 @@ async fn compared_values_are_charged_by_their_size_also_if_the_command_is_refuse
 }
 
 #[tokio::test]
+async fn a_deletion_is_checked_again_after_the_puts_behind_which_it_has_waited() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let root = server.root().await;
+    let puts = (0..600).map(|batch| {
+        let puts = (0..100).map(|n| put(&format!("k{batch}/{n}"), "").op());
+        root.txn(always(puts.collect()))
+    });
+    let (puts, deletion) = tokio::join!(join_all(puts), root.delete(del_range("k", "l")));
+    assert!(puts.iter().all(Result::is_ok));
+    match deletion {
+        // The limit, and the keys of the largest window.
+        Ok(answer) => assert!(answer.deleted <= 25_000 + 21_000, "{}", answer.deleted),
+        Err(status) => assert_eq!(status.code(), Code::InvalidArgument, "{status}"),
+    }
+}
+
+#[tokio::test]
 async fn nested_operations_are_limited_in_total() {
     let site = Site::new();
     let server = site.strict(&[]);
