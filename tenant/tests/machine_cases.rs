@@ -4,7 +4,7 @@
 mod node;
 
 use bytes::Bytes;
-use holdfast_auth::{Caller, KeyRange};
+use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, Revision, TenantId};
 use holdfast_tenant::request::{
@@ -425,4 +425,10 @@ fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
     assert!(matches!(outcomes[..], [Err(Refusal::AnswerLeftOut { .. })]));
     assert_eq!(tenant.keys(), 2_001);
     assert!(machine.costs()[0] > 50_000);
+}
+
+#[test]
+fn the_names_in_a_change_of_roles_count_as_its_payload() {
+    let name = "r".repeat(1 << 20);
+    assert!(Command::Auth(AuthChange::RoleDelete { name }).payload_bytes() >= 1 << 20);
 }

@@ -18,6 +18,7 @@ use crate::tenants::Tenants;
 use bytes::Bytes;
 use holdfast_accounts::units;
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_storage::TenantId;
 use holdfast_storage::mvcc::View;
 use std::collections::HashSet;
 use std::num::NonZeroU64;
@@ -250,7 +251,7 @@ fn of_delete(view: View<'_>, delete: &DeleteRange) -> u64 {
 }
 
 impl Command {
-    /// The approximate bytes of keys and values that the command takes in the log.
+    /// The approximate bytes of keys, values and names that the command takes in the log.
     pub fn payload_bytes(&self) -> u64 {
         match self {
             Command::Put(put) => put_bytes(put),
@@ -260,7 +261,13 @@ impl Command {
                 .iter()
                 .map(|row| (row.key.len() + row.value.len()) as u64)
                 .sum(),
-            _ => 0,
+            Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } => 0,
+            // These are rare, but their names and ranges can be as long as a request.
+            _ => {
+                let mut encoded = Vec::new();
+                self.encode(TenantId::DEFAULT, &Caller::Server, &mut encoded);
+                encoded.len() as u64
+            }
         }
     }
 }
