@@ -22,6 +22,8 @@ const WINDOW_UNITS_MAX: u64 = 64_000;
 const UNITS_PER_MICRO: u64 = 2;
 /// The largest command that may use a [`Lane`]: about 10 KB.
 const SMALL_UNITS_MAX: u64 = 100;
+/// The number of compared or sorted values that fill a window of any size.
+const WINDOW_VALUES: u64 = 256;
 
 /// Limits the commands between their submission and their result.
 pub struct LogWindow {
@@ -105,6 +107,15 @@ impl LogWindow {
             lane: None,
             alone_since: None,
             commit_time: None,
+        }
+    }
+
+    /// The least place for a command that examines stored values. Each may take milliseconds if it
+    /// is large, so a larger window must not admit more of them.
+    pub(crate) fn units_of_values(&self, values: u64) -> u64 {
+        match values {
+            0 => 0,
+            _ => values.min(WINDOW_VALUES) * self.state.lock().size_units / WINDOW_VALUES,
         }
     }
 
@@ -240,6 +251,17 @@ mod tests {
         assert!(matches!([administer(), administer()], [Ok(_), Err(_)]));
         drop(lane);
         enter(&window, Flow::new(1, 6), 1);
+    }
+
+    #[test]
+    fn a_larger_window_admits_no_more_examined_values() {
+        for size_units in [WINDOW_UNITS_MIN, WINDOW_UNITS_MAX] {
+            let window = LogWindow::new();
+            window.state.lock().size_units = size_units;
+            let units = window.units_of_values(64);
+            let _places = [ALICE; 4].map(|flow| enter(&window, flow, units));
+            wait(&window, ALICE, units);
+        }
     }
 
     /// How many of the first 400 places go to alice, if each costs `excess` more than its estimate.

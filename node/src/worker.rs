@@ -83,6 +83,7 @@ impl Proposal {
             _ => Lane::Administration,
         };
         let units = self.cost.units().saturating_add(units::REQUEST);
+        let units = units.max(node.log_window.units_of_values(self.cost.examined_values));
         node.log_window.try_enter(account.flow(), units, lane)
     }
 }

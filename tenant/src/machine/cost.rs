@@ -39,6 +39,8 @@ const READ_BYTES_PER_COST: u64 = 2_048;
 pub struct WriteCost {
     /// Bytes of stored values that the command writes again (`ignore_value`).
     pub kept_bytes: u64,
+    /// Stored values that the command compares or sorts. Their size is not in the estimate.
+    pub examined_values: u64,
     payload_bytes: u64,
     /// In the unit of [`Machine::cost`].
     apply_cost: u64,
@@ -92,10 +94,17 @@ impl Tenants {
     /// permissions.
     pub fn write_cost(&self, tenant: &Tenant, caller: &Caller, command: &Command) -> WriteCost {
         let of_leases = tenant.cost_of_leases(caller, command);
+        let (apply_cost, examined_values) = match command {
+            Command::Txn(txn) => tenant
+                .index()
+                .map_or((1, 0), |mvcc| of_txn(mvcc.view(), txn)),
+            _ => (tenant.cost_of(command), 0),
+        };
         WriteCost {
+            examined_values,
             kept_bytes: self.kept_bytes(tenant, command),
             payload_bytes: command.payload_bytes(),
-            apply_cost: tenant.cost_of(command).saturating_add(of_leases),
+            apply_cost: apply_cost.saturating_add(of_leases),
         }
     }
 }
@@ -210,7 +219,7 @@ impl Tenant {
             Command::DeleteRange(delete) => self
                 .index()
                 .map_or(1, |mvcc| of_delete(mvcc.view(), delete)),
-            Command::Txn(txn) => self.index().map_or(1, |mvcc| of_txn(mvcc.view(), txn)),
+            Command::Txn(txn) => self.index().map_or(1, |mvcc| of_txn(mvcc.view(), txn).0),
             Command::LeaseRevoke { id } => 1 + self.leases.lock().key_count(*id) as u64,
             Command::Import(ImportStep::Rows { rows, through, .. }) => {
                 let held = if *through == 0 {
@@ -230,8 +239,11 @@ impl Tenant {
     }
 }
 
-fn of_txn(view: View<'_>, txn: &Txn) -> u64 {
-    of_changes(view, txn).saturating_add(Reads::of_txn(view, txn).applied_cost)
+/// The cost of a transaction, and the number of values that it examines.
+fn of_txn(view: View<'_>, txn: &Txn) -> (u64, u64) {
+    let reads = Reads::of_txn(view, txn);
+    let cost = of_changes(view, txn).saturating_add(reads.applied_cost);
+    (cost, reads.examined_values)
 }
 
 /// Which arm runs is not known yet.
