@@ -42,9 +42,10 @@ pub(crate) enum Lane {
 struct State {
     /// The size of the window: see [`State::resize`].
     size_units: u64,
-    /// Exceeds the size by less than one command. So a command that is longer than the window is
-    /// the only such one in flight.
+    /// The units of the places in the window.
     used_units: u64,
+    /// Their number.
+    places: usize,
     /// The number of commands that each account has waiting or in flight, if any.
     commands: BTreeMap<u64, usize>,
     /// The lanes in use, by tenant.
@@ -64,6 +65,12 @@ pub(crate) struct Place {
 }
 
 impl State {
+    /// Whether the next command enters, however long it is. A lone account may have a second long
+    /// command in flight, which is written to the log while the first is applied.
+    fn has_room(&self) -> bool {
+        self.used_units < self.size_units || (self.places < 2 && self.commands.len() == 1)
+    }
+
     /// Sizes the window as a bandwidth-delay product, with the time of the fastest
     /// recent commit. So slow disks and distant members do not limit the throughput. It grows only
     /// after a command that was alone, because a full window itself makes commits slower.
@@ -92,6 +99,7 @@ impl LogWindow {
                 // The first commit measures the real size.
                 size_units: WINDOW_UNITS_MAX / 4,
                 used_units: 0,
+                places: 0,
                 commands: BTreeMap::new(),
                 lanes: BTreeSet::new(),
                 waiting: FairQueue::default(),
@@ -132,15 +140,17 @@ impl LogWindow {
         let state = &mut *self.state.lock();
         let commands = state.commands.entry(flow.user).or_default();
         *commands += 1;
+        let was_idle = *commands == 1;
         let is_small = units <= SMALL_UNITS_MAX;
         // Commands wait only while the window is full, so this one passes none.
-        if state.used_units < state.size_units {
+        if state.has_room() {
             let mut place = self.place(flow, units);
             place.alone_since = (is_small && state.used_units == 0).then(Instant::now);
             state.used_units += units;
+            state.places += 1;
             return Ok(place);
         }
-        let may_use_lane = is_small && (*commands == 1 || lane == Lane::Administration);
+        let may_use_lane = is_small && (was_idle || lane == Lane::Administration);
         if may_use_lane && state.lanes.insert((flow.tenant, lane)) {
             let mut place = self.place(flow, 0);
             place.lane = Some(lane);
@@ -172,12 +182,14 @@ impl Drop for Place {
         state.used_units -= self.units;
         if let Some(lane) = self.lane {
             state.lanes.remove(&(self.flow.tenant, lane));
+        } else {
+            state.places -= 1;
         }
         if let Some(time) = self.commit_time {
             state.resize(time);
         }
         let mut granted = Vec::new();
-        while state.used_units < state.size_units
+        while state.has_room()
             && let Some((flow, (units, sender))) = state.waiting.pop()
         {
             if sender.is_closed() {
@@ -186,6 +198,7 @@ impl Drop for Place {
                 continue;
             }
             state.used_units += units;
+            state.places += 1;
             state.waiting.charge(flow, units);
             granted.push((sender, window.place(flow, units)));
         }
@@ -223,9 +236,9 @@ mod tests {
     }
 
     #[test]
-    fn long_commands_enter_one_at_a_time_and_cancelled_ones_leave_nothing() {
+    fn competing_long_commands_enter_one_at_a_time_and_cancelled_ones_leave_nothing() {
         let window = LogWindow::new();
-        let first = enter(&window, ALICE, LONG_UNITS);
+        let first = [ALICE; 2].map(|flow| enter(&window, flow, LONG_UNITS));
         let mut backlog: Vec<_> = (0..100).map(|_| wait(&window, ALICE, LONG_UNITS)).collect();
         let mut other = wait(&window, BOB, LONG_UNITS);
         drop(first);
@@ -241,7 +254,7 @@ mod tests {
     #[test]
     fn each_tenant_has_one_lane_for_idle_users_and_one_for_administration() {
         let window = LogWindow::new();
-        let _full = enter(&window, ALICE, LONG_UNITS);
+        let _full = [ALICE; 2].map(|flow| enter(&window, flow, LONG_UNITS));
         wait(&window, ALICE, 1);
         wait(&window, Flow::new(1, 3), SMALL_UNITS_MAX + 1);
         let lane = enter(&window, Flow::new(1, 4), 1);

@@ -407,6 +407,8 @@ mod tests {
     async fn a_handler_that_never_runs_again_keeps_no_place_in_the_window() {
         let (window, mailbox) = (LogWindow::new(), Arc::new(Mailbox::new(0)));
         let enter = || window.try_enter(Flow::new(1, 1), 1 << 20, Lane::Data);
+        // A lone account has room for two long commands.
+        let _other = enter().ok().unwrap();
         let (ticket, answered) = mailbox.register(Instant::now());
         answered.hold(enter().ok().unwrap());
         let mut next = enter().err().unwrap();
