@@ -1,10 +1,5 @@
 //! Password hashing and verification, including inputs that bcrypt handles ambiguously.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_auth::{
     HashScheme, PasswordHash,
     password::{

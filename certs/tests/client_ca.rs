@@ -1,20 +1,13 @@
 //! The CA for client certificates of one organization.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::time::{Duration, SystemTime};
 
+use crate::support::{Ca, Pki, ca_params, identity_of, refusal, valid_between};
 use holdfast_certs::{
     ClientAuth, ClientCa, ClientTls, ClientTlsSettings, Invalid, IssueError, Issued, ServerTls,
     TlsError, certificates_in,
 };
 use rcgen::DnType;
-use support::{Ca, Pki, ca_params, identity_of, refusal, valid_between};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);

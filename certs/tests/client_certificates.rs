@@ -1,25 +1,19 @@
 //! Which client certificates are accepted, and which are refused.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
+use crate::support;
 use std::{sync::Arc, time::SystemTime};
 
+use crate::support::{
+    Ca, HOUR, Leaf, Pki, handshake, identity_of, leaf_params,
+    openssl::{openssl, openssl_client},
+    refusal, valid_between,
+};
 use holdfast_certs::{
     ClientAuth, ClientTls, ClientTlsSettings, EkuPolicy, HandshakeError, Invalid, LeafPolicy,
     ServerTls, ServerTlsSettings, TlsError, TlsVersion, Warning, accept,
 };
 use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose as Eku, KeyPair, KeyUsagePurpose, SanType,
-};
-use support::{
-    Ca, HOUR, Leaf, Pki, handshake, identity_of, leaf_params,
-    openssl::{openssl, openssl_client},
-    refusal, valid_between,
 };
 use tokio::io::AsyncWriteExt;
 

@@ -1,16 +1,9 @@
 //! The connector that HTTP clients use.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::{pin::Pin, time::Duration};
 
+use crate::support::{DEADLINE, Pki};
 use holdfast_certs::{ClientIo, ClientTls, ConnectError, Target, TlsConnector, accept};
-use support::{DEADLINE, Pki};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpSocket, UnixListener},

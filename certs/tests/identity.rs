@@ -1,20 +1,13 @@
 //! Which user a certificate names, through real handshakes (docs: `named_user`).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::fs;
 
+use crate::support::{Ca, Pki, identity_of, leaf_params, refusal, write_private};
 use holdfast_certs::{
     ClientTls, CrlExpiry, CrlUnknown, EkuPolicy, IdentityError, Invalid, NameSource, NamedUser,
     ServerTls, ServerTlsSettings,
 };
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose as Eku, SanType};
-use support::{Ca, Pki, identity_of, leaf_params, refusal, write_private};
 
 /// A client with this common name and nothing but these URIs for alternative names.
 fn client(pki: &Pki, common_name: &str, uris: &[&str]) -> ClientTls {

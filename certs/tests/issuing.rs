@@ -1,12 +1,6 @@
 //! The development CA and the automatic certificate.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
+use crate::support;
 use std::{
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt},
@@ -14,12 +8,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use crate::support::{
+    Ca, handshake, identity_of, leaf_params, refusal, valid_between, write_private,
+};
 use holdfast_certs::{
     ClientTls, ClientTlsSettings, DevCa, Invalid, IssueError, LeafRequest, ServerTls,
     ServerTlsSettings, TlsError, Warning, self_signed,
 };
 use rcgen::ExtendedKeyUsagePurpose as Eku;
-use support::{Ca, handshake, identity_of, leaf_params, refusal, valid_between, write_private};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -1,17 +1,10 @@
 //! Errors and warnings about files: each names the file and the reason.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::{fs, os::unix::fs::PermissionsExt};
 
+use crate::support::{Leaf, Pki, leaf_params, valid_between};
 use holdfast_certs::{ClientTls, ClientTlsSettings, ServerTls, TlsError, Warning};
 use rcgen::{ExtendedKeyUsagePurpose as Eku, KeyPair};
-use support::{Leaf, Pki, leaf_params, valid_between};
 
 fn error(pki: &Pki) -> String {
     ServerTls::load(pki.settings()).unwrap_err().to_string()

@@ -1,17 +1,16 @@
 //! Client CAs with an owner: who gets which rights, whatever a certificate claims.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
+use crate::support;
 use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
+use crate::support::{
+    Ca, Leaf, Pki, identity_of, leaf_params,
+    openssl::{openssl, openssl_client},
+    raw_client, raw_handshake, refusal, valid_between,
+};
 use holdfast_certs::{
     CaCertificate, CaError, CertificateIdentity, CrlUnknown, EkuPolicy, Invalid, LeafPolicy,
     OwnedCas, ServerTls, ServerTlsSettings,
@@ -23,11 +22,6 @@ use rustls::{
     client::ResolvesClientCert,
     sign::CertifiedKey,
     version::{TLS12, TLS13},
-};
-use support::{
-    Ca, Leaf, Pki, identity_of, leaf_params,
-    openssl::{openssl, openssl_client},
-    raw_client, raw_handshake, refusal, valid_between,
 };
 
 const NONE: [Vec<u8>; 0] = [];

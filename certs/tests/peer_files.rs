@@ -1,24 +1,12 @@
 //! The TLS files of members: reload, separate pairs, settings, and a development cluster.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::{
     fs,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use holdfast_certs::{
-    ConnectError, DevCa, DevPeerCa, Invalid, PeerConnector, PeerPolicy, PeerTls, PeerTlsSettings,
-    Polled, Target, TlsError, accept,
-};
-use rcgen::ExtendedKeyUsagePurpose as Eku;
-use support::{
+use crate::support::{
     Ca, DEADLINE, Leaf, ca_params, leaf_params,
     peers::{
         Side, Site, claim, connection, member_params, refused_by_dialler, refused_by_listener,
@@ -26,6 +14,11 @@ use support::{
     },
     valid_between,
 };
+use holdfast_certs::{
+    ConnectError, DevCa, DevPeerCa, Invalid, PeerConnector, PeerPolicy, PeerTls, PeerTlsSettings,
+    Polled, Target, TlsError, accept,
+};
+use rcgen::ExtendedKeyUsagePurpose as Eku;
 use tokio::net::TcpListener;
 use tower_service::Service;
 

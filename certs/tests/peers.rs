@@ -1,23 +1,11 @@
 //! Which certificates authenticate a member, in both directions.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::{
     net::IpAddr,
     time::{Duration, SystemTime},
 };
 
-use holdfast_certs::{
-    ConnectError, Invalid, MemberClaim, MemberRefused, PeerPolicy, PeerTls, PeerTlsSettings,
-    Warning, self_signed,
-};
-use rcgen::{ExtendedKeyUsagePurpose as Eku, IsCa, SanType};
-use support::{
+use crate::support::{
     Ca, leaf_params,
     peers::{
         BOTH, Site, claim, connection, member_params, raw_connection, refused_by_dialler,
@@ -25,6 +13,11 @@ use support::{
     },
     valid_between,
 };
+use holdfast_certs::{
+    ConnectError, Invalid, MemberClaim, MemberRefused, PeerPolicy, PeerTls, PeerTlsSettings,
+    Warning, self_signed,
+};
+use rcgen::{ExtendedKeyUsagePurpose as Eku, IsCa, SanType};
 
 #[tokio::test]
 async fn members_see_each_other_by_name() {

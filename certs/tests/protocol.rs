@@ -1,21 +1,14 @@
 //! Versions, cipher suites, application protocols, and that no session is ever resumed.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::{Pki, handshake, identity_of, raw_client, raw_handshake};
 use holdfast_certs::{ClientTls, ClientTlsSettings, HandshakeError, ServerTls, TlsVersion};
 use rustls::{
     CipherSuite, HandshakeKind, ProtocolVersion,
     client::{ClientSessionMemoryCache, Resumption},
     version::{TLS12, TLS13},
 };
-use support::{Pki, handshake, identity_of, raw_client, raw_handshake};
 
 fn with_tls12(pki: &Pki, cipher_suites: &[&str]) -> ServerTls {
     let mut settings = pki.settings();

@@ -1,12 +1,5 @@
 //! Files that change under a running listener.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
 use std::{
     fs,
     os::unix::fs::symlink,
@@ -14,14 +7,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use crate::support::{
+    Ca, Leaf, Pki, handshake, identity_of, leaf_params, raw_client, raw_handshake, refusal,
+    valid_between,
+};
 use holdfast_certs::{Invalid, Polled, ServerTls, TlsError, Warning};
 use rcgen::ExtendedKeyUsagePurpose as Eku;
 use rustls::version::TLS13;
 use rustls_pki_types::CertificateDer;
-use support::{
-    Ca, Leaf, Pki, handshake, identity_of, leaf_params, raw_client, raw_handshake, refusal,
-    valid_between,
-};
 
 /// The certificate that a new connection receives.
 async fn shown(pki: &Pki, tls: &ServerTls, client: &Leaf) -> CertificateDer<'static> {

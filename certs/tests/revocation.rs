@@ -1,18 +1,15 @@
 //! Revocation lists (CVE-2026-59818: a list that one listener ignored).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper of a test that fails is a test that fails"
-)]
-
-mod support;
-
+use crate::support;
 use std::{
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
+use crate::support::{
+    Ca, HOUR, Pki, crl_params, identity_of, leaf_params, raw_client, raw_handshake, refusal,
+};
 use holdfast_certs::{
     ClientTls, CrlExpiry, CrlUnknown, HandshakeError, Invalid, Polled, ServerTls,
     ServerTlsSettings, TlsError, TlsVersion, Warning,
@@ -25,9 +22,6 @@ use rustls::{
     HandshakeKind,
     client::{ClientSessionMemoryCache, Resumption},
     version::{TLS12, TLS13},
-};
-use support::{
-    Ca, HOUR, Pki, crl_params, identity_of, leaf_params, raw_client, raw_handshake, refusal,
 };
 
 fn with_crl(pki: &Pki, change: impl FnOnce(&mut ServerTlsSettings)) -> ServerTls {

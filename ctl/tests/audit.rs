@@ -1,10 +1,5 @@
 //! Tests of the audit commands on logs written by the audit crate.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a helper that cannot do its part fails the test"
-)]
-
 use std::{
     fs,
     io::{BufRead, BufReader},

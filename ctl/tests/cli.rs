@@ -1,10 +1,5 @@
 //! Tests of the binary: exit codes, help texts, and the use of stdout and stderr.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a helper that cannot do its part fails the test"
-)]
-
 use std::{
     io::Write,
     net::TcpListener,

@@ -1,11 +1,6 @@
 //! Tests of `dev-cluster` with shell scripts as server binaries: how members are started and
 //! stopped, and which files remain.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a helper that cannot do its part fails the test"
-)]
-
 use std::{
     fs,
     net::TcpListener,

@@ -3,11 +3,6 @@
 //! The formats are those of etcdctl 3.7.1 for the same responses. `UPDATE_GOLDEN=1 cargo test`
 //! rewrites the files.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a helper that cannot do its part fails the test"
-)]
-
 use std::{fmt::Write, fs, path::Path};
 
 use holdfast_ctl::output::{

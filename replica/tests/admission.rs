@@ -1,5 +1,4 @@
 //! What other members may add to the log.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
 use bytes::Bytes;
 use holdfast_auth::Caller;

@@ -1,5 +1,4 @@
 //! Two independent replicas in one process, each with its own directory.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};

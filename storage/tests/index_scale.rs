@@ -1,11 +1,5 @@
 //! The index at its intended size: real node sizes, many keys.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test, with a measurement that prints"
-)]
-
 use holdfast_storage::Revision;
 use holdfast_storage::mvcc::{KeySpan, Mvcc, RowHeader, Version, View};
 use std::collections::BTreeMap;

@@ -1,5 +1,4 @@
 //! Reads during applying, compacting and pruning.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};

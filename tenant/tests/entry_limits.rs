@@ -1,10 +1,7 @@
 //! An entry of some kilobytes must not write or return gigabytes.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod group;
-
+use crate::group::{Group, founder, publish};
 use bytes::Bytes;
-use group::{Group, founder, publish};
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};

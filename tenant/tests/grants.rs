@@ -1,11 +1,10 @@
 //! Callers see and change only what they were granted at that position in the log. The test checks
 //! the answers and the written rows, not the requests.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod node;
-mod strategies;
-
+use crate::model::{AuthModel, all_keys};
+use crate::node::{NOW, Node};
+use crate::strategies::auth::{Who, auth_change, set_up, who};
+use crate::strategies::{LEASES, command, compare, put, range};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind, Policy, Verb};
 use holdfast_storage::{Revision, Row, TenantId};
@@ -13,14 +12,10 @@ use holdfast_tenant::request::{Op, Range, Txn};
 use holdfast_tenant::{
     Answer, Command, Outcome, RangeAnswer, StepAnswer, TxnAnswer, validate_put, validate_txn,
 };
-use model::{AuthModel, all_keys};
-use node::{NOW, Node};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::collections::BTreeMap;
-use strategies::auth::{Who, auth_change, set_up, who};
-use strategies::{LEASES, command, compare, put, range};
 
 const TENANT: TenantId = TenantId::DEFAULT;
 

@@ -1,10 +1,7 @@
 //! Members compare the checksum of one revision to detect different data, while each of them
 //! applies and compacts at its own pace.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod group;
-
-use group::{Group, founder};
+use crate::group::{Group, founder};
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_storage::TenantId;
 use holdfast_tenant::request::{DeleteRange, Put};

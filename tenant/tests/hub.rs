@@ -1,10 +1,6 @@
 //! The hub, driven step by step over a real machine: what each watch gets, for any interleaving.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod replica;
-mod world;
-
+use crate::world::{World, delete, put, put_of, span, watch};
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Row, TenantId};
@@ -14,7 +10,6 @@ use holdfast_tenant::watch::{DeliveryKind, Event, Inbox, Message, Transaction, W
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use world::{World, delete, put, put_of, span, watch};
 
 #[derive(Clone, Debug)]
 enum Step {

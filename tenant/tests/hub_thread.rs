@@ -1,5 +1,4 @@
 //! The hub on its own thread, with concurrent writers, slow readers and new watches.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};

@@ -1,8 +1,6 @@
 //! A received state replaces that of a machine, while readers continue.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod replica;
-
+use crate::replica::{received, replica, store_options};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_storage::backend::{MemoryStore, Store};
@@ -13,7 +11,6 @@ use holdfast_tenant::{
     Alarm, AlarmKind, Answer, Command, DeferredAnswer, InstallFault, Machine, MachineOptions,
     Member, Outcome, Refusal, Tenant,
 };
-use replica::{received, replica, store_options};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;

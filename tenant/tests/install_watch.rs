@@ -1,15 +1,10 @@
 //! Single cases of watches while a received state replaces the machine's. `revocation.rs` tests
 //! random ones.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod replica;
-mod world;
-
+use crate::world::{World, delete, put, watch};
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind};
 use holdfast_tenant::Command;
 use holdfast_tenant::watch::{DeliveryKind, Message, WatchRequest};
-use world::{World, delete, put, watch};
 
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const UNSURE: &str =

@@ -1,11 +1,10 @@
 //! The state machine against a model of one etcd per tenant, with restarts, pruning, two tenants,
 //! and callers whose permissions change between commands.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod node;
-mod strategies;
-
+use crate::model::Model;
+use crate::node::{NOW, Node, TENANTS, row_bytes};
+use crate::strategies::auth::{Who, auth_change, set_up, who};
+use crate::strategies::{LEASES, command, compare, range, revision};
 use holdfast_auth::{Caller, Denied};
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_storage::{Revision, Row, TenantId};
@@ -13,14 +12,10 @@ use holdfast_tenant::request::{Op, Range, Txn};
 use holdfast_tenant::{
     Answer, Command, LeaseUse, Outcome, Refusal, TokenKeyRecord, validate_put, validate_txn,
 };
-use model::Model;
-use node::{NOW, Node, TENANTS, row_bytes};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::collections::BTreeMap;
-use strategies::auth::{Who, auth_change, set_up, who};
-use strategies::{LEASES, command, compare, range, revision};
 
 /// etcd's checksum of its table: `key`, then each row's key and encoded value. Rows at or below the
 /// compacted revision count only if they are still the newest of their key at `until`, unless no

@@ -1,8 +1,6 @@
 //! Single cases of the state machine.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod node;
-
+use crate::node::{NOW, Node, TENANTS, position};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_storage::lease::Millis;
@@ -11,7 +9,6 @@ use holdfast_tenant::request::{
     DeleteRange, Op, Order, Put, Range, RevisionFilter, SortTarget, Txn,
 };
 use holdfast_tenant::{APPLIED_ROWS_MAX, Answer, Command, Refusal};
-use node::{NOW, Node, TENANTS, position};
 
 /// etcd accepts any id but 0.
 const LEASES: [i64; 6] = [1, 2, 3, -4, i64::MIN, i64::MAX];

@@ -1,11 +1,8 @@
 //! Single cases of the membership: where members come from, who may change them, and what is
 //! removed with a member.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod group;
-
+use crate::group::{Group, add, founder, publish};
 use bytes::Bytes;
-use group::{Group, add, founder, publish};
 use holdfast_auth::{AuthChange, Caller, Denied, UserId};
 use holdfast_storage::{Change, TenantId};
 use holdfast_tenant::request::Put;

@@ -1,10 +1,7 @@
 //! One member is made the only one of its group, while the log still has entries of the old group.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod group;
-
+use crate::group::{Group, add, founder, publish};
 use bytes::Bytes;
-use group::{Group, add, founder, publish};
 use holdfast_storage::Change;
 use holdfast_tenant::request::Put;
 use holdfast_tenant::{Alarm, AlarmKind, Command, Refusal, TokenKeyRecord};

@@ -1,10 +1,7 @@
 //! Random changes of the membership against a model of the rules, with restarts and a member that
 //! joins.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod group;
-
-use group::{Group, founder};
+use crate::group::{Group, founder};
 use holdfast_tenant::{Answer, Command, Member, MemberVersion, Membership, Refusal};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,24 +1,18 @@
 //! Watches end where their callers lose the permission: no later event is delivered, for any
 //! interleaving.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod replica;
-mod strategies;
-mod world;
-
+use crate::model::all_keys;
+use crate::strategies::auth::{Who, auth_change, set_up, who};
+use crate::strategies::keys;
+use crate::world::{World, delete, put, put_of, watch};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_tenant::Command;
 use holdfast_tenant::request::{Op, Put, Txn};
 use holdfast_tenant::watch::{Message, WatchRequest};
-use model::all_keys;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use strategies::auth::{Who, auth_change, set_up, who};
-use strategies::keys;
-use world::{World, delete, put, put_of, watch};
 
 #[derive(Clone, Debug)]
 enum Change {

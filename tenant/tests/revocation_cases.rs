@@ -1,10 +1,6 @@
 //! Single cases of revocation, one for each way to lose the permission for a watch.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod replica;
-mod world;
-
+use crate::world::{World, main_of, put, span, watch};
 use holdfast_auth::{
     Affected, AuthChange, AuthState, Caller, KeyRange, Permission, PermissionKind, UserId,
 };
@@ -12,7 +8,6 @@ use holdfast_storage::TenantId;
 use holdfast_tenant::Command;
 use holdfast_tenant::watch::{AuthNotice, DeliveryKind, Inbox, Message, Rights};
 use std::sync::Arc;
-use world::{World, main_of, put, span, watch};
 
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const INVALID: &str = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";

@@ -1,10 +1,8 @@
 //! Tenants are created, used, suspended and removed, and nothing of one is seen in another.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod group;
-
+use crate::group;
+use crate::group::{Group, founder};
 use bytes::Bytes;
-use group::{Group, founder};
 use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};

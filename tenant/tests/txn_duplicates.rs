@@ -1,15 +1,11 @@
 //! Which transactions change a key twice, compared with an enumeration of all their paths.
-#![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 
-mod model;
-mod strategies;
-
+use crate::strategies::{op, txn_of};
 use holdfast_auth::KeyRange;
 use holdfast_tenant::request::{Op, Put, Txn};
 use holdfast_tenant::{Refusal, validate_put, validate_txn};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use strategies::{op, txn_of};
 
 proptest! {
     #![proptest_config(ProptestConfig {

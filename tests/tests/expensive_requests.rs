@@ -1,11 +1,6 @@
 //! Small requests with large responses must stay within the memory budget and must not delay other
 //! clients.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, peak_rss_bytes, soon,

@@ -2,11 +2,6 @@
 //! few seconds, with Holdfast and with a real etcd. `holdfast-bench hostile` runs a few small
 //! attacks, and with `HOLDFAST_FULL=1` all of them. `holdfast-bench neighbours` runs all cases.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_tests::{full_size, holdfast_only, reference_etcd, server_binary, skip_without};
 use std::{path::Path, process::Command};
 

@@ -6,12 +6,6 @@
 //! needs five times as long to hash a password. With `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test
 //! runs on a real etcd (3.6 or later), and its report is printed but not checked.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_tests::{
     Kind, Log, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},

@@ -7,11 +7,6 @@
 //! resources, which is a Go module that can be built on its own. It runs with `HOLDFAST_FULL=1`.
 //! `KUBE_APISERVER_BIN` names a real `kube-apiserver` to use instead.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
     Proxy, Route, Running, Server, ServerOptions, free_port, full_size, go_build, holdfast_only,

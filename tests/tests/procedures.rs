@@ -4,11 +4,6 @@
 //! The machines are directories and ports on this machine. The test emulates `systemctl`, and
 //! replaces `scp` and `chown` with scripts. All other commands are the real programs.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_tests::{Log, free_port, holdfast_only, server_binary};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{

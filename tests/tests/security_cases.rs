@@ -1,11 +1,6 @@
 //! Checks that `docs/SECURITY_CASES.md` covers each known security case and names existing tests
 //! for it.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

@@ -1,11 +1,6 @@
 //! Watches with previous values. A small delete can cause very large responses, a separate one for
 //! each watch.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::{Event, event::EventType};
 use holdfast_tests::{

@@ -1,7 +1,7 @@
 //! Generates random changes, callers and requests from one seed.
 
-use crate::model::{ALPHABET, LONGEST, Model};
-use crate::{Request, Stand};
+use super::model::{ALPHABET, LONGEST, Model};
+use super::{Request, Stand};
 use holdfast_auth::{
     AuthChange, Caller, KeyRange, PasswordHash, Permission, PermissionKind, Policy, TokenEpochs,
     UserId, Verb,

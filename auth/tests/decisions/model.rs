@@ -1,7 +1,7 @@
 //! A simple model of users, roles and decisions. It stores permissions as given, and checks every
 //! key separately.
 
-use crate::{Request, Stand, WhoIsAffected};
+use super::{Request, Stand, WhoIsAffected};
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, Caller, Denied, KeyRange, PermissionKind, Policy, Verb,
 };

@@ -1,8 +1,8 @@
 //! Records of a state: incremental writes equal the full state, restoring returns the same state,
 //! and damage is detected.
 
-use crate::generate::Generator;
-use crate::model::Model;
+use super::generate::Generator;
+use super::model::Model;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, RecordChange, RecordError};
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
 //! How changes affect callers: policies, required roles, tokens and streams.
 
-use crate::{
+use super::{
     ARGON2ID, READ, WRITE, apply, forbid, grant, hash, keys, password, permit, revoke, role_add,
     role_delete, user_add, user_delete,
 };

@@ -1,6 +1,6 @@
 //! Rules and errors of changes.
 
-use crate::{
+use super::{
     READ, WRITE, apply, forbid, grant, keys, password, permit, permit_nothing, revoke, role_add,
     role_delete, run, user_add, user_delete,
 };

@@ -1,6 +1,6 @@
 //! Forged, stolen, expired and malformed tokens.
 
-use crate::forge::*;
+use super::forge::*;
 use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_auth::token::{Claims, MAX_TOKEN_BYTES, Signer, TokenError, Verified, Verifier};

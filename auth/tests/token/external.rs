@@ -1,6 +1,6 @@
 //! Key sets and tokens of external issuers.
 
-use crate::forge::*;
+use super::forge::*;
 use aws_lc_rs::{
     encoding::{AsDer, PublicKeyX509Der},
     rand::SystemRandom,

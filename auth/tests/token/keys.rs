@@ -1,6 +1,6 @@
 //! Keys from files for every algorithm, and keys that are refused.
 
-use crate::forge::*;
+use super::forge::*;
 use aws_lc_rs::{
     encoding::{AsDer, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der},
     rsa::KeySize,

@@ -1,6 +1,6 @@
 //! Random and damaged input: never panics, and only signed tokens are accepted.
 
-use crate::{flag::duration, forge::*};
+use super::{flag::duration, forge::*};
 use holdfast_auth::token::{Signer, TokenError, jwks, parse_auth_token_flag};
 use proptest::prelude::*;
 

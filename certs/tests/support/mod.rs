@@ -1,7 +1,5 @@
 //! A small PKI on disk and one handshake over loopback.
 
-#![allow(dead_code, reason = "each test binary uses its own part")]
-
 pub(crate) mod openssl;
 pub(crate) mod peers;
 

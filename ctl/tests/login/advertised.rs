@@ -7,7 +7,7 @@ use holdfast_proto::etcdserverpb::*;
 use hyper::body::Incoming;
 use tonic::{Status, body::Body};
 
-use crate::{
+use super::{
     grpc::{self, unary},
     server::{PASSWORD, Rule, Server},
 };

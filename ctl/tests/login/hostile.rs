@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::{BodyExt, Empty};
 use tonic::{Status, body::Body};
 
-use crate::grpc;
+use super::grpc;
 
 fn error_with_invalid_details(is_in_trailers: bool) -> Response<Body> {
     let mut status = HeaderMap::new();

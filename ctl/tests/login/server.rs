@@ -20,7 +20,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use crate::grpc::{self, unary};
+use super::grpc::{self, unary};
 
 /// The password of every user.
 pub(super) const PASSWORD: &str = "open sesame";

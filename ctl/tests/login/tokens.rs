@@ -6,7 +6,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use crate::server::{PASSWORD, Rule, Server};
+use super::server::{PASSWORD, Rule, Server};
 
 fn holdfastctl(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastctl"));

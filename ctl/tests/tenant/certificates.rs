@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Output};
 
 use holdfast_certs::{ClientCa, certificates_in};
 
-use crate::{check, holdfastctl, listing, run, text};
+use super::{check, holdfastctl, listing, run, text};
 
 /// Writes the CA of the tenant `acme` as `tenant create --out` does.
 fn write_ca(dir: &Path) {

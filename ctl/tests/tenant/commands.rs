@@ -2,7 +2,7 @@
 
 use holdfast_proto::admin::*;
 
-use crate::{
+use super::{
     check, run,
     server::{Rule, Seen, Server},
 };

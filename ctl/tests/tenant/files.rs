@@ -10,7 +10,7 @@ use std::{
 use holdfast_certs::{DevCa, DevCaFiles, ServerTls, ServerTlsSettings};
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     check, holdfastctl, listing, read, run,
     server::{Rule, Seen, Server},
     text,

@@ -11,7 +11,7 @@ use holdfast_proto::admin::*;
 use hyper::body::Incoming;
 use tonic::{Status, body::Body};
 
-use crate::grpc::{self, unary};
+use super::grpc::{self, unary};
 
 /// What happens to the requests that change something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

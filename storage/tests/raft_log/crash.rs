@@ -1,7 +1,7 @@
 //! Random programs with crashes, kills and failing disks. Synced data must survive. Of the unsynced
 //! appends the first ones may survive, and never anything else.
 
-use crate::view::{Chance, View, at, batch, blank_entry, entry, hard_state, open};
+use super::view::{Chance, View, at, batch, blank_entry, entry, hard_state, open};
 use bytes::Bytes;
 use holdfast_storage::disk::MemDisk;
 use holdfast_storage::log::{Entry, LogBatch, LogError, RaftLog};

@@ -2,7 +2,7 @@
 //! an offset at or before the change. If the crash took the evidence, too, the last batch may be
 //! cut off.
 
-use crate::view::{Chance, View, at, batch, entries, hard_state, open, segment_names};
+use super::view::{Chance, View, at, batch, entries, hard_state, open, segment_names};
 use bytes::Bytes;
 use holdfast_storage::disk::{Disk, MemDisk};
 use holdfast_storage::log::{HeaderFault, LogBatch, LogError, scan_segment};

@@ -1,6 +1,6 @@
 //! Each operation, with the log read back afterwards.
 
-use crate::view::{View, at, batch, entries, entry, hard_state, open, options, segment_names};
+use super::view::{View, at, batch, entries, entry, hard_state, open, options, segment_names};
 use bytes::Bytes;
 use holdfast_storage::disk::{Disk, MemDisk, RealDisk};
 use holdfast_storage::log::{LogBatch, LogError, LogOptions, RaftLog};

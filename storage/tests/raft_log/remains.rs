@@ -2,7 +2,7 @@
 //! on disk. These must never become valid again, whatever is written over them and however that
 //! write is torn.
 
-use crate::view::{View, batch, blank_entry, entry, hard_state, open, options, segment_names};
+use super::view::{View, batch, blank_entry, entry, hard_state, open, options, segment_names};
 use bytes::Bytes;
 use holdfast_storage::disk::{Disk, DiskFile, DiskSpace, MemDisk, MemFile};
 use holdfast_storage::log::{HardState, LogBatch, LogError, RaftLog};

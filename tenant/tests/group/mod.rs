@@ -1,7 +1,5 @@
 //! A machine in its own directory, for tests of the membership.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreOptions};

@@ -1,8 +1,6 @@
 //! A simple model of one etcd: it keeps every row ever written in a list, and searches that list
 //! for every answer.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 mod auth;
 mod permission;
 

@@ -1,7 +1,5 @@
 //! A node: the store in a directory, the machine, and the log that outlives both.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreOptions};

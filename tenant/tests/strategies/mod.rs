@@ -1,7 +1,5 @@
 //! Random commands and reads with few keys, revisions and leases, so that they collide.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 pub(crate) mod auth;
 
 use bytes::Bytes;

@@ -1,7 +1,5 @@
 //! The hub over a real machine, with streams whose clients check each delivery as it comes.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 mod applier;
 mod seen;
 mod sink;

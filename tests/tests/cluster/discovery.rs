@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use crate::holdfastctl;
+use super::holdfastctl;
 use holdfast_proto::etcdserverpb::{RequestOp, request_op::Request};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Proxy, Raw, Route, Server, ServerOptions,

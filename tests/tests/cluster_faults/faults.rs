@@ -1,6 +1,6 @@
 //! Temporary faults of a cluster.
 
-use crate::traffic::Load;
+use super::traffic::Load;
 use holdfast_tests::{
     SmallDisk,
     cluster::{Cluster, Link},

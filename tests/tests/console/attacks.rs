@@ -1,6 +1,6 @@
 //! Other origins, wrong tokens and hostile data do nothing.
 
-use crate::{Browser, Console, between, kinds, open_as_root, put, root, stored};
+use super::{Browser, Console, between, kinds, open_as_root, put, root, stored};
 use holdfast_tests::{Guarded, Kind, PATIENCE, ROOT_PASSWORD, ServerOptions, eventually};
 use std::{
     fs,

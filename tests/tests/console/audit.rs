@@ -1,6 +1,6 @@
 //! "Who changed it?" names the writer of a key, and nobody else.
 
-use crate::{Console, Session, put};
+use super::{Console, Session, put};
 use holdfast_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use holdfast_tests::{Guarded, Kind, PATIENCE, ServerOptions, eventually, wire};
 use std::fs;

@@ -1,6 +1,6 @@
 //! Editing keeps every byte and the lease, and overwrites nobody's change.
 
-use crate::{Browser, grant_lease, kinds, open_as_root, put, stored};
+use super::{Browser, grant_lease, kinds, open_as_root, put, stored};
 use holdfast_tests::{Raw, wire::put_leased};
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! What the console does when something is wrong with the cluster, the login or the browser.
 
-use crate::{Browser, Console, kinds, open_as_root, put, root};
+use super::{Browser, Console, kinds, open_as_root, put, root};
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use holdfast_tests::{Guarded, ROOT_PASSWORD, free_port, outcome, rss_bytes};
 use std::{

@@ -1,6 +1,6 @@
 //! Walks each page, on both servers: as root, and as a user with one range.
 
-use crate::{Browser, Console, grant_lease, kinds, open_as_root, put, root, stored};
+use super::{Browser, Console, grant_lease, kinds, open_as_root, put, root, stored};
 use holdfast_tests::{
     Guarded, Kind, Raw, password_of,
     wire::{del, put_leased},

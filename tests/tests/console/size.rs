@@ -3,7 +3,7 @@
 //! With `HOLDFAST_FULL=1` there are a million keys, and the times have limits. `--nocapture` shows
 //! them.
 
-use crate::{Console, between, kinds, put};
+use super::{Console, between, kinds, put};
 use futures::{StreamExt, stream};
 use holdfast_tests::{
     Guarded, full_size,

@@ -1,7 +1,7 @@
 //! What only Holdfast has, on three members with certificates: audit records, tenants, backups, the
 //! busiest users. This test makes the pictures of the documentation.
 
-use crate::{Browser, Console, TIMEOUTS, browser::wants_screenshots, put};
+use super::{Browser, Console, TIMEOUTS, browser::wants_screenshots, put};
 use holdfast_tests::{
     Raw,
     cluster::{Cluster, ClusterOptions},

@@ -3,7 +3,7 @@
 //! Not compared: member and cluster ids, terms, and how watch events are batched. Differences in
 //! etcd before 3.6 or 3.7 are listed in [`Era`].
 
-use crate::program::{LEASES, Step, resolve, resolve_range, resolve_txn};
+use super::program::{LEASES, Step, resolve, resolve_range, resolve_txn};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, RawWatch, Server, event_text,

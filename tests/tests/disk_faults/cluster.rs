@@ -1,7 +1,7 @@
 //! Like `random.rs`, with three members. One disk fails at a time, and each round ends with a crash
 //! of all members.
 
-use crate::random::{SNAPSHOT_COUNT, inject_fault, number};
+use super::random::{SNAPSHOT_COUNT, inject_fault, number};
 use holdfast_tests::{
     cluster::{Cluster, ClusterOptions},
     crash_load::CrashModel,

@@ -1,7 +1,7 @@
 //! A full disk: requests that free space always work, and the member recovers by itself when there
 //! is space again.
 
-use crate::log_bytes;
+use super::log_bytes;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, Server, ServerOptions, SmallDisk, eventually,

@@ -19,7 +19,11 @@ const SEEDS: u64 = 40;
 /// Runs the steps on `disk` in a child process. Returns the errors of the failed steps.
 fn run(disk: &FaultDisk, steps: &[&str]) -> Vec<String> {
     let output = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "library::runs_a_script", "--nocapture"])
+        .args([
+            "--exact",
+            "disk_faults::library::runs_a_script",
+            "--nocapture",
+        ])
         .env(SCRIPT, steps.join("\n"))
         .envs(disk.environment())
         .current_dir(disk.data().parent().unwrap())

@@ -1,6 +1,6 @@
 //! The size of the Raft log is bounded under any load, and an idle server does not write.
 
-use crate::log_bytes;
+use super::log_bytes;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{

@@ -3,7 +3,7 @@
 //!
 //! `HOLDFAST_FAULT_SECONDS` sets the duration in seconds (20). `HOLDFAST_SEED` repeats a run.
 
-use crate::{
+use super::{
     log_bytes,
     log_growth::{CHECKPOINTS, LOG_BYTES_MAX},
     random::number,

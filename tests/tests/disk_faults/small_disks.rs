@@ -3,7 +3,7 @@
 //!
 //! `HOLDFAST_FAULT_SECONDS` sets the duration in seconds (40; 600 with `HOLDFAST_FULL=1`).
 
-use crate::random::number;
+use super::random::number;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, SmallDisk,

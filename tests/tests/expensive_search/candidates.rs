@@ -1,6 +1,6 @@
 //! The requests that are tried: known expensive ones, and random ones.
 
-use crate::{Keys, Request};
+use super::{Keys, Request};
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{

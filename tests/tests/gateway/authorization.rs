@@ -1,6 +1,6 @@
 //! Every path, on every transport, for each kind of caller.
 
-use crate::{
+use super::{
     client::Client,
     key, pair,
     paths::{Need, Row, rows},
@@ -120,7 +120,7 @@ async fn known_bypasses_of_permissions_fail_in_every_spelling() {
     let root = &guarded.root;
     root.role_set("u", &[(Read, "a", ""), (Write, "w", "")])
         .await;
-    crate::locks::grant(root, [1]).await;
+    super::locks::grant(root, [1]).await;
     root.put(put_leased("b", "a secret", 1)).await.unwrap();
     root.put(put("w", "a secret")).await.unwrap();
     let nest = |inner: Value| json!({ "success": [inner] });
@@ -239,7 +239,7 @@ async fn a_revoked_permission_ends_open_streams_before_the_next_event() {
 
 #[tokio::test]
 async fn a_connection_does_not_remember_the_token_of_an_earlier_request() {
-    use crate::client::{http1, http2, json_of, outcome};
+    use super::client::{http1, http2, json_of, outcome};
     let (guarded, nobody) = start().await;
     let root = nobody.token(&token_of(&guarded, "root").await);
     let user = nobody.token(&token_of(&guarded, "u").await);

@@ -1,6 +1,6 @@
 //! JSON that is made to exhaust or crash its decoder.
 
-use crate::{
+use super::{
     MIB,
     client::{Client, json_of, outcome},
     floods::{MemoryWatch, flood},
@@ -238,7 +238,7 @@ async fn a_text_without_end_is_cut_off() {
             }
         }
     }
-    let socket = client.over(crate::client::Transport::WebSocket);
+    let socket = client.over(super::client::Transport::WebSocket);
     endless(&socket, "kv/put", "{", " ").await;
     endless(&socket, "watch", r#"{"zz":""#, "A").await;
     // The length alone is enough for a refusal.

@@ -1,6 +1,6 @@
 //! The 40 requests of `checklist.txt`, whose answers were recorded from etcd.
 
-use crate::{
+use super::{
     client::{Client, Transport, json_of, outcome},
     site_with_server_named, start,
 };
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// Checks all rows. `prefix` replaces `/v3/`.
 async fn check_all(client: &Client, prefix: &str) {
-    let header = client.ok("kv/range", &crate::key("a")).await["header"].take();
+    let header = client.ok("kv/range", &super::key("a")).await["header"].take();
     let lines = include_str!("checklist.txt").lines();
     let rows: Vec<_> = lines.filter(|line| !line.starts_with('#')).collect();
     assert_eq!(rows.len(), 40);

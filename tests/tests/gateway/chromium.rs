@@ -1,6 +1,6 @@
 //! The attacks of `attack.html`, from a real browser. Runs only with `HOLDFAST_FULL=1`.
 
-use crate::{origins::OPEN_STRICT, start};
+use super::{origins::OPEN_STRICT, start};
 use holdfast_tests::{
     PATIENCE, Running, full_size, is_reference, on_path, skip_without,
     wire::{everything, keys, put},

@@ -1,6 +1,6 @@
 //! Tokens, passwords and client certificates at the gateway.
 
-use crate::{
+use super::{
     MIB,
     authorization::{NO_USER, all_refused},
     client::{Client, Transport::WebSocket},

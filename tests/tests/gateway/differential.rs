@@ -4,7 +4,7 @@
 //! The etcd is `ETCD_BIN`, or `etcd` on `PATH`. `HOLDFAST_SEED` repeats one run, and
 //! `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets their number. [`normalize`] lists what is not compared.
 
-use crate::{
+use super::{
     b64,
     client::{Client, json_of},
     pair,

@@ -1,6 +1,6 @@
 //! The Election service over gRPC.
 
-use crate::locks::{NO_LEASE, Waiter, etcdctl, grant, interrupt, until_queued};
+use super::locks::{NO_LEASE, Waiter, etcdctl, grant, interrupt, until_queued};
 use holdfast_proto::{
     mvccpb::KeyValue,
     v3electionpb::{self as pb, LeaderKey, election_client::ElectionClient},

@@ -1,6 +1,6 @@
 //! How JSON spells each type of field, in requests and in answers.
 
-use crate::{b64, client::Client, key, pair, start};
+use super::{b64, client::Client, key, pair, start};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -104,7 +104,7 @@ async fn keys_with(client: &Client, fields: &str) -> String {
     let body = format!(r#"{{"key":"AA==","range_end":"AA==",{fields}}}"#);
     let answer = client.ok("kv/range", &body).await;
     let kvs = answer["kvs"].as_array().into_iter().flatten();
-    String::from_utf8(kvs.flat_map(|kv| crate::bytes_of(&kv["key"])).collect()).unwrap()
+    String::from_utf8(kvs.flat_map(|kv| super::bytes_of(&kv["key"])).collect()).unwrap()
 }
 
 #[tokio::test]

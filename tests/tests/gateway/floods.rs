@@ -1,6 +1,6 @@
 //! Clients that send slowly, do not read, or send very much.
 
-use crate::{
+use super::{
     MIB, b64, bytes_of,
     client::{
         Client, Sender, Stream, Transport, http1, http2,

@@ -1,6 +1,6 @@
 //! What web pages can do: `Origin`, CORS and `Host`, with the requests that browsers send.
 
-use crate::{
+use super::{
     client::{Client, Transport},
     key, pair,
     paths::rows,

@@ -1,6 +1,6 @@
 //! Every path of the gateway, and its description in `/openapi.json`.
 
-use crate::{
+use super::{
     client::{Client, json_of},
     start,
 };

@@ -1,6 +1,6 @@
 //! A call leaves the same audit records and metrics through the gateway as over gRPC.
 
-use crate::{
+use super::{
     client::{Client, Transport},
     credentials::carriers,
     key, pair,
@@ -204,7 +204,7 @@ async fn cve_2021_28235_no_password_token_or_value_is_recorded() {
         ("log", log.into_bytes()),
         ("audit log", audited.file.bytes()),
     ] {
-        for secret in [SECRET, &crate::b64(SECRET), &token] {
+        for secret in [SECRET, &super::b64(SECRET), &token] {
             assert!(!holds(&text, secret.as_bytes()), "{secret} in the {place}");
         }
     }

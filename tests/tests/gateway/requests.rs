@@ -1,6 +1,6 @@
 //! The HTTP of unary calls: paths, methods, headers, bodies and their sizes.
 
-use crate::{
+use super::{
     MIB, b64, bytes_of,
     client::{http1, http2, json_of, outcome},
     key, pair, start,
@@ -180,7 +180,7 @@ async fn requests_and_a_watch_share_a_connection_of_http_2() {
     let (_server, client) = start(&[]);
     let connection = http2::Connection::open(&client).await.unwrap();
     let mut watch = connection.begin("POST", "watch").await.unwrap();
-    watch.send(&crate::watch("a")).await;
+    watch.send(&super::watch("a")).await;
     assert_eq!(watch.result().await["created"], true);
     let body = pair("a", "1");
     let puts = (0..50).map(|_| connection.post("kv/put", &body));

@@ -1,6 +1,6 @@
 //! What the server keeps for calls that are idle, or whose clients have gone.
 
-use crate::{
+use super::{
     MIB,
     client::{Transport, http1},
     elections::Observer,

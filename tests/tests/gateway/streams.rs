@@ -1,6 +1,6 @@
 //! Watches, keep-alives, snapshots and observations over HTTP.
 
-use crate::{
+use super::{
     MIB, b64, bytes_of,
     client::{Client, Transport, json_of},
     key, pair, start, watch,

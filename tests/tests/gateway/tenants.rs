@@ -1,6 +1,6 @@
 //! The gateway and the services inside tenants: isolation and limits.
 
-use crate::{
+use super::{
     authorization::{BAD_TOKEN, NO_USER, all_refused},
     b64,
     client::{Client, Transport},

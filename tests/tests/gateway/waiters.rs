@@ -1,6 +1,6 @@
 //! What ends a call of Lock, Campaign or Observe before its turn, and what does not.
 
-use crate::{
+use super::{
     client::Client,
     elections::{Observer, campaign, candidate, leader, proclaim, resign, win},
     locks::{Waiter, grant, lock, queue, unlock, until_exists, until_queued},
@@ -283,7 +283,7 @@ async fn a_token_that_expires_during_the_wait_disturbs_nobody() {
     let (folder, key) = (tempfile::tempdir().unwrap(), TokenKey::generate());
     let guarded = Guarded::start_with(ServerOptions::new().flag(key.flag(folder.path()))).await;
     guarded.add_user("u", &[(Readwrite, "a", "c")]).await;
-    let (header, claims) = take_apart(&crate::token_of(&guarded, "u").await);
+    let (header, claims) = take_apart(&super::token_of(&guarded, "u").await);
     let short = key.sign(&header, &with(&claims, json!({ "exp": now() + 5 })));
     let user = guarded.root.with_token(&short);
     let queued = Queued::behind(&guarded.root, &user).await;
@@ -370,7 +370,7 @@ async fn a_cancellation_that_is_noticed_late_does_not_take_the_lock_from_a_retry
 #[tokio::test]
 async fn a_leader_that_campaigns_again_and_gives_up_stays_the_leader() {
     holdfast_only!();
-    let (server, client) = crate::start(&[]);
+    let (server, client) = super::start(&[]);
     let raw = server.raw().await;
     grant(&raw, [1]).await;
     let won = win(&raw, "e", 1, "A").await;

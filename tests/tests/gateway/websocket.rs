@@ -1,6 +1,6 @@
 //! The WebSocket protocol itself. The other modules use it as one transport among three.
 
-use crate::{
+use super::{
     MIB, b64,
     client::{
         Transport::WebSocket,

@@ -1,6 +1,6 @@
 //! The throw-away machines on which the commands of one page run. `tests/handbook/site` makes them.
 
-use crate::{
+use super::{
     output::is_as_shown,
     page::{Page, Step},
     root,

@@ -1,7 +1,7 @@
 //! The known attacks on HTTP/2 servers. With either engine, each costs limited memory and CPU time,
 //! and another client is served. How the attacker is stopped is checked for Holdfast's own engine.
 
-use crate::{
+use super::{
     client::{
         Client, ENHANCE_YOUR_CALM, HEADER_TABLE_SIZE, PREFACE, PRIORITY, PUT, RANGE, UNKNOWN,
         WATCH, cancel, continued, open, setting, stream_id, window_update,

@@ -1,6 +1,6 @@
 //! A client that sends any frames, and shows those of the server.
 
-use crate::frames::{
+use super::frames::{
     ACK, Attacker, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM,
     SETTINGS, WINDOW_UPDATE, call_headers, frame, unary,
 };

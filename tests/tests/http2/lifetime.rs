@@ -1,6 +1,6 @@
 //! Keep-alive pings, and the end of a connection at shutdown.
 
-use crate::{
+use super::{
     client::{Client, Frame, GOAWAY, NO_ERROR, RANGE, WATCH, open},
     frames::{ACK, HEADERS, PING, data, frame, grpc},
 };

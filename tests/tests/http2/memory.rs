@@ -1,6 +1,6 @@
 //! Memory that handlers keep after a request's bytes are read. An account must count it.
 
-use crate::{
+use super::{
     client::{Client, open, stream_id, window_update},
     frames::{
         DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, call_headers, data, field,

@@ -1,6 +1,6 @@
 //! Valid requests in forms that few clients send, and the limits of headers.
 
-use crate::{
+use super::{
     client::{
         Client, HEADER_TABLE_SIZE, PREFACE, PUT, RANGE, WATCH, cancel, continued, decoded, open,
         setting, stream_id, window_update,

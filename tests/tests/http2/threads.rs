@@ -1,6 +1,6 @@
 //! A stream that cannot send is not polled. It must keep no thread meanwhile.
 
-use crate::{
+use super::{
     client::{Client, stream_id},
     frames::{HEADERS, INITIAL_WINDOW_SIZE, unary},
 };

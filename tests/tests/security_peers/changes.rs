@@ -1,7 +1,7 @@
 //! Unary calls with a stolen member key: invalid membership changes and excessively long lists.
 
-use crate::attacker::{Line, Target, frame};
-use crate::messages::{command, varint};
+use super::attacker::{Line, Target, frame};
+use super::messages::{command, varint};
 use holdfast_proto::peer as pb;
 use holdfast_tests::holdfast_only;
 

@@ -1,7 +1,7 @@
 //! An attacker at the address of a stopped member, with a certificate of its name but without its
 //! key.
 
-use crate::attacker::{Target, frame};
+use super::attacker::{Target, frame};
 use bytes::Bytes;
 use holdfast_certs::{ServerTls, ServerTlsSettings, accept};
 use holdfast_proto::peer as pb;

@@ -1,6 +1,6 @@
 //! Members that claim another identity or belong to another cluster.
 
-use crate::attacker::{Line, Target, frame, framed};
+use super::attacker::{Line, Target, frame, framed};
 use holdfast_proto::peer as pb;
 use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only};
 use prost::Message;

@@ -2,8 +2,8 @@
 //! node that was reached at the member's own address, or that has the key published by the member,
 //! is accepted.
 
-use crate::attacker::{Line, Target, frame};
-use crate::messages::{command, varint};
+use super::attacker::{Line, Target, frame};
+use super::messages::{command, varint};
 use holdfast_certs::{Issued, MemberKey};
 use holdfast_proto::etcdserverpb as pb_rpc;
 use holdfast_proto::peer as pb;

@@ -1,7 +1,7 @@
 //! Attacks on the message stream with a stolen member key. The real member is down, and the
 //! attacker can send any message.
 
-use crate::attacker::{Talk, Target, frame, framed};
+use super::attacker::{Talk, Target, frame, framed};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use holdfast_tests::raft_message::{Entry, Raft, configuration, forward, origin, refused};

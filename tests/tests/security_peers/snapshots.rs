@@ -1,6 +1,6 @@
 //! Snapshots sent with a stolen member key: outdated, from another cluster, damaged and forged.
 
-use crate::attacker::{Answer, Target, frame};
+use super::attacker::{Answer, Target, frame};
 use holdfast_proto::peer as pb;
 use holdfast_tests::raft_message::{Raft, configuration};
 use holdfast_tests::{

@@ -1,6 +1,6 @@
 //! Clients without a peer certificate.
 
-use crate::attacker::{Line, Target};
+use super::attacker::{Line, Target};
 use holdfast_certs::{
     Issued, LeafRequest,
     testing::{TestCa, TestLeaf},
@@ -21,7 +21,7 @@ async fn is_kept_out(target: &Target, dial: &Dial, what: &str) {
     let mark = log.len();
     if let Ok(mut line) = Line::open(dial).await {
         // With TLS 1.3, the rejection may arrive after the handshake has completed on the client.
-        let request = crate::attacker::frame(&pb::DescribeRequest {
+        let request = super::attacker::frame(&pb::DescribeRequest {
             protocol: 1,
             about: 0,
         });

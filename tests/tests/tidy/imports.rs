@@ -89,7 +89,7 @@ impl Modules {
         let text = &self.texts[module];
         let used = uses(text).into_iter().filter(|(_, is_export)| !is_export);
         let mut paths: Vec<String> = used.map(|(path, _)| path).collect();
-        for start in ["crate::", "super::"] {
+        for start in ["super::", "super::"] {
             let found = text.match_indices(start).map(|(at, _)| &text[at..]);
             let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
             paths.extend(found.map(|rest| {

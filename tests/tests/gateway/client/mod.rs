@@ -164,7 +164,7 @@ impl Client {
 
     /// Opens a watch and waits until it is created.
     pub(crate) async fn watching(&self, key: &str) -> Stream {
-        let mut stream = self.open("watch", &crate::watch(key)).await;
+        let mut stream = self.open("watch", &super::watch(key)).await;
         assert_eq!(stream.result().await["created"], true);
         stream
     }

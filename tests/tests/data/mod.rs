@@ -1,10 +1,5 @@
 //! Data in and out of a running cluster: migration, restore into a tenant, and continuous backup.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod archive;
 mod history;
 mod import;

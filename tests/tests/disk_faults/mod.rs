@@ -1,10 +1,5 @@
 //! Tests of the real server on disks that fail, run full and lose power (`tests/src/fault_disk`).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod backups;
 mod cluster;
 mod direct_tables;

@@ -1,15 +1,9 @@
 //! Tests of the commands for tenants, with a server that records the requests.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a helper that cannot do its part fails the test"
-)]
-
 mod certificates;
 mod commands;
 mod files;
-#[path = "../support/grpc.rs"]
-mod grpc;
+use crate::grpc;
 mod server;
 
 use std::{

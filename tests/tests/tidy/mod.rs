@@ -3,11 +3,6 @@
 //!
 //! Reads only the manifests and the tracked files; runs no server.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod imports;
 mod pages;
 mod references;

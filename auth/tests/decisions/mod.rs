@@ -5,12 +5,6 @@
 //! Keys are words of up to three letters from a small alphabet, so that ranges often meet, overlap
 //! or leave gaps of one key. `HOLDFAST_SEED` repeats a run; a failure prints it.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod generate;
 mod model;
 mod records;

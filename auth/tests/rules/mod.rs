@@ -1,11 +1,6 @@
 //! etcd's rules for changing users and roles. The messages, revisions and exceptions were recorded
 //! from etcd 3.7.1 with the same calls.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod callers;
 mod changes;
 

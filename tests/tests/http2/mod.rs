@@ -1,15 +1,9 @@
 //! HTTP/2 of the client port, frame by frame: known attacks, rare but valid frames, and h2spec.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 /// Skips the calling test, with a message, unless the server has Holdfast's own HTTP/2 engine.
 macro_rules! own_engine_only {
     () => {
-        if !$crate::is_own_engine() {
+        if !$crate::http2::is_own_engine() {
             eprintln!("skipped: only Holdfast's own HTTP/2 engine does this");
             return;
         }

@@ -1,12 +1,6 @@
 //! Attacks on the peer port by unauthenticated clients, with false identities and with stolen
 //! member keys. None may stop a member or be accepted by the others.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod attacker;
 mod changes;
 mod impostor;

@@ -5,12 +5,6 @@
 //! in CI (`CI=true`). `HOLDFAST_SEED` repeats one program. `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets
 //! the number of programs.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod backups;
 mod interpreter;
 mod program;

@@ -5,12 +5,6 @@
 //! `HOLDFAST_FULL=1`), in rounds of at most a minute with a new cluster each. `HOLDFAST_SEED`
 //! repeats the choice of faults. `HOLDFAST_FAULT` selects a single type of fault.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod churn;
 mod faults;
 mod traffic;

@@ -5,11 +5,6 @@
 //! `HOLDFAST_FULL=1`). From a minute on, all messages of empty fields are tried instead of a sixth.
 //! `HOLDFAST_SEED` repeats the random choices.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod candidates;
 
 use bytes::Bytes;

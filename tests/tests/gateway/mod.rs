@@ -3,12 +3,6 @@
 //! The expected answers are those of etcd 3.7, against which these tests also run
 //! (`HOLDFAST_TEST_SERVER`). `HOLDFAST_FULL=1` adds a real browser and longer floods.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod authorization;
 mod bombs;
 mod checklist;

@@ -1,11 +1,6 @@
 //! Tenants of one server: each is an etcd of its own, chosen by the client's certificate or by the
 //! host name to which it connects.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod administrators;
 mod admission;
 mod audit_floods;

@@ -3,11 +3,6 @@
 //!
 //! `HANDBOOK_PAGES="README.md docs/backup.md"` runs only these pages, also if they are long.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod output;
 mod page;
 mod site;

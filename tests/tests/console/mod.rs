@@ -2,11 +2,6 @@
 //!
 //! `UPDATE_SCREENSHOTS=1` writes the pictures of the documentation.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod attacks;
 mod audit;
 mod browser;

@@ -1,12 +1,6 @@
 //! The error catalogue (docs/etcd-behaviour.md §2): provokes every error that a single node can
 //! return.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod catalogue;
 
 use catalogue::{CATALOGUE, How};

@@ -1,0 +1,12 @@
+//! The crate's integration tests. They are one program, because each program is linked separately.
+
+#![expect(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+mod decisions;
+mod password;
+mod rules;
+mod token;

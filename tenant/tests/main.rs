@@ -1,0 +1,33 @@
+//! The crate's integration tests. They are one program, because each program is linked separately.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+mod alarms;
+mod concurrent;
+mod entry_limits;
+mod grants;
+mod group;
+mod hash_of_followers;
+mod hub;
+mod hub_fairness;
+mod hub_gap;
+mod hub_thread;
+mod install;
+mod install_watch;
+mod machine;
+mod machine_cases;
+mod members;
+mod members_forced;
+mod membership;
+mod model;
+mod node;
+mod replica;
+mod revocation;
+mod revocation_cases;
+mod strategies;
+mod tenants;
+mod txn_duplicates;
+mod world;

@@ -1,0 +1,34 @@
+//! Black-box tests of the real programs. CONTRIBUTING.md, "Build and test", describes the tiers.
+
+#![expect(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+mod api;
+mod auth;
+mod cluster;
+mod cluster_faults;
+mod console;
+mod data;
+mod differential;
+mod disk_faults;
+mod errors;
+mod expensive_requests;
+mod expensive_search;
+mod fleet;
+mod gateway;
+mod go_clients;
+mod handbook;
+mod http2;
+mod kubernetes;
+mod node;
+mod procedures;
+mod security;
+mod security_cases;
+mod security_peers;
+mod tenants;
+mod tidy;
+mod watch_memory;
