@@ -20,7 +20,6 @@ mod disk;
 mod errors;
 mod go;
 mod http;
-mod inside;
 mod log;
 mod memory;
 mod options;
@@ -31,6 +30,7 @@ mod raw;
 mod running;
 mod screen;
 mod server;
+mod tenancy;
 mod unread;
 mod users;
 mod watching;
@@ -54,7 +54,6 @@ pub use disk::{SmallDisk, ThinDisk, copy_folder};
 pub use errors::{bad_token, denied, refused, refused_by, turned_away, unidentified};
 pub use go::go_build;
 pub use http::{HttpAnswer, http_get, http_request};
-pub use inside::is_in_tenant;
 pub use log::Log;
 pub use memory::{peak_rss_bytes, rss_bytes};
 pub use options::ServerOptions;
@@ -80,18 +79,6 @@ macro_rules! holdfast_only {
     () => {
         if $crate::is_reference() {
             eprintln!("skipped: only Holdfast does this");
-            return;
-        }
-    };
-}
-
-/// Skips the calling test, with a message, if it runs inside a tenant other than `default`: it needs
-/// the rights over the platform, or counts the changes of users since the beginning.
-#[macro_export]
-macro_rules! default_tenant_only {
-    () => {
-        if $crate::is_in_tenant() {
-            eprintln!("skipped: only the default tenant does this");
             return;
         }
     };

@@ -2,9 +2,20 @@
 
 use std::path::PathBuf;
 
+/// The profile of a server, and the tenant that the clients of a test reach.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Setup {
+    #[default]
+    Tenant,
+    Platform,
+    Etcd,
+}
+
 /// Settings in addition to the flags that every test server gets.
 #[derive(Clone, Default)]
 pub struct ServerOptions {
+    pub(crate) setup: Setup,
+    pub(crate) without_users: bool,
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
     pub(crate) binary: Option<PathBuf>,
@@ -12,9 +23,31 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
-    /// The default options.
+    /// Profile `strict` with mTLS. Clients are `root` of the tenant `inside`, beside a neighbour.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like [`Self::new`], but clients are `root` of the tenant `default`, which runs the platform.
+    pub fn platform() -> Self {
+        Self {
+            setup: Setup::Platform,
+            ..Self::default()
+        }
+    }
+
+    /// Started under the name `etcd`: that profile, plaintext and no users, unless flags change it.
+    pub fn etcd() -> Self {
+        Self {
+            setup: Setup::Etcd,
+            ..Self::default()
+        }
+    }
+
+    /// Makes the tenant like a new etcd: authentication is off, and certificates name no user.
+    pub fn without_users(mut self) -> Self {
+        self.without_users = true;
+        self
     }
 
     /// Adds an argument, such as `--max-txn-ops=3`.
@@ -29,8 +62,9 @@ impl ServerOptions {
         self
     }
 
-    /// Uses another binary than the one under test.
+    /// Uses another binary than the one under test, in the set-up of [`Self::etcd`].
     pub fn binary(mut self, path: PathBuf) -> Self {
+        self.setup = Setup::Etcd;
         self.binary = Some(path);
         self
     }

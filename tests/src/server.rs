@@ -1,8 +1,8 @@
 //! Runs a single server process.
 
 use crate::{
-    Exit, Log, PATIENCE, Raw, ServerOptions, binary::engine_flag, free_port, inside::Inside,
-    process::Process, server_binary,
+    Exit, Log, PATIENCE, Raw, ServerOptions, binary::engine_flag, free_port, process::Process,
+    server_binary, tenancy::Tenancy,
 };
 use rustix::process::Signal;
 use std::{
@@ -22,14 +22,24 @@ pub struct Server {
     folder: TempDir,
     client_port: u16,
     peer_port: u16,
-    /// Set if clients reach a tenant other than `default`.
-    inside: Option<Inside>,
+    /// `None` with profile `etcd`.
+    tenancy: Option<Tenancy>,
 }
 
 impl Server {
     /// Starts a server with default options and waits until it is ready.
     pub fn start() -> Self {
         Self::start_with(ServerOptions::new())
+    }
+
+    /// Starts a server with [`ServerOptions::etcd`].
+    pub fn etcd() -> Self {
+        Self::start_with(ServerOptions::etcd())
+    }
+
+    /// Starts a server with [`ServerOptions::platform`].
+    pub fn platform() -> Self {
+        Self::start_with(ServerOptions::platform())
     }
 
     /// Starts a server and waits until it is ready.
@@ -51,7 +61,7 @@ impl Server {
                 folder: tempfile::tempdir().expect("a temporary directory"),
                 client_port: free_port(),
                 peer_port: free_port(),
-                inside: Inside::new(&options),
+                tenancy: Tenancy::new(&options),
             };
             match server.launch() {
                 Ok(()) => return Ok(server),
@@ -76,8 +86,8 @@ impl Server {
     fn launch(&mut self) -> Result<(), Exit> {
         let started = self.process.spawn(self.command());
         self.process.wait_ready(&started, Duration::from_secs(60))?;
-        if let Some(inside) = &mut self.inside {
-            inside.open(self.client_port);
+        if let Some(tenancy) = &mut self.tenancy {
+            tenancy.open(self.client_port);
         }
         Ok(())
     }
@@ -89,23 +99,23 @@ impl Server {
         let binary = self.options.binary.clone().unwrap_or_else(server_binary);
         let mut command = Command::new(&binary);
         command
-            // Under this name, the server uses the profile `etcd` unless a flag selects another
-            // one.
-            .arg0("etcd")
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .envs(self.options.environment.iter().cloned())
             .current_dir(self.folder.path())
             .arg("--name=default")
             .arg(format!("--data-dir={}", self.data_dir().display()))
-            .args(match &self.inside {
-                Some(inside) => inside.flags(),
-                None => vec![format!("--listen-client-urls={client}")],
-            })
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster=default={peer}"))
+            .arg(format!("--advertise-client-urls={client}"));
+        match &self.tenancy {
+            Some(tenancy) => command.args(tenancy.flags()),
+            None => command
+                .arg0("etcd")
+                .arg(format!("--listen-client-urls={client}"))
+                .arg(format!("--listen-peer-urls={peer}"))
+                .arg(format!("--initial-advertise-peer-urls={peer}"))
+                .arg(format!("--initial-cluster=default={peer}")),
+        };
+        command
             .args(engine_flag(&binary))
             .args(&self.options.arguments);
         command
@@ -156,6 +166,14 @@ impl Server {
         Raw::connect(&self.endpoint()).await
     }
 
+    /// gRPC clients of the platform's administrator, with a new connection.
+    pub async fn admin(&self) -> Raw {
+        match &self.tenancy {
+            Some(tenancy) => tenancy.admin().await,
+            None => self.raw().await,
+        }
+    }
+
     /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill();
@@ -184,7 +202,8 @@ impl Server {
         }
     }
 
-    /// Restarts the server with other options and the same ports. It keeps its directory unless the
+    /// Restarts the server with other flags, and the same set-up and ports.
+    /// It keeps its directory unless the
     /// options name another one.
     pub fn restart_with(&mut self, options: ServerOptions) {
         let data = self.options.data.clone();

@@ -306,9 +306,19 @@ impl Guarded {
         Self::start_with(ServerOptions::new()).await
     }
 
+    /// The same with [`ServerOptions::etcd`].
+    pub async fn etcd() -> Self {
+        Self::start_with(ServerOptions::etcd()).await
+    }
+
+    /// The same with [`ServerOptions::platform`].
+    pub async fn platform() -> Self {
+        Self::start_with(ServerOptions::platform()).await
+    }
+
     /// Starts a server and enables authentication.
     pub async fn start_with(options: ServerOptions) -> Self {
-        let server = Server::start_with(Self::options(options));
+        let server = Server::start_with(Self::options(options.without_users()));
         let raw = server.raw().await;
         raw.user_add("root", ROOT_PASSWORD).await.expect("root");
         raw.user_grant_role("root", "root").await.expect("its role");

@@ -225,8 +225,8 @@ fn an_api_server_moves_from_etcd_without_a_relist() {
     let Some(kubernetes) = Kubernetes::build() else {
         return;
     };
-    let mut source = Server::start_with(ServerOptions::new().binary(etcd));
-    let target = Server::start();
+    let mut source = Server::start_with(ServerOptions::etcd().binary(etcd));
+    let target = Server::etcd();
     // Like a Service or a load balancer, whose address the API server keeps.
     let store = Proxy::start(Route::To(source.port()));
     let folder = target.folder();

@@ -93,7 +93,7 @@ impl Site {
     /// The flags of a server on these ports that requires client certificates of this CA.
     pub fn flags(&self, port: u16, metrics_port: u16) -> ServerOptions {
         let file = |name: &str| self.path(name).display().to_string();
-        ServerOptions::new()
+        ServerOptions::etcd()
             .flag(format!("--listen-client-urls=https://127.0.0.1:{port}"))
             .flag(format!("--advertise-client-urls=https://127.0.0.1:{port}"))
             .flag(format!(
@@ -109,7 +109,7 @@ impl Site {
     /// name `root` gives root access.
     pub fn strict(&self, flags: &[&str]) -> Secured<'_> {
         let flags: Vec<_> = flags.iter().copied().chain(["--profile=strict"]).collect();
-        self.start(&flags)
+        self.etcd(&flags)
     }
 
     /// The same with a separate clock.
@@ -124,8 +124,8 @@ impl Site {
         })
     }
 
-    /// Starts a server with TLS and these additional flags.
-    pub fn start(&self, flags: &[&str]) -> Secured<'_> {
+    /// Starts a server with profile `etcd`, TLS and these additional flags.
+    pub fn etcd(&self, flags: &[&str]) -> Secured<'_> {
         self.start_with(|options| {
             let flags = flags.iter();
             flags.fold(options, |options, flag| options.flag(*flag))

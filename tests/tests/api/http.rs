@@ -7,8 +7,7 @@
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    RawWatch, Server, ServerOptions, default_tenant_only, eventually, free_port, http_get,
-    http_request, watch_key,
+    RawWatch, Server, ServerOptions, eventually, free_port, http_get, http_request, watch_key,
     wire::{get, put},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -172,8 +171,7 @@ const MIXIN: &[(&str, &str)] = &[
 
 #[tokio::test]
 async fn the_metrics_that_dashboards_use() {
-    default_tenant_only!();
-    let server = Server::start();
+    let server = Server::platform();
     let text = http_get(server.port(), "/metrics").await;
     assert_eq!(text.status, 200);
     assert!(
@@ -227,8 +225,7 @@ async fn the_metrics_that_dashboards_use() {
 
 #[tokio::test]
 async fn metrics_count_what_happens() {
-    default_tenant_only!();
-    let server = Server::start();
+    let server = Server::platform();
     let raw = server.raw().await;
     let started = |method: &str| {
         format!(

@@ -475,21 +475,15 @@ async fn grants_that_are_sent_at_once_keep_the_limit_of_leases() {
     holdfast_only!();
     // One stays free for another tenant.
     let limit = format!("--max-leases={}", LIMIT + 1);
-    let server = Server::start_with(ServerOptions::new().flag(limit));
+    let server = Server::start_with(ServerOptions::etcd().flag(limit));
     let raw = server.raw().await;
     for _ in 0..2 {
         let grants = (0..200).map(|_| {
             let raw = raw.clone();
             async move { raw.grant(grant(600, 0)).await.is_ok() }
         });
-        // The limit is that of the cluster, and a neighbouring tenant may hold some.
-        let least = if std::env::var_os("HOLDFAST_TENANT").is_some() {
-            1
-        } else {
-            LIMIT
-        };
         let granted = succeed(grants).await;
-        assert!((least..=LIMIT).contains(&granted), "{granted}");
+        assert_eq!(granted, LIMIT);
         for id in raw.leases().await.unwrap() {
             raw.revoke(id).await.unwrap();
         }

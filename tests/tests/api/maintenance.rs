@@ -13,7 +13,7 @@ use holdfast_proto::{
     },
 };
 use holdfast_tests::{
-    Raw, RawWatch, Server, ServerOptions, default_tenant_only, eventually,
+    Raw, RawWatch, Server, ServerOptions, eventually,
     history::History,
     refused, soon, watch_prefix,
     wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
@@ -71,8 +71,7 @@ async fn status_shows_the_quota_that_was_given() {
 
 #[tokio::test]
 async fn the_member_list_has_one_member() {
-    default_tenant_only!();
-    let server = Server::start();
+    let server = Server::platform();
     let raw = server.raw().await;
     let me = raw.status().await.unwrap().header.unwrap().member_id;
     for linearizable in [false, true] {
@@ -140,8 +139,7 @@ async fn health_serves_the_empty_service_only() {
 
 #[tokio::test]
 async fn defragment_and_move_leader_answer_without_a_header() {
-    default_tenant_only!();
-    let server = Server::start();
+    let server = Server::platform();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let mut maintenance = raw.maintenance.clone();

@@ -2,8 +2,7 @@
 
 use holdfast_tests::security::Dial;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Raw, ServerOptions, default_tenant_only, holdfast_only,
-    password_of, refused,
+    Guarded, Kind, ROOT_PASSWORD, Raw, ServerOptions, holdfast_only, password_of, refused,
     wire::{get, put},
 };
 use std::time::{Duration, Instant};
@@ -29,10 +28,9 @@ fn median(mut times: Vec<Duration>) -> Duration {
 /// it. The two cases alternate, so that the machine is equally busy for both.
 #[tokio::test]
 async fn an_unknown_user_takes_as_long_as_a_wrong_password() {
-    default_tenant_only!();
     holdfast_only!();
     const ROUNDS: usize = 15;
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::platform().await;
     let root = &guarded.root;
     for number in 0..ROUNDS {
         root.user_add(&format!("known{number}"), "a long password")

@@ -4,8 +4,7 @@
 use bytes::Bytes;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Server, ServerOptions, default_tenant_only, denied,
-    holdfast_only, refused,
+    Guarded, Kind, ROOT_PASSWORD, Server, ServerOptions, denied, holdfast_only, refused,
     wire::{b, get, put, revision},
 };
 use tonic::{Code, Status};
@@ -51,7 +50,6 @@ fn open() -> Server {
 
 #[tokio::test]
 async fn every_change_raises_the_auth_revision_by_one_and_nothing_else_does() {
-    default_tenant_only!();
     let server = open();
     let raw = server.raw().await;
     let nobody = raw.anonymous();
@@ -266,7 +264,6 @@ async fn role_calls_name_what_is_wrong() {
 
 #[tokio::test]
 async fn an_unknown_kind_of_permission_is_refused() {
-    default_tenant_only!();
     holdfast_only!();
     let server = open();
     let raw = server.raw().await;

@@ -11,8 +11,8 @@ use holdfast_proto::{
     admin, authpb, etcdserverpb as pb, health, v3electionpb as election, v3lockpb as lock,
 };
 use holdfast_tests::{
-    Guarded, Kind, Raw, all_methods, bad_token, default_tenant_only, denied, is_reference, reason,
-    unidentified, watch_key,
+    Guarded, Kind, Raw, all_methods, bad_token, denied, is_reference, reason, unidentified,
+    watch_key,
     wire::{IntoOp, always, b, del, get, put},
 };
 use prost::Message;
@@ -640,8 +640,7 @@ async fn all_keys_are_not_root() {
 
 #[tokio::test]
 async fn root_may_call_everything() {
-    default_tenant_only!();
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::platform().await;
     guarded.add_user("u", &[]).await;
     for row in rows() {
         eprintln!("{}", row.path);

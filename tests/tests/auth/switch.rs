@@ -8,8 +8,8 @@
 
 use holdfast_proto::authpb;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, default_tenant_only,
-    denied, holdfast_only, refused, server_binary, unidentified,
+    Guarded, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, denied, holdfast_only,
+    refused, server_binary, unidentified,
     wire::{get, put, revision},
 };
 use std::os::unix::fs::MetadataExt;
@@ -56,7 +56,6 @@ fn open() -> Server {
 
 #[tokio::test]
 async fn auth_is_off_at_first_and_everybody_may_administer() {
-    default_tenant_only!();
     let server = open();
     let raw = server.raw().await;
     let status = raw.auth_status().await.unwrap();
@@ -99,7 +98,6 @@ async fn auth_is_enabled_only_with_a_root_that_can_administer() {
 
 #[tokio::test]
 async fn auth_is_not_enabled_when_nobody_could_log_in_as_root() {
-    default_tenant_only!();
     holdfast_only!();
     let server = open();
     let raw = server.raw().await;
@@ -281,9 +279,8 @@ async fn users_roles_passwords_and_the_switch_outlive_restarts_and_crashes() {
 /// Recovers root access without a certificate and password.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_owns_the_data_directory_can_be_root_again() {
-    default_tenant_only!();
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::platform().await;
     let data = guarded.server.data_dir();
     let run = async |arguments: &[&str]| {
         let holdfastctl = server_binary().with_file_name("holdfastctl");

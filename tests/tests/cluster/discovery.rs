@@ -173,7 +173,7 @@ async fn three_create_a_cluster(mut service: Server) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_create_a_cluster_through_holdfast() {
     holdfast_only!();
-    three_create_a_cluster(Server::start()).await;
+    three_create_a_cluster(Server::etcd()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -182,13 +182,13 @@ async fn three_members_create_a_cluster_through_etcd() {
     let Some(etcd) = reference_etcd() else {
         return skip_without("etcd");
     };
-    three_create_a_cluster(Server::start_with(ServerOptions::new().binary(etcd))).await;
+    three_create_a_cluster(Server::start_with(ServerOptions::etcd().binary(etcd))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
     holdfast_only!();
-    let service = Server::start();
+    let service = Server::etcd();
     let token = Token::create(3, &service.endpoint(), &[]).await;
     let (dead, proxy) = (Proxy::start(Route::Nowhere), Proxy::start(Route::Nowhere));
     let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", dead.port, proxy.port);
@@ -220,7 +220,7 @@ async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_member_logs_in_again_after_a_restart_of_the_service() {
     holdfast_only!();
-    let mut service = Guarded::start().await;
+    let mut service = Guarded::etcd().await;
     let registry = (Kind::Readwrite, "/_etcd/registry/", "/_etcd/registry0");
     service.add_user("node", &[registry]).await;
     service.add_user("reader", &[(Kind::Read, "/", "0")]).await;
@@ -305,7 +305,7 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_unsuitable_settings_takes_no_place() {
     holdfast_only!();
-    let service = Server::start();
+    let service = Server::etcd();
     let token = Token::create(3, &service.endpoint(), &[]).await;
     let mut cluster = token.members(2, ClusterOptions::new());
     launch_until(&mut cluster, 0, WAITING);
@@ -333,7 +333,7 @@ async fn a_member_with_unsuitable_settings_takes_no_place() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_contents_of_the_service_create_no_cluster() {
     holdfast_only!();
-    let service = Server::start();
+    let service = Server::etcd();
     let raw = service.raw().await;
     let mut token = Token::create(3, &service.endpoint(), &[]).await;
     let mut cluster = token.members(1, ClusterOptions::new().tls());
@@ -374,7 +374,7 @@ async fn hostile_contents_of_the_service_create_no_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_are_created_after_the_last_member_have_no_effect() {
     holdfast_only!();
-    let service = Server::start();
+    let service = Server::etcd();
     let raw = service.raw().await;
     let token = Token::create(2, &service.endpoint(), &[]).await;
     let mut cluster = token.members(2, ClusterOptions::new());

@@ -137,7 +137,7 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 
 /// Holdfast, and a real etcd if there is one: each with its name and its options.
 fn kinds() -> Vec<(&'static str, ServerOptions)> {
-    let etcd = reference_etcd().map(|path| ServerOptions::new().binary(path));
+    let etcd = reference_etcd().map(|path| ServerOptions::etcd().binary(path));
     if etcd.is_none() {
         skip_without("etcd");
     }

@@ -3,8 +3,7 @@
 use super::{all_keys, ctl};
 use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_tests::{
-    PATIENCE, Server, ServerOptions, default_tenant_only, eventually, free_port, holdfast_only,
-    http_get, outcome,
+    PATIENCE, Server, ServerOptions, eventually, free_port, holdfast_only, http_get, outcome,
     security::holdfastctl,
     server_binary,
     wire::{del, put, revision},
@@ -38,7 +37,7 @@ pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, S
     let data = folder.join("restored");
     let _ = fs::remove_dir_all(&data);
     outcome(restore.arg("--profile=etcd").arg("--data-dir").arg(&data))?;
-    Ok(Server::start_with(ServerOptions::new().data(data)))
+    Ok(Server::start_with(ServerOptions::etcd().data(data)))
 }
 
 pub(super) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
@@ -70,7 +69,7 @@ async fn metric(server: &Server, name: &str) -> f64 {
 
 fn backed_up(folder: &Path, more: &[&str]) -> (ServerOptions, String) {
     let url = format!("--backup-url=file://{}/backups", folder.display());
-    let options = ServerOptions::new()
+    let options = ServerOptions::etcd()
         .flag(&url)
         .flag("--backup-interval=200ms");
     (
@@ -83,7 +82,6 @@ fn backed_up(folder: &Path, more: &[&str]) -> (ServerOptions, String) {
 #[tokio::test]
 async fn compactions_and_restarts_leave_no_gap() {
     holdfast_only!();
-    default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
     let mut server = Server::start_with(options);
@@ -143,10 +141,13 @@ async fn compactions_and_restarts_leave_no_gap() {
 #[tokio::test]
 async fn compactions_force_only_one_full_backup_an_hour() {
     holdfast_only!();
-    default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, (_, url)) = (folder.path(), backed_up(folder.path(), &[]));
-    let server = Server::start_with(ServerOptions::new().flag(&url).flag("--backup-interval=3s"));
+    let server = Server::start_with(
+        ServerOptions::etcd()
+            .flag(&url)
+            .flag("--backup-interval=3s"),
+    );
     let raw = server.raw().await;
     raw.put(put("k", "")).await.unwrap();
     wait_for_revision(list(folder, &url), 2).await;
@@ -171,7 +172,6 @@ async fn compactions_force_only_one_full_backup_an_hour() {
 #[tokio::test]
 async fn another_history_or_key_begins_another_chain_and_old_ones_are_deleted() {
     holdfast_only!();
-    default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
     let mut server = Server::start_with(options.clone());
@@ -180,7 +180,7 @@ async fn another_history_or_key_begins_another_chain_and_old_ones_are_deleted() 
     // The same names and URLs give the same cluster id.
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
-    server.restart_with(ServerOptions::new());
+    server.restart_with(ServerOptions::etcd());
     for value in ["second", "a secret"] {
         server.raw().await.put(put("k", value)).await.unwrap();
     }
@@ -219,7 +219,6 @@ async fn another_history_or_key_begins_another_chain_and_old_ones_are_deleted() 
 #[tokio::test]
 async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     holdfast_only!();
-    default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
     fs::write(folder.join("backups"), "not a directory").unwrap();
@@ -239,7 +238,7 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
         ("--backup-interval=1s", "needs --backup-url"),
     ] {
         assert!(
-            Server::refusal(ServerOptions::new().flag(flag)).says(reason),
+            Server::refusal(ServerOptions::etcd().flag(flag)).says(reason),
             "{flag}"
         );
     }
@@ -248,7 +247,6 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
 #[tokio::test]
 async fn lost_backups_are_made_again_and_a_lost_cluster_replaces_none() {
     holdfast_only!();
-    default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (
         folder.path(),
@@ -293,8 +291,7 @@ async fn lost_backups_are_made_again_and_a_lost_cluster_replaces_none() {
 #[tokio::test]
 async fn the_compacted_past_of_an_import_is_not_offered() {
     holdfast_only!();
-    default_tenant_only!();
-    let source = Server::start();
+    let source = Server::etcd();
     for key in ["a", "b", "b", "b"] {
         source.raw().await.put(put(key, "")).await.unwrap();
     }
@@ -337,7 +334,6 @@ fn the_restore_drill_passes() {
 #[tokio::test]
 async fn root_leaves_no_download_after_a_restore_for_another_user() {
     holdfast_only!();
-    default_tenant_only!();
     const SOMEBODY: u32 = 65_534;
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));

@@ -71,7 +71,7 @@ fn row(key: &str, (revision, sub): (i64, u32), create_revision: i64, version: i6
 #[tokio::test]
 async fn rows_that_no_restart_could_read_are_refused() {
     holdfast_only!();
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     let raw = server.raw().await;
     let mut import = Importer::begin(&raw).await.unwrap();
     // After a compaction at 9: a key without its earlier versions, and a deletion without any.
@@ -163,7 +163,7 @@ async fn rows_that_no_restart_could_read_are_refused() {
 #[tokio::test]
 async fn a_transaction_in_parts_appears_at_once_and_outlasts_a_restart() {
     holdfast_only!();
-    let mut server = Server::start_with(ServerOptions::new().flag("--max-deleted-keys=3"));
+    let mut server = Server::start_with(ServerOptions::etcd().flag("--max-deleted-keys=3"));
     let mut import = Importer::begin(&server.raw().await).await.unwrap();
     import.follow(0).await;
     let rows: Vec<_> = (0..5)
@@ -199,8 +199,7 @@ async fn a_transaction_in_parts_appears_at_once_and_outlasts_a_restart() {
 #[tokio::test]
 async fn held_rows_count_for_the_limit_of_keys() {
     holdfast_only!();
-    holdfast_tests::default_tenant_only!();
-    let server = Server::start();
+    let server = Server::etcd();
     let limit = format!(
         "--endpoints={} tenant update default --limit=keys=3",
         server.endpoint()
@@ -228,7 +227,7 @@ async fn held_rows_count_for_the_limit_of_keys() {
 #[tokio::test]
 async fn leases_begin_to_expire_when_the_import_ends() {
     holdfast_only!();
-    let server = Server::start();
+    let server = Server::etcd();
     let raw = server.raw().await;
     let mut import = Importer::begin(&raw).await.unwrap();
     import

@@ -2,8 +2,8 @@
 
 use super::ctl;
 use holdfast_tests::{
-    PATIENCE, Running, Server, ServerOptions, default_tenant_only, eventually, free_port,
-    holdfast_only, outcome, server_binary,
+    PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only, outcome,
+    server_binary,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -92,7 +92,6 @@ async fn an_interrupted_save_leaves_no_file() {
 async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     const FILE: &str = "data/snap/backup.db";
     holdfast_only!();
-    default_tenant_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -117,14 +116,14 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     drop(member);
 
     let download = tempfile::NamedTempFile::new_in(data.join("snap")).unwrap();
-    let source = Server::start();
+    let source = Server::etcd();
     let save = format!("--endpoints={} snapshot save {FILE}", source.endpoint());
     outcome(&mut ctl(folder, &save)).unwrap();
     let repeat = format!("snapshot restore {FILE} --profile=etcd --data-dir=data");
     outcome(&mut ctl(folder, &repeat)).unwrap();
     assert!(!data.join("restoring").exists() && !download.path().exists());
     assert!(folder.join(FILE).exists());
-    Server::start_with(ServerOptions::new().data(data));
+    Server::start_with(ServerOptions::etcd().data(data));
 }
 
 /// The owner of the parent can replace the data directory by a link at any time.

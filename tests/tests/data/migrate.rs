@@ -9,7 +9,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Kind, PATIENCE, Raw, Running, Server,
     cluster::{Cluster, ClusterOptions},
-    default_tenant_only, eventually, holdfast_only, outcome,
+    eventually, holdfast_only, outcome,
     security::Site,
     wire::{IntoOp, always, del_range, get, put, put_leased},
 };
@@ -71,7 +71,6 @@ async fn leases(raw: &Raw) -> Vec<(i64, i64, Vec<bytes::Bytes>)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
     holdfast_only!();
-    default_tenant_only!();
     let Some(options) = etcd() else { return };
     let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
     let mut source = Server::start_with(options.flag("--election-timeout=500"));
@@ -168,7 +167,6 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_move_with_the_changes_made_during_the_migration() {
     holdfast_only!();
-    default_tenant_only!();
     let Some(options) = etcd() else { return };
     let (source, site) = (Server::start_with(options), Site::new());
     let raw = source.raw().await;
@@ -188,7 +186,7 @@ async fn users_move_with_the_changes_made_during_the_migration() {
         source.endpoint()
     );
 
-    let open = Server::start();
+    let open = Server::etcd();
     let unprotected = format!(
         "--endpoints={} {}",
         open.endpoint(),
@@ -257,9 +255,8 @@ async fn users_move_with_the_changes_made_during_the_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others() {
     holdfast_only!();
-    default_tenant_only!();
     let Some(options) = etcd() else { return };
-    let (source, mut target) = (Server::start_with(options), Server::start());
+    let (source, mut target) = (Server::start_with(options), Server::etcd());
     let (old, new) = (source.raw().await, target.raw().await);
     for (id, key) in [(11, "/acme/leased"), (12, "/acme2/leased")] {
         old.grant(pb::LeaseGrantRequest { id, ttl: 900 })
@@ -280,7 +277,7 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
         source.endpoint()
     );
     // An earlier attempt, with another target, leaves its flags in the directory.
-    let abandoned = Server::start();
+    let abandoned = Server::etcd();
     let attempt = format!("--endpoints={} migrate {start}", abandoned.endpoint());
     Running::start(&mut ctl(folder.path(), &attempt)).wait_says("Following the source");
     assert!(
@@ -336,9 +333,8 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_of_revisions_that_the_target_lacks_ends_the_migration() {
     holdfast_only!();
-    default_tenant_only!();
     let Some(options) = etcd() else { return };
-    let (source, target) = (Server::start_with(options), Server::start());
+    let (source, target) = (Server::start_with(options), Server::etcd());
     let migrate = |arguments: &str| {
         ctl(
             target.folder(),
@@ -364,9 +360,8 @@ async fn a_compaction_of_revisions_that_the_target_lacks_ends_the_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn make_mirror_of_etcdctl_is_a_way_back() {
     holdfast_only!();
-    default_tenant_only!();
     let Some(options) = etcd() else { return };
-    let (source, target) = (Server::start(), Server::start_with(options));
+    let (source, target) = (Server::etcd(), Server::start_with(options));
     let (old, new) = (source.raw().await, target.raw().await);
     old.put(put("/a", "1")).await.unwrap();
     let mut mirror = std::process::Command::new("etcdctl");

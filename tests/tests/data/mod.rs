@@ -51,7 +51,7 @@ fn run(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> Stri
 
 /// The options that start a real etcd.
 fn etcd() -> Option<ServerOptions> {
-    let found = reference_etcd().map(|path| ServerOptions::new().binary(path));
+    let found = reference_etcd().map(|path| ServerOptions::etcd().binary(path));
     if found.is_none() {
         skip_without("etcd to migrate from (ETCD_BIN, or `etcd` on PATH)");
     }

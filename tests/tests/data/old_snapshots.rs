@@ -3,7 +3,7 @@
 
 use super::{all_keys, archive::restored, ctl};
 use holdfast_tests::{
-    default_tenant_only, holdfast_only,
+    holdfast_only,
     wire::{get, put, revision},
 };
 use std::path::Path;
@@ -11,7 +11,6 @@ use std::path::Path;
 #[tokio::test]
 async fn snapshots_of_earlier_releases_are_served() {
     holdfast_only!();
-    default_tenant_only!();
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/tests/files");
     for (commit, has_users) in [("f6fffd8", false), ("3ae632b", true), ("278899b", true)] {
         let folder = tempfile::tempdir().unwrap();

@@ -10,8 +10,7 @@ use super::{
 use holdfast_tests::{
     PATIENCE, Proxy, Route, Running,
     cluster::{Cluster, ClusterOptions},
-    default_tenant_only, eventually, free_port, full_size, holdfast_only, http_get, on_path,
-    outcome, skip_without,
+    eventually, free_port, full_size, holdfast_only, http_get, on_path, outcome, skip_without,
 };
 use rand::RngExt;
 use std::{
@@ -77,7 +76,6 @@ fn revisions_at(writes: &[Write], time: SystemTime) -> std::ops::RangeInclusive<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_second_and_revision_is_restored_although_store_and_leader_failed() {
     holdfast_only!();
-    default_tenant_only!();
     let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
     let folder = folder.path();
     let Some((_minio, port)) = minio(folder).await else {

@@ -5,7 +5,7 @@ use super::{
     ctl_of, run,
 };
 use holdfast_tests::{
-    PATIENCE, Running, default_tenant_only, eventually, holdfast_only, outcome,
+    PATIENCE, Running, eventually, holdfast_only, outcome,
     security::{Secured, Site, sample},
     wire::{IntoOp, always, put},
 };
@@ -60,7 +60,6 @@ fn fill(site: &Site, server: &Secured<'_>, tenant: &str) {
 #[test]
 fn a_tenant_arrives_under_another_name_and_touches_no_other() {
     holdfast_only!();
-    default_tenant_only!();
     let (first, second) = (Site::new(), Site::new());
     let (old, mut new) = (first.strict(&[]), second.strict(&[]));
     run(&first, &old, "default", "tenant create acme --out=acme");
@@ -155,7 +154,6 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
 #[tokio::test]
 async fn all_tenants_come_back_from_the_continuous_backup() {
     holdfast_only!();
-    default_tenant_only!();
     let site = Site::new();
     let url = format!("--backup-url=file://{}", site.path("backups").display());
     let mut server = site.strict(&[&url, "--backup-interval=100ms"]);
@@ -217,7 +215,6 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
 #[tokio::test]
 async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     holdfast_only!();
-    default_tenant_only!();
     const AGE: Duration = Duration::from_secs(3);
     let site = Site::new();
     let url = format!("--backup-url=file://{}", site.path("backups").display());
@@ -246,7 +243,6 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_needs_no_gaps_while_others_write() {
     holdfast_only!();
-    default_tenant_only!();
     let site = Site::new();
     let server = site.strict(&[]);
     let root = server.root().await;

@@ -4,8 +4,7 @@ use super::interpreter::run;
 use super::program::{Step, program};
 use holdfast_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use holdfast_tests::{
-    Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, is_in_tenant, is_reference,
-    reference_etcd,
+    Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, is_reference, reference_etcd,
     security::{holdfastctl, snapshot},
     skip_without, watch_key,
     wire::{IntoOp, always, get, put, put_leased, revision},
@@ -22,7 +21,7 @@ struct Etcd(PathBuf);
 
 impl Etcd {
     fn find() -> Option<Etcd> {
-        if is_in_tenant() || is_reference() {
+        if is_reference() {
             eprintln!("skipped: a restore fills the tenant `default` of a Holdfast");
             return None;
         }
@@ -34,7 +33,7 @@ impl Etcd {
     }
 
     fn options(&self) -> ServerOptions {
-        ServerOptions::new().binary(self.0.clone())
+        ServerOptions::etcd().binary(self.0.clone())
     }
 
     /// The program for snapshots. Before 3.5, there is only etcdctl.
@@ -63,7 +62,7 @@ fn restored(etcd: Option<&Etcd>, file: &Path, data: &Path, flags: &[&str]) -> Se
         Some(etcd) => (etcd.tool(), etcd.options(), [&[&*to], flags].concat()),
         None => (
             holdfastctl(),
-            ServerOptions::new(),
+            ServerOptions::etcd(),
             [&[&*to, "--profile=etcd"], flags].concat(),
         ),
     };
@@ -217,7 +216,7 @@ async fn data_is_the_same_after_a_move_to_holdfast_and_back() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         let source = Server::start_with(etcd.options());
-        agree(&Server::start(), &source, &steps(seed, compacts, false)).await;
+        agree(&Server::etcd(), &source, &steps(seed, compacts, false)).await;
         fill(&source.raw().await).await;
         let root = login(&source, "root").await;
         let expected = observe(&root).await;
@@ -289,7 +288,7 @@ async fn a_raised_revision_is_compacted_and_survives_the_way_to_etcd() {
     let Some(etcd) = Etcd::find() else { return };
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
-    let source = Server::start();
+    let source = Server::etcd();
     source.raw().await.put(put("k", "v")).await.unwrap();
     save(&etcd, &source.raw().await, &at("first")).await;
     let said = tool(

@@ -53,7 +53,7 @@ async fn random_programs_have_the_same_answers() {
 
 async fn on_fresh_servers(etcd: &Path, steps: &[Step]) -> Result<(), Mismatch> {
     let ours = Server::start();
-    let theirs = Server::start_with(ServerOptions::new().binary(etcd.to_owned()));
+    let theirs = Server::start_with(ServerOptions::etcd().binary(etcd.to_owned()));
     run(&ours, &theirs, steps).await
 }
 

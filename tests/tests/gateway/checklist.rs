@@ -104,7 +104,7 @@ async fn the_answers_are_the_same_below_v3beta() {
 #[tokio::test]
 async fn the_answers_are_the_same_over_http_2_with_tls() {
     let site = site_with_server_named("server");
-    let secured = site.start(&[]);
+    let secured = site.etcd(&[]);
     let client = Client::tls(&site, secured.port, &site.nobody());
     check_all(&client.over(Transport::Http2), "/v3/").await;
 }

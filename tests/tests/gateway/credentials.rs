@@ -168,7 +168,7 @@ async fn guesses_are_slowed_by_their_real_address_and_learn_nothing() {
 #[tokio::test]
 async fn cve_2018_16886_profile_etcd_refuses_a_certificate_with_a_name() {
     let site = site_with_server_named("root");
-    let secured = site.start(&[]);
+    let secured = site.etcd(&[]);
     let root = secured.root().await;
     root.user_add("root", "a long password").await.unwrap();
     root.user_grant_role("root", "root").await.unwrap();

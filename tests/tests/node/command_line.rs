@@ -103,7 +103,7 @@ fn every_listener_names_the_process_that_has_its_address() {
         ("--listen-peer-urls", &tcp, "port"),
         ("--listen-client-urls", &unix, "path"),
     ] {
-        let exit = Server::refusal(ServerOptions::new().flag(format!("{flag}={url}")));
+        let exit = Server::refusal(ServerOptions::etcd().flag(format!("{flag}={url}")));
         let pid = std::process::id();
         let advice =
             format!("(pid {pid}). Stop that process, or choose another {what} with {flag}");
@@ -114,10 +114,10 @@ fn every_listener_names_the_process_that_has_its_address() {
 #[test]
 fn the_port_of_the_quick_start_is_refused_for_other_servers() {
     holdfast_only!();
-    let exit = Server::refusal(ServerOptions::new().flag(format!("--port={}", free_port())));
+    let exit = Server::refusal(ServerOptions::etcd().flag(format!("--port={}", free_port())));
     assert!(exit.says("--port is only for the quick start"), "{exit:#?}");
     // Kubernetes sets this variable for a service called holdfast.
-    Server::start_with(ServerOptions::new().env("HOLDFAST_PORT", "tcp://10.0.0.1:2379"));
+    Server::start_with(ServerOptions::etcd().env("HOLDFAST_PORT", "tcp://10.0.0.1:2379"));
 }
 
 #[test]

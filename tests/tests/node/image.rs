@@ -1,9 +1,9 @@
 //! `ETCD_ROOT_PASSWORD` of the container image. deploy/package-drill tests the image itself.
 
-use holdfast_tests::{Server, ServerOptions, default_tenant_only, holdfast_only, wire::put};
+use holdfast_tests::{Server, ServerOptions, holdfast_only, wire::put};
 
 fn with_password(password: &str) -> ServerOptions {
-    ServerOptions::new()
+    ServerOptions::etcd()
         .env("HOLDFAST_IMAGE", "true")
         .env("ETCD_ROOT_PASSWORD", password)
 }
@@ -11,7 +11,6 @@ fn with_password(password: &str) -> ServerOptions {
 #[tokio::test]
 async fn the_root_password_protects_a_new_cluster_and_later_ones_do_not_replace_it() {
     holdfast_only!();
-    default_tenant_only!();
     let mut server = Server::start_with(with_password("first"));
     assert!(server.raw().await.put(put("key", "value")).await.is_err());
     server.terminate();

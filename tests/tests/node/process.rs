@@ -179,7 +179,7 @@ fn print_config_names_the_origin_of_each_value() {
 
 #[tokio::test]
 async fn readiness_is_a_log_line_of_json() {
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let exit = server.terminate();
@@ -224,7 +224,7 @@ async fn readiness_is_a_log_line_of_json() {
 #[tokio::test]
 async fn sigterm_and_sigint_stop_in_order() {
     for signal in [rustix::process::Signal::TERM, rustix::process::Signal::INT] {
-        let mut server = Server::start();
+        let mut server = Server::etcd();
         let raw = server.raw().await;
         raw.put(put("a", "1")).await.unwrap();
         let term = raw.status().await.unwrap().raft_term;
@@ -250,7 +250,7 @@ async fn sigterm_and_sigint_stop_in_order() {
 #[tokio::test]
 async fn open_streams_do_not_hold_up_the_stop() {
     holdfast_only!();
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     let raw = server.raw().await;
     let (mut watch, _) = holdfast_tests::RawWatch::on(&raw, holdfast_tests::watch_key("a")).await;
     let silent = std::net::TcpStream::connect(("127.0.0.1", server.port())).unwrap();
@@ -268,7 +268,7 @@ async fn open_streams_do_not_hold_up_the_stop() {
 
 #[tokio::test]
 async fn a_restart_keeps_everything() {
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     let raw = server.raw().await;
     for index in 0..500 {
         raw.put(put(&format!("k{}", index % 50), &index.to_string()))
@@ -295,8 +295,8 @@ async fn a_restart_keeps_everything() {
 #[test]
 fn a_second_process_on_the_directory_is_refused() {
     holdfast_only!();
-    let server = Server::start();
-    let exit = Server::refusal(ServerOptions::new().data(server.data_dir()));
+    let server = Server::etcd();
+    let exit = Server::refusal(ServerOptions::etcd().data(server.data_dir()));
     assert!(exit.failed(), "{exit:#?}");
     assert!(
         exit.says(&server.data_dir().display().to_string()) && exit.says("another process"),
@@ -307,7 +307,7 @@ fn a_second_process_on_the_directory_is_refused() {
 #[test]
 fn a_directory_of_a_newer_version_is_refused_untouched() {
     holdfast_only!();
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     server.terminate();
     let file = server.data_dir().join("FORMAT");
     let text = fs::read_to_string(&file).unwrap();
@@ -328,7 +328,7 @@ fn a_directory_of_a_newer_version_is_refused_untouched() {
 #[test]
 fn a_directory_without_its_identity_is_refused_untouched() {
     holdfast_only!();
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     server.terminate();
     let file = server.data_dir().join("identity");
     let kept = fs::read(&file).unwrap();
@@ -349,11 +349,11 @@ fn a_directory_without_its_identity_is_refused_untouched() {
 #[tokio::test]
 async fn a_second_process_is_refused_although_the_lock_file_was_removed() {
     holdfast_only!();
-    let mut server = Server::start();
+    let mut server = Server::etcd();
     let raw = server.raw().await;
     fs::remove_file(server.data_dir().join("LOCK")).unwrap();
     for number in 0..5 {
-        let exit = Server::refusal(ServerOptions::new().data(server.data_dir()));
+        let exit = Server::refusal(ServerOptions::etcd().data(server.data_dir()));
         let holder = format!("(pid {})", server.pid());
         assert!(exit.failed() && exit.says(&holder), "{exit:#?}");
         raw.put(put(&format!("k{number}"), "v")).await.unwrap();
@@ -370,7 +370,7 @@ async fn a_server_whose_directory_is_replaced_ends_at_once() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let [data, moved] = ["data", "moved"].map(|name| folder.path().join(name));
-    let mut server = Server::start_with(ServerOptions::new().data(data.clone()));
+    let mut server = Server::start_with(ServerOptions::etcd().data(data.clone()));
     let raw = server.raw().await;
     raw.put(put("k", "v")).await.unwrap();
     fs::rename(&data, &moved).unwrap();
@@ -419,14 +419,14 @@ fn directories_that_can_not_be_used_are_named() {
     let file = folder.path().join("file");
     fs::write(&file, "x").unwrap();
     refused_for(
-        &Server::refusal(ServerOptions::new().data(file.clone())),
+        &Server::refusal(ServerOptions::etcd().data(file.clone())),
         &file,
     );
     let foreign = folder.path().join("foreign");
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("thesis.txt"), "years of work").unwrap();
     refused_for(
-        &Server::refusal(ServerOptions::new().data(foreign.clone())),
+        &Server::refusal(ServerOptions::etcd().data(foreign.clone())),
         &foreign,
     );
     assert_eq!(
@@ -438,7 +438,7 @@ fn directories_that_can_not_be_used_are_named() {
     fs::create_dir_all(etcds.join("member/wal")).unwrap();
     fs::create_dir_all(etcds.join("member/snap")).unwrap();
     refused_for(
-        &Server::refusal(ServerOptions::new().data(etcds.clone())),
+        &Server::refusal(ServerOptions::etcd().data(etcds.clone())),
         &etcds,
     );
 }
@@ -455,13 +455,13 @@ fn a_read_only_directory_is_refused() {
         // File modes do not restrict root, but /proc is read-only for everyone.
         let data = Path::new("/proc/holdfast-test").to_owned();
         refused_for(
-            &Server::refusal(ServerOptions::new().data(data.clone())),
+            &Server::refusal(ServerOptions::etcd().data(data.clone())),
             &data,
         );
         return;
     }
     refused_for(
-        &Server::refusal(ServerOptions::new().data(data.clone())),
+        &Server::refusal(ServerOptions::etcd().data(data.clone())),
         &data,
     );
     fs::set_permissions(&locked, fs::Permissions::from_mode(0o700)).unwrap();
@@ -469,7 +469,7 @@ fn a_read_only_directory_is_refused() {
 
 #[tokio::test]
 async fn the_data_directory_is_private() {
-    let server = Server::start();
+    let server = Server::etcd();
     let mode = fs::metadata(server.data_dir())
         .unwrap()
         .permissions()
@@ -481,7 +481,7 @@ async fn the_data_directory_is_private() {
 fn the_profile_of_a_directory_is_not_changed_in_silence() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
-    let options = || ServerOptions::new().data(folder.path().join("data"));
+    let options = || ServerOptions::etcd().data(folder.path().join("data"));
     let mut server = Server::start_with(options().flag("--profile=etcd"));
     server.terminate();
     let exit = Server::refusal(options().flag("--profile=strict"));
@@ -504,7 +504,7 @@ fn a_server_takes_the_descriptors_that_it_may_have_and_leaves_no_core_file() {
     );
     fs::write(&script, lines).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let server = Server::start_with(ServerOptions::new().binary(script).flag("--profile=etcd"));
+    let server = Server::start_with(ServerOptions::etcd().binary(script).flag("--profile=etcd"));
     let limits = fs::read_to_string(format!("/proc/{}/limits", server.pid())).unwrap();
     let limit = |name: &str| {
         let line = limits.lines().find(|line| line.starts_with(name)).unwrap();
@@ -524,14 +524,14 @@ async fn a_cluster_that_is_used_without_users_gets_none_by_itself() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
-    let options = ServerOptions::new().data(data.clone());
+    let options = ServerOptions::etcd().data(data.clone());
     let founded = options
         .flag("--profile=strict")
         .flag("--initial-auth=false");
     let server = Server::start_with(founded);
     server.raw().await.put(put("a", "1")).await.unwrap();
     drop(server);
-    let server = Server::start_with(ServerOptions::new().data(data));
+    let server = Server::start_with(ServerOptions::etcd().data(data));
     let found = server.raw().await.range(get("a")).await.unwrap();
     assert_eq!(values(&found), ["1"]);
 }
@@ -539,7 +539,7 @@ async fn a_cluster_that_is_used_without_users_gets_none_by_itself() {
 #[tokio::test]
 async fn the_log_names_the_port_that_the_system_chose() {
     holdfast_only!();
-    let options = ServerOptions::new().flag("--listen-metrics-urls=http://127.0.0.1:0");
+    let options = ServerOptions::etcd().flag("--listen-metrics-urls=http://127.0.0.1:0");
     let server = Server::start_with(options);
     let lines = server.log().lines();
     let said = lines.iter().find(|line| line.contains("serving metrics"));
@@ -553,7 +553,7 @@ async fn the_log_names_the_port_that_the_system_chose() {
 fn feature_gates_that_make_no_difference_are_named() {
     holdfast_only!();
     let gates = "--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true";
-    let server = Server::start_with(ServerOptions::new().flag(gates));
+    let server = Server::start_with(ServerOptions::etcd().flag(gates));
     let lines = server.log().lines();
     let told: Vec<_> = lines
         .iter()
@@ -613,7 +613,7 @@ fn a_directory_that_root_made_for_a_group_is_taken() {
 #[test]
 fn a_second_start_names_the_first_process() {
     holdfast_only!();
-    let server = Server::start();
+    let server = Server::etcd();
     let second = run(&[
         "--profile=etcd",
         "--force-new-cluster",
@@ -676,7 +676,7 @@ fn a_first_start_with_wrong_audit_rules_founds_nothing() {
     let (rules, data) = (folder.path().join("rules.yaml"), folder.path().join("data"));
     fs::write(&rules, "nonsense: []").unwrap();
     let flag = format!("--audit-rules-file={}", rules.display());
-    let exit = Server::refusal(ServerOptions::new().data(data.clone()).flag(flag));
+    let exit = Server::refusal(ServerOptions::etcd().data(data.clone()).flag(flag));
     assert!(exit.failed() && exit.says("audit"), "{exit:#?}");
     assert!(data.join("store").exists() && !data.join("identity").exists());
 }

@@ -85,7 +85,7 @@ async fn a_cluster_becomes_strict_member_by_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_strict_would_not_take_is_told_first() {
     holdfast_only!();
-    let options = holdfast_tests::ServerOptions::new();
+    let options = holdfast_tests::ServerOptions::etcd();
     let guarded = Guarded::start_with(options.flag("--profile=etcd")).await;
     let refused = upgrade(&guarded.root, false).await;
     assert!(!refused.is_strict);

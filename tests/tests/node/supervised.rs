@@ -24,7 +24,7 @@ fn as_etcd(folder: &Path) -> io::Result<PathBuf> {
 async fn the_log_level_and_outputs_are_flags() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("server.log");
-    let options = ServerOptions::new()
+    let options = ServerOptions::etcd()
         .flag(format!("--log-outputs=stderr,{}", file.display()))
         .flag("--log-level=debug");
     let server = Server::start_with(options);
@@ -125,7 +125,7 @@ async fn a_config_file_is_enough() {
 
 #[tokio::test]
 async fn the_flags_that_wrappers_give_are_taken() {
-    let options = ServerOptions::new()
+    let options = ServerOptions::etcd()
         .flag("--initial-cluster-token=etcd-cluster-1")
         .flag("--initial-cluster-state=new")
         .flag("--snapshot-count=10000")
@@ -152,7 +152,7 @@ async fn systemd_is_notified_when_clients_are_served() {
     socket
         .set_read_timeout(Some(Duration::from_secs(20)))
         .unwrap();
-    let options = ServerOptions::new().env("NOTIFY_SOCKET", path.to_str().unwrap());
+    let options = ServerOptions::etcd().env("NOTIFY_SOCKET", path.to_str().unwrap());
     let server = Server::start_with(options);
     let mut heard = String::new();
     while !heard.lines().any(|line| line == "READY=1") {

@@ -108,7 +108,7 @@ async fn issue_20580_what_is_open_over_http_is_a_short_list() {
 async fn in_profile_etcd_all_pages_are_open_as_there() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.start(&["--profile=etcd", "--initial-auth=true"]);
+    let secured = site.etcd(&["--profile=etcd", "--initial-auth=true"]);
     let token = with_users(&secured).await;
     for name in ["", "mallory", "alice", "root"] {
         let dial = secured.http(Some(&site.client(name)));

@@ -62,7 +62,7 @@ async fn a_certificate_and_the_token_of_another_user_are_refused() {
     holdfast_only!();
     let site = Site::new();
     for profile in ["--profile=strict", "--profile=etcd"] {
-        let secured = site.start(&[profile, "--initial-auth=true"]);
+        let secured = site.etcd(&[profile, "--initial-auth=true"]);
         let root = secured.root().await;
         secured.add_user(&root, "alice", "a", "").await;
         secured.add_user(&root, "bob", "b", "").await;

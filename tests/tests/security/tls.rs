@@ -197,7 +197,7 @@ async fn two_common_names_open_no_listener() {
 async fn only_listed_common_names_open_a_listener() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.start(&["--client-cert-allowed-cn=alice"]);
+    let secured = site.etcd(&["--client-cert-allowed-cn=alice"]);
     let alice = site.client("alice");
     accepted_everywhere(&secured, &alice).await;
     for name in ["bob", "Alice", "alice2", ""] {
@@ -475,7 +475,7 @@ async fn a_list_that_is_long_past_its_next_update_vouches_for_nobody_in_strict()
     drop(secured);
     // Like etcd, profile `etcd` continues with an outdated list. Certificates on it stay revoked.
     site.revoke(&TestCrl::of(&[&revoked]).outdated());
-    let secured = site.start(&[&list, "--profile=etcd"]);
+    let secured = site.etcd(&[&list, "--profile=etcd"]);
     accepted_everywhere(&secured, &alice).await;
     refused_everywhere(&secured, &revoked, "revoked").await;
 }
@@ -518,7 +518,7 @@ async fn cve_2026_73500_clients_that_never_say_hello_cost_nobody() {
     let current = limit.maximum;
     setrlimit(Resource::Nofile, Rlimit { current, ..limit }).unwrap();
     let site = Site::new();
-    let secured = site.start(&["--profile=etcd"]);
+    let secured = site.etcd(&["--profile=etcd"]);
     let good = site.client("root");
     let before = holdfast_tests::rss_bytes(secured.server.pid());
     let hello = hello_of_tls_1_2();

@@ -2,9 +2,7 @@
 
 use super::client::{V2, options, start};
 use super::what;
-use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Server, default_tenant_only, holdfast_only, http_get, password_of,
-};
+use holdfast_tests::{Guarded, Kind, ROOT_PASSWORD, Server, holdfast_only, http_get, password_of};
 use serde_json::Value;
 
 const UNAUTHORIZED: (u16, u64) = (401, 110);
@@ -83,7 +81,6 @@ async fn logins(server: &Server) -> u64 {
 async fn a_connection_logs_in_once_and_each_request_needs_the_current_password() {
     holdfast_only!();
     // A tenant's metrics do not count logins.
-    default_tenant_only!();
     let (guarded, anonymous, app) = with_user().await;
     let before = logins(&guarded.server).await;
     let mut connection = app.open("PUT", "/v2/keys/app", "value=1").await;

@@ -106,7 +106,7 @@ fn programs() -> Vec<PathBuf> {
 }
 
 fn servers() -> impl Iterator<Item = Server> {
-    let start = |program| Server::start_with(ServerOptions::new().binary(program));
+    let start = |program| Server::start_with(ServerOptions::etcd().binary(program));
     programs().into_iter().map(start)
 }
 

@@ -1,66 +1,83 @@
-//! Runs the black-box tests inside a tenant other than `default`, with `HOLDFAST_TENANT=1`.
+//! The default set-up of a test's server: profile `strict`, mTLS, and a tenant with a neighbour.
 //!
-//! The tests open plaintext connections and know nothing of tenants. A proxy forwards them to the
-//! server's TLS port, with a certificate of the tenant that names no user, and to the tenant's host
-//! name. Meanwhile another tenant of the server changes everything that it has, which no test may
-//! notice.
+//! Tests and the programs that they run open plaintext connections to a proxy. Like a sidecar, it
+//! forwards them to the server's TLS port, with a certificate and the host name of the tenant.
+//! Meanwhile the neighbour changes everything that it has, which no test may notice.
 
 use crate::{
-    Raw, ServerOptions, free_port,
+    PATIENCE, Raw, ServerOptions, eventually, free_port, is_reference,
+    options::Setup,
     security::{Dial, Site},
     wire::{del_range, everything, put_leased},
 };
-use holdfast_certs::{
-    ClientTls,
-    testing::{TestCa, TestLeaf},
-};
+use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::{
     admin::{TenantCreateRequest, tenants_client::TenantsClient},
     etcdserverpb::{AlarmRequest, AlarmType, LeaseGrantRequest, alarm_request::AlarmAction},
 };
-use std::{convert::Infallible, net::Ipv4Addr, sync::Arc, thread, time::Duration};
+use std::{
+    convert::Infallible,
+    net::Ipv4Addr,
+    sync::{Arc, LazyLock},
+    thread,
+    time::Duration,
+};
 use tokio::{
     io::{AsyncWriteExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
     runtime::{Builder, Runtime},
     sync::oneshot,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Between two rounds of the neighbour, so that it costs the tests little time.
-const BREAK: Duration = Duration::from_millis(20);
+const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether servers are used through a tenant other than `default`.
-pub fn is_in_tenant() -> bool {
-    std::env::var_os("HOLDFAST_TENANT").is_some()
-}
+/// All servers have the same CAs for their tenants, so that one can start with another's data.
+static TENANT_CA: LazyLock<TestCa> = LazyLock::new(|| TestCa::new("the tenant's CA").unwrap());
+static NEIGHBOUR_CA: LazyLock<TestCa> =
+    LazyLock::new(|| TestCa::new("the neighbour's CA").unwrap());
 
-/// The way into a tenant of one server.
-pub(crate) struct Inside {
+/// The tenants of one server, and the proxy that leads into one of them.
+pub(crate) struct Tenancy {
     site: Site,
-    ca: TestCa,
-    neighbour: TestCa,
+    is_platform: bool,
+    has_users: bool,
     /// The server's TLS port.
     port: u16,
     /// Ends the proxy when it is dropped.
     proxy: Option<oneshot::Sender<()>>,
 }
 
-impl Inside {
-    /// `None` if the tests run in the default tenant, or if they use TLS themselves.
+impl Tenancy {
+    /// `None` for profile `etcd`, and for a real etcd.
     pub(crate) fn new(options: &ServerOptions) -> Option<Self> {
-        let has_own = |argument: &String| {
-            let own = ["--listen-client-", "--cert-file", "--auto-tls", "--profile"];
-            own.iter().any(|flag| argument.starts_with(flag))
-        };
-        let is_ours = options.binary.is_none() && !options.arguments.iter().any(has_own);
-        (is_in_tenant() && is_ours).then(|| Self {
+        (options.setup != Setup::Etcd && !is_reference()).then(|| Self {
             site: Site::with_server(&TestLeaf::server(&["127.0.0.1", "*.tenants.test"])),
-            ca: TestCa::new("the tenant's CA").unwrap(),
-            neighbour: TestCa::new("the neighbour's CA").unwrap(),
+            is_platform: options.setup == Setup::Platform,
+            has_users: !options.without_users,
             port: free_port(),
             proxy: None,
         })
+    }
+
+    /// The way to the server with this user's certificate from `ca`.
+    fn dial(&self, ca: &TestCa, user: &str, alpn: &str) -> Dial {
+        let certificate = ca.issue(&TestLeaf::client(user)).unwrap();
+        Dial::tls(self.port, self.site.tls(Some(&certificate), alpn))
+    }
+
+    /// The way into the tenant of the test.
+    fn dial_own(&self, user: &str, alpn: &str) -> Dial {
+        match self.is_platform {
+            true => self.dial(&self.site.ca, user, alpn),
+            false => self.dial(&TENANT_CA, user, alpn).to("inside.tenants.test"),
+        }
+    }
+
+    /// A new connection of the platform's `root`.
+    pub(crate) async fn admin(&self) -> Raw {
+        self.dial(&self.site.ca, "root", "h2").raw().await.unwrap()
     }
 
     /// The flags of the server.
@@ -76,7 +93,7 @@ impl Inside {
         ]
     }
 
-    /// Creates the tenant at the server's first start, and forwards connections from then on.
+    /// Creates the tenants at the server's first start, and forwards connections from then on.
     pub(crate) fn open(&mut self, client_port: u16) {
         if self.proxy.is_some() {
             return;
@@ -87,11 +104,9 @@ impl Inside {
             let created = scope.spawn(|| runtime().block_on(self.create()));
             created.join().unwrap();
         });
-        let nobody = self.ca.issue(&TestLeaf::client("")).unwrap();
-        let port = self.port;
-        let ways = ["h2", "http/1.1"].map(|alpn| self.site.tls(Some(&nobody), alpn));
-        let neighbour = self.neighbour.issue(&TestLeaf::client("root")).unwrap();
-        let neighbour = Dial::tls(port, self.site.tls(Some(&neighbour), "h2"));
+        let user = if self.has_users { "root" } else { "" };
+        let ways = ["h2", "http/1.1"].map(|alpn| self.dial_own(user, alpn));
+        let neighbour = self.dial(&NEIGHBOUR_CA, "root", "h2");
         let (listening, is_listening) = std::sync::mpsc::channel();
         thread::spawn(move || {
             runtime().block_on(async move {
@@ -99,7 +114,7 @@ impl Inside {
                 let listener = TcpListener::bind(address).await.unwrap();
                 listening.send(()).unwrap();
                 tokio::select! {
-                    () = forward(listener, port, Arc::new(ways)) => {}
+                    () = forward(listener, Arc::new(ways)) => {}
                     never = disturb(neighbour) => match never {},
                     _ = ended => {}
                 }
@@ -108,33 +123,34 @@ impl Inside {
         is_listening.recv().unwrap();
     }
 
-    /// Creates the tenant and makes it like a new etcd: without users and authentication.
+    /// Creates the tenants, unless the data directory has them.
     async fn create(&self) {
-        let to = |tls: ClientTls| async move { Dial::tls(self.port, tls).raw().await.unwrap() };
-        let admin: Raw = to(self.site.tls(Some(&self.site.client("admin")), "h2")).await;
-        let mut tenants = TenantsClient::new(admin.carrier.clone());
-        for (name, ca, bytes) in [
-            ("neighbour", &self.neighbour, Some(50_000)),
-            ("inside", &self.ca, None),
+        let mut tenants = TenantsClient::new(self.admin().await.carrier);
+        let small_quota = Some(("bytes".to_owned(), 50_000));
+        for (name, ca, limit) in [
+            ("neighbour", &NEIGHBOUR_CA, small_quota),
+            ("inside", &TENANT_CA, None),
         ] {
             let request = TenantCreateRequest {
                 name: name.to_owned(),
                 client_ca_pem: ca.cert_pem().to_owned(),
-                limits: bytes
-                    .map(|bytes| ("bytes".to_owned(), bytes))
-                    .into_iter()
-                    .collect(),
+                limits: limit.into_iter().collect(),
             };
-            tenants.tenant_create(request).await.unwrap();
+            match tenants.tenant_create(request).await {
+                Err(status) if status.code() == Code::AlreadyExists => return,
+                created => drop(created.unwrap()),
+            }
         }
-        let root = self.ca.issue(&TestLeaf::client("root")).unwrap();
-        let root = crate::eventually(crate::PATIENCE, "the tenant", async || {
-            let raw = to(self.site.tls(Some(&root), "h2")).await;
-            raw.disable_auth().await.ok().map(|_| raw)
+        let root = eventually(PATIENCE, "the tenant", async || {
+            let raw = self.dial_own("root", "h2").raw().await.ok()?;
+            raw.auth_status().await.ok().map(|_| raw)
         })
         .await;
-        root.user_delete("root").await.unwrap();
-        root.role_delete("root").await.unwrap();
+        if !self.has_users {
+            root.disable_auth().await.unwrap();
+            root.user_delete("root").await.unwrap();
+            root.role_delete("root").await.unwrap();
+        }
     }
 }
 
@@ -145,20 +161,20 @@ async fn disturb(neighbour: Dial) -> Infallible {
             // An error usually means that the test has stopped the server.
             let _ = change_everything(&raw).await;
         }
-        tokio::time::sleep(BREAK).await;
+        tokio::time::sleep(NEIGHBOUR_PAUSE).await;
     }
 }
 
 /// Changes keys, leases, users and the alarm with the names that tests use.
 async fn change_everything(raw: &Raw) -> Result<(), Status> {
     for round in 0.. {
-        tokio::time::sleep(BREAK).await;
+        tokio::time::sleep(NEIGHBOUR_PAUSE).await;
         let _ = raw.grant(LeaseGrantRequest { ttl: 60, id: 1 }).await;
         for key in ["a", "b", "k", "foo", "health"] {
             // Refused while the quota is used up.
             let _ = raw.put(put_leased(key, &"x".repeat(1_000), 1)).await;
         }
-        let _ = raw.user_add("u", "the neighbour's password").await;
+        let _ = raw.user_add_without_password("u").await;
         let _ = raw.role_add("r").await;
         let revision = raw
             .range(everything())
@@ -188,17 +204,17 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-async fn forward(listener: TcpListener, port: u16, ways: Arc<[ClientTls; 2]>) {
+async fn forward(listener: TcpListener, ways: Arc<[Dial; 2]>) {
     while let Ok((client, _)) = listener.accept().await {
         let ways = ways.clone();
         tokio::spawn(async move {
             // If the server is down, the client's connection ends.
-            let _ = forward_one(client, port, &ways).await;
+            let _ = forward_one(client, &ways).await;
         });
     }
 }
 
-async fn forward_one(mut client: TcpStream, port: u16, ways: &[ClientTls; 2]) -> Option<()> {
+async fn forward_one(mut client: TcpStream, ways: &[Dial; 2]) -> Option<()> {
     client.set_nodelay(true).ok()?;
     // Every HTTP/2 connection begins with `PRI`.
     let mut first = [0; 3];
@@ -209,8 +225,7 @@ async fn forward_one(mut client: TcpStream, port: u16, ways: &[ClientTls; 2]) ->
         tokio::task::yield_now().await;
     }
     let way = if first == *b"PRI" { &ways[0] } else { &ways[1] };
-    let server = Dial::tls(port, way.clone()).to("inside.tenants.test");
-    let mut server = server.open().await.ok()?;
+    let mut server = way.open().await.ok()?;
     let ended = copy_bidirectional(&mut client, &mut server).await;
     let _ = server.shutdown().await;
     ended.ok().map(drop)
