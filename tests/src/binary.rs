@@ -1,11 +1,10 @@
 //! Selects the server binary to test.
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
     process::Command,
     sync::OnceLock,
-    time::SystemTime,
 };
 
 /// Environment variable with the path of another server to test, such as a real etcd.
@@ -55,67 +54,46 @@ pub fn reference_etcd() -> Option<PathBuf> {
 }
 
 fn our_binary() -> PathBuf {
-    if let Some(path) = env::var_os(OUR_BINARY) {
-        return PathBuf::from(path);
-    }
-    let test = env::current_exe().expect("the path of the running test");
-    // target/<profile>/deps/<test>
-    let profile = test
-        .parent()
-        .and_then(Path::parent)
-        .expect("a test runs from target/<profile>/deps");
-    let binary = profile.join("holdfast");
-    if is_stale(&binary) {
-        build(profile);
-    }
-    assert!(binary.is_file(), "no server binary at {}", binary.display());
-    binary
+    env::var_os(OUR_BINARY).map_or_else(|| built_programs().join("holdfast"), PathBuf::from)
 }
 
-/// Whether the binary is missing or older than a source file of the workspace. (`cargo test` does
-/// not build binaries of other packages, and calling cargo each time could rebuild them with other
-/// features.)
-fn is_stale(binary: &Path) -> bool {
-    let Ok(built) = fs::metadata(binary).and_then(|found| found.modified()) else {
-        return true;
-    };
-    let workspace = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    // Crates that the server does not use. After a change in them, cargo would not rebuild the
-    // server, so its binary would look outdated forever.
-    let others = ["bench", "console", "ctl", "fuzz", "simulator", "tests"];
-    let members = fs::read_dir(workspace).into_iter().flatten().flatten();
-    let mut members =
-        members.filter(|entry| !others.iter().any(|other| entry.file_name() == *other));
-    members.any(|member| {
-        ["src", "proto"]
-            .iter()
-            .any(|sources| any_newer(&member.path().join(sources), built))
-    })
+/// `holdfastctl`: `HOLDFASTCTL_BIN`, else the one beside Holdfast's server.
+pub fn holdfastctl() -> PathBuf {
+    let beside_server = || our_binary().with_file_name("holdfastctl");
+    env::var_os("HOLDFASTCTL_BIN").map_or_else(beside_server, PathBuf::from)
 }
 
-fn any_newer(folder: &Path, than: SystemTime) -> bool {
-    let Ok(entries) = fs::read_dir(folder) else {
-        return false;
-    };
-    entries.flatten().any(|entry| {
-        let path = entry.path();
-        let changed = entry.metadata().and_then(|found| found.modified());
-        (path.is_dir() && any_newer(&path, than)) || changed.is_ok_and(|time| time > than)
-    })
-}
-
-fn build(profile: &Path) {
-    let name = profile.file_name().and_then(|name| name.to_str());
-    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .args(["build", "-p", "holdfast-server", "--bin", "holdfast"]);
-    match name {
-        None | Some("debug") => {}
-        Some(other) => {
-            cargo.args(["--profile", other]);
+/// The folder of the workspace's programs, after cargo has brought them up to date. `cargo test`
+/// builds only the programs of the packages whose tests it runs.
+fn built_programs() -> &'static Path {
+    static FOLDER: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let build = || {
+        // This is target/<profile>/deps/<test>.
+        let test = env::current_exe().ok()?;
+        let folder = test.parent()?.parent()?;
+        let profile = folder.file_name().filter(|name| *name != "debug");
+        let mut cargo = Command::new(env!("CARGO"));
+        // Some build scripts run again if they see the variables that cargo sets for a test.
+        for (name, _) in env::vars_os() {
+            let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+            if prefixes
+                .iter()
+                .any(|prefix| name.to_string_lossy().starts_with(prefix))
+            {
+                cargo.env_remove(name);
+            }
         }
-    }
-    let status = cargo.status().expect("cargo runs");
-    assert!(status.success(), "the server does not build: {status}");
+        // With other packages than those of the test command, dependencies get other features.
+        cargo
+            .current_dir(env!("CARGO_MANIFEST_DIR"))
+            .args(["build", "--quiet", "--workspace", "--bins", "--profile"])
+            .arg(profile.unwrap_or("dev".as_ref()))
+            .arg("--target-dir")
+            .arg(folder.parent()?);
+        cargo.status().ok()?.success().then(|| folder.to_owned())
+    };
+    FOLDER
+        .get_or_init(build)
+        .as_ref()
+        .expect("cargo builds the programs")
 }

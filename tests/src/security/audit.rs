@@ -1,14 +1,14 @@
 //! Reads and verifies the audit log file.
 
+use super::holdfastctl;
 use crate::{Guarded, PATIENCE, Raw, ServerOptions, eventually, soon};
 use holdfast_proto::etcdserverpb as pb;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::{
-    env, fs,
+    fs,
     path::{Path, PathBuf},
     process::{Command, Output},
-    sync::OnceLock,
     time::Duration,
 };
 use tempfile::TempDir;
@@ -128,38 +128,6 @@ impl Verdict {
             .as_array()
             .is_some_and(Vec::is_empty)
     }
-}
-
-/// The path of holdfastctl: `HOLDFASTCTL_BIN`, or the binary next to the server or the test. It is
-/// built if it does not exist.
-pub fn holdfastctl() -> PathBuf {
-    static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    let find = || {
-        if let Some(path) = env::var_os("HOLDFASTCTL_BIN") {
-            return PathBuf::from(path);
-        }
-        let beside_server = crate::server_binary().with_file_name("holdfastctl");
-        if beside_server.is_file() {
-            return beside_server;
-        }
-        let test = env::current_exe().unwrap();
-        let profile = test.parent().and_then(Path::parent).unwrap();
-        let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo
-            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-            .args(["build", "-p", "holdfast-ctl", "--bin", "holdfastctl"]);
-        if let Some(name) = profile.file_name().and_then(|name| name.to_str())
-            && name != "debug"
-        {
-            cargo.args(["--profile", name]);
-        }
-        assert!(
-            cargo.status().unwrap().success(),
-            "holdfastctl does not build"
-        );
-        profile.join("holdfastctl")
-    };
-    BINARY.get_or_init(find).clone()
 }
 
 /// A server with authentication enabled and a separate audit log.

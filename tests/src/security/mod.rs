@@ -7,7 +7,8 @@ pub mod jwt;
 pub mod search;
 pub mod site;
 
-pub use audit::{AuditFile, holdfastctl};
+pub use crate::binary::holdfastctl;
+pub use audit::AuditFile;
 pub use dial::{Answer, Dial, ask, get, sample};
 pub use jwt::{TokenKey, dies};
 pub use search::{holds, snapshot};
