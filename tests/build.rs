@@ -13,13 +13,14 @@ const SOURCES: [&str; 3] = ["files.c", "hooks.c", "names.c"];
 fn main() {
     println!("cargo::rerun-if-changed=fault_disk");
     println!("cargo::rerun-if-env-changed=CC");
+    println!("cargo::rustc-check-cfg=cfg(fault_disk)");
     let folder = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     let library = folder.join("fault_disk.so");
     let target = |name: &str| env::var(format!("CARGO_CFG_TARGET_{name}")).unwrap_or_default();
     let suits =
         target("OS") == "linux" && target("ENV") == "gnu" && target("POINTER_WIDTH") == "64";
     if !suits {
-        // Tests that need the library are skipped with a message.
+        // Tests that need the library are ignored, by `cfg(not(fault_disk))`.
         println!("cargo::rustc-env=FAULT_DISK_LIBRARY=");
         return;
     }
@@ -32,5 +33,6 @@ fn main() {
         .status()
         .unwrap_or_else(|error| panic!("{} does not run: {error}", compiler.display()));
     assert!(status.success(), "tests/fault_disk does not compile");
+    println!("cargo::rustc-cfg=fault_disk");
     println!("cargo::rustc-env=FAULT_DISK_LIBRARY={}", library.display());
 }

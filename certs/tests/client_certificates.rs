@@ -204,6 +204,7 @@ async fn a_ca_certificate_is_no_client() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn the_shortest_recipes_make_clients_where_that_is_asked_for() {
     let pki = Pki::new();
     std::fs::write(pki.path("ca.key"), pki.client_ca.key.serialize_pem()).unwrap();

@@ -383,6 +383,7 @@ async fn revocation_lists_are_optional_for_owners() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn plain_certificates_of_owners_are_accepted_where_those_of_files_are() {
     let pki = Pki::new();
     let ca = Ca::new("one CA");
@@ -491,18 +492,7 @@ fn unusable_cas_are_refused_with_the_reason() {
     let expired = valid_between(support::ca_params("old"), -7200, -3600);
     let mut signs_nothing = support::ca_params("no signatures");
     signs_nothing.key_usages = vec![KeyUsagePurpose::CrlSign];
-    let dir = tempfile::tempdir().unwrap();
-    for args in [
-        "req -x509 -newkey rsa:1024 -nodes -keyout k -out weak.crt -subj /CN=weak",
-        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:secp256k1 -nodes -keyout k -out curve.crt -subj /CN=curve",
-        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout point.key -out k -subj /CN=a",
-        "ec -in point.key -conv_form compressed -out point.key",
-        "req -x509 -key point.key -out point.crt -subj /CN=point",
-    ] {
-        openssl(dir.path(), args);
-    }
-    let file = |name| std::fs::read(dir.path().join(name)).unwrap();
-    let cases: [(&str, Vec<u8>); 13] = [
+    let cases: [(&str, Vec<u8>); 10] = [
         ("no certificate found", Vec::new()),
         (
             "no certificate found",
@@ -516,13 +506,30 @@ fn unusable_cas_are_refused_with_the_reason() {
         ("\"CN=old\" expired on", Ca::from_params(expired).pem.into()),
         ("not a CA", good.client("alice").pem.into()),
         ("not a CA", Ca::from_params(signs_nothing).pem.into()),
-        ("not supported", file("weak.crt")),
-        ("not supported", file("curve.crt")),
-        ("not supported", file("point.crt")),
     ];
     for (expected, input) in cases {
         let found = reason(&input);
         assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn cas_with_weak_or_unusual_keys_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    for args in [
+        "req -x509 -newkey rsa:1024 -nodes -keyout k -out weak.crt -subj /CN=weak",
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:secp256k1 -nodes -keyout k -out curve.crt -subj /CN=curve",
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout point.key -out k -subj /CN=a",
+        "ec -in point.key -conv_form compressed -out point.key",
+        "req -x509 -key point.key -out point.crt -subj /CN=point",
+    ] {
+        openssl(dir.path(), args);
+    }
+    let file = |name| std::fs::read(dir.path().join(name)).unwrap();
+    for name in ["weak.crt", "curve.crt", "point.crt"] {
+        let error = CaCertificate::parse_all(&file(name), SystemTime::now()).unwrap_err();
+        assert!(error.to_string().contains("not supported"), "{error}");
     }
 }
 

@@ -440,8 +440,8 @@ fn a_closed_pipe_ends_the_program_quietly() {
     assert!(output.stderr.is_empty());
 }
 
-/// What `shell` offers for the last word of `line`; `None` if the shell is not installed.
-fn completions(shell: &str, line: &str) -> Option<Vec<String>> {
+/// What `shell` offers for the last word of `line`.
+fn completions(shell: &str, line: &str) -> Vec<String> {
     let words = format!("holdfastctl {line}");
     let quoted: Vec<String> = words.split(' ').map(|word| format!("'{word}'")).collect();
     let (array, count) = (quoted.join(" "), quoted.len());
@@ -458,30 +458,22 @@ fn completions(shell: &str, line: &str) -> Option<Vec<String>> {
         ),
         _ => format!("{script}complete -C '{words}'"),
     };
-    let Ok(output) = Command::new(shell).args(["-c", &script]).output() else {
-        assert_ne!(
-            std::env::var("CI").as_deref(),
-            Ok("true"),
-            "CI needs {shell}"
-        );
-        eprintln!("skipped: there is no {shell}");
-        return None;
-    };
+    let output = Command::new(shell).args(["-c", &script]).output();
+    let output = output.unwrap_or_else(|error| panic!("this test needs {shell}: {error}"));
     let offered = String::from_utf8_lossy(&output.stdout);
-    Some(offered.split_whitespace().map(str::to_owned).collect())
+    offered.split_whitespace().map(str::to_owned).collect()
 }
 
 #[test]
+#[ignore = "needs bash, zsh and fish"]
 fn completion_offers_subcommands_and_only_after_a_dash_flags() {
     for shell in ["bash", "zsh", "fish"] {
-        let Some(offered) = completions(shell, "alarm ") else {
-            continue;
-        };
+        let offered = completions(shell, "alarm ");
         assert_eq!(offered, ["disarm", "list"], "{shell}");
-        let offered = completions(shell, "--hex ").expect("installed");
+        let offered = completions(shell, "--hex ");
         assert_eq!(offered[..2], ["get", "put"], "{shell}");
         assert!(offered.iter().all(|word| !word.starts_with('-')), "{shell}");
-        let offered = completions(shell, "lease keep-alive --").expect("installed");
+        let offered = completions(shell, "lease keep-alive --");
         assert_eq!(offered[..2], ["--once", "--auth-jwt-token"], "{shell}");
     }
 }

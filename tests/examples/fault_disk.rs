@@ -28,9 +28,7 @@ fn main() {
     let [folder, command, rest @ ..] = &words[..] else {
         panic!("a folder and a command are expected");
     };
-    let Some(disk) = FaultDisk::open(Path::new(folder)) else {
-        return;
-    };
+    let disk = FaultDisk::open(Path::new(folder));
     let number = |text: &str| text.parse::<u64>().expect("a number");
     match (*command, rest) {
         ("run", [program, arguments @ ..]) => {

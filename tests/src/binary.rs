@@ -43,14 +43,9 @@ pub fn server_binary() -> PathBuf {
         .clone()
 }
 
-/// A real etcd for comparison: `ETCD_BIN`, else `etcd` on `PATH`.
-pub fn reference_etcd() -> Option<PathBuf> {
-    if let Some(path) = env::var_os("ETCD_BIN") {
-        return Some(PathBuf::from(path));
-    }
-    env::split_paths(&env::var_os("PATH")?)
-        .map(|folder| folder.join("etcd"))
-        .find(|path| path.is_file())
+/// A real etcd for comparison: `ETCD_BIN`, else `etcd` on `PATH`. Panics if there is none.
+pub fn reference_etcd() -> PathBuf {
+    env::var_os("ETCD_BIN").map_or_else(|| crate::require_program("etcd"), PathBuf::from)
 }
 
 fn our_binary() -> PathBuf {

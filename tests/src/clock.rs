@@ -1,7 +1,6 @@
 //! Sets the clock of a single process with libfaketime, installed directly or as Debian's package
 //! `faketime`.
 
-use crate::skip_without;
 use std::path::{Path, PathBuf};
 
 /// Install locations of the library in common distributions.
@@ -19,17 +18,15 @@ pub struct FakeClock {
 }
 
 impl FakeClock {
-    /// An unmodified clock; `None`, with a message, if the library is missing.
-    pub fn new() -> Option<Self> {
+    /// An unmodified clock. Panics if the library is missing.
+    #[expect(clippy::new_without_default, reason = "it creates files, and can fail")]
+    pub fn new() -> Self {
         let found = LIBRARIES.into_iter().find(|path| Path::new(path).exists());
-        let Some(library) = found else {
-            skip_without("libfaketime");
-            return None;
-        };
+        let library = found.expect("this test needs libfaketime: see CONTRIBUTING.md");
         let folder = tempfile::tempdir().expect("a folder");
         let clock = Self { library, folder };
         clock.set(0);
-        Some(clock)
+        clock
     }
 
     /// Sets the clock this many seconds ahead of the system clock.

@@ -31,16 +31,18 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts a file system. `size` is in the format of `mount` (`160m`, `160m,nr_inodes=100`).
-    /// `None` if the user is not allowed to mount.
-    pub fn mount(size: &str) -> Option<Self> {
+    ///
+    /// # Panics
+    /// If the user is not allowed to mount.
+    pub fn mount(size: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let options = format!("size={size},mode=0700");
-        run(
-            "mount",
-            &["-t", "tmpfs", "-o", &options, "tmpfs"],
-            folder.path(),
-        )
-        .then_some(Self { folder })
+        let arguments = ["-t", "tmpfs", "-o", &options, "tmpfs"];
+        assert!(
+            run("mount", &arguments, folder.path()),
+            "this test needs root, with the permission to mount a tmpfs"
+        );
+        Self { folder }
     }
 
     /// Increases the size of the file system.
@@ -113,35 +115,22 @@ pub struct ThinDisk {
 }
 
 impl ThinDisk {
-    /// Mounts a file system that can store `size`, in the format of `mount`. `None`, with a
-    /// message, if the user is not allowed to mount or `mkfs.ext4` is missing.
+    /// Mounts a file system that can store `size`, in the format of `mount`.
     ///
     /// # Panics
-    /// If `mkfs.ext4` is missing and `CI` is `true`.
-    pub fn mount(size: &str) -> Option<Self> {
-        if !run("mkfs.ext4", &[], Path::new("-V")) {
-            crate::skip_without("mkfs.ext4");
-            return None;
-        }
-        let Some(disk) = Self::make(size) else {
-            eprintln!("skipped: no permission to mount a file system");
-            return None;
-        };
-        Some(disk)
-    }
-
-    fn make(size: &str) -> Option<Self> {
-        let image = SmallDisk::mount(size)?;
+    /// If the user is not allowed to mount, or `mkfs.ext4` is missing.
+    pub fn mount(size: &str) -> Self {
+        crate::require_program("mkfs.ext4");
+        let image = SmallDisk::mount(size);
         let file = fs::File::create(image.data()).unwrap();
         file.set_len(2 << 30).unwrap();
         // Without an ext4 journal: a failed journal write would abort the whole file system.
         let options = ["-q", "-F", "-O", "^has_journal", "-E", "nodiscard"];
-        if !run("mkfs.ext4", &options, &image.data()) {
-            return None;
-        }
+        assert!(run("mkfs.ext4", &options, &image.data()));
         let folder = tempfile::tempdir().unwrap();
         let disk = Self { image, folder };
-        disk.attach().then_some(disk)
+        assert!(disk.attach(), "this test needs a loop device");
+        disk
     }
 
     /// Increases the size of the underlying disk.

@@ -61,7 +61,7 @@ pub use ports::free_port;
 pub use process::Exit;
 pub use proxy::{Proxy, Route};
 pub use raw::{Carrier, Metadata, Raw};
-pub use running::{Running, on_path, outcome};
+pub use running::{Running, on_path, outcome, require_program};
 pub use screen::{SCREEN_WIDTHS, Screen};
 pub use server::Server;
 pub use unread::unread_answer;
@@ -84,14 +84,10 @@ macro_rules! holdfast_only {
     };
 }
 
-/// Prints that a test is skipped because an external program is missing. Fails if `CI` is `true`.
+/// Fails the calling test unless it runs as root.
 #[track_caller]
-pub fn skip_without(program: &str) {
-    assert!(
-        std::env::var("CI").as_deref() != Ok("true"),
-        "this needs {program}, which CI must have"
-    );
-    eprintln!("skipped: there is no {program}");
+pub fn require_root() {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
 }
 
 /// Waits for `future` for at most [`PATIENCE`]. `what` describes it in the error message.

@@ -76,3 +76,9 @@ pub fn on_path(program: &str) -> Option<PathBuf> {
         .map(|folder| folder.join(program))
         .find(|path| path.is_file())
 }
+
+/// The path of a program on `PATH`. Fails the calling test if there is none.
+pub fn require_program(program: &str) -> PathBuf {
+    on_path(program)
+        .unwrap_or_else(|| panic!("this test needs `{program}` on PATH: see CONTRIBUTING.md"))
+}

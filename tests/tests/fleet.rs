@@ -2,7 +2,7 @@
 //! few seconds, with Holdfast and with a real etcd. `holdfast-bench hostile` runs a few small
 //! attacks, and with `HOLDFAST_FULL=1` all of them. `holdfast-bench neighbours` runs all cases.
 
-use holdfast_tests::{full_size, holdfast_only, reference_etcd, server_binary, skip_without};
+use holdfast_tests::{full_size, holdfast_only, reference_etcd, server_binary};
 use std::{path::Path, process::Command};
 
 /// Runs the load of two tenants. Compactions begin after five seconds.
@@ -40,12 +40,10 @@ fn tenants_of_a_holdfast_cluster() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn one_etcd_for_each_tenant() {
     holdfast_only!();
-    match reference_etcd() {
-        Some(etcd) => run("etcd", &etcd, "1"),
-        None => skip_without("etcd to compare with (ETCD_BIN, or `etcd` on PATH)"),
-    }
+    run("etcd", &reference_etcd(), "1");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Many clients of etcd's official Go library (`tests/go-clients`) run during maintenance of a
 //! cluster. No watch may end, no event may be missed, and no lease may expire.
 //!
-//! The test takes minutes and runs only on request: with `HOLDFAST_FAULT_SECONDS` for that time, or
+//! The test belongs to the long suite `clients`. It runs for `HOLDFAST_FAULT_SECONDS` (60), or
 //! with `HOLDFAST_FULL=1` for ten minutes with more clients. Use `--release`, because a debug build
 //! needs five times as long to hash a password. With `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test
 //! runs on a real etcd (3.6 or later), and its report is printed but not checked.
@@ -39,21 +39,20 @@ struct Size {
 }
 
 impl Size {
-    /// `None` if the test was not requested.
-    fn wanted() -> Option<Self> {
+    fn wanted() -> Self {
         let seconds = env::var("HOLDFAST_FAULT_SECONDS");
         let seconds = seconds.ok().map(|seconds| seconds.parse().unwrap());
         let (clients, users, seconds) = if full_size() {
             (200, 180, seconds.unwrap_or(600))
         } else {
-            (40, 30, seconds?)
+            (40, 30, seconds.unwrap_or(60))
         };
         let duration = Duration::from_secs(seconds);
-        Some(Self {
+        Self {
             clients,
             users,
             duration,
-        })
+        }
     }
 }
 
@@ -290,15 +289,11 @@ fn time_of_day() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite clients"]
 async fn go_clients_notice_nothing_of_what_operators_do() {
-    let Some(size) = Size::wanted() else {
-        eprintln!("skipped: it runs with HOLDFAST_FAULT_SECONDS=60, for instance");
-        return;
-    };
+    let size = Size::wanted();
     let folder = tempfile::tempdir().unwrap();
-    if !go_build("go-clients", &["."], folder.path()) {
-        return;
-    }
+    go_build("go-clients", &["."], folder.path());
     let program = folder.path().join("go-clients");
     let options = ClusterOptions::new().tls().short_log(50);
     // With the default bcrypt cost, etcd would use all CPU time of a small machine for hashing.

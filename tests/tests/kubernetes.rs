@@ -4,22 +4,20 @@
 //! API server moves from a real etcd to Holdfast, and its informer notices nothing.
 //!
 //! The test takes minutes, because it compiles a Kubernetes API server: the one for custom
-//! resources, which is a Go module that can be built on its own. It runs with `HOLDFAST_FULL=1`.
+//! resources, which is a Go module that can be built on its own.
 //! `KUBE_APISERVER_BIN` names a real `kube-apiserver` to use instead.
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
-    Proxy, Route, Running, Server, ServerOptions, free_port, full_size, go_build, holdfast_only,
-    on_path, outcome, reference_etcd,
+    Proxy, Route, Running, Server, ServerOptions, free_port, go_build, holdfast_only, outcome,
+    reference_etcd, require_program,
     security::{Secured, Site, holdfastctl},
-    skip_without,
 };
 use std::{
     env, fs,
     io::Write,
     path::{Path, PathBuf},
     process::Command,
-    sync::Mutex,
 };
 
 /// The API server that is built here. Its module has the same version as Kubernetes.
@@ -46,20 +44,14 @@ struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// `None`, with a message, if there is no Go toolchain.
-    fn build() -> Option<Self> {
-        // One at a time, so that the second test finds everything in Go's cache.
-        static BUILDING: Mutex<()> = Mutex::new(());
-        let _building = BUILDING.lock();
+    fn build() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let complete = env::var_os("KUBE_APISERVER_BIN").map(PathBuf::from);
         let mut arguments = [&BUILD_FLAGS[..], &["."]].concat();
         if complete.is_none() {
             arguments.push(API_SERVER);
         }
-        if !go_build("kubernetes-client", &arguments, folder.path()) {
-            return None;
-        }
+        go_build("kubernetes-client", &arguments, folder.path());
         let ca = TestCa::new("Kubernetes").unwrap();
         ca.write_cert(folder.path(), "ca").unwrap();
         let administrator = TestLeaf {
@@ -75,7 +67,7 @@ impl Kubernetes {
             issued.write(folder.path(), name).unwrap();
         }
         fs::write(folder.path().join("unused.json"), UNUSED_CREDENTIALS).unwrap();
-        Some(Self { folder, complete })
+        Self { folder, complete }
     }
 
     /// Starts the API server of a tenant, and returns it with its URL.
@@ -172,15 +164,10 @@ fn check_etcdctl(tenants: [&Path; 2]) {
 }
 
 #[test]
+#[ignore = "long suite kubernetes"]
 fn kubernetes_api_servers_in_two_tenants_do_not_notice_each_other() {
     holdfast_only!();
-    if !full_size() {
-        eprintln!("skipped: it runs with HOLDFAST_FULL=1");
-        return;
-    }
-    let Some(kubernetes) = Kubernetes::build() else {
-        return;
-    };
+    let kubernetes = Kubernetes::build();
     let site = Site::new();
     let mut server = site.strict(&[]);
     let acme = create_tenant(&site, &server, "acme");
@@ -191,11 +178,8 @@ fn kubernetes_api_servers_in_two_tenants_do_not_notice_each_other() {
     let mut client = kubernetes.client(&[(&acme, &acme_url), (&umbrella, &umbrella_url)]);
 
     client.wait_says("the store may restart");
-    if on_path("etcdctl").is_some() {
-        check_etcdctl([&acme, &umbrella]);
-    } else {
-        skip_without("etcdctl on PATH");
-    }
+    require_program("etcdctl");
+    check_etcdctl([&acme, &umbrella]);
     server.server.kill();
     server.server.restart();
     resume(&mut client);
@@ -213,18 +197,11 @@ fn resume(client: &mut Running) {
 }
 
 #[test]
+#[ignore = "long suite kubernetes"]
 fn an_api_server_moves_from_etcd_without_a_relist() {
     holdfast_only!();
-    if !full_size() {
-        eprintln!("skipped: it runs with HOLDFAST_FULL=1");
-        return;
-    }
-    let Some(etcd) = reference_etcd() else {
-        return skip_without("etcd to migrate from (ETCD_BIN, or `etcd` on PATH)");
-    };
-    let Some(kubernetes) = Kubernetes::build() else {
-        return;
-    };
+    let etcd = reference_etcd();
+    let kubernetes = Kubernetes::build();
     let mut source = Server::start_with(ServerOptions::etcd().binary(etcd));
     let target = Server::etcd();
     // Like a Service or a load balancer, whose address the API server keeps.

@@ -443,6 +443,7 @@ impl Drop for Load {
 }
 
 #[test]
+#[ignore = "needs bash and the programs of the page"]
 fn procedures_do_what_the_page_says() {
     holdfast_only!();
     let mut site = Site::new();

@@ -13,7 +13,7 @@ pub(crate) fn openssl(dir: &Path, args: &str) {
         .args(args.split(' '))
         .current_dir(dir)
         .output()
-        .unwrap();
+        .unwrap_or_else(|error| panic!("this test needs openssl: {error}"));
     assert!(output.status.success(), "openssl {args}: {output:?}");
 }
 

@@ -3,9 +3,7 @@
 use super::*;
 use std::{
     fs,
-    io::Read,
     os::unix::fs::{MetadataExt, PermissionsExt},
-    process::{Command, Stdio},
 };
 
 fn mode(path: &Path) -> u32 {
@@ -76,22 +74,10 @@ fn a_second_process_is_refused_by_the_first_ones_id() {
     let path = dir.path().join("d");
     fs::create_dir(&path).unwrap();
     set_mode(&path, 0o700);
-    // Another process holds the lock: flock runs `cat`, which waits for its input to end.
-    let mut holder = Command::new("flock")
-        .arg(path.join("LOCK"))
-        .args(["sh", "-c", "echo 4711 > \"$0\"; echo locked; exec cat"])
-        .arg(path.join("LOCK"))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut line = [0; 7];
-    holder
-        .stdout
-        .as_mut()
-        .unwrap()
-        .read_exact(&mut line)
-        .unwrap();
+    // A flock belongs to the open file, so this one acts like that of another process.
+    fs::write(path.join("LOCK"), "4711\n").unwrap();
+    let holder = File::open(path.join("LOCK")).unwrap();
+    holder.lock().unwrap();
     let error = open(&path).unwrap_err();
     assert!(matches!(
         error,
@@ -105,8 +91,7 @@ fn a_second_process_is_refused_by_the_first_ones_id() {
         path.display()
     );
     assert!(error.to_string().starts_with(&expected), "{error}");
-    drop(holder.stdin.take());
-    holder.wait().unwrap();
+    holder.unlock().unwrap();
     let data = open(&path).unwrap();
     // Also within one process.
     let error = open(&path).unwrap_err();

@@ -38,31 +38,31 @@ pub struct FaultDisk {
 }
 
 impl FaultDisk {
-    /// An empty disk without faults and of unlimited size. `None`, with a message, if the library
-    /// is not available.
-    pub fn new() -> Option<Self> {
+    /// An empty disk without faults and of unlimited size. Panics like [`Self::open`].
+    #[expect(clippy::new_without_default, reason = "it creates files, and can fail")]
+    pub fn new() -> Self {
         let temporary = tempfile::tempdir().unwrap();
-        let disk = Self::open(temporary.path())?;
-        Some(Self {
+        let disk = Self::open(temporary.path());
+        Self {
             _temporary: Some(temporary),
             ..disk
-        })
+        }
     }
 
-    /// Opens the disk in a permanent directory, which is created if it does not exist. `None`, with
-    /// a message, if the library is not available.
-    pub fn open(folder: &Path) -> Option<Self> {
-        if LIBRARY.is_empty() {
-            eprintln!("skipped: the disk with faults needs Linux with glibc");
-            return None;
-        }
+    /// Opens the disk in a permanent directory, which is created if it does not exist. Panics on
+    /// platforms without the library.
+    pub fn open(folder: &Path) -> Self {
+        assert!(
+            Path::new(LIBRARY).is_file(),
+            "a disk with faults needs 64-bit Linux with glibc"
+        );
         fs::create_dir_all(folder.join("disk")).unwrap();
         fs::create_dir_all(folder.join("state")).unwrap();
-        Some(Self {
+        Self {
             folder: folder.to_owned(),
             control: Control::open(&folder.join("state/control")),
             _temporary: None,
-        })
+        }
     }
 
     fn root(&self) -> PathBuf {

@@ -10,7 +10,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::security::{Dial, Site, get as page};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Raw, Server, ServerOptions, denied, free_port, holdfast_only,
-    password_of,
+    password_of, require_program,
     wire::{get, put},
 };
 use prost::Message;
@@ -243,9 +243,10 @@ async fn a_token_that_is_used_lives_on() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn a_certificate_is_as_good_as_a_public_key_for_tokens() {
     let folder = tempfile::tempdir().unwrap();
-    let openssl = Command::new("openssl")
+    let openssl = Command::new(require_program("openssl"))
         .args("req -x509 -newkey rsa:2048 -nodes -subj /CN=tokens -keyout key -out crt".split(' '))
         .current_dir(folder.path())
         .output()

@@ -6,7 +6,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{Guarded, Server, ServerOptions, skip_without};
+use holdfast_tests::{Guarded, Server, ServerOptions, require_program};
 use std::{
     env,
     io::Write,
@@ -14,15 +14,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The etcdctl binaries to test with. The test is skipped if there are none.
+/// The etcdctl binaries to test with: the one on `PATH`, and that of `ETCDCTL37_BIN`.
 fn programs() -> Vec<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&path).map(|folder| folder.join("etcdctl"));
-    let mut programs: Vec<_> = found.filter(|path| path.is_file()).take(1).collect();
+    let mut programs = vec![require_program("etcdctl")];
     programs.extend(env::var_os("ETCDCTL37_BIN").map(PathBuf::from));
-    if programs.is_empty() {
-        skip_without("etcdctl on PATH, or at ETCDCTL37_BIN");
-    }
     programs
 }
 
@@ -89,6 +84,7 @@ impl Ctl<'_> {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn five_lines_add_a_user_a_role_and_a_range() {
     for program in programs() {
         let server = Server::start_with(Guarded::options(ServerOptions::new()));
@@ -141,6 +137,7 @@ fn five_lines_add_a_user_a_role_and_a_range() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn the_rest_of_user_and_role_commands() {
     for program in programs() {
         let server = Server::start_with(Guarded::options(ServerOptions::new()));
@@ -198,6 +195,7 @@ fn the_rest_of_user_and_role_commands() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn the_other_commands_of_a_user() {
     for program in programs() {
         let server = Server::start_with(Guarded::options(ServerOptions::new()));

@@ -10,7 +10,7 @@ use holdfast_proto::etcdserverpb::{RequestOp, request_op::Request};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Proxy, Raw, Route, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
-    holdfast_only, password_of, reference_etcd, skip_without,
+    holdfast_only, password_of, reference_etcd,
     wire::{always, get, keys, put, range, values},
 };
 use std::path::Path;
@@ -177,11 +177,10 @@ async fn three_members_create_a_cluster_through_holdfast() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn three_members_create_a_cluster_through_etcd() {
     holdfast_only!();
-    let Some(etcd) = reference_etcd() else {
-        return skip_without("etcd");
-    };
+    let etcd = reference_etcd();
     three_create_a_cluster(Server::start_with(ServerOptions::etcd().binary(etcd))).await;
 }
 

@@ -128,13 +128,11 @@ async fn without_a_quorum_local_reads_go_on() {
 
 /// Clients must use the other members, which still have a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
     // etcd exits in this case.
     holdfast_only!();
-    let Some(disk) = SmallDisk::mount("400m") else {
-        eprintln!("skipped: no permission to mount a small disk");
-        return;
-    };
+    let disk = SmallDisk::mount("400m");
     let cluster = Cluster::start(3, ClusterOptions::new().data(2, disk.data()));
     if cluster.leader().await == 2 {
         cluster.lead(0).await;

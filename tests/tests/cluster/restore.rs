@@ -9,7 +9,7 @@ use super::holdfastctl;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::cluster::{Cluster, ClusterOptions};
 use holdfast_tests::wire::{get, put, put_leased, revision};
-use holdfast_tests::{ROOT_PASSWORD, Raw, RawWatch, holdfast_only, soon, watch_key};
+use holdfast_tests::{ROOT_PASSWORD, Raw, RawWatch, holdfast_only, require_root, soon, watch_key};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
@@ -249,6 +249,7 @@ async fn nothing_stays_of_a_large_backup_with_a_damaged_end() {
 
 /// Like an administrator who restores data as `root` for the service's user.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn files_belong_to_the_owner_of_the_directory() {
     holdfast_only!();
     const SOMEBODY: u32 = 65_534;
@@ -262,10 +263,8 @@ async fn files_belong_to_the_owner_of_the_directory() {
         .unwrap();
     fs::create_dir(&data).unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
-    if chown(&data, Some(SOMEBODY), Some(SOMEBODY)).is_err() {
-        eprintln!("skipped: only root can give a directory away");
-        return;
-    }
+    require_root();
+    chown(&data, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
     let to = format!("--data-dir={}", data.display());
     holdfastctl(&["snapshot", "restore", file, &to])
         .await

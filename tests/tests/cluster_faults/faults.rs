@@ -148,10 +148,7 @@ pub(crate) async fn inject(
             cluster.network().surround(follower, narrow);
             lasting().await;
         }
-        Fault::FullDisk => match disk {
-            Some(disk) => fill(cluster, disk, load).await,
-            None => eprintln!("skipped: no permission to mount a small disk"),
-        },
+        Fault::FullDisk => fill(cluster, disk.expect("a member on a small disk"), load).await,
         Fault::Replace => {
             cluster.replace(follower).await;
         }

@@ -48,11 +48,11 @@ async fn limit_user(cluster: &Cluster, index: usize) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite upgrade"]
 async fn a_cluster_is_upgraded_member_by_member_and_goes_back() {
     holdfast_only!();
     let Some(previous) = std::env::var_os(PREVIOUS).map(PathBuf::from) else {
-        eprintln!("skipped: {PREVIOUS} names no server of the release before");
-        return;
+        panic!("this test needs the previous release's server in {PREVIOUS}");
     };
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");

@@ -38,13 +38,12 @@ fn hostile_server(address: &str, page: String) -> (u16, Receiver<String>) {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn other_origins_and_wrong_tokens_do_nothing_in_a_browser() {
     let guarded = Guarded::start().await;
     let console = Console::as_root(&guarded.server);
     let rebinding = format!("MAP evil.example {},", console.ip());
-    let Some(mut browser) = Browser::with_host_rules(&rebinding) else {
-        return;
-    };
+    let mut browser = Browser::with_host_rules(&rebinding);
     browser.open(&format!("{}x", console.link));
     browser.sees(&["This link is wrong"]);
     browser.open(&console.link.replace(console.ip(), "evil.example"));
@@ -142,10 +141,9 @@ async fn each_check_of_a_request_refuses_on_its_own() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn the_browser_is_started_with_a_private_file_instead_of_the_token() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     let guarded = Guarded::start().await;
     let folder = tempfile::tempdir().unwrap();
     let (opener, record) = (folder.path().join("xdg-open"), folder.path().join("record"));
@@ -173,10 +171,9 @@ async fn the_browser_is_started_with_a_private_file_instead_of_the_token() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn the_next_owner_of_the_address_gets_neither_the_open_tab_nor_the_next_run() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     let (guarded, mut console) = open_as_root(&mut browser, ServerOptions::new()).await;
     browser.sees(&["Members that answer", "Denied in the last 15 minutes"]);
     // As in a hidden tab, the first request after the stop reaches the other program.
@@ -197,10 +194,9 @@ async fn the_next_owner_of_the_address_gets_neither_the_open_tab_nor_the_next_ru
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium and etcd"]
 async fn markup_in_keys_values_and_names_is_only_text() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     for (kind, options) in kinds() {
         // The browser checks each page for elements and scripts from data.
         let (guarded, _console) = open_as_root(&mut browser, options).await;

@@ -1,7 +1,7 @@
 //! Drives Chromium over the DevTools protocol, on a pair of pipes.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_tests::{PATIENCE, on_path, skip_without};
+use holdfast_tests::{PATIENCE, require_program};
 use serde_json::{Value, json};
 use std::{
     env, fs,
@@ -56,17 +56,14 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// `None`, after a message, if Chromium is missing.
-    pub(crate) fn start() -> Option<Self> {
+    /// Panics if Chromium is missing.
+    pub(crate) fn start() -> Self {
         Self::with_host_rules("")
     }
 
     /// Each of these rules for resolving names ends with a comma.
-    pub(crate) fn with_host_rules(rules: &str) -> Option<Self> {
-        let Some(chromium) = on_path("chromium") else {
-            skip_without("chromium");
-            return None;
-        };
+    pub(crate) fn with_host_rules(rules: &str) -> Self {
+        let chromium = require_program("chromium");
         let profile = tempfile::tempdir().unwrap();
         let mut process = Command::new("sh")
             .args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null"#])
@@ -117,7 +114,7 @@ impl Browser {
             json!({"enabled": true}),
         );
         browser.resize(WIDTH, 800);
-        Some(browser)
+        browser
     }
 
     /// Sends a command. The result is null if it fails, as it does during a navigation.

@@ -4,10 +4,9 @@ use super::{Browser, grant_lease, kinds, open_as_root, put, stored};
 use holdfast_tests::{Raw, wire::put_leased};
 
 #[tokio::test]
+#[ignore = "needs Chromium and etcd"]
 async fn editing_damages_nothing_and_overwrites_nobody() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     for (kind, options) in kinds() {
         let (guarded, _console) = open_as_root(&mut browser, options).await;
         unchanged_values(&mut browser, &guarded.root, kind).await;

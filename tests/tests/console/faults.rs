@@ -1,6 +1,6 @@
 //! What the console does when something is wrong with the cluster, the login or the browser.
 
-use super::{Browser, Console, kinds, open_as_root, put, root};
+use super::{Browser, Console, ServerKind, etcd, holdfast, kinds, open_as_root, put, root};
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use holdfast_tests::{Guarded, ROOT_PASSWORD, free_port, outcome, rss_bytes};
 use std::{
@@ -9,10 +9,9 @@ use std::{
 };
 
 #[tokio::test]
+#[ignore = "needs Chromium and etcd"]
 async fn the_overview_names_a_fault_and_its_command_and_outlives_a_restart() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     for (_, options) in kinds() {
         let (mut guarded, _console) = open_as_root(&mut browser, options).await;
         let status = guarded.root.status().await.unwrap();
@@ -42,29 +41,37 @@ async fn the_overview_names_a_fault_and_its_command_and_outlives_a_restart() {
 
 #[tokio::test]
 async fn a_refused_token_is_renewed_until_the_password_changes() {
-    for (kind, options) in kinds() {
-        let guarded = Guarded::start_with(options).await;
-        let console = Console::as_root(&guarded.server);
-        let session = console.sign_in();
-        put(&guarded.root, "k", "the value").await;
-        // Setting a password ends the user's tokens.
-        guarded
-            .root
-            .change_password("root", ROOT_PASSWORD)
-            .await
-            .unwrap();
-        let page = session.get("key?key=k");
-        assert!(page.contains("the value"), "{kind}: {page}");
-        let root = root(&guarded).await;
-        root.change_password("root", "another long password")
-            .await
-            .unwrap();
-        let page = session.get("key?key=k");
-        assert!(
-            page.contains("does not accept your login"),
-            "{kind}: {page}"
-        );
-    }
+    check_renewal(holdfast()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_refused_token_is_renewed_until_the_password_changes_on_etcd() {
+    check_renewal(etcd()).await;
+}
+
+async fn check_renewal((kind, options): ServerKind) {
+    let guarded = Guarded::start_with(options).await;
+    let console = Console::as_root(&guarded.server);
+    let session = console.sign_in();
+    put(&guarded.root, "k", "the value").await;
+    // Setting a password ends the user's tokens.
+    guarded
+        .root
+        .change_password("root", ROOT_PASSWORD)
+        .await
+        .unwrap();
+    let page = session.get("key?key=k");
+    assert!(page.contains("the value"), "{kind}: {page}");
+    let root = root(&guarded).await;
+    root.change_password("root", "another long password")
+        .await
+        .unwrap();
+    let page = session.get("key?key=k");
+    assert!(
+        page.contains("does not accept your login"),
+        "{kind}: {page}"
+    );
 }
 
 #[test]

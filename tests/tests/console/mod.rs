@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use holdfast_tests::{
     Guarded, PATIENCE, ROOT_PASSWORD, Raw, Running, Server, ServerOptions, reference_etcd,
-    security::holdfastctl, skip_without,
+    security::holdfastctl,
 };
 use std::{
     io::{Read, Write},
@@ -135,17 +135,20 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no {before} in {text}")).0
 }
 
-/// Holdfast, and a real etcd if there is one: each with its name and its options.
-fn kinds() -> Vec<(&'static str, ServerOptions)> {
-    let etcd = reference_etcd().map(|path| ServerOptions::etcd().binary(path));
-    if etcd.is_none() {
-        skip_without("etcd");
-    }
-    let etcd = etcd.map(|options| ("etcd", options.flag("--bcrypt-cost=4")));
-    [("Holdfast", ServerOptions::new())]
-        .into_iter()
-        .chain(etcd)
-        .collect()
+/// The name of a server program, and the options that start it.
+type ServerKind = (&'static str, ServerOptions);
+
+fn holdfast() -> ServerKind {
+    ("Holdfast", ServerOptions::new())
+}
+
+fn etcd() -> ServerKind {
+    let options = ServerOptions::etcd().binary(reference_etcd());
+    ("etcd", options.flag("--bcrypt-cost=4"))
+}
+
+fn kinds() -> [ServerKind; 2] {
+    [holdfast(), etcd()]
 }
 
 /// A server with authentication, its console for root, and the first page in the browser.

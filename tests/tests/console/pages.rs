@@ -11,10 +11,9 @@ const POD: &[u8] =
     b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x0f\x0a\x0d\x0a\x05web-0\x1a\x04shop\x1a\0\x22\0";
 
 #[tokio::test]
+#[ignore = "needs Chromium and etcd"]
 async fn root_walks_each_page() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     for (kind, options) in kinds() {
         let (guarded, _console) = open_as_root(&mut browser, options).await;
         let is_holdfast = kind == "Holdfast";
@@ -179,10 +178,9 @@ async fn access(browser: &mut Browser, guarded: &Guarded) {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium and etcd"]
 async fn a_user_with_one_range_lands_in_it_and_sees_nothing_else() {
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     for (kind, options) in kinds() {
         let guarded = Guarded::start_with(options).await;
         let range = (Kind::Readwrite, "/teams/a/", "/teams/a0");

@@ -55,11 +55,10 @@ async fn load(raw: Raw) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs Chromium"]
 async fn a_cluster_with_certificates_shows_members_audit_records_and_tenants() {
     holdfast_only!();
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
+    let mut browser = Browser::start();
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let mut cluster = start_cluster(folder);

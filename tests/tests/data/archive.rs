@@ -4,6 +4,7 @@ use super::{all_keys, ctl};
 use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, eventually, free_port, holdfast_only, http_get, outcome,
+    require_root,
     security::holdfastctl,
     server_binary,
     wire::{del, put, revision},
@@ -319,6 +320,7 @@ async fn the_compacted_past_of_an_import_is_not_offered() {
 }
 
 #[test]
+#[ignore = "needs bash and awk"]
 fn the_restore_drill_passes() {
     holdfast_only!();
     let ports: Vec<String> = (0..6).map(|_| free_port().to_string()).collect();
@@ -332,6 +334,7 @@ fn the_restore_drill_passes() {
 
 /// As under systemd: root restores for the service's user, who may not write to the parent.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn root_leaves_no_download_after_a_restore_for_another_user() {
     holdfast_only!();
     const SOMEBODY: u32 = 65_534;
@@ -340,10 +343,8 @@ async fn root_leaves_no_download_after_a_restore_for_another_user() {
     let data = folder.join("lib/holdfast");
     fs::create_dir_all(&data).unwrap();
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
-    if chown(&data, Some(SOMEBODY), Some(SOMEBODY)).is_err() {
-        eprintln!("skipped: only root can give a directory away");
-        return;
-    }
+    require_root();
+    chown(&data, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
     let _server = Server::start_with(options);
     wait_for_revision(list(folder, &url), 1).await;
     let mut restore = ctl(folder, &format!("backup restore {url} --data-dir"));

@@ -3,7 +3,7 @@
 use super::ctl;
 use holdfast_tests::{
     PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only, outcome,
-    server_binary,
+    require_root, server_binary,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -128,14 +128,14 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
 
 /// The owner of the parent can replace the data directory by a link at any time.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restore_by_root_follows_no_link_of_another_user() {
     const SOMEBODY: Option<u32> = Some(65_534);
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
-    if chown(folder, SOMEBODY, SOMEBODY).is_err() {
-        return eprintln!("skipped: only root can give a directory away");
-    }
+    require_root();
+    chown(folder, SOMEBODY, SOMEBODY).unwrap();
     let refusal = outcome(&mut ctl(folder, "snapshot restore file --data-dir=data")).unwrap_err();
     assert!(refusal.contains("belongs to another user"), "{refusal}");
     fs::create_dir(&data).unwrap();

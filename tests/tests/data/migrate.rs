@@ -9,7 +9,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Kind, PATIENCE, Raw, Running, Server,
     cluster::{Cluster, ClusterOptions},
-    eventually, holdfast_only, outcome,
+    eventually, holdfast_only, outcome, require_program,
     security::Site,
     wire::{IntoOp, always, del_range, get, put, put_leased},
 };
@@ -69,9 +69,10 @@ async fn leases(raw: &Raw) -> Vec<(i64, i64, Vec<bytes::Bytes>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
     holdfast_only!();
-    let Some(options) = etcd() else { return };
+    let options = etcd();
     let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
     let mut source = Server::start_with(options.flag("--election-timeout=500"));
     let mut target = Cluster::start(3, ClusterOptions::new());
@@ -165,9 +166,10 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn users_move_with_the_changes_made_during_the_migration() {
     holdfast_only!();
-    let Some(options) = etcd() else { return };
+    let options = etcd();
     let (source, site) = (Server::start_with(options), Site::new());
     let raw = source.raw().await;
     raw.role_add("app").await.unwrap();
@@ -253,9 +255,10 @@ async fn users_move_with_the_changes_made_during_the_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others() {
     holdfast_only!();
-    let Some(options) = etcd() else { return };
+    let options = etcd();
     let (source, mut target) = (Server::start_with(options), Server::etcd());
     let (old, new) = (source.raw().await, target.raw().await);
     for (id, key) in [(11, "/acme/leased"), (12, "/acme2/leased")] {
@@ -331,9 +334,10 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn a_compaction_of_revisions_that_the_target_lacks_ends_the_migration() {
     holdfast_only!();
-    let Some(options) = etcd() else { return };
+    let options = etcd();
     let (source, target) = (Server::start_with(options), Server::etcd());
     let migrate = |arguments: &str| {
         ctl(
@@ -358,13 +362,14 @@ async fn a_compaction_of_revisions_that_the_target_lacks_ends_the_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn make_mirror_of_etcdctl_is_a_way_back() {
     holdfast_only!();
-    let Some(options) = etcd() else { return };
+    let options = etcd();
     let (source, target) = (Server::etcd(), Server::start_with(options));
     let (old, new) = (source.raw().await, target.raw().await);
     old.put(put("/a", "1")).await.unwrap();
-    let mut mirror = std::process::Command::new("etcdctl");
+    let mut mirror = std::process::Command::new(require_program("etcdctl"));
     let _running = Running::start(mirror.args([
         "--endpoints",
         &source.endpoint(),

@@ -13,7 +13,6 @@ use holdfast_proto::mvccpb::KeyValue;
 use holdfast_tests::{
     Raw, ServerOptions, outcome, reference_etcd,
     security::{Secured, Site, holdfastctl},
-    skip_without,
     wire::everything,
 };
 use std::{path::Path, process::Command};
@@ -50,12 +49,8 @@ fn run(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> Stri
 }
 
 /// The options that start a real etcd.
-fn etcd() -> Option<ServerOptions> {
-    let found = reference_etcd().map(|path| ServerOptions::etcd().binary(path));
-    if found.is_none() {
-        skip_without("etcd to migrate from (ETCD_BIN, or `etcd` on PATH)");
-    }
-    found
+fn etcd() -> ServerOptions {
+    ServerOptions::etcd().binary(reference_etcd())
 }
 
 async fn all_keys(raw: &Raw) -> Vec<KeyValue> {

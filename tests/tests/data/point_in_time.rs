@@ -10,7 +10,7 @@ use super::{
 use holdfast_tests::{
     PATIENCE, Proxy, Route, Running,
     cluster::{Cluster, ClusterOptions},
-    eventually, free_port, full_size, holdfast_only, http_get, on_path, outcome, skip_without,
+    eventually, free_port, full_size, holdfast_only, http_get, outcome, require_program,
 };
 use rand::RngExt;
 use std::{
@@ -25,11 +25,8 @@ const RESTORES: usize = 20;
 const APPLY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Starts MinIO with the bucket `backups`, and returns it with its port.
-async fn minio(folder: &Path) -> Option<(Running, u16)> {
-    let Some(program) = on_path("minio") else {
-        skip_without("minio on PATH");
-        return None;
-    };
+async fn minio(folder: &Path) -> (Running, u16) {
+    let program = require_program("minio");
     let (data, port) = (folder.join("minio"), free_port());
     fs::create_dir_all(data.join("backups")).unwrap();
     let mut command = Command::new(program);
@@ -50,7 +47,7 @@ async fn minio(folder: &Path) -> Option<(Running, u16)> {
         (http_get(port, "/minio/health/cluster").await.status == 200).then_some(())
     };
     eventually(3 * PATIENCE, "MinIO is ready", is_ready).await;
-    Some((running, port))
+    (running, port)
 }
 
 fn variables(port: u16) -> [(&'static str, String); 4] {
@@ -74,13 +71,12 @@ fn revisions_at(writes: &[Write], time: SystemTime) -> std::ops::RangeInclusive<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MinIO"]
 async fn every_second_and_revision_is_restored_although_store_and_leader_failed() {
     holdfast_only!();
     let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
     let folder = folder.path();
-    let Some((_minio, port)) = minio(folder).await else {
-        return;
-    };
+    let (_minio, port) = minio(folder).await;
     let proxy = Proxy::start(Route::To(port));
     fs::write(folder.join("key"), "5a".repeat(32)).unwrap();
     let flags = format!(

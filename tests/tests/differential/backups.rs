@@ -4,9 +4,10 @@ use super::interpreter::run;
 use super::program::{Step, program};
 use holdfast_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use holdfast_tests::{
-    Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, is_reference, reference_etcd,
+    Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, holdfast_only, reference_etcd,
+    require_program,
     security::{holdfastctl, snapshot},
-    skip_without, watch_key,
+    watch_key,
     wire::{IntoOp, always, get, put, put_leased, revision},
 };
 use serde_json::Value;
@@ -20,18 +21,6 @@ use std::{
 struct Etcd(PathBuf);
 
 impl Etcd {
-    fn find() -> Option<Etcd> {
-        if is_reference() {
-            eprintln!("skipped: a restore fills the tenant `default` of a Holdfast");
-            return None;
-        }
-        let found = reference_etcd().map(Etcd);
-        if found.is_none() {
-            skip_without("etcd to exchange snapshots with (ETCD_BIN, or `etcd` on PATH)");
-        }
-        found
-    }
-
     fn options(&self) -> ServerOptions {
         ServerOptions::etcd().binary(self.0.clone())
     }
@@ -39,7 +28,7 @@ impl Etcd {
     /// The program for snapshots. Before 3.5, there is only etcdctl.
     fn tool(&self) -> PathBuf {
         let etcdutl = Some(self.0.with_file_name("etcdutl")).filter(|path| path.is_file());
-        etcdutl.unwrap_or_else(|| "etcdctl".into())
+        etcdutl.unwrap_or_else(|| require_program("etcdctl"))
     }
 }
 
@@ -210,8 +199,10 @@ fn steps(seed: u64, compacts: bool, later: bool) -> Vec<Step> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn data_is_the_same_after_a_move_to_holdfast_and_back() {
-    let Some(etcd) = Etcd::find() else { return };
+    holdfast_only!();
+    let etcd = Etcd(reference_etcd());
     for (seed, compacts) in [(1, false), (2, true)] {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
@@ -252,8 +243,10 @@ async fn data_is_the_same_after_a_move_to_holdfast_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn the_directory_of_an_etcd_is_restored_only_after_a_clean_shutdown() {
-    let Some(etcd) = Etcd::find() else { return };
+    holdfast_only!();
+    let etcd = Etcd(reference_etcd());
     let folder = tempfile::tempdir().unwrap();
     // Its database gets no writes before the shutdown.
     let options = etcd.options().flag("--backend-batch-interval=1h");
@@ -284,8 +277,10 @@ async fn the_directory_of_an_etcd_is_restored_only_after_a_clean_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn a_raised_revision_is_compacted_and_survives_the_way_to_etcd() {
-    let Some(etcd) = Etcd::find() else { return };
+    holdfast_only!();
+    let etcd = Etcd(reference_etcd());
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     let source = Server::etcd();

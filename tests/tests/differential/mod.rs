@@ -9,7 +9,7 @@ mod backups;
 mod interpreter;
 mod program;
 
-use holdfast_tests::{Server, ServerOptions, reference_etcd, skip_without};
+use holdfast_tests::{Server, ServerOptions, reference_etcd};
 use interpreter::{Mismatch, run};
 use program::{Step, program};
 use std::{env, path::Path};
@@ -21,11 +21,9 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn random_programs_have_the_same_answers() {
-    let Some(etcd) = reference_etcd() else {
-        skip_without("etcd to compare with (ETCD_BIN, or `etcd` on PATH)");
-        return;
-    };
+    let etcd = reference_etcd();
     let seeds: Vec<u64> = match number("HOLDFAST_SEED") {
         Some(seed) => vec![seed],
         None => (1..=number("HOLDFAST_DIFFERENTIAL_PROGRAMS").unwrap_or(6)).collect(),

@@ -35,10 +35,9 @@ fn save(server: &Server, file: &Path) -> Command {
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_save_fails_if_one_of_its_syncs_does() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let (server, file) = (server_with(4).await, disk.data());
     let save = || outcome(save(&server, &file).envs(disk.environment()));
     // Later syncs succeed, although the data of this one is lost.
@@ -53,10 +52,9 @@ async fn a_save_fails_if_one_of_its_syncs_does() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_restore_of_several_tables_is_durable_or_leaves_nothing() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     // Two tables, one for each thread that writes them.
     let (server, folder) = (server_with(70).await, tempfile::tempdir().unwrap());
     let file = folder.path().join("backup.db");

@@ -16,11 +16,9 @@ const MEMBERS: usize = 3;
 const FAULT_MS_MAX: u64 = 2_500;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite faults"]
 async fn a_cluster_loses_nothing_on_failing_disks() {
-    let disks: Vec<_> = (0..MEMBERS).map_while(|_| FaultDisk::new()).collect();
-    if disks.is_empty() {
-        return;
-    }
+    let disks: Vec<_> = (0..MEMBERS).map(|_| FaultDisk::new()).collect();
     let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(if full_size() { 600 } else { 20 });
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");

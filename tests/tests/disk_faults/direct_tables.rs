@@ -46,9 +46,9 @@ async fn check(raw: &Raw, acknowledged: &Acknowledged) {
 }
 
 /// Returns whether the restart had to remove rows.
-async fn survives(fault: Fault, power_cut: Option<u64>) -> Option<bool> {
+async fn survives(fault: Fault, power_cut: Option<u64>) -> bool {
     eprintln!("{fault:?}, power cut: {power_cut:?}");
-    let disk = FaultDisk::new()?;
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     let injected = disk.inject(&fault);
     let mut acknowledged = flood(&server, "before", PUTS_MAX).await;
@@ -70,19 +70,17 @@ async fn survives(fault: Fault, power_cut: Option<u64>) -> Option<bool> {
 
     server.restart();
     check(&server.raw().await, &acknowledged).await;
-    Some(has_removed)
+    has_removed
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_failure_at_any_step_of_a_table_loses_nothing() {
     let syncs = (0..6).map(|after| Fault::failed_sync("/keyspaces/").after(after));
     let writes = (1..4).map(|after| Fault::failed_write(".jnl", Errno::IO).after(after));
     let mut has_removed = false;
     for (seed, fault) in (0..).zip(syncs.chain(writes)) {
-        let Some(removed) = survives(fault, (seed % 3 > 0).then_some(seed)).await else {
-            return;
-        };
-        has_removed |= removed;
+        has_removed |= survives(fault, (seed % 3 > 0).then_some(seed)).await;
     }
     assert!(
         has_removed,

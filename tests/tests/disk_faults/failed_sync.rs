@@ -30,9 +30,7 @@ async fn check(raw: &Raw, parts: &[&str]) {
 
 async fn survives_a_failed_sync(path: &str) {
     for seed in 0..SEEDS {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         let mut server = Server::start_with(disk.options().flag(SNAPSHOT_COUNT));
         let raw = server.raw().await;
         put_many(&raw, "before").await;
@@ -64,26 +62,28 @@ async fn survives_a_failed_sync(path: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_failed_sync_of_the_stores_journal_loses_nothing_later() {
     survives_a_failed_sync(".jnl").await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_failed_sync_of_the_stores_mark_loses_nothing_later() {
     survives_a_failed_sync("store.mark").await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_failed_sync_of_the_log_loses_nothing_later() {
     survives_a_failed_sync("/log/").await;
 }
 
 /// Raft would panic if it used the log after the failure.
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_failed_sync_while_the_log_is_cut_stops_the_server_in_order() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options().flag(SNAPSHOT_COUNT));
     let raw = server.raw().await;
     put_many(&raw, "before").await;

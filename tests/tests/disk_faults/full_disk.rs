@@ -93,10 +93,9 @@ async fn goes_on(server: &Server, taken: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_disk_that_the_log_has_filled_gets_free_again() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     let mut taken = Vec::new();
     for _ in 0..FILLING_ROUNDS {
@@ -135,10 +134,9 @@ async fn start_full(disk: &FaultDisk) -> (Server, Vec<String>) {
 
 /// The disk reports free space, but the quota of the server's user is exhausted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_used_up_quota_is_a_full_disk() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     let (taken, _) = fill(&server, vec![], 40).await;
     disk.set_quota(disk.used() + 10 * MIB);
@@ -158,11 +156,9 @@ async fn a_used_up_quota_is_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn a_disk_without_room_for_names_is_full() {
-    let Some(disk) = SmallDisk::mount("1500m,nr_inodes=400") else {
-        eprintln!("skipped: only root can mount a disk");
-        return;
-    };
+    let disk = SmallDisk::mount("1500m,nr_inodes=400");
     let mut server = Server::start_with(ServerOptions::new().data(disk.data()));
     let (taken, _) = fill(&server, vec![], 40).await;
     disk.fill_with_names();
@@ -177,10 +173,9 @@ async fn a_disk_without_room_for_names_is_full() {
 
 /// The marker for a missing snapshot record in the Raft log is removed once there is space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_member_with_a_new_snapshot_starts_on_a_full_disk() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     let (taken, _) = fill(&server, vec![], 4).await;
     server.terminate();
@@ -200,10 +195,9 @@ async fn a_member_with_a_new_snapshot_starts_on_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_full_disk_takes_deletes_and_compactions() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let (server, _) = start_full(&disk).await;
     let raw = server.raw().await;
     let deleted = raw.delete(del("old")).await.map(|answer| answer.deleted);
@@ -215,20 +209,18 @@ async fn a_full_disk_takes_deletes_and_compactions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_full_disk_needs_no_restart_when_there_is_space_again() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let (server, taken) = start_full(&disk).await;
     disk.set_capacity(0);
     goes_on(&server, &taken).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_member_starts_without_any_room_and_takes_deletes() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let audit = disk.data().join("audit/audit.log");
     let options = disk
         .options()
@@ -245,11 +237,10 @@ async fn a_member_starts_without_any_room_and_takes_deletes() {
 /// An incomplete table remains after the disk was full, and it may be what fills the disk. Or the
 /// disk has space again at once. In both cases, the store must recover without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
     for stays_full in [true, false] {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         let server = Server::start_with(disk.options());
         let (mut taken, _) = fill(&server, vec![], 40).await;
         let fault = Fault::failed_write("/tables/", Errno::NOSPC).after(20);
@@ -270,10 +261,9 @@ async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
 
 /// The store may need the space of log entries whose rows it has, but had not synced when it stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn the_log_is_cut_while_the_store_stops_again_and_again() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     // More than one segment, and too little for a checkpoint.
     let (taken, _) = fill(&server, vec![], 40).await;
@@ -310,10 +300,9 @@ async fn the_log_is_cut_while_the_store_stops_again_and_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_backup_that_fills_the_disk_costs_no_member() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let server = Server::start_with(disk.options());
     let (taken, _) = fill(&server, vec![], BACKUP_VALUES).await;
     let raw = server.raw().await;

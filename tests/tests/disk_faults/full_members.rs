@@ -17,9 +17,9 @@ const DELETED_KEY_BYTES: usize = 60_000;
 const DELETERS: usize = 12;
 const DELETING: Duration = Duration::from_secs(10);
 
-/// Three members with separate disks. `None` if such disks are not available.
-async fn start() -> Option<(Vec<FaultDisk>, Cluster)> {
-    let disks: Vec<_> = (0..3).map(|_| FaultDisk::new()).collect::<Option<_>>()?;
+/// Three members with separate disks.
+async fn start() -> (Vec<FaultDisk>, Cluster) {
+    let disks: Vec<_> = (0..3).map(|_| FaultDisk::new()).collect();
     let options = disks.iter().enumerate();
     let options = options.fold(ClusterOptions::new(), |options, (member, disk)| {
         options.disk(member, disk)
@@ -34,14 +34,13 @@ async fn start() -> Option<(Vec<FaultDisk>, Cluster)> {
     };
     let are_ready = async || disks.iter().all(has_spares).then_some(());
     eventually(PATIENCE, "the spare segments are made", are_ready).await;
-    Some((disks, cluster))
+    (disks, cluster)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn writes_go_on_as_long_as_most_members_have_room() {
-    let Some((disks, cluster)) = start().await else {
-        return;
-    };
+    let (disks, cluster) = start().await;
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
     let fill = |member: usize| disks[member].set_capacity(disks[member].used() + ROOM_BYTES);
@@ -81,10 +80,9 @@ async fn writes_go_on_as_long_as_most_members_have_room() {
 /// Requests that free space are accepted while the log has room, and so fill the logs of all
 /// members at the same time. The members must recover once their stores have written the entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn full_logs_stop_no_cluster() {
-    let Some((disks, cluster)) = start().await else {
-        return;
-    };
+    let (disks, cluster) = start().await;
     cluster.leader().await;
     for disk in &disks {
         disk.set_capacity(disk.used() + ROOM_BYTES);

@@ -18,11 +18,10 @@ const WRITES: u64 = 60;
 const FORCE: &str = "--force-new-cluster";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_start_that_ends_at_any_write_loses_nothing() {
     for error in [Errno::NOSPC, Errno::IO] {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         let mut server = Server::start_with(disk.options());
         let raw = server.raw().await;
         for index in 0..PUTS {
@@ -46,10 +45,9 @@ async fn a_start_that_ends_at_any_write_loses_nothing() {
 
 /// The identity is written last in a first start.
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let options = ClusterOptions::new().disk(0, &disk).missing(3);
     let mut cluster = Cluster::start(3, options);
     let alone = format!("--initial-cluster=m0={}", cluster.member(0).peer_url());
@@ -68,10 +66,9 @@ async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut cluster = Cluster::start(1, ClusterOptions::new().disk(1, &disk));
     let (joiner, _) = cluster.add_unstarted(false).await;
     let alone = format!("--initial-cluster=m1={}", cluster.member(joiner).peer_url());
@@ -86,10 +83,9 @@ async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() 
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_forced_first_start_that_broke_off_can_be_repeated() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let options = ClusterOptions::new().disk(0, &disk).missing(3);
     let mut cluster = Cluster::start(3, options);
     disk.inject(&Fault::failed_write("/identity", Errno::NOSPC));
@@ -101,10 +97,9 @@ async fn a_forced_first_start_that_broke_off_can_be_repeated() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_member_that_never_received_the_data_starts_again() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut cluster = Cluster::start(1, ClusterOptions::new().disk(1, &disk));
     let (joiner, _) = cluster.add_unstarted(false).await;
     let fault = disk.inject(&Fault::failed_write("/generation-", Errno::IO));

@@ -92,12 +92,11 @@ fn contents(disk: &FaultDisk, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn what_was_synced_survives_and_the_rest_may() {
     let mut lengths = Vec::new();
     for seed in 0..SEEDS {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         let errors = run(
             &disk,
             &[
@@ -119,12 +118,11 @@ fn what_was_synced_survives_and_the_rest_may() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn names_survive_in_their_order_up_to_some_point() {
     let mut found = Vec::new();
     for seed in 0..SEEDS {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         let errors = run(
             &disk,
             &[
@@ -164,11 +162,10 @@ fn names_survive_in_their_order_up_to_some_point() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn a_failed_sync_leaves_what_it_lost_readable_until_the_power_is_cut() {
     for seed in 0..SEEDS {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         run(&disk, &["write a 0 8192 a", "sync a", "sync ."]);
         let fault = disk.inject(&Fault::failed_sync("/a").times(1));
         let errors = run(&disk, &["write a 0 12288 b", "sync a", "sync a"]);
@@ -186,11 +183,10 @@ fn a_failed_sync_leaves_what_it_lost_readable_until_the_power_is_cut() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn a_block_whose_first_write_failed_is_of_no_use() {
     for seed in 0..SEEDS {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         disk.inject(&Fault::failed_sync("/").times(2));
         let written = ["write a 0 4096 a", "sync a", "write b 0 4096 a", "sync b"];
         assert_eq!(run(&disk, &written).len(), 2);
@@ -204,11 +200,10 @@ fn a_block_whose_first_write_failed_is_of_no_use() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn what_was_cut_off_does_not_come_back() {
     for seed in 0..SEEDS {
-        let Some(disk) = FaultDisk::new() else {
-            return;
-        };
+        let disk = FaultDisk::new();
         let steps = ["write a 0 20000 a", "sync a", "sync .", "truncate a 5000"];
         run(&disk, &steps);
         run(&disk, &["truncate a 20000", "sync a"]);
@@ -221,10 +216,9 @@ fn what_was_cut_off_does_not_come_back() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn a_disk_has_the_room_that_the_test_says() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     disk.set_capacity(1 << 20);
     let errors = run(
         &disk,
@@ -253,10 +247,9 @@ fn a_disk_has_the_room_that_the_test_says() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn zeros_keep_their_place_after_a_power_cut() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let steps = ["zeros a 2000000", "sync a", "sync ."];
     assert_eq!(run(&disk, &steps), [""; 0]);
     disk.power_cut(0);
@@ -267,10 +260,9 @@ fn zeros_keep_their_place_after_a_power_cut() {
 }
 
 #[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 fn a_change_behind_the_library_is_noticed() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     run(&disk, &["write a 0 9000 a", "sync a", "write b 0 9000 b"]);
     assert_eq!(disk.unseen_changes(), [""; 0]);
     let root = disk.data().parent().unwrap().to_owned();

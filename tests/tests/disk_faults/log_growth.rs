@@ -41,10 +41,9 @@ async fn stays_bounded(disk: &FaultDisk, server: &mut Server, raw: &Raw, request
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn transactions_that_fail_do_not_fill_the_disk() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     let raw = server.raw().await;
     raw.put(put("lock", "another")).await.unwrap();
@@ -55,10 +54,9 @@ async fn transactions_that_fail_do_not_fill_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_user_who_may_read_one_key_does_not_fill_the_disk() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let mut guarded = Guarded::start_with(disk.options()).await;
     let reader = guarded.user("reader", &[(Kind::Read, "a", "")]).await;
     let large = Bytes::from(vec![b'v'; REQUEST_BYTES]);
@@ -69,10 +67,9 @@ async fn a_user_who_may_read_one_key_does_not_fill_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn an_idle_server_writes_nothing() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let server = Server::start_with(disk.options());
     let raw = server.raw().await;
     raw.put(put("a", "v")).await.unwrap();

@@ -156,10 +156,9 @@ async fn ask(raw: Raw, mixture: Mixture, seed: u64, until: Instant) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite faults"]
 async fn no_mixture_of_requests_makes_the_log_longer_than_documented() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(20);
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");

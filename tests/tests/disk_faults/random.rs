@@ -56,10 +56,9 @@ pub(crate) fn inject_fault(disk: &FaultDisk, random: &mut StdRng) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite faults"]
 async fn acknowledged_writes_survive_faults_and_power_cuts() {
-    let Some(disk) = FaultDisk::new() else {
-        return;
-    };
+    let disk = FaultDisk::new();
     let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(if full_size() { 600 } else { 20 });
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");

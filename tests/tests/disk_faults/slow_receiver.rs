@@ -18,10 +18,9 @@ const KEYS: usize = 40;
 const LOAD: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_slow_receiver_does_not_fill_the_leaders_disk() {
-    let (Some(leading), Some(slow)) = (FaultDisk::new(), FaultDisk::new()) else {
-        return;
-    };
+    let (leading, slow) = (FaultDisk::new(), FaultDisk::new());
     let options = ClusterOptions::new()
         .flag("--snapshot-count=50")
         .flag("--auto-compaction-mode=revision")

@@ -105,12 +105,9 @@ async fn in_step(cluster: &Cluster, member: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite faults"]
 async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
-    let disks: Vec<_> = (0..MEMBERS).map_while(|_| SmallDisk::mount("1g")).collect();
-    if disks.len() < MEMBERS {
-        eprintln!("skipped: no permission to mount a small disk");
-        return;
-    }
+    let disks: Vec<_> = (0..MEMBERS).map(|_| SmallDisk::mount("1g")).collect();
     let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(if full_size() { 600 } else { 40 });
     let end = Instant::now() + Duration::from_secs(seconds);
     // One member is down for half of each period.

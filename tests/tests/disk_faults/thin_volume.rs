@@ -13,10 +13,9 @@ const FILLING: Duration = Duration::from_secs(90);
 const PUTS_AFTER: usize = 300;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root and mkfs.ext4"]
 async fn what_a_volume_lost_when_it_was_full_comes_back_from_the_log() {
-    let Some(disk) = ThinDisk::mount("300m") else {
-        return;
-    };
+    let disk = ThinDisk::mount("300m");
     // The log is on another disk and is not affected.
     let log = tempfile::tempdir().unwrap();
     let options = ServerOptions::new()

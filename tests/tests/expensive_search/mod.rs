@@ -426,6 +426,7 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite attacks"]
 async fn no_single_request_holds_up_others() {
     holdfast_only!();
     let _alone = ALONE.lock().await;

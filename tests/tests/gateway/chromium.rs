@@ -1,8 +1,8 @@
-//! The attacks of `attack.html`, from a real browser. Runs only with `HOLDFAST_FULL=1`.
+//! The attacks of `attack.html`, from a real browser.
 
 use super::{origins::OPEN_STRICT, start};
 use holdfast_tests::{
-    PATIENCE, Running, full_size, is_reference, on_path, skip_without,
+    PATIENCE, Running, is_reference, require_program,
     wire::{everything, keys, put},
     within,
 };
@@ -99,15 +99,9 @@ async fn attack(chromium: &Path, flags: &[&str]) -> (String, String) {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn a_page_in_chromium_can_neither_write_nor_read_with_profile_strict() {
-    if !full_size() {
-        eprintln!("skipped: only with HOLDFAST_FULL=1");
-        return;
-    }
-    let Some(chromium) = on_path("chromium") else {
-        skip_without("chromium");
-        return;
-    };
+    let chromium = require_program("chromium");
     // With etcd's defaults, every attack succeeds. This shows that they are real.
     let (written, read) = attack(&chromium, &[]).await;
     assert_eq!(

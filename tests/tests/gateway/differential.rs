@@ -10,7 +10,7 @@ use super::{
     pair,
     random_requests::Generator,
 };
-use holdfast_tests::{Server, ServerOptions, full_size, reference_etcd, skip_without};
+use holdfast_tests::{Server, ServerOptions, full_size, reference_etcd};
 use serde_json::{Value, json};
 use std::{cell::RefCell, path::Path};
 
@@ -206,11 +206,9 @@ async fn compare_with(etcd: &Path, seed: u64) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn random_requests_have_the_same_answers_as_from_etcds_gateway() {
-    let Some(etcd) = reference_etcd() else {
-        skip_without("etcd to compare with (ETCD_BIN, or `etcd` on PATH)");
-        return;
-    };
+    let etcd = reference_etcd();
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let seeds = match number("HOLDFAST_SEED") {
         Some(seed) => seed..=seed,

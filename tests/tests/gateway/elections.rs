@@ -236,15 +236,14 @@ async fn an_election_spans_three_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcdctl"]
 async fn the_service_and_etcdctl_elect_share_one_election() {
     let server = Server::start();
     let raw = server.raw().await;
     grant(&raw, [1, 2]).await;
     let first = win(&raw, "e", 1, "the service").await;
-    let Some(program) = etcdctl(&server, &["elect", "e", "the program"]) else {
-        return;
-    };
-    let listener = etcdctl(&server, &["elect", "--listen", "e"]).unwrap();
+    let program = etcdctl(&server, &["elect", "e", "the program"]);
+    let listener = etcdctl(&server, &["elect", "--listen", "e"]);
     listener.wait_says("the service");
     until_queued(&raw, "e", 2).await;
     let mut last = candidate(&raw, "e", 2).await;

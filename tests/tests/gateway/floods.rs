@@ -114,12 +114,9 @@ async fn unfinished_bodies_fill_no_memory_and_hold_up_nobody() {
 }
 
 #[tokio::test]
+#[ignore = "slow: waits for the 60 s timeout"]
 async fn a_body_that_trickles_in_is_cut_off_after_a_minute() {
     holdfast_only!();
-    if !full_size() {
-        eprintln!("skipped: only with HOLDFAST_FULL=1");
-        return;
-    }
     let (_server, client) = start(&[]);
     let trickle = async |client: Client, path: &str, is_in_frame: bool| {
         let mut idle = client.watching("a").await;

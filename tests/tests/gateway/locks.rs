@@ -7,7 +7,7 @@ use holdfast_proto::{
 use holdfast_tests::{
     PATIENCE, Raw, Running, Server,
     cluster::{Cluster, ClusterOptions},
-    eventually, is_reference, on_path, refused, skip_without, soon,
+    eventually, is_reference, refused, require_program, soon,
     wire::{b, del, get, keys, put, range, revision, values},
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -87,16 +87,12 @@ pub(crate) async fn queue(raw: &Raw, name: &'static str, lease: i64) -> Waiter<L
     Waiter::start(raw, &format!("{name}/{lease:x}"), call).await
 }
 
-/// Starts `etcdctl` for a server, if it is installed.
-pub(crate) fn etcdctl(server: &Server, arguments: &[&str]) -> Option<Running> {
-    let Some(program) = on_path("etcdctl") else {
-        skip_without("etcdctl");
-        return None;
-    };
-    let mut command = Command::new(program);
+/// Starts `etcdctl` for a server.
+pub(crate) fn etcdctl(server: &Server, arguments: &[&str]) -> Running {
+    let mut command = Command::new(require_program("etcdctl"));
     command.env_clear().env("ETCDCTL_API", "3");
     command.arg(format!("--endpoints={}", server.endpoint()));
-    Some(Running::start(command.args(arguments)))
+    Running::start(command.args(arguments))
 }
 
 /// Makes `etcdctl` release what it holds.
@@ -218,14 +214,13 @@ async fn the_lock_passes_on_when_the_holders_lease_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcdctl"]
 async fn the_service_and_etcdctl_lock_share_one_queue() {
     let server = Server::start();
     let raw = server.raw().await;
     grant(&raw, [1, 2]).await;
     lock(&raw, "m", 1).await.unwrap();
-    let Some(program) = etcdctl(&server, &["lock", "m"]) else {
-        return;
-    };
+    let program = etcdctl(&server, &["lock", "m"]);
     until_queued(&raw, "m", 2).await;
     let mut last = queue(&raw, "m", 2).await;
     assert!(program.output.is_empty());

@@ -7,7 +7,7 @@ mod output;
 mod page;
 mod site;
 
-use holdfast_tests::{full_size, holdfast_only, on_path, skip_without};
+use holdfast_tests::{full_size, holdfast_only, require_program};
 use page::{Block, Page, Runner};
 use std::{
     env, fs,
@@ -79,12 +79,15 @@ fn is_run_by(source: &str, page: &str, block: &Block) -> bool {
     has(page.rsplit('/').next().unwrap()) || commands.filter(is_code).all(has)
 }
 
-/// Whether all is there that these programs and the machines need. Fails in CI if not.
-fn can_run(programs: &[String]) -> bool {
-    let programs = programs.iter().map(String::as_str);
-    let missing = (programs.chain(PROGRAMS)).find(|program| on_path(program).is_none());
-    let missing = missing.or((!site::is_possible()).then_some("permission to create namespaces"));
-    missing.inspect(|what| skip_without(what)).is_none()
+/// Fails the test unless these programs are there, and all that the machines need.
+fn require(programs: &[String]) {
+    for program in programs.iter().map(String::as_str).chain(PROGRAMS) {
+        require_program(program);
+    }
+    assert!(
+        site::is_possible(),
+        "this test needs root, with the permission to create namespaces"
+    );
 }
 
 #[test]
@@ -121,25 +124,21 @@ fn every_block_of_commands_is_run_or_says_why_not() {
 }
 
 #[test]
+#[ignore = "needs root, etcd and the programs of the pages"]
 fn the_commands_of_every_page_do_what_it_shows() {
     holdfast_only!();
     let runs_long = full_size() || chosen_pages().is_some();
     let mut pages = pages();
     for page in &mut pages {
-        let has_long_needs = runs_long && can_run(&page.long_needs);
-        if runs_long && !has_long_needs {
-            report(&format!("{}: long blocks SKIPPED", page.name));
+        if runs_long {
+            require(&page.long_needs);
         }
-        page.steps.retain(|step| has_long_needs || !step.is_long);
+        page.steps.retain(|step| runs_long || !step.is_long);
     }
     pages.retain(|page| !page.steps.is_empty() && (runs_long || !page.is_long));
-    pages.retain(|page| {
-        let is_possible = can_run(&page.needs);
-        if !is_possible {
-            report(&format!("{}: SKIPPED", page.name));
-        }
-        is_possible
-    });
+    for page in &pages {
+        require(&page.needs);
+    }
     let (queue, failures) = (Mutex::new(pages.iter()), Mutex::new(Vec::new()));
     let next = || queue.lock().unwrap().next();
     thread::scope(|scope| {
@@ -193,11 +192,10 @@ fn a_command_cannot_escape_the_test() {
 }
 
 #[test]
+#[ignore = "needs root, etcd and the programs of the pages"]
 fn a_wrong_page_fails_and_no_page_changes_this_machine() {
     holdfast_only!();
-    if !can_run(&[]) {
-        return;
-    }
+    require(&[]);
     let run = |text: &str| site::run(&Page::read("page", text).unwrap());
     for (text, error) in [
         ("```sh\nfalse && true\ntrue\n```", "failed on admin"),

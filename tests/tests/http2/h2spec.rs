@@ -18,9 +18,7 @@ fn options() -> ServerOptions {
 fn run(port: u16, arguments: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let package = "github.com/summerwind/h2spec/cmd/h2spec";
-    if !go_build("h2spec", &[package], folder.path()) {
-        return;
-    }
+    go_build("h2spec", &[package], folder.path());
     let output = Command::new(folder.path().join("h2spec"))
         .args(["--strict", "--host=127.0.0.1", "--path", PATH])
         .arg(format!("--port={port}"))
@@ -34,6 +32,7 @@ fn run(port: u16, arguments: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs Go and its module proxy"]
 fn h2spec_passes_in_plaintext() {
     own_engine_only!();
     let server = Server::start_with(options());
@@ -41,6 +40,7 @@ fn h2spec_passes_in_plaintext() {
 }
 
 #[test]
+#[ignore = "needs Go and its module proxy"]
 fn h2spec_passes_with_tls() {
     own_engine_only!();
     let site = Site::new();

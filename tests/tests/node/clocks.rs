@@ -13,11 +13,10 @@ use std::time::{Duration, SystemTime};
 const HOUR: i64 = 3_600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn a_token_is_good_at_members_whose_clocks_differ() {
     holdfast_only!();
-    let (Some(ahead), Some(behind)) = (FakeClock::new(), FakeClock::new()) else {
-        return;
-    };
+    let (ahead, behind) = (FakeClock::new(), FakeClock::new());
     ahead.set(400);
     behind.set(-400);
     let options = ClusterOptions::new().clock(1, &ahead).clock(2, &behind);
@@ -43,11 +42,10 @@ async fn a_token_is_good_at_members_whose_clocks_differ() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn a_token_ends_by_the_clock_of_who_gave_it() {
     holdfast_only!();
-    let Some(ahead) = FakeClock::new() else {
-        return;
-    };
+    let ahead = FakeClock::new();
     ahead.set(HOUR);
     let options = ClusterOptions::new().clock(1, &ahead);
     let cluster = Cluster::start(3, options.flag("--auth-token-ttl=4"));
@@ -68,11 +66,10 @@ async fn a_token_ends_by_the_clock_of_who_gave_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn a_clock_that_is_set_ahead_ends_connections_at_once() {
     holdfast_only!();
-    let Some(clock) = FakeClock::new() else {
-        return;
-    };
+    let clock = FakeClock::new();
     let site = Site::new();
     let secured = site.strict_by(&clock);
     let short = site.issue(&TestLeaf {
@@ -91,11 +88,10 @@ async fn a_clock_that_is_set_ahead_ends_connections_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn a_token_from_a_clock_that_was_ahead_ends_when_it_is_set_right() {
     holdfast_only!();
-    let Some(clock) = FakeClock::new() else {
-        return;
-    };
+    let clock = FakeClock::new();
     clock.set(24 * HOUR);
     let environment = clock.environment();
     let environment = environment.iter();

@@ -12,11 +12,9 @@ use holdfast_tests::{
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn a_full_disk_stops_writes_and_loses_nothing() {
-    let Some(disk) = SmallDisk::mount("160m") else {
-        eprintln!("skipped: no permission to mount a small disk");
-        return;
-    };
+    let disk = SmallDisk::mount("160m");
     let mut server = Server::start_with(ServerOptions::new().data(disk.data()));
     let raw = server.raw().await;
     let value = "v".repeat(200_000);

@@ -9,7 +9,7 @@
 
 use holdfast_tests::{
     Exit, Log, Server, ServerOptions, free_port, holdfast_only, http_get, is_reference,
-    server_binary, skip_without,
+    require_root, server_binary,
     wire::{get, put, values},
 };
 use std::{
@@ -131,9 +131,7 @@ fn a_new_server_without_certificates_is_refused_unless_asked_for() {
 fn the_program_named_etcd_is_the_server_beside_it() {
     holdfast_only!();
     let program = server_binary().with_file_name("etcd");
-    if !program.exists() {
-        return skip_without("etcd beside the server: cargo build --workspace --bins");
-    }
+    assert!(program.exists(), "{} is not built", program.display());
     let output = Command::new(program)
         .env_clear()
         .arg("--print-config")
@@ -564,13 +562,11 @@ fn feature_gates_that_make_no_difference_are_named() {
 
 /// As Kubernetes prepares volumes with `fsGroup`.
 #[test]
+#[ignore = "needs root"]
 fn a_directory_that_root_made_for_a_group_is_taken() {
     const USER: u32 = 65_534;
     holdfast_only!();
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: only root can be another user");
-        return;
-    }
+    require_root();
     let folder = tempfile::tempdir().unwrap();
     let binary = folder.path().join("holdfast");
     fs::copy(server_binary(), &binary).unwrap();

@@ -6,8 +6,8 @@
 )]
 
 use holdfast_tests::{
-    PATIENCE, SCREEN_WIDTHS, Screen, free_port, holdfast_only, on_path, outcome,
-    security::holdfastctl, server_binary, skip_without,
+    PATIENCE, SCREEN_WIDTHS, Screen, free_port, holdfast_only, outcome, require_program,
+    require_root, security::holdfastctl, server_binary,
 };
 use std::{
     fs,
@@ -139,10 +139,15 @@ fn the_files_lead_to_a_user_of_ones_own_and_nothing_works_without_them() {
     // A second start in the same directory fails, and leaves the files as they are.
     assert!(outcome(&mut holdfast(&server_binary(), &quick.folder, free_port())).is_err());
     run(". holdfast-data/certs/root.env; holdfastctl get greeting").unwrap();
+}
 
-    let Some(etcdctl) = on_path("etcdctl") else {
-        return skip_without("etcdctl on PATH");
-    };
+#[test]
+#[ignore = "needs etcdctl"]
+fn the_printed_lines_work_with_etcdctl() {
+    holdfast_only!();
+    let etcdctl = require_program("etcdctl");
+    let quick = QuickStart::start(None);
+    let run = |script: &str| outcome(&mut quick.shell(&quick.folder, script));
     let etcdctl = format!("ETCDCTL_API=3 '{}' ", etcdctl.display());
     let script = quick.lines_to_copy().replace("  holdfastctl ", &etcdctl);
     assert!(run(&script).unwrap().starts_with("OK\ngreeting\nhello\n"));
@@ -191,6 +196,7 @@ fn a_taken_port_is_reported_in_readable_lines() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_directory_that_another_user_has_prepared_is_refused_before_anything_is_written() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
@@ -201,9 +207,8 @@ fn a_directory_that_another_user_has_prepared_is_refused_before_anything_is_writ
     fs::create_dir(&data).unwrap();
     fs::create_dir(&victim).unwrap();
     std::os::unix::fs::symlink(&victim, data.join("certs")).unwrap();
-    if std::os::unix::fs::chown(&data, Some(4242), None).is_err() {
-        return skip_without("permission to change the owner of a file");
-    }
+    require_root();
+    std::os::unix::fs::chown(&data, Some(4242), None).unwrap();
     let mut command = holdfast(&server_binary(), folder.path(), free_port());
     let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
     assert!(said.contains("belongs to user 4242"), "{said}");

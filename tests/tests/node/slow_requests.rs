@@ -54,9 +54,10 @@ fn millis(line: &Value, name: &str) -> f64 {
 }
 
 #[tokio::test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_slow_disk_is_named_also_when_the_client_gives_up() {
     holdfast_only!();
-    let Some(disk) = FaultDisk::new() else { return };
+    let disk = FaultDisk::new();
     let server = Server::start_with(disk.options());
     let raw = server.raw().await;
     disk.inject(&Fault::slow_sync("/log/", Duration::from_millis(600)));

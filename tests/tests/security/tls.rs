@@ -13,8 +13,8 @@ use holdfast_certs::{
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::security::{self, Dial, Secured, Site, dial};
 use holdfast_tests::{
-    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, skip_without, soon,
-    watch_key, watch_prefix,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, require_program,
+    soon, watch_key, watch_prefix,
     wire::{get, put},
     within,
 };
@@ -281,12 +281,10 @@ fn s_client(site: &Site, port: u16, arguments: &[&str]) -> String {
 /// Like the test of the library in `certs/tests/protocol.rs`, with another client: sessions cannot
 /// be resumed, so none outlives a revocation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
 async fn a_session_from_before_the_revocation_opens_no_listener() {
     holdfast_only!();
-    if Command::new("openssl").arg("version").output().is_err() {
-        skip_without("openssl on PATH");
-        return;
-    }
+    require_program("openssl");
     let site = Site::new();
     site.revoke(&TestCrl::of(&[]));
     let list = format!("--client-crl-file={}", site.path("list.crl").display());

@@ -1,23 +1,21 @@
 //! Unmodified clients of the v2 API, with a password.
 
 use super::client::options;
-use holdfast_tests::{Guarded, ROOT_PASSWORD, holdfast_only, on_path, outcome, skip_without};
+use holdfast_tests::{Guarded, ROOT_PASSWORD, holdfast_only, outcome, require_program};
 use std::process::Command;
 
 #[tokio::test]
+#[ignore = "needs etcdctl 3.4 or 3.5"]
 async fn the_v2_commands_of_etcdctl_work() {
     holdfast_only!();
-    let etcdctl = on_path("etcdctl").map(|path| {
-        move || {
-            let mut command = Command::new(&path);
-            command.env_clear().env("ETCDCTL_API", "2");
-            command
-        }
-    });
-    let has_v2 = |usage: String| usage.contains("mkdir");
-    let Some(etcdctl) = etcdctl.filter(|new| outcome(new().arg("--help")).is_ok_and(has_v2)) else {
-        return skip_without("etcdctl 3.4 or 3.5");
+    let path = require_program("etcdctl");
+    let etcdctl = || {
+        let mut command = Command::new(&path);
+        command.env_clear().env("ETCDCTL_API", "2");
+        command
     };
+    let has_v2 = outcome(etcdctl().arg("--help")).is_ok_and(|usage| usage.contains("mkdir"));
+    assert!(has_v2, "this test needs etcdctl 3.4 or 3.5");
     let guarded = Guarded::start_with(options()).await;
     let run = |line: &str| {
         let mut command = etcdctl();
@@ -96,6 +94,7 @@ print(client.read("/p/k").value)
 "#;
 
 #[tokio::test]
+#[ignore = "needs python-etcd"]
 async fn python_etcd_works_and_its_lock_excludes() {
     holdfast_only!();
     // Debian's package is only for Debian's interpreter.
@@ -103,12 +102,10 @@ async fn python_etcd_works_and_its_lock_excludes() {
         let import = Command::new(python).args(["-c", "import etcd"]).output();
         import.is_ok_and(|import| import.status.success())
     };
-    let Some(python) = ["python3", "/usr/bin/python3"]
+    let python = ["python3", "/usr/bin/python3"]
         .into_iter()
         .find(has_library)
-    else {
-        return skip_without("python-etcd");
-    };
+        .expect("this test needs python-etcd");
     let guarded = Guarded::start_with(options()).await;
     let port = guarded.server.port().to_string();
     let output = outcome(Command::new(python).args(["-c", PYTHON_PROGRAM, &port, ROOT_PASSWORD]));

@@ -5,7 +5,6 @@
 use super::client::{Answer, Open, V2, options, start};
 use holdfast_tests::{
     PATIENCE, Server, eventually, holdfast_only, http_get, on_path, outcome, reference_etcd,
-    skip_without,
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -25,21 +24,17 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start() -> Option<Pair> {
+    async fn start() -> Pair {
         let has_v2 = |etcd: &std::path::PathBuf| {
             let version = outcome(Command::new(etcd).arg("--version")).unwrap_or_default();
             ["3.4.", "3.5."]
                 .iter()
                 .any(|old| version.starts_with(&format!("etcd Version: {old}")))
         };
-        let Some(etcd) = reference_etcd()
-            .into_iter()
-            .chain(on_path("etcd"))
+        let mut candidates = [reference_etcd()].into_iter().chain(on_path("etcd"));
+        let etcd = candidates
             .find(has_v2)
-        else {
-            skip_without("etcd 3.4 or 3.5 to compare with");
-            return None;
-        };
+            .expect("this test needs etcd 3.4 or 3.5");
         let (ours, v2) = start();
         let theirs = Server::start_with(options().binary(etcd));
         // etcd records its cluster version in the v2 store, which advances the index.
@@ -52,11 +47,11 @@ impl Pair {
         for _ in 1..index(&clients[1].get("/").await) {
             ours.client().await.put("v3", "", None).await.unwrap();
         }
-        Some(Pair {
+        Pair {
             servers: [ours, theirs],
             clients,
             log: Vec::new(),
-        })
+        }
     }
 
     async fn open(&mut self, method: &str, key: &str, form: &str) -> [Open; 2] {
@@ -230,11 +225,10 @@ async fn clear(pair: &mut Pair) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.4 or 3.5"]
 async fn random_requests_have_etcds_answers_and_events() {
     holdfast_only!();
-    let Some(mut pair) = Pair::start().await else {
-        return;
-    };
+    let mut pair = Pair::start().await;
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let seeds = match number("HOLDFAST_SEED") {
         Some(seed) => seed..=seed,
@@ -246,11 +240,10 @@ async fn random_requests_have_etcds_answers_and_events() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.4 or 3.5"]
 async fn unusual_requests_have_etcds_answers() {
     holdfast_only!();
-    let Some(mut pair) = Pair::start().await else {
-        return;
-    };
+    let mut pair = Pair::start().await;
     let forms = "prevIndex=x prevIndex=-1 prevIndex=%2B1 prevIndex= waitIndex=1.5 recursive=yes \
         sorted= wait=2 dir=no quorum=y stream=n wait=true prevValue= noValueOnSuccess=x ttl=-1 \
         ttl=x ttl= prevExist= refresh=x refresh=true refresh=1&ttl=5&value=x value=%zz value=%4 \
@@ -277,11 +270,10 @@ async fn unusual_requests_have_etcds_answers() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.4 or 3.5"]
 async fn expiry_has_etcds_event() {
     holdfast_only!();
-    let Some(mut pair) = Pair::start().await else {
-        return;
-    };
+    let mut pair = Pair::start().await;
     let set = pair.check("PUT", "/d/k", "value=1&ttl=1").await;
     let wait = format!(
         "/v2/keys/d?wait=true&recursive=true&waitIndex={}",

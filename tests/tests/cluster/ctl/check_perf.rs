@@ -1,12 +1,22 @@
 //! `check perf`. Whether it passes depends on the machine; its own unit test has the limits.
 
-use super::{Ctl, exit_code, failure, servers, signal, wait_for};
+use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
 use holdfast_tests::Server;
 use rustix::process::Signal;
 
 #[tokio::test]
 async fn the_check_writes_at_its_rate_and_deletes_what_it_wrote() {
-    for server in servers() {
+    check_rate_and_cleanup(Programs::Ours).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn the_check_writes_at_its_rate_and_deletes_what_it_wrote_on_etcd() {
+    check_rate_and_cleanup(Programs::WithEtcd).await;
+}
+
+async fn check_rate_and_cleanup(programs: Programs) {
+    for server in programs.servers() {
         let ctl = Ctl::ours(&server.endpoint());
         let line = "check perf --duration 1s --auto-compact --auto-defrag";
         let ended = ctl.command(line).output().unwrap();

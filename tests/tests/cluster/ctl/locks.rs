@@ -1,6 +1,6 @@
 //! `lock` and `elect`.
 
-use super::{Ctl, exit_code, failure, servers, signal, wait_for};
+use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Running, Server,
     cluster::{Cluster, ClusterOptions},
@@ -31,11 +31,21 @@ async fn wait_until_dead(line: &str) {
 }
 
 #[tokio::test]
+async fn locks_exclude_each_other_and_are_released_by_signals() {
+    check_exclusion(Programs::Ours).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn locks_of_both_clients_exclude_each_other_and_are_released_by_signals() {
-    for server in servers() {
+    check_exclusion(Programs::WithEtcd).await;
+}
+
+async fn check_exclusion(programs: Programs) {
+    for server in programs.servers() {
         let (ours, theirs) = (
             Ctl::ours(&server.endpoint()),
-            Ctl::theirs(&server.endpoint()),
+            programs.second_client(&server.endpoint()),
         );
         // The TTL is so long that only a release passes the lock on.
         let mut first = ours.start("lock a --ttl 600");
@@ -64,8 +74,18 @@ async fn locks_of_both_clients_exclude_each_other_and_are_released_by_signals() 
 
 #[tokio::test]
 async fn a_command_and_its_children_are_ended_when_the_lock_is_lost() {
+    check_lost_lock(Programs::Ours).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_command_and_its_children_are_ended_when_the_lock_is_lost_on_etcd() {
+    check_lost_lock(Programs::WithEtcd).await;
+}
+
+async fn check_lost_lock(programs: Programs) {
     let script = "trap '' TERM; sleep 600 & echo $ETCD_LOCK_KEY; echo pid $!; wait";
-    for server in servers() {
+    for server in programs.servers() {
         let ctl = Ctl::ours(&server.endpoint());
         let mut holder = run_locked(&ctl, "", script);
         let (key, pid) = (wait_for(&holder, "a/"), wait_for(&holder, "pid "));
@@ -176,11 +196,21 @@ async fn a_lock_is_renewed_through_another_member_when_its_own_is_killed() {
 }
 
 #[tokio::test]
+async fn candidates_and_observers_agree_on_the_leader() {
+    check_election(Programs::Ours).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn candidates_and_observers_of_both_clients_agree_on_the_leader() {
-    for server in servers() {
+    check_election(Programs::WithEtcd).await;
+}
+
+async fn check_election(programs: Programs) {
+    for server in programs.servers() {
         let (ours, theirs) = (
             Ctl::ours(&server.endpoint()),
-            Ctl::theirs(&server.endpoint()),
+            programs.second_client(&server.endpoint()),
         );
         let mut observers = [ours.start("elect -l e"), theirs.start("elect --listen e")];
         let mut candidates = Vec::new();

@@ -1,6 +1,6 @@
 //! `member`, `move-leader` and `defrag --cluster`.
 
-use super::{Ctl, failure, programs};
+use super::{Ctl, Programs, failure};
 use holdfast_tests::{
     ROOT_PASSWORD,
     cluster::{Cluster, ClusterOptions},
@@ -16,10 +16,20 @@ async fn cluster_of_one(program: std::path::PathBuf) -> (Cluster, Ctl) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_are_added_updated_and_removed() {
+    check_member_changes(Programs::Ours).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn members_are_added_updated_and_removed_with_the_output_of_etcdctl() {
-    for program in programs() {
+    check_member_changes(Programs::WithEtcd).await;
+}
+
+async fn check_member_changes(programs: Programs) {
+    for program in programs.binaries() {
         let (cluster, ours) = cluster_of_one(program).await;
-        let (first, theirs) = (cluster.member(0), Ctl::theirs(&ours.endpoints));
+        let (first, theirs) = (cluster.member(0), programs.second_client(&ours.endpoints));
         let added = ours.says("member add new --learner --peer-urls http://127.0.0.1:1");
         let words: Vec<&str> = added.split_whitespace().collect();
         let (id, cluster_id) = (words[1], words[7]);
@@ -62,7 +72,17 @@ async fn members_are_added_updated_and_removed_with_the_output_of_etcdctl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_is_promoted_by_name_and_becomes_the_leader() {
-    for program in programs() {
+    check_promotion(Programs::Ours).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn a_learner_is_promoted_by_name_and_becomes_the_leader_on_etcd() {
+    check_promotion(Programs::WithEtcd).await;
+}
+
+async fn check_promotion(programs: Programs) {
+    for program in programs.binaries() {
         let (mut cluster, ctl) = cluster_of_one(program).await;
         let (index, id) = cluster.add(true).await;
         let name = cluster.member(index).name();
@@ -92,7 +112,17 @@ async fn a_learner_is_promoted_by_name_and_becomes_the_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_at_one_member_is_valid_at_the_others() {
-    for program in programs() {
+    check_login(Programs::Ours).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn a_login_at_one_member_is_valid_at_the_others_on_etcd() {
+    check_login(Programs::WithEtcd).await;
+}
+
+async fn check_login(programs: Programs) {
+    for program in programs.binaries() {
         let cluster = Cluster::start(2, ClusterOptions::new().binary(program));
         cluster.wait_healthy().await;
         let follower = cluster.follower().await;
@@ -118,9 +148,11 @@ async fn a_shell_runs_nothing_in_the_settings_of_a_new_member() {
     let ctl = Ctl::ours(&cluster.member(0).endpoint());
     let mut add = ctl.command("member add --learner --peer-urls http://127.0.0.1:1");
     let added = outcome(add.arg(format!("{name}\n$(id)"))).unwrap();
-    let script = r#"eval "$(printf %s "$0" | grep ^ETCD_)"
+    let settings = added.split_inclusive('\n');
+    let settings: String = settings.filter(|line| line.starts_with("ETCD_")).collect();
+    let script = r#"eval "$0"
         printf '%s\n' "$ETCD_NAME" "$ETCD_INITIAL_CLUSTER""#;
-    let read = outcome(Command::new("sh").args(["-ec", script, &added])).unwrap();
+    let read = outcome(Command::new("sh").args(["-ec", script, &settings])).unwrap();
     assert_eq!(read.matches(name).count(), 2, "{read}");
     assert!(!read.contains("uid="), "{read}");
 }

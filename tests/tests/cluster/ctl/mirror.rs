@@ -1,14 +1,24 @@
 //! `make-mirror`.
 
-use super::{Ctl, exit_code, failure, servers};
+use super::{Ctl, Programs, exit_code, failure};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Running, Server, ServerOptions, password_of,
     wire::{self, IntoOp, put},
 };
 
 #[tokio::test]
+async fn a_mirror_copies_a_prefix_and_its_changes() {
+    check_copies(Programs::Ours).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn a_mirror_equals_that_of_etcdctl_in_both_directions() {
-    let servers: Vec<Server> = servers().collect();
+    check_copies(Programs::WithEtcd).await;
+}
+
+async fn check_copies(programs: Programs) {
+    let servers: Vec<Server> = programs.servers().collect();
     let (ours, etcd) = (servers.first().unwrap(), servers.last().unwrap());
     for (from, to, name) in [(ours, etcd, "x"), (etcd, ours, "y")] {
         let (source, destination) = (Ctl::ours(&from.endpoint()), Ctl::ours(&to.endpoint()));
@@ -25,7 +35,9 @@ async fn a_mirror_equals_that_of_etcdctl_in_both_directions() {
             format!("make-mirror --prefix {name}/ --dest-prefix {copy}/{name}/ {to}")
         };
         let _ours = source.start(&format!("{} --max-txn-ops 50", line("ours")));
-        let _theirs = Ctl::theirs(&from.endpoint()).start(&line("theirs"));
+        let _theirs = programs
+            .second_client(&from.endpoint())
+            .start(&line("theirs"));
         for change in [
             "put NAME/0-0 changed",
             "del NAME/1 --prefix",
@@ -88,7 +100,17 @@ async fn a_mirror_logs_in_starts_at_a_revision_and_continues_after_restarts() {
 
 #[tokio::test]
 async fn a_mirror_does_not_overwrite_its_source() {
-    for server in servers() {
+    check_same_cluster(Programs::Ours).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_mirror_does_not_overwrite_its_source_on_etcd() {
+    check_same_cluster(Programs::WithEtcd).await;
+}
+
+async fn check_same_cluster(programs: Programs) {
+    for server in programs.servers() {
         let ctl = Ctl::ours(&server.endpoint());
         let line = |flags: &str| format!("make-mirror {flags} {}", ctl.endpoints);
         ctl.says("put s/k v");

@@ -13,8 +13,8 @@ mod mirror;
 mod support_bundle;
 
 use holdfast_tests::{
-    PATIENCE, Running, Server, ServerOptions, eventually, on_path, outcome, reference_etcd,
-    server_binary, skip_without,
+    PATIENCE, Running, Server, ServerOptions, eventually, outcome, reference_etcd, require_program,
+    server_binary,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -44,16 +44,6 @@ impl Ctl {
     fn logged_in(self, user: &str, password: &str) -> Ctl {
         let login = format!("{user}:{password}");
         Ctl { login, ..self }
-    }
-
-    /// The real etcdctl, or else `holdfastctl`, so that the rest of the test still runs.
-    fn theirs(endpoints: &str) -> Ctl {
-        let mut ctl = Ctl::ours(endpoints);
-        match on_path("etcdctl") {
-            Some(program) => ctl.program = program,
-            None => skip_without("etcdctl"),
-        }
-        ctl
     }
 
     /// A command whose arguments are separated by spaces.
@@ -96,18 +86,36 @@ fn failure(command: &mut Command) -> (i32, String) {
     (ended.status.code().unwrap(), errors)
 }
 
-/// The server under test, and a real etcd.
-fn programs() -> Vec<PathBuf> {
-    let etcd = reference_etcd();
-    if etcd.is_none() {
-        skip_without("etcd");
-    }
-    [server_binary()].into_iter().chain(etcd).collect()
+/// The servers and clients that a test uses.
+#[derive(Clone, Copy)]
+enum Programs {
+    /// The server under test, and `holdfastctl`.
+    Ours,
+    /// Also a real etcd, and etcdctl.
+    WithEtcd,
 }
 
-fn servers() -> impl Iterator<Item = Server> {
-    let start = |program| Server::start_with(ServerOptions::etcd().binary(program));
-    programs().into_iter().map(start)
+impl Programs {
+    fn binaries(self) -> Vec<PathBuf> {
+        match self {
+            Self::Ours => vec![server_binary()],
+            Self::WithEtcd => vec![server_binary(), reference_etcd()],
+        }
+    }
+
+    fn servers(self) -> impl Iterator<Item = Server> {
+        let start = |program| Server::start_with(ServerOptions::etcd().binary(program));
+        self.binaries().into_iter().map(start)
+    }
+
+    /// The client that runs beside `holdfastctl`.
+    fn second_client(self, endpoints: &str) -> Ctl {
+        let mut ctl = Ctl::ours(endpoints);
+        if let Self::WithEtcd = self {
+            ctl.program = require_program("etcdctl");
+        }
+        ctl
+    }
 }
 
 fn signal(running: &Running, signal: Signal) {

@@ -1,15 +1,15 @@
 //! `support-bundle`.
 
-use super::{Ctl, failure, mode, servers};
+use super::{Ctl, Programs, failure, mode};
 use holdfast_certs::ClientCa;
 use holdfast_tests::{
     Guarded, ROOT_PASSWORD, Running, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
-    holdfast_only, outcome, password_of, server_binary,
+    holdfast_only, outcome, password_of, require_program, require_root, server_binary,
     wire::put,
 };
 use std::{
-    fs,
+    fs, io,
     os::unix::{fs::PermissionsExt, process::CommandExt},
     path::Path,
     process::Command,
@@ -21,12 +21,18 @@ fn bundle(ctl: &Ctl, dir: &Path, flags: &str) -> String {
     outcome(command.current_dir(dir)).unwrap()
 }
 
-/// The contents of the archive's files whose names end with `name`, as the real `tar` reads them.
+/// The contents of the archive's files whose names end with `name`.
 #[track_caller]
 fn extract(dir: &Path, name: &str) -> String {
-    let mut tar = Command::new("tar");
-    tar.args(["-xzOf", "b.tar.gz", "--wildcards", &format!("*{name}")]);
-    outcome(tar.current_dir(dir)).unwrap()
+    let file = fs::File::open(dir.join("b.tar.gz")).unwrap();
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(file));
+    let entries = archive.entries().unwrap().map(Result::unwrap);
+    let texts: Vec<_> = entries
+        .filter(|entry| entry.path_bytes().ends_with(name.as_bytes()))
+        .map(|entry| io::read_to_string(entry).unwrap())
+        .collect();
+    assert!(!texts.is_empty(), "the bundle has no file {name}");
+    texts.concat()
 }
 
 #[tokio::test]
@@ -126,7 +132,17 @@ fn neither_a_known_secret_nor_a_forged_key_mark_hides_other_text() {
 }
 
 #[test]
+fn a_process_with_the_name_of_a_server_removes_no_text() {
+    check_impostor(false);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_process_with_the_name_of_a_server_neither_removes_text_nor_gains_rights() {
+    check_impostor(true);
+}
+
+fn check_impostor(is_other_user: bool) {
     holdfast_only!();
     const NOBODY: u32 = 65534;
     let server = Server::start();
@@ -143,8 +159,8 @@ fn a_process_with_the_name_of_a_server_neither_removes_text_nor_gains_rights() {
     command
         .env("A_TOKEN", "disk failed")
         .env("ETCD_CONFIG_FILE", "private");
-    let is_root = rustix::process::geteuid().is_root();
-    if is_root {
+    if is_other_user {
+        require_root();
         command.uid(NOBODY).gid(NOBODY);
     }
     let impostor = Running::start(&mut command);
@@ -152,7 +168,7 @@ fn a_process_with_the_name_of_a_server_neither_removes_text_nor_gains_rights() {
     bundle(&ctl, dir, "--log-file log");
     assert_eq!(extract(dir, "1-log"), "disk failed\n");
     assert!(!extract(dir, "").contains("only-for-root"));
-    if is_root {
+    if is_other_user {
         // The other user may be unable to reach the folder of the build.
         outcome(
             Command::new("cp")
@@ -189,12 +205,16 @@ async fn one_endpoint_leads_to_all_members_and_a_dead_one_is_listed() {
 }
 
 #[test]
+#[ignore = "needs etcd and tar"]
 fn a_bundle_has_the_status_and_the_metrics_of_any_etcd() {
-    for server in servers() {
+    for server in Programs::WithEtcd.servers() {
         let dir = tempfile::tempdir().unwrap();
         let ctl = Ctl::ours(&server.endpoint());
         bundle(&ctl, dir.path(), "--pid 0 --log-file none");
         assert!(extract(dir.path(), "status.json").contains("raftTerm"));
         assert!(extract(dir.path(), "metrics.txt").contains("etcd_server_has_leader"));
+        let mut tar = Command::new(require_program("tar"));
+        let read = outcome(tar.args(["-xzOf", "b.tar.gz"]).current_dir(&dir));
+        assert_eq!(read, Ok(extract(dir.path(), "")));
     }
 }
