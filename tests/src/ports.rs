@@ -2,8 +2,8 @@
 
 use rand::RngExt;
 use std::{
-    collections::HashSet,
-    net::{Ipv4Addr, TcpListener},
+    collections::{HashSet, VecDeque},
+    net::{Ipv4Addr, TcpListener, UdpSocket},
     sync::{Mutex, PoisonError},
 };
 
@@ -15,6 +15,22 @@ const LAST: u16 = 32_000;
 /// Ports returned by [`free_port`] in this process. They are not returned again, because a test may
 /// stop its server for a while and restart it on the same port.
 static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
+
+/// More ports than one test uses at a time, and far fewer than the limit of open files.
+const RESERVED_MAX: usize = 64;
+
+/// Keeps other test processes from choosing `port`, by holding the UDP port of the same number.
+/// cargo-nextest runs each test in its own process. Returns false if another process holds it.
+fn reserve(port: u16) -> bool {
+    static RESERVED: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else {
+        return false;
+    };
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    reserved.push_front(socket);
+    reserved.truncate(RESERVED_MAX);
+    true
+}
 
 /// Returns an unused loopback port, a different one at each call. Another process may take it
 /// before the caller does; in that case, the caller must retry.
@@ -28,7 +44,10 @@ pub fn free_port() -> u16 {
     let mut random = rand::rng();
     for _ in 0..1_000 {
         let port = random.random_range(FIRST..LAST);
-        if !given.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        if !given.contains(&port)
+            && reserve(port)
+            && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+        {
             given.insert(port);
             return port;
         }
