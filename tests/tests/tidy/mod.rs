@@ -245,6 +245,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("holdfast-transport", &[]),
     ("holdfast-v2", &["holdfast-proto"]),
+    ("xtask", &[]),
 ];
 
 /// Dependencies that only the listed crates may use. `deny.toml` checks the same for indirect

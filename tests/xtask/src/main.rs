@@ -1,0 +1,117 @@
+//! `cargo xtask` runs the tests of tiers 2 and 3, and installs the programs that they need.
+//! CONTRIBUTING.md, "Build and test", describes the tiers.
+
+#![expect(clippy::print_stdout, reason = "a program for the command line")]
+
+mod nextest;
+mod previous_release;
+mod process;
+mod suites;
+mod tools;
+
+use process::{command, run, target_dir};
+use std::{env, path::PathBuf, process::ExitCode, time::Instant};
+use suites::{Action, SUITES, Suite};
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const USAGE: &str = "usage: cargo xtask COMMAND
+
+  install            install the programs that .ci/run needs
+  tier2 [FILTER...]  run the tests of tier 2, or those whose names contain a FILTER
+  list               list the long suites
+  suite NAME...      run long suites: one (faults/cluster), a group (faults), or all";
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let result = match &words[..] {
+        ["install"] => tools::install(
+            [&tools::DENY, &tools::NEXTEST]
+                .into_iter()
+                .chain(tools::TIER_2),
+        ),
+        ["tier2", filters @ ..] => run_tier_2(filters),
+        ["list"] => {
+            let line = |suite: &Suite| format!("{:<24}{}\n", suite.name, suite.about);
+            print!("{}", SUITES.iter().map(line).collect::<String>());
+            Ok(())
+        }
+        ["suite", names @ ..] if !names.is_empty() => run_suites(names),
+        _ => Err(USAGE.into()),
+    };
+    if let Err(error) = result {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn run_tier_2(filters: &[&str]) -> Result {
+    tools::install([&tools::NEXTEST].into_iter().chain(tools::TIER_2))?;
+    run(nextest::tier_2()
+        .args(filters)
+        .env("HOLDFAST_BIN", server()?))
+}
+
+/// Runs all selected suites, also after one has failed.
+fn run_suites(names: &[&str]) -> Result {
+    for name in names {
+        if !SUITES.iter().any(|suite| suite.is_selected_by(name)) {
+            return Err(format!("no suite is named {name}: see `cargo xtask list`").into());
+        }
+    }
+    let is_selected = |suite: &&Suite| names.iter().any(|name| suite.is_selected_by(name));
+    let (mut summary, mut failed) = (String::new(), Vec::new());
+    for suite in SUITES.iter().filter(is_selected) {
+        println!("\n=== {}: {}", suite.name, suite.about);
+        let begun = Instant::now();
+        if let Err(error) = run_suite(suite) {
+            eprintln!("{error}");
+            failed.push(suite.name);
+        }
+        summary += &format!("{:5} s  {}\n", begun.elapsed().as_secs(), suite.name);
+    }
+    println!("\n{summary}");
+    if !failed.is_empty() {
+        return Err(format!("=== FAILED: {}", failed.join(" ")).into());
+    }
+    println!("=== all of these suites passed");
+    Ok(())
+}
+
+fn run_suite(suite: &Suite) -> Result {
+    tools::install(suite.tools.iter().copied().flatten())?;
+    let server = server()?;
+    let mut tests = match suite.action {
+        Action::Ignored(tests) => nextest::ignored(tests)?,
+        Action::Repeat(tests) => nextest::repeated(tests)?,
+        Action::Upgrade(tests) => {
+            let mut tests = nextest::ignored(tests)?;
+            tests.env(previous_release::VARIABLE, previous_release::server()?);
+            tests
+        }
+        Action::Script(line) => {
+            let ctl = server.with_file_name("holdfastctl");
+            return run(command(line)
+                .env("HOLDFAST", server)
+                .env("HOLDFASTCTL", ctl));
+        }
+    };
+    tests.envs(
+        suite
+            .variable
+            .filter(|(name, _)| env::var_os(name).is_none()),
+    );
+    run(tests.env("HOLDFAST_BIN", server))
+}
+
+/// The server under test: `HOLDFAST_BIN`, else a current build. Tests get it in that variable, so
+/// that their processes do not each call cargo.
+fn server() -> Result<PathBuf> {
+    if let Some(path) = env::var_os("HOLDFAST_BIN") {
+        return Ok(path.into());
+    }
+    run(&mut command("cargo build --workspace --bins"))?;
+    Ok(target_dir().join("debug/holdfast"))
+}

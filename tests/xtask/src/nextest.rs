@@ -1,0 +1,73 @@
+//! Turns the table of suites into commands of cargo-nextest.
+
+use crate::{
+    Result,
+    process::{command, output},
+    suites::{Action, MEASUREMENTS, SUITES, Tests},
+    tools,
+};
+use std::process::Command;
+
+/// All ignored tests, except those of long suites and the measurements.
+pub(crate) fn tier_2() -> Command {
+    nextest("run --no-tests=fail", "only", &tiers_1_and_2())
+}
+
+/// The ignored ones among `tests`.
+pub(crate) fn ignored(tests: Tests) -> Result<Command> {
+    select(tests, "only", "all()")
+}
+
+/// Those among `tests` that belong to tiers 1 and 2.
+pub(crate) fn repeated(tests: Tests) -> Result<Command> {
+    select(tests, "all", &tiers_1_and_2())
+}
+
+/// Fails if any prefix matches no test. Otherwise a renamed module would leave its suite unnoticed.
+fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
+    tools::install([&tools::NEXTEST])?;
+    for prefixes in tests.prefixes.split(' ') {
+        let filter = format!("{} & {within}", filterset(Tests { prefixes, ..tests }));
+        let mut list = nextest(
+            "list --cargo-quiet --message-format=oneline",
+            ignored,
+            &filter,
+        );
+        if output(&mut list)?.is_empty() {
+            let package = tests.package;
+            return Err(
+                format!("{prefixes} selects no test of {package}: update suites.rs").into(),
+            );
+        }
+    }
+    let filter = format!("{} & {within}", filterset(tests));
+    Ok(nextest(
+        "run --no-tests=fail --profile=long",
+        ignored,
+        &filter,
+    ))
+}
+
+fn tiers_1_and_2() -> String {
+    let tier_3 = SUITES.iter().filter_map(|suite| match suite.action {
+        Action::Ignored(tests) | Action::Upgrade(tests) => Some(tests),
+        Action::Repeat(_) | Action::Script(_) => None,
+    });
+    let others: Vec<_> = tier_3
+        .chain(MEASUREMENTS.iter().copied())
+        .map(filterset)
+        .collect();
+    format!("not ({})", others.join(" | "))
+}
+
+fn filterset(tests: Tests) -> String {
+    let prefixes = tests.prefixes.replace(' ', "|");
+    format!("(package(={}) & test(/^({prefixes})/))", tests.package)
+}
+
+fn nextest(action: &str, ignored: &str, filter: &str) -> Command {
+    // With fewer packages than in tier 1, dependencies would be rebuilt with other features.
+    let mut nextest = command(&format!("cargo nextest {action} --workspace"));
+    nextest.args(["--run-ignored", ignored, "-E", filter]);
+    nextest
+}

@@ -1,0 +1,250 @@
+//! The long suites. An ignored test that this file does not assign is in tier 2.
+
+use crate::tools::{
+    BBOLT, CHROMIUM, ETCD, GO, JAVA, KUBERNETES, MINIO, NPM, PACKAGING, PATRONI, PROMETHEUS,
+    PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
+};
+use Action::{Ignored, Repeat, Script, Upgrade};
+
+pub(crate) struct Suite {
+    /// `group/part`, or only the name of a group that has one part.
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    pub(crate) tools: &'static [&'static [Tool]],
+    pub(crate) action: Action,
+    pub(crate) variable: Variable,
+}
+
+impl Suite {
+    pub(crate) fn is_selected_by(&self, name: &str) -> bool {
+        name == "all" || name == self.name || self.name.split('/').next() == Some(name)
+    }
+}
+
+pub(crate) enum Action {
+    /// Runs ignored tests. This makes them tier 3.
+    Ignored(Tests),
+    /// The same, with the server of the previous release.
+    Upgrade(Tests),
+    /// Runs tests of tiers 1 and 2 again, with the suite's variable.
+    Repeat(Tests),
+    /// Runs a command, with the programs in `HOLDFAST` and `HOLDFASTCTL`.
+    Script(&'static str),
+}
+
+/// The tests of a package whose paths begin with one of the prefixes, which spaces separate.
+#[derive(Clone, Copy)]
+pub(crate) struct Tests {
+    pub(crate) package: &'static str,
+    pub(crate) prefixes: &'static str,
+}
+
+const fn tests(package: &'static str, prefixes: &'static str) -> Tests {
+    Tests { package, prefixes }
+}
+
+const fn blackbox(prefixes: &'static str) -> Tests {
+    tests("holdfast-tests", prefixes)
+}
+
+/// An environment variable for the tests, and its value unless the user has set one.
+type Variable = Option<(&'static str, &'static str)>;
+
+const FULL_SIZE: Variable = Some(("HOLDFAST_FULL", "1"));
+
+const fn fault_seconds(seconds: &'static str) -> Variable {
+    Some(("HOLDFAST_FAULT_SECONDS", seconds))
+}
+
+/// Ignored tests that only print times. No tier runs them.
+pub(crate) const MEASUREMENTS: &[Tests] = &[
+    tests("holdfast-peer", "tests::cost::"),
+    tests("holdfast-storage", "index_scale::measure_one_million_keys"),
+    tests("holdfast-storage", "lease::tests::how_long_"),
+    tests("holdfast-tenant", "install::how_long_"),
+    blackbox("tenants::leases::how_long_"),
+];
+
+pub(crate) const SUITES: &[Suite] = &[
+    Suite {
+        name: "faults/cluster",
+        about: "members are killed, cut off and replaced under load",
+        tools: &[],
+        action: Ignored(blackbox(
+            "cluster_faults::one_member_ cluster_faults::three_members_",
+        )),
+        variable: fault_seconds("60"),
+    },
+    Suite {
+        name: "faults/disk",
+        about: "one member on a disk that fails and loses power",
+        tools: &[],
+        action: Ignored(blackbox("disk_faults::random::")),
+        variable: fault_seconds("240"),
+    },
+    Suite {
+        name: "faults/cluster-disks",
+        about: "a cluster on disks that fail and lose power",
+        tools: &[],
+        action: Ignored(blackbox("disk_faults::cluster::")),
+        variable: fault_seconds("240"),
+    },
+    Suite {
+        name: "faults/small-disks",
+        about: "a cluster on disks that fill up",
+        tools: &[],
+        action: Ignored(blackbox("disk_faults::small_disks::")),
+        variable: fault_seconds("240"),
+    },
+    Suite {
+        name: "faults/log-size",
+        about: "a search for requests that make the log too long",
+        tools: &[],
+        action: Ignored(blackbox("disk_faults::log_search::")),
+        variable: fault_seconds("240"),
+    },
+    Suite {
+        name: "faults/restore",
+        about: "restores to any second after minutes of load and faults",
+        tools: &[&[MINIO]],
+        action: Repeat(blackbox("data::point_in_time::")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "faults/planted",
+        about: "the simulator must find planted defects",
+        tools: &[],
+        // Not `--workspace`: no server may be built with this feature.
+        action: Script("cargo test -p holdfast-simulator --features planted --test planted"),
+        variable: None,
+    },
+    Suite {
+        name: "clients/go",
+        about: "etcd's Go client during maintenance of a cluster",
+        tools: &[&[GO]],
+        action: Ignored(blackbox("go_clients::")),
+        variable: fault_seconds("60"),
+    },
+    Suite {
+        name: "clients/python",
+        about: "the test suites of Python clients",
+        tools: &[&[SCRIPTING, PYTHON]],
+        action: Script("tests/clients/run etcd3gw tooz etcd3-py"),
+        variable: None,
+    },
+    Suite {
+        name: "clients/rust-java",
+        about: "the test suites of Rust and Java clients",
+        tools: &[&[SCRIPTING, JAVA]],
+        action: Script("tests/clients/run etcd-client jetcd grpc-java"),
+        variable: None,
+    },
+    Suite {
+        name: "clients/http2",
+        about: "HTTP/2 libraries and proxies of others",
+        tools: &[&[SCRIPTING, GO, NPM, PROXIES, PYTHON]],
+        action: Script("tests/clients/run grpc-go grpc-go-3.5.0 grpcio grpc-js curl haproxy nginx"),
+        variable: None,
+    },
+    Suite {
+        name: "clients/patroni",
+        about: "a failover of PostgreSQL under Patroni",
+        tools: &[&[SCRIPTING, PATRONI]],
+        action: Script("deploy/patroni/drill"),
+        variable: None,
+    },
+    Suite {
+        name: "clients/proxies",
+        about: "the configurations for haproxy and nginx",
+        tools: &[&[SCRIPTING, PROXIES]],
+        action: Script("deploy/proxies/drill"),
+        variable: None,
+    },
+    Suite {
+        name: "kubernetes/api-server",
+        about: "API servers in tenants, and their migration from etcd",
+        tools: &[&[ETCD, GO]],
+        action: Ignored(blackbox("kubernetes::")),
+        variable: None,
+    },
+    Suite {
+        name: "kubernetes/helm",
+        about: "the Helm chart on a real control plane",
+        tools: &[&[SCRIPTING, KUBERNETES, MINIO, PYTHON]],
+        action: Script("deploy/helm/drill"),
+        variable: None,
+    },
+    Suite {
+        name: "upgrade",
+        about: "a rolling upgrade from the previous release, and back",
+        tools: &[],
+        action: Upgrade(blackbox("cluster_faults::upgrade::")),
+        variable: fault_seconds("20"),
+    },
+    Suite {
+        name: "packages/install",
+        about: "the packages and the container image",
+        tools: &[&[SCRIPTING, PACKAGING]],
+        action: Script("deploy/package-drill"),
+        variable: None,
+    },
+    Suite {
+        name: "packages/alerts",
+        about: "the alert rules and the dashboard on a real Prometheus",
+        tools: &[&[SCRIPTING, PROMETHEUS]],
+        action: Script("deploy/prometheus/drill"),
+        variable: None,
+    },
+    Suite {
+        name: "attacks/hostile",
+        about: "every attack of `holdfast-bench hostile`, at a small scale",
+        tools: &[],
+        action: Repeat(blackbox("fleet::a_hostile_")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "attacks/search",
+        about: "a search for the request that delays others the most",
+        tools: &[],
+        action: Ignored(blackbox("expensive_search::no_single_request_")),
+        variable: Some(("HOLDFAST_SEARCH_SECONDS", "60")),
+    },
+    Suite {
+        name: "attacks/fuzz",
+        about: "the fuzz targets with more mutations",
+        tools: &[],
+        action: Repeat(tests("holdfast-fuzz", "")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "attacks/gateway",
+        about: "the JSON gateway with floods at full size",
+        tools: &[&[CHROMIUM, ETCD]],
+        action: Repeat(blackbox("gateway::")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "handbook",
+        about: "all pages of the documentation, also the long ones",
+        tools: &[TIER_2, &[BBOLT, KUBERNETES]],
+        action: Repeat(blackbox("handbook::")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "console",
+        about: "the console with a million keys",
+        tools: &[&[ETCD]],
+        action: Repeat(blackbox("console::size::")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "h2-engine",
+        about: "black-box tests with the library h2 as the servers' HTTP/2 engine",
+        tools: &[TIER_2],
+        action: Repeat(blackbox(
+            "abuse:: api:: auth:: cluster:: differential:: errors:: expensive_requests:: \
+             extremes:: gateway:: hogs:: http2:: node:: security:: tenants:: watch_memory::",
+        )),
+        variable: Some(("HOLDFAST_TEST_HTTP2_ENGINE", "h2")),
+    },
+];
