@@ -28,12 +28,12 @@ fn compare(name: &str, page: &str) {
     }
     assert!(
         fs::read_to_string(path).unwrap() == page,
-        "{name} is stale: run UPDATE_GOLDEN=1 cargo test --workspace --test reference"
+        "{name} is stale: run UPDATE_GOLDEN=1 cargo test --workspace reference"
     );
 }
 
 #[test]
-fn the_page_of_settings_is_current() {
+fn the_reference_page_of_settings_is_current() {
     let mut page = generated_page("Settings of holdfast");
     page += &paragraph(
         "A setting can be a flag, an environment variable, or a key in the YAML file that `--config-file` names. Flags \
@@ -92,7 +92,7 @@ const CALLERS: [&str; 5] = [
 ];
 
 #[test]
-fn the_page_of_rpcs_is_current() {
+fn the_reference_page_of_rpcs_is_current() {
     let mut page = generated_page("RPCs, and who may call them");
     page += &paragraph(
         "The server refuses every RPC that is not listed here. A path of the [JSON gateway](../../docs/gateway.md) has the rule \
@@ -149,7 +149,7 @@ fn families() -> Vec<Family> {
 }
 
 #[test]
-fn the_page_of_metrics_is_current() {
+fn the_reference_page_of_metrics_is_current() {
     let mut page = generated_page("Metrics");
     page += &paragraph(
         "`/metrics` serves these in the text format of Prometheus. A metric with labels may appear only after its first \

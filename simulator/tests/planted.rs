@@ -1,5 +1,5 @@
-//! Enables each known defect and checks that the simulator detects it: `cargo test --workspace
-//! --features holdfast-simulator/planted --test planted`.
+//! Enables each known defect and checks that the simulator detects it:
+//! `cargo xtask suite faults/planted`.
 
 use holdfast_simulator::run;
 use holdfast_storage::planted::{DEFECTS, Defect, plant};

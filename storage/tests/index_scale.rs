@@ -206,7 +206,7 @@ fn best(what: &str, picks: &[usize], mut run: impl FnMut(usize)) {
     );
 }
 
-/// `cargo test --release -p holdfast-storage --test index_scale -- --ignored --nocapture`
+/// `cargo test --release -p holdfast-storage index_scale -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement, for optimised builds"]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]

@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{path::PathBuf, time::Duration};
 use tonic::{Code, Status};
 
-/// Path of the server binary of the previous release. `.ci/run` builds it from the commit in
+/// Path of the server binary of the previous release. `cargo xtask` builds it from the commit in
 /// `tests/previous-release`.
 const PREVIOUS: &str = "HOLDFAST_PREVIOUS_BIN";
 

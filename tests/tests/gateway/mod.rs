@@ -1,7 +1,7 @@
 //! The JSON gateway (`/v3/…`) and the Lock and Election services.
 //!
 //! The expected answers are those of etcd 3.7, against which these tests also run
-//! (`HOLDFAST_TEST_SERVER`). `HOLDFAST_FULL=1` adds a real browser and longer floods.
+//! (`HOLDFAST_TEST_SERVER`). `HOLDFAST_FULL=1` makes the floods longer.
 
 mod authorization;
 mod bombs;
