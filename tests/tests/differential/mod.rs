@@ -1,9 +1,8 @@
 //! Runs random programs on the server under test and on a real etcd, and compares all response
 //! fields.
 //!
-//! The etcd binary is `ETCD_BIN`, or `etcd` on `PATH`. Without one, the test is skipped, or fails
-//! in CI (`CI=true`). `HOLDFAST_SEED` repeats one program. `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets
-//! the number of programs.
+//! The etcd binary is `ETCD_BIN`, or `etcd` on `PATH`. `HOLDFAST_SEED` repeats one program.
+//! `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets the number of programs.
 
 mod backups;
 mod interpreter;

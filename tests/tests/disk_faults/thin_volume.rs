@@ -1,5 +1,5 @@
 //! The same on a real kernel: ext4 on a thin volume that is temporarily full. Only root can mount
-//! one; other users skip the test.
+//! one.
 
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, ThinDisk,

@@ -1,7 +1,7 @@
 //! The disk runs full during writes. Writes are refused with an error, no acknowledged write is
 //! lost, and the server works again after a restart with free space.
 //!
-//! The disk is a tmpfs of 160 MiB, which only root can mount. Other users skip the test.
+//! The disk is a tmpfs of 160 MiB, which only root can mount.
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
