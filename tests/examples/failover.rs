@@ -29,7 +29,7 @@ async fn main() {
             .map_or(default, |text| text.parse().expect("a number"))
     };
     let (rounds, clients) = (number(2, 20), number(3, 10));
-    let mut options = ClusterOptions::new().binary(binary.into());
+    let mut options = ClusterOptions::etcd().binary(binary.into());
     if arguments.get(4).is_some_and(|text| text == "tls") {
         options = options.tls();
     }

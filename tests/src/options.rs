@@ -16,6 +16,7 @@ pub(crate) enum Setup {
 pub struct ServerOptions {
     pub(crate) setup: Setup,
     pub(crate) without_users: bool,
+    pub(crate) is_neighbour_idle: bool,
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
     pub(crate) binary: Option<PathBuf>,
@@ -47,6 +48,12 @@ impl ServerOptions {
     /// Makes the tenant like a new etcd: authentication is off, and certificates name no user.
     pub fn without_users(mut self) -> Self {
         self.without_users = true;
+        self
+    }
+
+    /// The neighbour sends no requests. For tests that count writes or log entries.
+    pub fn idle_neighbour(mut self) -> Self {
+        self.is_neighbour_idle = true;
         self
     }
 

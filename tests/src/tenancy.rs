@@ -34,8 +34,9 @@ use tonic::{Code, Status};
 const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(100);
 
 /// All servers have the same CAs for their tenants, so that one can start with another's data.
-static TENANT_CA: LazyLock<TestCa> = LazyLock::new(|| TestCa::new("the tenant's CA").unwrap());
-static NEIGHBOUR_CA: LazyLock<TestCa> =
+pub(crate) static TENANT_CA: LazyLock<TestCa> =
+    LazyLock::new(|| TestCa::new("the tenant's CA").unwrap());
+pub(crate) static NEIGHBOUR_CA: LazyLock<TestCa> =
     LazyLock::new(|| TestCa::new("the neighbour's CA").unwrap());
 
 /// The tenants of one server, and the proxy that leads into one of them.
@@ -43,6 +44,7 @@ pub(crate) struct Tenancy {
     site: Site,
     is_platform: bool,
     has_users: bool,
+    is_neighbour_idle: bool,
     /// The server's TLS port.
     port: u16,
     /// Ends the proxy when it is dropped.
@@ -56,6 +58,7 @@ impl Tenancy {
             site: Site::with_server(&TestLeaf::server(&["127.0.0.1", "*.tenants.test"])),
             is_platform: options.setup == Setup::Platform,
             has_users: !options.without_users,
+            is_neighbour_idle: options.is_neighbour_idle,
             port: free_port(),
             proxy: None,
         })
@@ -107,6 +110,7 @@ impl Tenancy {
         let user = if self.has_users { "root" } else { "" };
         let ways = ["h2", "http/1.1"].map(|alpn| self.dial_own(user, alpn));
         let neighbour = self.dial(&NEIGHBOUR_CA, "root", "h2");
+        let is_idle = self.is_neighbour_idle;
         let (listening, is_listening) = std::sync::mpsc::channel();
         thread::spawn(move || {
             runtime().block_on(async move {
@@ -115,7 +119,7 @@ impl Tenancy {
                 listening.send(()).unwrap();
                 tokio::select! {
                     () = forward(listener, Arc::new(ways)) => {}
-                    never = disturb(neighbour) => match never {},
+                    never = disturb(neighbour), if !is_idle => match never {},
                     _ = ended => {}
                 }
             });
@@ -125,21 +129,8 @@ impl Tenancy {
 
     /// Creates the tenants, unless the data directory has them.
     async fn create(&self) {
-        let mut tenants = TenantsClient::new(self.admin().await.carrier);
-        let small_quota = Some(("bytes".to_owned(), 50_000));
-        for (name, ca, limit) in [
-            ("neighbour", &NEIGHBOUR_CA, small_quota),
-            ("inside", &TENANT_CA, None),
-        ] {
-            let request = TenantCreateRequest {
-                name: name.to_owned(),
-                client_ca_pem: ca.cert_pem().to_owned(),
-                limits: limit.into_iter().collect(),
-            };
-            match tenants.tenant_create(request).await {
-                Err(status) if status.code() == Code::AlreadyExists => return,
-                created => drop(created.unwrap()),
-            }
+        if !create_tenants(&self.admin().await).await.unwrap() {
+            return;
         }
         let root = eventually(PATIENCE, "the tenant", async || {
             let raw = self.dial_own("root", "h2").raw().await.ok()?;
@@ -154,21 +145,44 @@ impl Tenancy {
     }
 }
 
+/// Creates the tenants that do not exist yet. Returns whether there were any.
+pub(crate) async fn create_tenants(admin: &Raw) -> Result<bool, Status> {
+    let mut tenants = TenantsClient::new(admin.carrier.clone());
+    let small_quota = Some(("bytes".to_owned(), 50_000));
+    let mut has_created = false;
+    for (name, ca, limit) in [
+        ("neighbour", &NEIGHBOUR_CA, small_quota),
+        ("inside", &TENANT_CA, None),
+    ] {
+        let request = TenantCreateRequest {
+            name: name.to_owned(),
+            client_ca_pem: ca.cert_pem().to_owned(),
+            limits: limit.into_iter().collect(),
+        };
+        match tenants.tenant_create(request).await {
+            Ok(_) => has_created = true,
+            Err(status) if status.code() == Code::AlreadyExists => {}
+            Err(status) => return Err(status),
+        }
+    }
+    Ok(has_created)
+}
+
 /// Uses the neighbouring tenant as long as the tests run.
 async fn disturb(neighbour: Dial) -> Infallible {
     loop {
         if let Ok(raw) = neighbour.raw().await {
             // An error usually means that the test has stopped the server.
-            let _ = change_everything(&raw).await;
+            let _ = change_everything(&raw, NEIGHBOUR_PAUSE).await;
         }
         tokio::time::sleep(NEIGHBOUR_PAUSE).await;
     }
 }
 
 /// Changes keys, leases, users and the alarm with the names that tests use.
-async fn change_everything(raw: &Raw) -> Result<(), Status> {
+pub(crate) async fn change_everything(raw: &Raw, pause: Duration) -> Result<(), Status> {
     for round in 0.. {
-        tokio::time::sleep(NEIGHBOUR_PAUSE).await;
+        tokio::time::sleep(pause).await;
         let _ = raw.grant(LeaseGrantRequest { ttl: 60, id: 1 }).await;
         for key in ["a", "b", "k", "foo", "health"] {
             // Refused while the quota is used up.
@@ -200,7 +214,7 @@ async fn change_everything(raw: &Raw) -> Result<(), Status> {
     Ok(())
 }
 
-fn runtime() -> Runtime {
+pub(crate) fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 

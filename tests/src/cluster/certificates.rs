@@ -1,14 +1,18 @@
 //! Certificates of a test cluster, with separate CAs for clients and peers.
 
-use crate::Raw;
+use super::Tenant;
+use crate::{
+    PATIENCE, Raw,
+    tenancy::{NEIGHBOUR_CA, TENANT_CA},
+};
 use holdfast_certs::{
     ClientTls, ClientTlsSettings, DevCa, Issued, LeafRequest, Target, TlsConnector,
+    testing::TestLeaf,
 };
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
     sync::Mutex,
-    time::Duration,
 };
 use tonic::transport::Endpoint;
 
@@ -82,25 +86,47 @@ impl Certificates {
         ]
     }
 
-    /// The TLS configuration of a client whose certificate has this common name, such as `root`.
-    pub fn client(&self, user: &str) -> ClientTls {
-        let mut loaded = self.loaded.lock().expect("no test panics with it");
-        let load = || {
-            let name = format!("client-{user}");
-            let issued = self.clients.issue_client(user);
+    /// The CA file, certificate and key of a tenant's user. Issues the certificate at first use.
+    fn client_files(&self, tenant: Tenant, user: &str) -> [PathBuf; 3] {
+        let name = format!("client-{tenant:?}-{user}");
+        let file = |kind| self.folder.join(format!("{name}.{kind}"));
+        if !file("crt").exists() {
+            let issued = match tenant {
+                Tenant::Default => self.clients.issue_client(user),
+                Tenant::Inside => TENANT_CA.issue(&TestLeaf::client(user)),
+                Tenant::Neighbour => NEIGHBOUR_CA.issue(&TestLeaf::client(user)),
+            };
             let issued = issued.expect("a client certificate");
             issued
                 .write(&self.folder, &name)
                 .expect("files can be written");
+        }
+        [self.clients.files().ca_cert, file("crt"), file("key")]
+    }
+
+    /// The TLS flags of etcdctl and holdfastctl for a tenant's user.
+    pub fn client_flags(&self, tenant: Tenant, user: &str) -> [String; 3] {
+        let [ca, cert, key] = self.client_files(tenant, user);
+        [("cacert", ca), ("cert", cert), ("key", key)]
+            .map(|(flag, path)| format!("--{flag}={}", path.display()))
+    }
+
+    /// The TLS configuration of a tenant's user, for the protocol `alpn`.
+    pub fn client(&self, tenant: Tenant, user: &str, alpn: &str) -> ClientTls {
+        let mut loaded = self.loaded.lock().expect("no test panics with it");
+        let load = || {
+            let [ca_file, cert_file, key_file] = self.client_files(tenant, user).map(Some);
             let settings = ClientTlsSettings {
-                ca_file: Some(self.clients.files().ca_cert),
-                cert_file: Some(self.folder.join(format!("{name}.crt"))),
-                key_file: Some(self.folder.join(format!("{name}.key"))),
+                ca_file,
+                cert_file,
+                key_file,
+                alpn: vec![alpn.to_owned()],
                 ..ClientTlsSettings::default()
             };
             ClientTls::load(&settings).expect("the files can be used")
         };
-        loaded.entry(user.to_owned()).or_insert_with(load).clone()
+        let key = format!("{tenant:?} {alpn} {user}");
+        loaded.entry(key).or_insert_with(load).clone()
     }
 }
 
@@ -111,6 +137,6 @@ pub(super) fn lazy(port: u16, tls: Option<ClientTls>) -> Raw {
     let connector = TlsConnector::fixed(tls, target.expect("an endpoint"));
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))
         .expect("a URI")
-        .connect_timeout(Duration::from_secs(2));
+        .connect_timeout(PATIENCE);
     Raw::over(endpoint.connect_with_connector_lazy(connector))
 }

@@ -1,10 +1,11 @@
 //! One member of a cluster: its process, ports and files.
 
-use super::{Certificates, certificates::lazy};
+use super::Certificates;
 use crate::{
-    Exit, Log, Raw, ServerOptions,
+    Exit, Log, ServerOptions,
     binary::engine_flag,
     free_port,
+    options::Setup,
     process::{Process, Started},
     server_binary,
 };
@@ -108,16 +109,10 @@ impl Member {
         self.process.pid()
     }
 
-    pub(super) fn raw(&self, certificates: Option<&Certificates>, user: &str) -> Raw {
-        lazy(
-            self.client_port,
-            certificates.map(|found| found.client(user)),
-        )
-    }
-
     pub(super) fn spawn(
         &mut self,
         folder: &Path,
+        setup: Setup,
         options: &ServerOptions,
         certificates: Option<&Certificates>,
         bootstrap: &Bootstrap,
@@ -126,10 +121,11 @@ impl Member {
         let listen = format!("{}://127.0.0.1:{}", self.scheme, self.peer_port);
         let binary = options.binary.clone().unwrap_or_else(server_binary);
         let mut command = Command::new(&binary);
+        if setup == Setup::Etcd {
+            // The name selects the profile.
+            command.arg0("etcd");
+        }
         command
-            // Under this name, the server uses the profile `etcd` unless a flag selects another
-            // one.
-            .arg0("etcd")
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .envs(options.environment.iter().cloned())

@@ -116,7 +116,7 @@ pub(super) async fn when_ready<T>(what: &str, change: impl AsyncFn() -> Result<T
 impl Cluster {
     /// Adds a member to the cluster without starting it. Returns its index and id.
     pub async fn add_unstarted(&mut self, is_learner: bool) -> (usize, u64) {
-        let by = self.raw(self.leader().await);
+        let by = self.admin(self.leader().await);
         let index = self.enlist();
         let url = self.members[index].peer_url();
         let added = when_ready("a member is added", async || {
@@ -145,7 +145,7 @@ impl Cluster {
 
     /// Promotes a learner once it has caught up.
     pub async fn promote(&self, id: u64) {
-        let by = self.raw(self.leader().await);
+        let by = self.admin(self.leader().await);
         let deadline = Instant::now() + PATIENCE;
         while let Err(status) = by.member_promote(id).await {
             let waits = status.message().contains("in sync with leader") || is_passing(&status);
@@ -161,7 +161,7 @@ impl Cluster {
             .into_iter()
             .filter(|other| *other != index)
             .collect();
-        let by = self.raw(others[0]);
+        let by = self.admin(others[0]);
         when_ready("a member is removed", async || by.member_remove(id).await).await;
         if self.members[index].process.is_started() {
             self.kill(index);
@@ -174,7 +174,7 @@ impl Cluster {
     pub async fn replace(&mut self, index: usize) -> u64 {
         let id = self.id(index).await;
         self.kill(index);
-        let by = self.raw(self.leader().await);
+        let by = self.admin(self.leader().await);
         when_ready("a member is removed", async || by.member_remove(id).await).await;
         self.wipe(index);
         let url = self.members[index].peer_url();
@@ -210,7 +210,7 @@ impl Cluster {
         let id = self.id(index).await;
         soon("the leader moves", async {
             while self.leader().await != index {
-                let leader = self.raw(self.leader().await);
+                let leader = self.admin(self.leader().await);
                 // The leader may have changed in the meantime; the loop then retries.
                 let _ = leader.move_leader(id).await;
             }

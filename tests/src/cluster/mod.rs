@@ -7,22 +7,25 @@ mod member;
 mod membership;
 mod network;
 mod options;
+mod tenants;
 
 pub use certificates::Certificates;
 pub use failover::{Gap, Stop, failover_gap};
 pub use member::{Member, State};
 pub use network::{Link, Network};
 pub use options::ClusterOptions;
+pub use tenants::Tenant;
 
-use crate::{Exit, PATIENCE, Raw, eventually, process::Started, wire};
+use crate::{Exit, PATIENCE, Raw, eventually, options::Setup, process::Started, wire};
 use holdfast_proto::etcdserverpb as pb;
 use member::Bootstrap;
 use rustix::process::Signal;
 use std::{path::PathBuf, time::Duration};
 use tempfile::TempDir;
+use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Timeout for a member to become ready.
+/// Timeout for a member to become ready, and for an election.
 const START: Duration = Duration::from_secs(60);
 
 /// A cluster on the loopback interface with temporary data directories. Stopped and deleted on
@@ -35,6 +38,9 @@ pub struct Cluster {
     options: ClusterOptions,
     /// The cluster settings passed to each member at every start.
     bootstraps: Vec<Bootstrap>,
+    has_tenants: bool,
+    /// Ends the requests of the neighbour when it is dropped.
+    neighbour: Option<oneshot::Sender<()>>,
     folder: TempDir,
 }
 
@@ -59,6 +65,8 @@ impl Cluster {
             certificates: options.tls.then(|| Certificates::new(folder.path())),
             options,
             bootstraps: Vec::new(),
+            has_tenants: false,
+            neighbour: None,
             folder,
         };
         for _ in 0..size {
@@ -71,6 +79,9 @@ impl Cluster {
         };
         cluster.bootstraps = vec![bootstrap; size];
         cluster.try_launch(&all[..size - cluster.options.missing])?;
+        if cluster.options.setup != Setup::Etcd && cluster.options.missing == 0 {
+            cluster.create_tenants();
+        }
         Ok(cluster)
     }
 
@@ -106,6 +117,7 @@ impl Cluster {
             });
         let started = member.spawn(
             self.folder.path(),
+            self.options.setup,
             &options,
             self.certificates.as_ref(),
             &self.bootstraps[index],
@@ -168,31 +180,27 @@ impl Cluster {
     /// The certificates of the cluster.
     ///
     /// # Panics
-    /// If the cluster was started without [`ClusterOptions::tls`].
+    /// If the cluster was started without TLS.
     pub fn certificates(&self) -> &Certificates {
         self.certificates.as_ref().expect("a cluster with TLS")
-    }
-
-    /// A client of a member, authenticated as `root` if TLS is enabled. It connects at the first
-    /// request and reconnects after errors.
-    pub fn raw(&self, index: usize) -> Raw {
-        self.raw_as(index, "root")
-    }
-
-    /// A client of a member with the certificate of `user`. Without TLS, it is not authenticated.
-    pub fn raw_as(&self, index: usize, user: &str) -> Raw {
-        self.members[index].raw(self.certificates.as_ref(), user)
     }
 
     /// Enables authentication with `root` and these users, each with a role of the same name and
     /// full access to keys with the given prefix. The user names are those of the client
     /// certificates.
     pub async fn enable_auth(&self, users: &[(&str, &str)]) {
-        let root = self.raw(self.running()[0]);
-        root.user_add_without_password("root").await.expect("root");
-        root.user_grant_role("root", "root")
-            .await
-            .expect("its role");
+        self.enable_auth_in(self.tenants()[0], users).await;
+    }
+
+    /// Like [`Self::enable_auth`], in any tenant.
+    pub async fn enable_auth_in(&self, tenant: Tenant, users: &[(&str, &str)]) {
+        let root = self.client(tenant, self.running()[0], "root");
+        if self.options.setup == Setup::Etcd {
+            root.user_add_without_password("root").await.expect("root");
+            root.user_grant_role("root", "root")
+                .await
+                .expect("its role");
+        }
         for (user, prefix) in users {
             root.user_add_without_password(user).await.expect("a user");
             root.role_add(user).await.expect("a role");
@@ -206,7 +214,7 @@ impl Cluster {
         // Wait until every member has applied this change. A watch created earlier on a member has
         // no user and would be cancelled.
         for index in self.running() {
-            let member = self.raw(index);
+            let member = self.client(tenant, index, "root");
             let read = member.range(wire::get("a")).await;
             read.expect("a linearizable read");
         }
@@ -214,19 +222,26 @@ impl Cluster {
 
     /// Waits until all running members report the same running leader, and returns its index.
     pub async fn leader(&self) -> usize {
-        eventually(PATIENCE, "a leader on whom all agree", || {
-            self.find_leader()
+        self.leader_within(START).await
+    }
+
+    async fn leader_within(&self, limit: Duration) -> usize {
+        // The connections are kept, because TLS handshakes would cost more than the test.
+        let running = self.running().into_iter();
+        let admins: Vec<_> = running.map(|index| (index, self.admin(index))).collect();
+        eventually(limit, "a leader on whom all agree", || {
+            Self::find_leader(&admins)
         })
         .await
     }
 
-    /// The index of the leader, if all running members report the same one.
-    pub async fn find_leader(&self) -> Option<usize> {
+    /// The index of the leader, if all these members report the same one.
+    async fn find_leader(admins: &[(usize, Raw)]) -> Option<usize> {
         let mut ids = Vec::new();
         let mut leaders = Vec::new();
-        for index in self.running() {
-            let status = answer(self.raw(index).status()).await.ok()?;
-            ids.push((index, status.header?.member_id));
+        for (index, admin) in admins {
+            let status = answer(admin.status()).await.ok()?;
+            ids.push((*index, status.header?.member_id));
             leaders.push(status.leader);
         }
         let leader = *leaders.first()?;
@@ -246,7 +261,7 @@ impl Cluster {
 
     /// The member id of a running member.
     pub async fn id(&self, index: usize) -> u64 {
-        let raw = self.raw(index);
+        let raw = self.admin(index);
         let status = eventually(PATIENCE, "a status", async || raw.status().await.ok()).await;
         status.header.expect("a header").member_id
     }
@@ -264,7 +279,7 @@ impl Cluster {
             let probe = async || answer(raw.range(wire::get("health"))).await.ok();
             eventually(limit, &what, probe).await;
         }
-        eventually(limit, "all agree", || self.find_leader()).await;
+        self.leader_within(limit).await;
     }
 
     /// Kills a member with SIGKILL.
@@ -349,15 +364,27 @@ impl Cluster {
         self.options.server = self.options.server.clone().flag(argument);
     }
 
-    /// Checks that all running members return the same HashKV response for the same revision, and
-    /// returns it.
+    /// Checks that all running members return the same HashKV response for the same revision, in
+    /// all of [`Self::tenants`]. Returns the response for the tenant of the test.
     pub async fn same_hash(&self) -> pb::HashKvResponse {
-        let first = self.raw(self.running()[0]);
+        for tenant in &self.tenants()[1..] {
+            self.same_hash_in(*tenant).await;
+        }
+        self.same_hash_in(self.tenants()[0]).await
+    }
+
+    /// Like [`Self::same_hash`], in one tenant.
+    pub async fn same_hash_in(&self, tenant: Tenant) -> pb::HashKvResponse {
+        let first = self.client(tenant, self.running()[0], "root");
         let revision = first.range(wire::get("a")).await.expect("a range");
         let revision = wire::revision(&revision.header);
         let mut hashes = Vec::new();
         for index in self.running() {
-            let raw = self.raw(index);
+            let raw = self.client(tenant, index, "root");
+            // The member must also have applied the last compaction, which takes no revision.
+            raw.range(wire::get("a"))
+                .await
+                .expect("a linearizable read");
             let hash = async || raw.hash_kv(revision).await.ok();
             let hash = eventually(PATIENCE, "a hash at the revision of the others", hash).await;
             hashes.push((index, hash));
@@ -367,7 +394,7 @@ impl Cluster {
             assert_eq!(
                 of(hash),
                 of(&hashes[0].1),
-                "HashKV at {revision} of m{index}"
+                "HashKV at {revision} of m{index} in {tenant:?}"
             );
         }
         hashes.swap_remove(0).1

@@ -1,12 +1,13 @@
 //! Options of a test cluster.
 
-use crate::{FakeClock, ServerOptions, fault_disk::FaultDisk, is_reference};
+use crate::{FakeClock, ServerOptions, fault_disk::FaultDisk, is_reference, options::Setup};
 use std::path::PathBuf;
 
 /// Settings for the start of a cluster.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct ClusterOptions {
     pub(super) server: ServerOptions,
+    pub(super) setup: Setup,
     pub(super) tls: bool,
     pub(super) links: bool,
     /// Number of initial members that are not started.
@@ -16,19 +17,55 @@ pub struct ClusterOptions {
     pub(super) environments: Vec<(usize, &'static str, String)>,
 }
 
+impl Default for ClusterOptions {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl ClusterOptions {
-    /// Plaintext, with direct connections between the members.
+    /// Profile `strict` with mTLS for clients and peers. Clients are `root` of the tenant `inside`,
+    /// beside a neighbour. A real etcd gets only the TLS settings.
     pub fn new() -> Self {
-        Self::default()
+        Self::with(Setup::Tenant).tls()
     }
 
-    /// Enables mutual TLS for clients and peers, with separate CAs.
+    /// Like [`Self::new`], but clients are `root` of the tenant `default`, which runs the platform.
+    pub fn platform() -> Self {
+        Self::with(Setup::Platform).tls()
+    }
+
+    /// Started under the name `etcd`: that profile, plaintext, and neither users nor tenants.
+    pub fn etcd() -> Self {
+        Self::with(Setup::Etcd)
+    }
+
+    fn with(setup: Setup) -> Self {
+        Self {
+            server: ServerOptions::default(),
+            setup: if is_reference() { Setup::Etcd } else { setup },
+            tls: false,
+            links: false,
+            missing: 0,
+            data: Vec::new(),
+            environments: Vec::new(),
+        }
+    }
+
+    /// The neighbour sends no requests. For tests that count writes or log entries.
+    pub fn idle_neighbour(mut self) -> Self {
+        self.server = self.server.idle_neighbour();
+        self
+    }
+
+    /// Adds mutual TLS for clients and peers to [`Self::etcd`], with separate CAs.
     pub fn tls(mut self) -> Self {
         self.tls = true;
         self
     }
 
-    /// Does not start the last initial members. `restart` starts them later.
+    /// Does not start the last initial members. `restart` starts them later. Clients reach the
+    /// tenant `default` until [`super::Cluster::create_tenants`].
     pub fn missing(mut self, members: usize) -> Self {
         self.missing = members;
         self

@@ -78,16 +78,7 @@ async fn a_request_that_only_one_member_permits_reaches_all() {
     }
     let value = "v".repeat(20 << 20);
     for leader in [0, 1] {
-        let id = cluster.id(leader).await;
-        eventually(LONG, "the member leads", async || {
-            let now = cluster.find_leader().await?;
-            if now != leader {
-                // This fails if a transfer is already in progress.
-                let _ = cluster.raw(now).move_leader(id).await;
-            }
-            (now == leader).then_some(())
-        })
-        .await;
+        cluster.lead(leader).await;
         let key = format!("led-by-{leader}");
         let raw = cluster.raw(0);
         within(LONG, "it is taken", put_until_taken(&raw, &key, &value)).await;
@@ -112,7 +103,7 @@ async fn two_changes_at_once_do_not_cost_the_quorum() {
     let others: Vec<_> = (0..4).filter(|index| *index != leader).collect();
     let ids = [cluster.id(others[0]).await, cluster.id(others[1]).await];
     cluster.kill(others[2]);
-    let raw = cluster.raw(leader);
+    let raw = cluster.admin(leader);
     // Retry until one removal would succeed alone, because members count as connected only after
     // some time.
     let (first, second) = eventually(LONG, "one is removed", async || {

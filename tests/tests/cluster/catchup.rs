@@ -35,7 +35,7 @@ async fn cut(cluster: &Cluster, leader: usize) {
     if is_reference() {
         return;
     }
-    let applied = cluster.raw(leader).status().await.unwrap();
+    let applied = cluster.admin(leader).status().await.unwrap();
     let applied = applied.raft_applied_index;
     let log = cluster.member(leader).log();
     eventually(Duration::from_secs(60), "the log is cut", async || {
@@ -267,7 +267,7 @@ async fn watches_go_on_over_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_of_users_can_go_on_over_a_snapshot() {
     holdfast_only!();
-    let cluster = Cluster::start(3, options().tls());
+    let cluster = Cluster::start(3, options());
     cluster.enable_auth(&[("alice", "w/")]).await;
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     let alice = cluster.raw_as(away, "alice");

@@ -29,7 +29,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(90);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
     holdfast_only!();
-    let cluster = Cluster::start(3, ClusterOptions::new().tls());
+    let cluster = Cluster::start(3, ClusterOptions::new());
     let trusted = cluster.certificates().peers().files().ca_cert;
     let folder = tempfile::tempdir().unwrap();
     let ca = DevCa::open_or_create(&folder.path().join("new")).unwrap();
@@ -78,7 +78,7 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
         raw.put(put("k", "v")).await.unwrap();
     }
     let is_told = async || {
-        let errors = cluster.raw(0).status().await.unwrap().errors;
+        let errors = cluster.admin(0).status().await.unwrap().errors;
         errors
             .iter()
             .any(|error| error.contains("m2"))
@@ -90,7 +90,7 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
     reloaded(&[0, 1], 3).await;
     cluster.wait_healthy().await;
     let is_over = async || {
-        let errors = cluster.raw(0).status().await.unwrap().errors;
+        let errors = cluster.admin(0).status().await.unwrap().errors;
         errors.is_empty().then_some(())
     };
     eventually(PATIENCE, "the status says nothing any more", is_over).await;
@@ -100,7 +100,7 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new().tls());
+    let mut cluster = Cluster::start(3, ClusterOptions::new());
     let folder = tempfile::tempdir().unwrap();
     let list = folder.path().join("revoked.crl");
     let write = |cluster: &Cluster, serials: &[&str], number| {
@@ -129,7 +129,7 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     assert!(error.message().contains("is revoked"), "{error}");
     let ended = within(PATIENCE, "its streams end", watch.message()).await;
     ended.expect_err("it has an end");
-    let errors = cluster.raw(2).status().await.unwrap().errors;
+    let errors = cluster.admin(2).status().await.unwrap().errors;
     assert!(errors.iter().any(|error| error.contains("is revoked")));
 
     let another = cluster.certificates().peer("m2");

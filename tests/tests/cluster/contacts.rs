@@ -34,8 +34,7 @@ async fn settled<T>(call: impl AsyncFn() -> Result<T, Status>) -> T {
 /// A cluster with certificates that name the members. Members can be added while one of three is
 /// down.
 fn with_certificates() -> Cluster {
-    let options = ClusterOptions::new().steady().tls();
-    let options = options.flag("--profile=strict");
+    let options = ClusterOptions::new().steady();
     Cluster::start(3, options.flag("--strict-reconfig-check=false"))
 }
 
@@ -69,12 +68,16 @@ async fn a_leader_that_moved_while_a_member_was_away_is_answered() {
     let id = cluster.id(0).await;
     cluster.move_peer(0);
     let url = cluster.member(0).peer_url();
-    let by = cluster.raw(1);
+    let by = cluster.admin(1);
     settled(async || by.member_update(id, &[&url]).await).await;
     cluster.terminate(0);
     cluster.restart(0);
     cluster.lead(0).await;
-    by.put(put("while it was away", "v")).await.unwrap();
+    cluster
+        .raw(1)
+        .put(put("while it was away", "v"))
+        .await
+        .unwrap();
     cluster.restart(2);
     is_back(&cluster, 2).await;
     assert_eq!(cluster.leader().await, 0);
@@ -107,7 +110,7 @@ async fn one_member_that_is_left_tells_who_was_removed() {
     let ids = [cluster.id(0).await, cluster.id(2).await];
     cluster.kill(2);
     cluster.leader().await;
-    let by = cluster.raw(1);
+    let by = cluster.admin(1);
     settled(async || by.member_remove(ids[1]).await).await;
     cluster.add(false).await;
     cluster.remove(0, ids[0]).await;
@@ -161,7 +164,7 @@ async fn members_are_changed_right_after_their_leader_is_lost() {
     cluster.wait_healthy().await;
     let leader = cluster.leader().await;
     let others: Vec<_> = cluster.all().into_iter().filter(|i| *i != leader).collect();
-    let [one, two] = [others[0], others[1]].map(|index| cluster.raw(index));
+    let [one, two] = [others[0], others[1]].map(|index| cluster.admin(index));
     cluster.kill(leader);
     let ask = async { tokio::join!(one.member_remove(1234), two.member_remove(1234)) };
     // An election takes a second or two, and the timeout of etcdctl is five seconds.

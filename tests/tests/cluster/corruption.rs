@@ -7,7 +7,7 @@
 
 use super::{holdfastctl, restore::restore};
 use holdfast_tests::{
-    Server,
+    Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     copy_folder, holdfast_only,
     wire::{get, put, values},
@@ -20,7 +20,7 @@ use std::{
 
 /// Backups of one server at the same position of the log, whose data differs in one value.
 async fn different_backups<const COUNT: usize>(folder: &Path, values: [&str; COUNT]) {
-    let mut server = Server::start();
+    let mut server = Server::start_with(ServerOptions::new().idle_neighbour());
     server.raw().await.put(put("a", "same")).await.unwrap();
     server.terminate();
     let (data, kept) = (server.data_dir(), folder.join("kept"));

@@ -127,7 +127,7 @@ async fn three_create_a_cluster(mut service: Server) {
     let token = Token::create(3, &service.endpoint(), &[]).await;
     let size = raw.range(get(&token.key("_config/size"))).await.unwrap();
     assert_eq!(values(&size), ["3"]);
-    let mut cluster = token.members(4, ClusterOptions::new());
+    let mut cluster = token.members(4, ClusterOptions::etcd());
     let wrong = "--discovery-token=mistyped";
     refused(&mut cluster, 0, wrong, "does not know the token");
 
@@ -191,7 +191,7 @@ async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
     let token = Token::create(3, &service.endpoint(), &[]).await;
     let (dead, proxy) = (Proxy::start(Route::Nowhere), Proxy::start(Route::Nowhere));
     let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", dead.port, proxy.port);
-    let mut cluster = token.members(5, ClusterOptions::new());
+    let mut cluster = token.members(5, ClusterOptions::etcd());
     cluster.add_flag(&format!("--discovery-endpoints={endpoints}"));
     for member in 0..5 {
         cluster.launch(member);
@@ -226,7 +226,7 @@ async fn a_waiting_member_logs_in_again_after_a_restart_of_the_service() {
     let login = |user| format!("{user}:{}", password_of(user));
     let endpoint = service.server.endpoint();
     let token = Token::create(2, &endpoint, &["--user", &login("node")]).await;
-    let mut cluster = token.members(2, ClusterOptions::new());
+    let mut cluster = token.members(2, ClusterOptions::etcd());
     let flag = |login: &str| format!("--discovery-user={login}");
     refused(&mut cluster, 0, NO_FLAG, "user name is empty");
     refused(
@@ -258,16 +258,16 @@ async fn a_waiting_member_logs_in_again_after_a_restart_of_the_service() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strict_members_verify_the_service_and_log_in_over_tls() {
     holdfast_only!();
-    let service = Cluster::start(1, ClusterOptions::new().tls());
+    let service = Cluster::start(1, ClusterOptions::platform());
     service.enable_auth(&[("node", "/_etcd/")]).await;
     let (root, password) = (service.raw(0), password_of("joiner"));
     root.user_add("joiner", &password).await.unwrap();
     root.user_grant_role("joiner", "node").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let authority = service.certificates().clients();
-    for user in ["node", "unknown"] {
+    for (file, user) in [("node", "node"), ("anyone", "")] {
         let issued = authority.issue_client(user).unwrap();
-        issued.write(folder.path(), user).unwrap();
+        issued.write(folder.path(), file).unwrap();
     }
     let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
     let own = |name: &str, file: &str| flag(name, &folder.path().join(file));
@@ -275,7 +275,7 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
     let tls = [&*ca, &own("cert", "node.crt"), &own("key", "node.key")];
     let token = Token::create(2, &service.member(0).endpoint(), &tls).await;
 
-    let options = ClusterOptions::new().tls().flag("--profile=strict");
+    let options = ClusterOptions::new();
     let mut cluster = token.members(2, options);
     cluster.add_flag(&own("discovery-cert", "node.crt"));
     cluster.add_flag(&own("discovery-key", "node.key"));
@@ -292,8 +292,8 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
     // One member is identified by its certificate, the other by its password.
     cluster.add_flag(&flag("discovery-cacert", &authority.files().ca_cert));
     launch_until(&mut cluster, 0, WAITING);
-    cluster.add_flag(&own("discovery-cert", "unknown.crt"));
-    cluster.add_flag(&own("discovery-key", "unknown.key"));
+    cluster.add_flag(&own("discovery-cert", "anyone.crt"));
+    cluster.add_flag(&own("discovery-key", "anyone.key"));
     cluster.add_flag("--discovery-user=joiner");
     cluster.restart_with(1, &format!("--discovery-password={password}"));
     assert_one_cluster(&cluster, &[0, 1]).await;
@@ -306,7 +306,7 @@ async fn a_member_with_unsuitable_settings_takes_no_place() {
     holdfast_only!();
     let service = Server::etcd();
     let token = Token::create(3, &service.endpoint(), &[]).await;
-    let mut cluster = token.members(2, ClusterOptions::new());
+    let mut cluster = token.members(2, ClusterOptions::etcd());
     launch_until(&mut cluster, 0, WAITING);
     let taken = cluster.member(0).peer_url();
     let urls = |urls: &str| format!("--initial-advertise-peer-urls={urls}");
@@ -335,7 +335,7 @@ async fn hostile_contents_of_the_service_create_no_cluster() {
     let service = Server::etcd();
     let raw = service.raw().await;
     let mut token = Token::create(3, &service.endpoint(), &[]).await;
-    let mut cluster = token.members(1, ClusterOptions::new().tls());
+    let mut cluster = token.members(1, ClusterOptions::etcd().tls());
     let huge = "a".repeat(1 << 20);
     let (one, other) = ("a=https://a:1", "b=https://b:1");
     let cases: [(&str, &[&str], &str); 15] = [
@@ -376,7 +376,7 @@ async fn keys_that_are_created_after_the_last_member_have_no_effect() {
     let service = Server::etcd();
     let raw = service.raw().await;
     let token = Token::create(2, &service.endpoint(), &[]).await;
-    let mut cluster = token.members(2, ClusterOptions::new());
+    let mut cluster = token.members(2, ClusterOptions::etcd());
     launch_until(&mut cluster, 0, WAITING);
     cluster.kill(0);
     launch_until(&mut cluster, 1, "found all members");

@@ -13,7 +13,7 @@ use holdfast_proto::health::{
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, SmallDisk,
     cluster::{Cluster, ClusterOptions},
-    eventually, holdfast_only, http_get, refused, watch_key, watch_prefix,
+    eventually, holdfast_only, refused, watch_key, watch_prefix,
     wire::{IntoOp, always, del, get, put, values},
     within,
 };
@@ -137,7 +137,7 @@ async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
     if cluster.leader().await == 2 {
         cluster.lead(0).await;
     }
-    let (full, other) = (cluster.raw(2), cluster.raw(0));
+    let (full, other) = (cluster.admin(2), cluster.admin(0));
     let mut health = HealthClient::new(full.channel.clone());
     let mut watched = health
         .watch(HealthCheckRequest::default())
@@ -174,14 +174,16 @@ async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
 async fn health_pages_tell_of_a_lost_quorum() {
     let (cluster, last, raw) = lone().await;
     no_leader(&raw).await;
-    let port = cluster.member(last).port();
-    let page = http_get(port, "/health").await;
-    assert_eq!(page.status, 503, "{}", page.body);
-    assert!(page.body.contains(r#""health":"false""#), "{}", page.body);
-    let local = http_get(port, "/health?serializable=true").await;
-    assert_eq!(local.status, 200, "{}", local.body);
-    assert_eq!(http_get(port, "/livez").await.status, 200);
-    assert_eq!(http_get(port, "/readyz").await.status, 503);
+    let page = cluster.page(last, "/health").await.unwrap();
+    assert_eq!(page.status, 503, "{}", page.text);
+    assert!(page.text.contains(r#""health":"false""#), "{}", page.text);
+    let local = cluster
+        .page(last, "/health?serializable=true")
+        .await
+        .unwrap();
+    assert_eq!(local.status, 200, "{}", local.text);
+    assert_eq!(cluster.page(last, "/livez").await.unwrap().status, 200);
+    assert_eq!(cluster.page(last, "/readyz").await.unwrap().status, 503);
 }
 
 /// A client that has lost the leader connects to another member at once. The error `no leader`

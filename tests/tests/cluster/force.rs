@@ -11,7 +11,7 @@ use super::holdfastctl;
 use holdfast_tests::{
     PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Link},
-    eventually, free_port, holdfast_only, http_get,
+    eventually, free_port, holdfast_only,
     wire::{get, put, values},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -51,6 +51,7 @@ struct Lost {
 async fn lost(pending: Pending) -> Lost {
     // Heartbeats are delayed too, which must not cause an election.
     let options = ClusterOptions::new()
+        .idle_neighbour()
         .links()
         .flag("--heartbeat-interval=100")
         .flag("--election-timeout=5000")
@@ -85,7 +86,8 @@ async fn lost(pending: Pending) -> Lost {
         ..Link::default()
     };
     cluster.network().set(unheard, leader, late);
-    let asked = tokio::spawn(async move { change(&raw, pending, id).await });
+    let admin = cluster.admin(leader);
+    let asked = tokio::spawn(async move { change(&admin, pending, id).await });
     eventually(PATIENCE, "the change is in its log", async || {
         (syncs(&cluster, last).await > before).then_some(())
     })
@@ -104,7 +106,7 @@ async fn lost(pending: Pending) -> Lost {
 }
 
 async fn change(raw: &Raw, pending: Pending, id: u64) -> Result<(), tonic::Status> {
-    let url = format!("http://127.0.0.1:{}", free_port());
+    let url = format!("https://127.0.0.1:{}", free_port());
     match pending {
         Pending::Add => raw.member_add(&[&url], false).await.map(drop),
         Pending::Remove => raw.member_remove(id).await.map(drop),
@@ -114,9 +116,7 @@ async fn change(raw: &Raw, pending: Pending, id: u64) -> Result<(), tonic::Statu
 
 /// Number of log syncs of a member.
 async fn syncs(cluster: &Cluster, index: usize) -> u64 {
-    let page = http_get(cluster.member(index).port(), "/metrics")
-        .await
-        .body;
+    let page = cluster.page(index, "/metrics").await.unwrap().text;
     let count = "etcd_disk_wal_fsync_duration_seconds_count ";
     let line = page.lines().find_map(|line| line.strip_prefix(count));
     line.expect("the count of syncs").parse().unwrap()
@@ -197,7 +197,9 @@ async fn a_member_that_was_just_added_does_not_block_the_new_cluster() {
     let id = cluster.id(last).await;
     let raw = cluster.raw(leader);
     raw.put(put("k", "v")).await.unwrap();
-    change(&cluster.raw(last), Pending::Add, id).await.unwrap();
+    change(&cluster.admin(last), Pending::Add, id)
+        .await
+        .unwrap();
     for index in 0..3 {
         cluster.kill(index);
     }
@@ -254,12 +256,8 @@ async fn members_that_were_given_up_do_not_serve_beside_the_one_that_went_on() {
         cluster.launch(index);
     }
     for index in [1, 2] {
-        let port = cluster.member(index).port();
         let given_up = async || {
-            tokio::net::TcpStream::connect(("127.0.0.1", port))
-                .await
-                .ok()?;
-            let page = http_get(port, "/readyz").await.body;
+            let page = cluster.page(index, "/readyz").await.ok()?.text;
             page.contains("member m0 was started with --force-new-cluster")
                 .then_some(())
         };

@@ -47,7 +47,9 @@ async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
     // Fast machines need more keys than the default: HOLDFAST_TEST_KEYS=3000000 with a release
     // build.
     let keys = std::env::var("HOLDFAST_TEST_KEYS").map_or(KEYS, |keys| keys.parse().unwrap());
-    let options = ClusterOptions::new().flag(format!("--max-txn-ops={KEYS_OF_A_TXN}"));
+    let options = ClusterOptions::new()
+        .flag("--max-deleted-keys=0")
+        .flag(format!("--max-txn-ops={KEYS_OF_A_TXN}"));
     let cluster = Cluster::start(3, options);
     let members: Vec<Raw> = (0..3).map(|index| cluster.raw(index)).collect();
     let leader = cluster.leader().await;
@@ -86,8 +88,9 @@ async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
     };
     // A watch that starts during the delete misses no event.
     let follower = &members[(leader + 2) % 3];
+    let admin = cluster.admin((leader + 2) % 3);
     eventually(PATIENCE, "a follower applies the delete", async || {
-        let status = follower.status().await.ok()?;
+        let status = admin.status().await.ok()?;
         (status.raft_index > status.raft_applied_index).then_some(())
     })
     .await;

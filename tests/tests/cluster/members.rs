@@ -10,7 +10,7 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     copy_folder, eventually, holdfast_only, is_reference, refused, watch_key,
     wire::{del, get, put, revision, values},
 };
@@ -67,7 +67,7 @@ async fn every_member_lists_all_members() {
     let cluster = three();
     for asked in 0..3 {
         let found = eventually(PATIENCE, "all are published", async || {
-            let found = cluster.raw(asked).member_list().await.unwrap();
+            let found = cluster.admin(asked).member_list().await.unwrap();
             found
                 .iter()
                 .all(|member| !member.name.is_empty())
@@ -86,7 +86,7 @@ async fn every_member_lists_all_members() {
         let local = pb::MemberListRequest {
             linearizable: false,
         };
-        let local = cluster.raw(asked).member_list_call(local).await.unwrap();
+        let local = cluster.admin(asked).member_list_call(local).await.unwrap();
         assert_eq!(ids(&local.members), ids(&found));
         assert_eq!(revision(&local.header), 0);
     }
@@ -118,7 +118,7 @@ async fn a_member_is_added_and_removed() {
     cluster.same_hash().await;
     let follower = cluster.follower().await;
     let url = cluster.member(fourth).peer_url();
-    let again = settled(async || cluster.raw(follower).member_add(&[&url], false).await).await;
+    let again = settled(async || cluster.admin(follower).member_add(&[&url], false).await).await;
     let text = match &again {
         // etcd derives member ids from the URLs and the time in seconds. Within the same second,
         // the error is about the id instead of the URL.
@@ -130,12 +130,12 @@ async fn a_member_is_added_and_removed() {
     refused(again, Code::FailedPrecondition, text);
     cluster.remove(fourth, id).await;
     for index in cluster.all() {
-        let raw = cluster.raw(index);
+        let raw = cluster.admin(index);
         assert_eq!(raw.member_list().await.unwrap().len(), 3);
         for id in [id, 0] {
             refused(raw.member_remove(id).await, Code::NotFound, NOT_FOUND);
             refused(
-                raw.member_update(id, &["http://127.0.0.1:1"]).await,
+                raw.member_update(id, &["https://127.0.0.1:1"]).await,
                 Code::NotFound,
                 NOT_FOUND,
             );
@@ -149,7 +149,7 @@ async fn a_removed_member_ends_and_stays_out() {
     let mut cluster = three();
     let out = cluster.follower().await;
     let id = cluster.id(out).await;
-    let by = cluster.raw(cluster.leader().await);
+    let by = cluster.admin(cluster.leader().await);
     settled(async || by.member_remove(id).await).await.unwrap();
     assert!(
         cluster.wait_exit(out, PATIENCE),
@@ -169,7 +169,7 @@ async fn a_member_tells_who_asked_it_for_its_own_removal() {
             false => cluster.follower().await,
         };
         let id = cluster.id(out).await;
-        let itself = cluster.raw(out);
+        let itself = cluster.admin(out);
         let removed = settled(async || itself.member_remove(id).await).await;
         let left = removed.unwrap().members;
         assert!(left.len() == 2 && left.iter().all(|member| member.id != id));
@@ -190,7 +190,7 @@ async fn the_leader_can_be_removed() {
     let mut cluster = three();
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let id = cluster.id(leader).await;
-    let by = cluster.raw(follower);
+    let by = cluster.admin(follower);
     settled(async || by.member_remove(id).await).await.unwrap();
     assert!(
         cluster.wait_exit(leader, PATIENCE),
@@ -204,15 +204,15 @@ async fn the_leader_can_be_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn urls_are_changed_and_checked() {
     let cluster = three();
-    let raw = cluster.raw(cluster.follower().await);
+    let raw = cluster.admin(cluster.follower().await);
     for (urls, reason) in [
         (&[][..], "at least one URL is needed"),
         (&["nonsense"], "nonsense"),
-        (&["http://127.0.0.1"], "port"),
-        (&["http://127.0.0.1:0"], "port"),
+        (&["https://127.0.0.1"], "port"),
+        (&["https://127.0.0.1:0"], "port"),
         (&["ftp://127.0.0.1:1"], "ftp"),
-        (&["http://127.0.0.1:1/path"], "path"),
-        (&["http://10.0.0.1:1"], "plaintext to other machines"),
+        (&["https://127.0.0.1:1/path"], "path"),
+        (&["http://10.0.0.1:1"], "plaintext"),
     ] {
         if is_reference() && reason.contains("plaintext") {
             continue;
@@ -226,7 +226,7 @@ async fn urls_are_changed_and_checked() {
         raw.member_update(5, urls).await.unwrap_err();
     }
     refused(
-        raw.member_update(5, &["http://127.0.0.1:1"]).await,
+        raw.member_update(5, &["https://127.0.0.1:1"]).await,
         Code::NotFound,
         NOT_FOUND,
     );
@@ -238,7 +238,7 @@ async fn urls_are_changed_and_checked() {
         Code::FailedPrecondition,
         text,
     );
-    let (own, second) = (cluster.member(2).peer_url(), "http://127.0.0.1:9");
+    let (own, second) = (cluster.member(2).peer_url(), "https://127.0.0.1:9");
     let answer = raw.member_update(id, &[&own, second]).await.unwrap();
     let changed = answer
         .members
@@ -255,7 +255,7 @@ async fn urls_are_changed_and_checked() {
         wanted
     );
     for index in 0..3 {
-        let found = cluster.raw(index).member_list().await.unwrap();
+        let found = cluster.admin(index).member_list().await.unwrap();
         let found = found.iter().find(|member| member.id == id).unwrap();
         assert_eq!(found.peer_ur_ls, changed.peer_ur_ls);
     }
@@ -265,13 +265,13 @@ async fn urls_are_changed_and_checked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_that_endanger_the_quorum_are_refused() {
     let mut cluster = three();
-    let raw = cluster.raw(0);
-    for url in ["http://127.0.0.1:1", "http://127.0.0.1:2"] {
+    let raw = cluster.admin(0);
+    for url in ["https://127.0.0.1:1", "https://127.0.0.1:2"] {
         let added = settled(async || raw.member_add(&[url], false).await).await;
         added.unwrap();
     }
     // Three of five members are running, which is not a majority of six.
-    too_few(raw.member_add(&["http://127.0.0.1:3"], false).await);
+    too_few(raw.member_add(&["https://127.0.0.1:3"], false).await);
     let follower = cluster.follower().await;
     let listed = raw.member_list().await.unwrap();
     let unstarted = listed.iter().filter(|member| member.name.is_empty());
@@ -282,14 +282,14 @@ async fn changes_that_endanger_the_quorum_are_refused() {
         raw.member_remove(member.id).await.unwrap();
     }
     let leader = cluster.leader().await;
-    let raw = cluster.raw(leader);
+    let raw = cluster.admin(leader);
     let running = (0..3)
         .find(|index| *index != leader && *index != follower)
         .unwrap();
     let (down, running) = (cluster.id(follower).await, cluster.id(running).await);
     cluster.kill(follower);
     let waiting = eventually(PATIENCE, "the loss is seen", async || {
-        raw.member_add(&["http://127.0.0.1:3"], false).await.err()
+        raw.member_add(&["https://127.0.0.1:3"], false).await.err()
     });
     refused::<()>(Err(waiting.await), Code::Unavailable, UNHEALTHY);
     // Two of three members are running. After the removal of one of them, only one of two would be.
@@ -304,7 +304,7 @@ async fn changes_that_endanger_the_quorum_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_member_stays() {
     let cluster = Cluster::start(1, ClusterOptions::new());
-    let raw = cluster.raw(0);
+    let raw = cluster.admin(0);
     too_few(raw.member_remove(cluster.id(0).await).await);
     assert_eq!(raw.member_list().await.unwrap().len(), 1);
 }
@@ -342,9 +342,10 @@ async fn check_learner(raw: &Raw) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_serves_little_until_it_is_promoted() {
     let mut cluster = three();
-    let leader = cluster.raw(cluster.leader().await);
+    let leader = cluster.admin(cluster.leader().await);
+    let writer = cluster.raw(0);
     for index in 0..50 {
-        leader.put(put(&format!("k/{index}"), "v")).await.unwrap();
+        writer.put(put(&format!("k/{index}"), "v")).await.unwrap();
     }
     let (learner, id) = cluster.add_unstarted(true).await;
     let text = "etcdserver: can only promote a learner member which is in sync with leader";
@@ -353,7 +354,7 @@ async fn a_learner_serves_little_until_it_is_promoted() {
         Code::FailedPrecondition,
         text,
     );
-    let follower = cluster.raw(cluster.follower().await);
+    let follower = cluster.admin(cluster.follower().await);
     refused(
         follower.member_promote(id).await,
         Code::FailedPrecondition,
@@ -368,7 +369,7 @@ async fn a_learner_serves_little_until_it_is_promoted() {
     );
     refused(leader.member_promote(7).await, Code::NotFound, NOT_FOUND);
     let too_many = "etcdserver: too many learner members in cluster";
-    let second = settled(async || leader.member_add(&["http://127.0.0.1:1"], true).await).await;
+    let second = settled(async || leader.member_add(&["https://127.0.0.1:1"], true).await).await;
     refused(second, Code::FailedPrecondition, too_many);
     let listed = leader.member_list().await.unwrap();
     let listed = listed.iter().find(|member| member.id == id).unwrap();
@@ -521,31 +522,31 @@ async fn leadership_moves_when_asked() {
     let (own, other) = (cluster.id(leader).await, cluster.id(follower).await);
     let text = "etcdserver: not leader";
     refused(
-        cluster.raw(follower).move_leader(other).await,
+        cluster.admin(follower).move_leader(other).await,
         Code::FailedPrecondition,
         text,
     );
     let text = "etcdserver: bad leader transferee";
     refused(
-        cluster.raw(leader).move_leader(99).await,
+        cluster.admin(leader).move_leader(99).await,
         Code::FailedPrecondition,
         text,
     );
     refused(
-        cluster.raw(leader).move_leader(0).await,
+        cluster.admin(leader).move_leader(0).await,
         Code::FailedPrecondition,
         text,
     );
-    cluster.raw(leader).move_leader(own).await.unwrap();
+    cluster.admin(leader).move_leader(own).await.unwrap();
     assert_eq!(cluster.leader().await, leader);
-    let term = cluster.raw(leader).status().await.unwrap().raft_term;
-    cluster.raw(leader).move_leader(other).await.unwrap();
+    let term = cluster.admin(leader).status().await.unwrap().raft_term;
+    cluster.admin(leader).move_leader(other).await.unwrap();
     assert_eq!(cluster.leader().await, follower);
     assert_eq!(
-        cluster.raw(leader).status().await.unwrap().raft_term,
+        cluster.admin(leader).status().await.unwrap().raft_term,
         term + 1
     );
-    cluster.raw(leader).put(put("k", "v")).await.unwrap();
+    cluster.admin(leader).put(put("k", "v")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -622,7 +623,7 @@ async fn restarts_in_turn_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_under_tls_come_back_after_all_were_killed() {
-    let options = ClusterOptions::new().tls();
+    let options = ClusterOptions::new();
     let mut cluster = Cluster::start(3, options);
     cluster.enable_auth(&[("worker", "k/")]).await;
     let worker = cluster.raw_as(1, "worker");
@@ -657,7 +658,9 @@ async fn the_token_keys_of_all_endpoints_are_rotated() {
     let cluster = three();
     let endpoints = [0, 1, 2].map(|index| cluster.member(index).endpoint());
     let rotate = ["--endpoints", &endpoints.join(","), "token-key", "rotate"];
-    let said = super::holdfastctl(&rotate).await.unwrap();
+    let said = super::holdfastctl_in(&cluster, Tenant::Default, &rotate)
+        .await
+        .unwrap();
     for endpoint in endpoints {
         assert!(said.contains(&format!("made at {endpoint}")), "{said}");
     }
@@ -668,11 +671,11 @@ async fn the_token_keys_of_all_endpoints_are_rotated() {
 async fn a_second_member_votes_when_it_has_caught_up() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, ClusterOptions::new());
-    let raw = cluster.raw(0);
+    let raw = cluster.admin(0);
     raw.put(put("a", "1")).await.unwrap();
     let mut nowhere = Vec::new();
     for port in 7..10 {
-        let url = format!("http://127.0.0.1:{port}");
+        let url = format!("https://127.0.0.1:{port}");
         let added = raw.member_add(&[&url], false).await.unwrap();
         nowhere.push(added.member.unwrap().id);
     }
@@ -686,7 +689,7 @@ async fn a_second_member_votes_when_it_has_caught_up() {
     raw.put(put("a", "4")).await.unwrap();
     cluster.restart(second);
     // The member reports readiness only when it really is ready.
-    let own = cluster.raw(second);
+    let own = cluster.admin(second);
     own.put(put("a", "5")).await.unwrap();
     let members = own.member_list().await.unwrap();
     let is_voter = |member: &pb::Member| member.id == id && !member.is_learner;

@@ -19,7 +19,10 @@ mod restore;
 mod situations;
 mod start;
 
-use holdfast_tests::server_binary;
+use holdfast_tests::{
+    cluster::{Cluster, Tenant},
+    server_binary,
+};
 
 /// Returns the output of a program, or why it failed.
 #[expect(
@@ -38,4 +41,14 @@ async fn holdfastctl(arguments: &[&str]) -> Result<String, String> {
         true => Ok(text(ended.stdout)),
         false => Err(text(ended.stderr)),
     }
+}
+
+/// The same with the certificate of a tenant's `root`.
+async fn holdfastctl_in(
+    cluster: &Cluster,
+    tenant: Tenant,
+    arguments: &[&str],
+) -> Result<String, String> {
+    let flags = cluster.certificates().client_flags(tenant, "root");
+    holdfastctl(&[&flags.each_ref().map(String::as_str), arguments].concat()).await
 }

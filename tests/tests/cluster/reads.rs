@@ -4,7 +4,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, bad_token,
     cluster::{Cluster, ClusterOptions},
-    event_text, eventually, is_reference, refused, watch_prefix,
+    event_text, eventually, refused, watch_prefix,
     wire::{
         Against, IntoOp, always, cmp, del, del_range, everything, get, keys, put, range, revision,
         txn, values, was_put,
@@ -250,29 +250,29 @@ async fn members_have_the_same_hash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_tokens_are_those_of_the_cluster() {
-    let options = if is_reference() {
-        ClusterOptions::new().flag("--bcrypt-cost=4")
-    } else {
-        ClusterOptions::new()
-    };
-    let cluster = Cluster::start(3, options);
-    let members: Vec<_> = (0..3).map(|index| cluster.raw(index)).collect();
-    let password = "a long password of root";
-    members[0].user_add("root", password).await.unwrap();
-    members[1].user_grant_role("root", "root").await.unwrap();
-    members[2].enable_auth().await.unwrap();
-    for member in &members {
-        let status = eventually(PATIENCE, "auth is on", async || {
-            let status = member.auth_status().await.unwrap();
-            status.enabled.then_some(status)
-        });
-        assert_eq!(status.await.auth_revision, members[2].auth_revision().await);
+    let cluster = Cluster::start(3, ClusterOptions::new());
+    cluster.enable_auth(&[]).await;
+    let members: Vec<_> = (0..3).map(|index| cluster.raw_as(index, "")).collect();
+    let password = "a long password";
+    cluster.raw(0).user_add("alice", password).await.unwrap();
+    cluster
+        .raw(1)
+        .user_grant_role("alice", "root")
+        .await
+        .unwrap();
+    for index in 0..3 {
+        // A linearizable read ensures that this member has applied the changes.
+        cluster.raw(index).range(get("k")).await.unwrap();
+        assert_eq!(
+            cluster.raw(index).auth_revision().await,
+            cluster.raw(1).auth_revision().await
+        );
     }
     for (index, member) in members.iter().enumerate() {
         let text = "etcdserver: user name is empty";
         refused(member.put(put("k", "v")).await, Code::InvalidArgument, text);
         bad_token(member.with_token("nonsense").put(put("k", "v")).await);
-        let token = member.authenticate("root", password).await.unwrap();
+        let token = member.authenticate("alice", password).await.unwrap();
         for other in &members {
             let root = other.with_token(&token);
             // etcd replicates tokens through the log, so other members learn them a moment later.
@@ -280,7 +280,7 @@ async fn users_and_tokens_are_those_of_the_cluster() {
                 root.put(put("k", &index.to_string())).await.ok()
             })
             .await;
-            assert_eq!(root.user_list().await.unwrap(), ["root"]);
+            assert_eq!(root.user_list().await.unwrap(), ["alice", "root"]);
         }
     }
 }
@@ -305,7 +305,7 @@ async fn local_reads_catch_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate() {
-    let cluster = Cluster::start(3, ClusterOptions::new().tls().links());
+    let cluster = Cluster::start(3, ClusterOptions::new().links());
     cluster.enable_auth(&[("worker", "k/")]).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (root, worker) = (cluster.raw(leader), cluster.raw_as(follower, "worker"));

@@ -5,9 +5,9 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use super::holdfastctl;
+use super::{holdfastctl, holdfastctl_in};
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::cluster::{Cluster, ClusterOptions};
+use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
 use holdfast_tests::wire::{get, put, put_leased, revision};
 use holdfast_tests::{ROOT_PASSWORD, Raw, RawWatch, holdfast_only, require_root, soon, watch_key};
 use std::fs::{self, Permissions};
@@ -32,7 +32,6 @@ pub(super) async fn restore(cluster: &Cluster, index: usize, file: &str) -> Resu
         &format!("--name={}", member.name()),
         &format!("--initial-cluster={}", members.join(",")),
         &format!("--initial-advertise-peer-urls={}", member.peer_url()),
-        "--profile=etcd",
     ])
     .await
 }
@@ -44,27 +43,30 @@ async fn fill(raw: &Raw) {
     let lease = pb::LeaseGrantRequest { ttl: 600, id: 77 };
     raw.grant(lease).await.unwrap();
     raw.put(put_leased("leased", "yes", 77)).await.unwrap();
-    raw.user_add("root", ROOT_PASSWORD).await.unwrap();
-    raw.user_grant_role("root", "root").await.unwrap();
-    raw.enable_auth().await.unwrap();
+    raw.change_password("root", ROOT_PASSWORD).await.unwrap();
+}
+
+/// Saves a snapshot of the tenant of the test.
+async fn save(cluster: &Cluster, file: &str) {
+    let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
+    let arguments = [&endpoint, "--dial-timeout=20s", "snapshot", "save", file];
+    holdfastctl_in(cluster, Tenant::Inside, &arguments)
+        .await
+        .unwrap();
 }
 
 async fn restored(size: usize) {
-    let mut cluster = Cluster::start(size, ClusterOptions::new());
+    let cluster = Cluster::start(size, ClusterOptions::new());
     fill(&cluster.raw(0)).await;
     let root = cluster.raw(0).login("root", ROOT_PASSWORD).await.unwrap();
     let before = root.hash_kv(0).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup");
     let file = file.to_str().unwrap();
-    let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
-    let user = format!("--user=root:{ROOT_PASSWORD}");
     // Another command may be writing a snapshot with the same name.
     let others = format!("{file}.part");
     fs::write(&others, "half").unwrap();
-    holdfastctl(&[&endpoint, &user, "snapshot", "save", file])
-        .await
-        .unwrap();
+    save(&cluster, file).await;
     assert_eq!(fs::read(&others).unwrap(), b"half");
     // Written after the snapshot, so it will be lost.
     root.put(put("later", "no")).await.unwrap();
@@ -77,10 +79,9 @@ async fn restored(size: usize) {
 
     let refusal = restore(&cluster, 0, file).await.unwrap_err();
     assert!(refusal.contains("has a member's data"), "{refusal}");
-    for index in cluster.all() {
-        cluster.kill(index);
-        cluster.wipe(index);
-    }
+    drop(cluster);
+    // The tenant becomes `default` of a new cluster.
+    let mut cluster = Cluster::start(size, ClusterOptions::new().missing(size));
     for index in cluster.all() {
         restore(&cluster, index, file).await.unwrap();
     }
@@ -96,7 +97,7 @@ async fn restored(size: usize) {
     for _ in 0..2 {
         cluster.restart_all(&cluster.all());
         for index in cluster.all() {
-            check(&cluster.raw(index), &before, size).await;
+            check(&cluster.raw_as(index, ""), &before, size).await;
         }
         for index in cluster.all() {
             cluster.kill(index);
@@ -158,17 +159,7 @@ async fn nothing_is_made_of_a_damaged_backup() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     let saved = at("backup");
-    let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
-    let user = format!("--user=root:{ROOT_PASSWORD}");
-    holdfastctl(&[
-        &endpoint,
-        &user,
-        "snapshot",
-        "save",
-        saved.to_str().unwrap(),
-    ])
-    .await
-    .unwrap();
+    save(&cluster, saved.to_str().unwrap()).await;
     let whole = fs::read(&saved).unwrap();
     let (file, data) = (at("damaged"), at("data"));
     let refusal = async |bytes: &[u8]| {
@@ -223,10 +214,7 @@ async fn nothing_stays_of_a_large_backup_with_a_damaged_end() {
     }
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
-    let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
-    holdfastctl(&[&endpoint, "snapshot", "save", &at("backup")])
-        .await
-        .unwrap();
+    save(&cluster, &at("backup")).await;
     let mut bytes = fs::read(at("backup")).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(at("backup"), bytes).unwrap();
@@ -256,11 +244,8 @@ async fn files_belong_to_the_owner_of_the_directory() {
     let cluster = Cluster::start(1, ClusterOptions::new());
     let folder = tempfile::tempdir().unwrap();
     let (file, data) = (folder.path().join("backup"), folder.path().join("data"));
-    let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
     let file = file.to_str().unwrap();
-    holdfastctl(&[&endpoint, "snapshot", "save", file])
-        .await
-        .unwrap();
+    save(&cluster, file).await;
     fs::create_dir(&data).unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
     require_root();

@@ -8,9 +8,9 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Kind::Readwrite,
-    PATIENCE, ROOT_PASSWORD, Raw,
+    PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},
-    eventually, holdfast_only, password_of, watch_prefix,
+    holdfast_only, password_of, watch_prefix,
     wire::{get, put, put_leased},
 };
 use pb::watch_request::RequestUnion;
@@ -147,25 +147,11 @@ async fn three(options: ClusterOptions) -> (Cluster, usize, Vec<Raw>) {
     let cluster = Cluster::start(3, options);
     let leader = cluster.leader().await;
     let raw = cluster.raw(0);
-    for name in ["root", "u"] {
-        let password = if name == "u" {
-            password_of(name)
-        } else {
-            ROOT_PASSWORD.to_owned()
-        };
-        raw.user_add(name, &password).await.unwrap();
-        if name != "root" {
-            raw.role_add(name).await.unwrap();
-        }
-        raw.user_grant_role(name, name).await.unwrap();
-    }
+    raw.user_add("u", &password_of("u")).await.unwrap();
+    raw.role_add("u").await.unwrap();
+    raw.user_grant_role("u", "u").await.unwrap();
     raw.role_grant("u", (Readwrite, "u/", "u0")).await.unwrap();
-    raw.enable_auth().await.unwrap();
-    let mut roots = Vec::new();
-    for member in 0..3 {
-        let member = cluster.raw(member);
-        roots.push(member.login("root", ROOT_PASSWORD).await.unwrap());
-    }
+    let roots = (0..3).map(|member| cluster.raw(member)).collect();
     (cluster, leader, roots)
 }
 
@@ -183,7 +169,7 @@ async fn members_that_end() {
     holdfast_only!();
     let (mut cluster, leader, roots) = three(ClusterOptions::new()).await;
     let [here, other] = [1, 2].map(|step| (leader + step) % 3);
-    let mut client = Client::of(&cluster.raw(here)).await;
+    let mut client = Client::of(&cluster.raw_as(here, "")).await;
     cluster.kill(leader);
     compare(
         "the leader's process ends",
@@ -192,10 +178,8 @@ async fn members_that_end() {
     cluster.kill(other);
     compare("most members are gone", client.hears(None).await);
     cluster.restart(other);
-    let member = cluster.raw(other);
-    let login = async || member.login("root", ROOT_PASSWORD).await.ok();
-    let root = eventually(PATIENCE, "a leader", login).await;
-    root.revoke(LEASE).await.unwrap();
+    let member = cluster.raw_as(other, "");
+    cluster.raw(other).revoke(LEASE).await.unwrap();
     let mut client = Client::of(&member).await;
     cluster.terminate(other);
     compare("the client's member stops", client.hears(None).await);
@@ -206,7 +190,7 @@ async fn a_member_that_is_removed() {
     holdfast_only!();
     let (cluster, leader, roots) = three(ClusterOptions::new()).await;
     let [here, other] = [1, 2].map(|step| (leader + step) % 3);
-    let mut client = Client::of(&cluster.raw(here)).await;
+    let mut client = Client::of(&cluster.raw_as(here, "")).await;
     let id = roots[here]
         .status()
         .await
@@ -215,12 +199,12 @@ async fn a_member_that_is_removed() {
         .unwrap()
         .member_id;
     let password = password_of("u");
-    let token = cluster.raw(here).authenticate("u", &password).await;
-    roots[other].member_remove(id).await.unwrap();
+    let token = cluster.raw_as(here, "").authenticate("u", &password).await;
+    cluster.admin(other).member_remove(id).await.unwrap();
     compare("the client's member is removed", client.hears(None).await);
     // Go's client reopens its watches on another member only after Unavailable; any other code ends
     // them.
-    let moved = cluster.raw(other).with_token(&token.unwrap());
+    let moved = cluster.raw_as(other, "").with_token(&token.unwrap());
     let (_watches, requests) = mpsc::channel(8);
     let mut watch = moved.watch.clone();
     let refused = watch.watch(ReceiverStream::new(requests)).await;
@@ -232,43 +216,39 @@ async fn identities_that_end() {
     holdfast_only!();
     let options = ClusterOptions::new().flag(format!("--auth-token-ttl={SHORT}"));
     let (cluster, ..) = three(options).await;
-    let member = cluster.raw(0);
-    let root = async || member.login("root", ROOT_PASSWORD).await.unwrap();
+    let (member, root) = (cluster.raw_as(0, ""), cluster.raw(0));
     let again = async || {
-        root().await.revoke(LEASE).await.unwrap();
+        root.revoke(LEASE).await.unwrap();
         Client::of(&member).await
     };
 
     let mut client = Client::of(&member).await;
     // Wait without requests, because each use extends the lifetime of the token.
     tokio::time::sleep(Duration::from_secs(SHORT + 2)).await;
+    compare("the token ends by time", client.hears(Some(&root)).await);
+
+    let mut client = again().await;
+    root.role_add("more").await.unwrap();
+    root.user_grant_role("u", "more").await.unwrap();
     compare(
-        "the token ends by time",
-        client.hears(Some(&root().await)).await,
+        "the user gets another role",
+        client.hears(Some(&root)).await,
     );
 
     let mut client = again().await;
-    let by = root().await;
-    by.role_add("more").await.unwrap();
-    by.user_grant_role("u", "more").await.unwrap();
-    compare("the user gets another role", client.hears(Some(&by)).await);
-
-    let mut client = again().await;
-    let by = root().await;
-    by.role_revoke("u", "u/", "u0").await.unwrap();
+    root.role_revoke("u", "u/", "u0").await.unwrap();
     compare(
         "the role loses the permission",
-        client.hears(Some(&by)).await,
+        client.hears(Some(&root)).await,
     );
-    by.role_grant("u", (Readwrite, "u/", "u0")).await.unwrap();
+    root.role_grant("u", (Readwrite, "u/", "u0")).await.unwrap();
 
     let mut client = again().await;
-    let by = root().await;
-    by.change_password("u", "another long password")
+    root.change_password("u", "another long password")
         .await
         .unwrap();
     compare(
         "the user gets another password",
-        client.hears(Some(&by)).await,
+        client.hears(Some(&root)).await,
     );
 }

@@ -33,7 +33,7 @@ async fn connection(cluster: &Cluster) -> TcpStream {
 #[tokio::test]
 async fn health_and_metrics_are_answered_while_a_member_waits() {
     holdfast_only!();
-    let mut cluster = one_of_three(ClusterOptions::new()).await;
+    let mut cluster = one_of_three(ClusterOptions::etcd()).await;
     let port = cluster.member(0).port();
     // gRPC clients use another endpoint until the server sends its HTTP/2 preface.
     let mut client = connection(&cluster).await;
@@ -71,7 +71,7 @@ async fn health_and_metrics_are_answered_while_a_member_waits() {
 #[tokio::test]
 async fn new_certificates_end_an_outage_without_a_restart() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new().tls());
+    let mut cluster = Cluster::start(3, ClusterOptions::new());
     for member in 0..3 {
         cluster.kill(member);
     }

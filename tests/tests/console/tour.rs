@@ -18,7 +18,7 @@ const CONFIGURATIONS: [&str; 2] = [
 
 fn start_cluster(folder: &Path) -> Cluster {
     let folder = folder.display();
-    let options = (ClusterOptions::new().tls().steady())
+    let options = (ClusterOptions::etcd().tls().steady())
         .flag("--profile=strict")
         .flag("--metrics=extensive")
         .flag(format!("--backup-url=file://{folder}/backups"));

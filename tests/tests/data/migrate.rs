@@ -75,7 +75,7 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
     let options = etcd();
     let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
     let mut source = Server::start_with(options.flag("--election-timeout=500"));
-    let mut target = Cluster::start(3, ClusterOptions::new());
+    let mut target = Cluster::start(3, ClusterOptions::etcd());
     let (old, new) = (source.raw().await, [0, 1, 2].map(|index| target.raw(index)));
     add_history(&old).await;
     let from = old.revision().await + 1;

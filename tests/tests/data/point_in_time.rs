@@ -83,7 +83,7 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         "--backup-url=s3://backups/cluster --backup-key-file={}/key",
         folder.display()
     );
-    let mut options = ClusterOptions::new()
+    let mut options = ClusterOptions::etcd()
         .flag("--backup-interval=500ms")
         .flag("--backup-full-interval=8s");
     options = flags.split(' ').fold(options, ClusterOptions::flag);

@@ -61,7 +61,7 @@ async fn a_restore_of_several_tables_is_durable_or_leaves_nothing() {
     outcome(&mut save(&server, &file)).unwrap();
     let restore = || {
         let mut restore = snapshot("restore", &file);
-        restore.args(["--profile=etcd", "--data-dir"]);
+        restore.arg("--data-dir");
         outcome(restore.arg(disk.data()).envs(disk.environment()))
     };
     for (fault, reason) in [
@@ -81,7 +81,8 @@ async fn a_restore_of_several_tables_is_durable_or_leaves_nothing() {
     restore().unwrap();
     disk.power_cut(0);
     let restored = Server::start_with(disk.options());
-    let found = restored.raw().await.hash_kv(0).await.unwrap();
+    // The tenant has become `default`.
+    let found = restored.admin().await.hash_kv(0).await.unwrap();
     let expected = server.raw().await.hash_kv(0).await.unwrap();
     assert_eq!(found.hash, expected.hash);
 }

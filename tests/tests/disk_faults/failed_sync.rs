@@ -84,7 +84,7 @@ async fn a_failed_sync_of_the_log_loses_nothing_later() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_failed_sync_while_the_log_is_cut_stops_the_server_in_order() {
     let disk = FaultDisk::new();
-    let mut server = Server::start_with(disk.options().flag(SNAPSHOT_COUNT));
+    let mut server = Server::start_with(disk.options().idle_neighbour().flag(SNAPSHOT_COUNT));
     let raw = server.raw().await;
     put_many(&raw, "before").await;
     // No write follows, so the next sync of the log is that of the cut.

@@ -6,6 +6,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, Server, ServerOptions, SmallDisk, eventually,
     fault_disk::{Fault, FaultDisk},
+    free_port,
     security::{Dial, get as get_page, sample},
     wire::{Against, IntoOp, b, cmp, del, get, put, txn},
 };
@@ -264,11 +265,13 @@ async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn the_log_is_cut_while_the_store_stops_again_and_again() {
     let disk = FaultDisk::new();
-    let mut server = Server::start_with(disk.options());
+    let metrics_port = free_port();
+    let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}");
+    let mut server = Server::start_with(disk.options().flag(metrics));
     // More than one segment, and too little for a checkpoint.
     let (taken, _) = fill(&server, vec![], 40).await;
     eventually(RECOVERY, "the store has all rows", async || {
-        let page = get_page(&Dial::plain(server.port()), "/metrics").await;
+        let page = get_page(&Dial::plain(metrics_port), "/metrics").await;
         (sample(page.unwrap().body(), "holdfast_staged_bytes") == Some(0.0)).then_some(())
     })
     .await;

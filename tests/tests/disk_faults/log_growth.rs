@@ -44,7 +44,7 @@ async fn stays_bounded(disk: &FaultDisk, server: &mut Server, raw: &Raw, request
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn transactions_that_fail_do_not_fill_the_disk() {
     let disk = FaultDisk::new();
-    let mut server = Server::start_with(disk.options());
+    let mut server = Server::start_with(disk.options().idle_neighbour());
     let raw = server.raw().await;
     raw.put(put("lock", "another")).await.unwrap();
     let compare = cmp("lock", Equal, Against::Version(0));
@@ -57,7 +57,7 @@ async fn transactions_that_fail_do_not_fill_the_disk() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_user_who_may_read_one_key_does_not_fill_the_disk() {
     let disk = FaultDisk::new();
-    let mut guarded = Guarded::start_with(disk.options()).await;
+    let mut guarded = Guarded::start_with(disk.options().idle_neighbour()).await;
     let reader = guarded.user("reader", &[(Kind::Read, "a", "")]).await;
     let large = Bytes::from(vec![b'v'; REQUEST_BYTES]);
     let compare = cmp("a", Equal, Against::Value(large));
@@ -70,7 +70,7 @@ async fn a_user_who_may_read_one_key_does_not_fill_the_disk() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn an_idle_server_writes_nothing() {
     let disk = FaultDisk::new();
-    let server = Server::start_with(disk.options());
+    let server = Server::start_with(disk.options().idle_neighbour());
     let raw = server.raw().await;
     raw.put(put("a", "v")).await.unwrap();
     let calls = || (disk.writes(), disk.syncs());

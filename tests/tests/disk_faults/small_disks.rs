@@ -87,7 +87,7 @@ async fn back_up(member: &Raw) -> Result<usize, tonic::Status> {
 /// Waits until a member has caught up with the others, under load.
 async fn in_step(cluster: &Cluster, member: usize) {
     let begun = Instant::now();
-    let (here, other) = (cluster.raw(member), cluster.raw((member + 1) % MEMBERS));
+    let (here, other) = (cluster.admin(member), cluster.admin((member + 1) % MEMBERS));
     eventually(CATCH_UP, "the member is in step", async || {
         let target = other.status().await.ok()?.raft_index;
         let asked = Instant::now();

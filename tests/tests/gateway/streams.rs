@@ -260,7 +260,7 @@ async fn an_observer_gets_nothing_before_there_is_a_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_requires_a_leader_ends_without_a_quorum() {
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::etcd());
     let follower = cluster.follower().await;
     let plain = Client::plain(cluster.member(follower).port());
     let client = plain.header("Grpc-Metadata-Hasleader", "true");

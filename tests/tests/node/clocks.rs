@@ -19,7 +19,8 @@ async fn a_token_is_good_at_members_whose_clocks_differ() {
     let (ahead, behind) = (FakeClock::new(), FakeClock::new());
     ahead.set(400);
     behind.set(-400);
-    let options = ClusterOptions::new().clock(1, &ahead).clock(2, &behind);
+    // Without TLS, because new certificates are not valid yet for the member that is behind.
+    let options = ClusterOptions::etcd().clock(1, &ahead).clock(2, &behind);
     let cluster = Cluster::start(3, options);
     cluster.wait_healthy().await;
     let raw = cluster.raw(0);
@@ -51,9 +52,7 @@ async fn a_token_ends_by_the_clock_of_who_gave_it() {
     let cluster = Cluster::start(3, options.flag("--auth-token-ttl=4"));
     cluster.wait_healthy().await;
     let raw = cluster.raw(0);
-    raw.user_add("root", ROOT_PASSWORD).await.unwrap();
-    raw.user_grant_role("root", "root").await.unwrap();
-    raw.enable_auth().await.unwrap();
+    raw.change_password("root", ROOT_PASSWORD).await.unwrap();
     let token = cluster.raw(1).authenticate("root", ROOT_PASSWORD).await;
     let other = cluster.raw(2).with_token(&token.unwrap());
     let end = eventually(PATIENCE, "it ends", async || {

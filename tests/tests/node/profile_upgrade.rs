@@ -39,7 +39,7 @@ async fn becomes_strict(data: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_becomes_strict_member_by_member() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new().tls());
+    let mut cluster = Cluster::start(3, ClusterOptions::etcd().tls());
     cluster.wait_healthy().await;
     let early = upgrade(&cluster.raw(0), false).await;
     let off = "authentication is off";
@@ -97,7 +97,7 @@ async fn what_strict_would_not_take_is_told_first() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_is_asked() {
     holdfast_only!();
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::etcd());
     cluster.wait_healthy().await;
     let check = async |endpoints: String| {
         let check = tokio::process::Command::new(server_binary().with_file_name("holdfastctl"))

@@ -233,7 +233,8 @@ impl Target {
     }
 
     pub(crate) async fn with(options: ClusterOptions) -> Target {
-        let cluster = Cluster::start(3, options.tls().flag("--profile=strict"));
+        // Forged messages refer to the end of the log, which must not move meanwhile.
+        let cluster = Cluster::start(3, options.idle_neighbour());
         cluster.wait_healthy().await;
         let mut target = Target {
             cluster,
@@ -359,14 +360,7 @@ impl Target {
 
     /// The value of a series on a member's metrics page; 0 if it does not exist.
     pub(crate) async fn sample(&self, index: usize, series: &str) -> f64 {
-        let clients = self.cluster.certificates().clients();
-        let ca = clients.files().ca_cert;
-        let root = clients.issue_client("root").unwrap();
-        let tls = self.tls(ca, Some(&root), "http/1.1");
-        let dial = Dial::tls(self.cluster.member(index).port(), tls);
-        let page = holdfast_tests::security::get(&dial, "/metrics")
-            .await
-            .unwrap();
+        let page = self.cluster.page(index, "/metrics").await.unwrap();
         sample(&page.text, series).unwrap_or(0.0)
     }
 
@@ -382,8 +376,9 @@ impl Target {
             .await
     }
 
+    /// A client of the platform's `root`.
     pub(crate) fn raw(&self, index: usize) -> Raw {
-        self.cluster.raw(index)
+        self.cluster.admin(index)
     }
 
     /// Checks that no process has exited and that all running members can write and read.
@@ -396,13 +391,13 @@ impl Target {
         let key = format!("after/{after}");
         for index in &running {
             let (key, value) = (key.clone(), index.to_string());
-            let raw = self.raw(*index);
+            let raw = self.cluster.raw(*index);
             let written = async || raw.put(put(&key, &value)).await.ok();
             let what = format!("m{index} writes after {after}");
             eventually(PATIENCE, &what, written).await;
         }
         for index in &running {
-            let raw = self.raw(*index);
+            let raw = self.cluster.raw(*index);
             let found = async || raw.range(get(&key)).await.ok();
             let what = format!("m{index} reads after {after}");
             let found = eventually(PATIENCE, &what, found).await;

@@ -67,7 +67,7 @@ async fn an_administrator_of_the_platform_needs_no_access_to_keys() {
 #[tokio::test]
 async fn root_does_not_wait_behind_the_changes_of_another_administrator() {
     const CHANGES: usize = 900;
-    let cluster = Cluster::start(3, ClusterOptions::new().tls().links().steady());
+    let cluster = Cluster::start(3, ClusterOptions::new().links().steady());
     cluster.enable_auth(&[("alice", "k")]).await;
     let leader = cluster.leader().await;
     let [root, alice] = ["root", "alice"].map(|name| cluster.raw_as(leader, name));

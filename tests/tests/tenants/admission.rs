@@ -151,7 +151,7 @@ async fn all_large_leases_of_a_deleted_user_end() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_denied_calls_does_not_hide_a_grant_from_a_member_that_lags() {
-    let options = ClusterOptions::new().tls().links().steady();
+    let options = ClusterOptions::new().links().steady();
     let cluster = Cluster::start(3, options);
     cluster.enable_auth(&[("alice", "k")]).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

@@ -191,7 +191,7 @@ async fn commands_in_flight_count_for_quotas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_holds_on_a_member_that_got_a_snapshot() {
-    let mut cluster = Cluster::start(1, ClusterOptions::new().tls());
+    let mut cluster = Cluster::start(1, ClusterOptions::new());
     cluster.enable_auth(&[("alice", "k")]).await;
     let (root, old) = (cluster.raw(0), cluster.raw_as(0, "alice"));
     set(&root, "alice", "quota-bytes", 50_000).await.unwrap();

@@ -3,7 +3,7 @@
 use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
 use holdfast_tests::{
     Guarded, Kind, PATIENCE, Running, Server,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     eventually, password_of,
 };
 use rustix::process::Signal;
@@ -176,12 +176,16 @@ async fn a_lock_is_renewed_through_another_member_when_its_own_is_killed() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let endpoints = [follower, leader].map(|index| cluster.member(index).endpoint());
-    let mut holder = Ctl::ours(&endpoints.join(",")).start("lock a --ttl 9");
+    let tls = cluster
+        .certificates()
+        .client_flags(Tenant::Inside, "root")
+        .join(" ");
+    let mut holder = Ctl::ours(&endpoints.join(",")).start(&format!("lock a --ttl 9 {tls}"));
     let key = wait_for(&holder, "a/");
     cluster.kill(follower);
     let (ctl, line) = (
         Ctl::ours(&endpoints[1]),
-        format!("lease timetolive {}", &key[2..]),
+        format!("lease timetolive {} {tls}", &key[2..]),
     );
     let remaining = |said: &str| {
         let (_, seconds) = said.trim_end().split_once("remaining(").unwrap();
@@ -192,7 +196,7 @@ async fn a_lock_is_renewed_through_another_member_when_its_own_is_killed() {
     ctl.until(&line, has_risen).await;
     signal(&holder, Signal::TERM);
     assert_eq!(exit_code(&mut holder).await, Some(0));
-    assert_eq!(ctl.says("get a/ --prefix"), "");
+    assert_eq!(ctl.says(&format!("get a/ --prefix {tls}")), "");
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use super::{Ctl, Programs, failure, mode};
 use holdfast_certs::ClientCa;
 use holdfast_tests::{
     Guarded, ROOT_PASSWORD, Running, Server, ServerOptions,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     holdfast_only, outcome, password_of, require_program, require_root, server_binary,
     wire::put,
 };
@@ -198,7 +198,11 @@ async fn one_endpoint_leads_to_all_members_and_a_dead_one_is_listed() {
     cluster.kill(dead);
     let dir = tempfile::tempdir().unwrap();
     let ctl = Ctl::ours(&cluster.member(leader).endpoint());
-    let said = bundle(&ctl, dir.path(), "--pid 0 --log-file none");
+    let tls = cluster
+        .certificates()
+        .client_flags(Tenant::Default, "root")
+        .join(" ");
+    let said = bundle(&ctl, dir.path(), &format!("--pid 0 --log-file none {tls}"));
     assert_eq!(extract(dir.path(), "status.json").lines().count(), 2);
     let port = cluster.member(dead).port();
     assert!(said.contains(&format!("-127.0.0.1_{port}: ")), "{said}");
