@@ -4,7 +4,7 @@
 use crate::{
     Raw, RawWatch, Server, event_text,
     history::{History, mod_revision},
-    watch_key,
+    is_reference, watch_key,
     wire::{IntoOp, always, b, del_range, everything, put, put_leased, revision},
     within,
 };
@@ -18,7 +18,8 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-const WRITERS: usize = 6;
+/// In each tenant.
+const WRITERS: usize = 4;
 /// Puts per transaction. All of them must be visible at its revision, or none.
 const TXN_PUTS: usize = 4;
 /// Delay after a write that was not acknowledged.
@@ -27,15 +28,83 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Acknowledged writes: the revision, and the expected events as text.
 type Acknowledged = Arc<Mutex<Vec<(i64, Vec<String>)>>>;
 
-/// The expected contents of the store, checked after each crash.
-pub struct CrashModel {
+/// The expected contents of several tenants, checked after each crash. All get the same keys and
+/// lease ids. Each method takes the clients of the tenants in the same order.
+#[derive(Default)]
+pub struct CrashModel(Vec<TenantModel>);
+
+/// The running clients of all tenants.
+pub struct CrashLoad(Vec<TenantLoad>);
+
+/// What the clients of all tenants observed until the crash.
+pub struct Witnessed(Vec<TenantWitnessed>);
+
+/// New connections to the tenant of the test and to `default`. A real etcd has only one tenant.
+pub async fn tenants_of(server: &Server) -> Vec<Vec<Raw>> {
+    let mut tenants = vec![vec![server.raw().await, server.raw().await]];
+    if !is_reference() {
+        tenants.push(vec![server.admin().await, server.admin().await]);
+    }
+    tenants
+}
+
+impl CrashModel {
+    /// Starts writers and a watcher in each tenant.
+    pub fn start_load(&mut self, tenants: &[Vec<Raw>]) -> CrashLoad {
+        self.0.resize_with(tenants.len(), TenantModel::default);
+        let models = self.0.iter().zip(tenants);
+        CrashLoad(
+            models
+                .map(|(model, stubs)| model.start_load(stubs))
+                .collect(),
+        )
+    }
+
+    /// Compacts each tenant up to `behind` revisions before its last checked revision.
+    pub async fn compact(&mut self, tenants: &[Vec<Raw>], behind: i64) {
+        for (model, stubs) in self.0.iter_mut().zip(tenants) {
+            model.compact(&stubs[0], behind).await;
+        }
+    }
+
+    /// Compares each tenant with everything that its clients observed.
+    pub async fn check(&mut self, tenants: &[Vec<Raw>], witnessed: &Witnessed) {
+        for (index, model) in self.0.iter_mut().enumerate() {
+            model.check(&tenants[index][0], &witnessed.0[index]).await;
+        }
+    }
+}
+
+impl CrashLoad {
+    /// Stops the load after the crash.
+    pub async fn end(self) -> Witnessed {
+        let mut witnessed = Vec::new();
+        for load in self.0 {
+            witnessed.push(load.end().await);
+        }
+        Witnessed(witnessed)
+    }
+}
+
+impl Witnessed {
+    /// Number of acknowledged writes in each tenant.
+    pub fn writes(&self) -> Vec<usize> {
+        self.0
+            .iter()
+            .map(|tenant| tenant.acknowledged.len())
+            .collect()
+    }
+}
+
+/// The expected contents of one tenant.
+struct TenantModel {
     history: History,
     compacted: i64,
     /// Makes every value unique.
     tag: Arc<AtomicU64>,
 }
 
-impl Default for CrashModel {
+impl Default for TenantModel {
     fn default() -> Self {
         Self {
             history: History::default(),
@@ -46,7 +115,7 @@ impl Default for CrashModel {
 }
 
 /// Running writers and a watcher.
-pub struct CrashLoad {
+struct TenantLoad {
     acknowledged: Acknowledged,
     done: Arc<AtomicBool>,
     writers: Vec<JoinHandle<()>>,
@@ -54,49 +123,28 @@ pub struct CrashLoad {
 }
 
 /// Everything that clients observed until the server crashed.
-pub struct Witnessed {
+struct TenantWitnessed {
     acknowledged: Vec<(i64, Vec<String>)>,
     seen: Vec<Event>,
 }
 
-impl Witnessed {
-    /// Number of acknowledged writes.
-    pub fn writes(&self) -> usize {
-        self.acknowledged.len()
-    }
-}
-
-impl CrashLoad {
+impl TenantLoad {
     /// Stops the load after the server has crashed.
-    pub async fn end(self) -> Witnessed {
+    async fn end(self) -> TenantWitnessed {
         self.done.store(true, Ordering::Relaxed);
         for writer in self.writers {
             writer.await.unwrap();
         }
         let seen = self.watcher.await.unwrap();
         let acknowledged = std::mem::take(&mut *self.acknowledged.lock().unwrap());
-        Witnessed { acknowledged, seen }
+        TenantWitnessed { acknowledged, seen }
     }
 }
 
-impl CrashModel {
-    /// The last revision that was checked.
-    pub fn last_revision(&self) -> i64 {
-        self.history.last_revision()
-    }
-
+impl TenantModel {
     /// Starts writers, which continue after errors, and a watcher, which stops when the server
-    /// does.
-    pub async fn start_load(&self, server: &Server) -> CrashLoad {
-        let mut stubs = Vec::new();
-        for _ in 0..WRITERS {
-            stubs.push(server.raw().await);
-        }
-        self.start_load_on(&stubs)
-    }
-
-    /// Like [`CrashModel::start_load`], with several members. The watcher uses the first one.
-    pub fn start_load_on(&self, stubs: &[Raw]) -> CrashLoad {
+    /// does. The watcher uses the first client.
+    fn start_load(&self, stubs: &[Raw]) -> TenantLoad {
         let (watcher, known) = (stubs[0].clone(), self.history.last_revision());
         let watcher = tokio::spawn(async move {
             let mut watch = RawWatch::open(&watcher);
@@ -128,7 +176,7 @@ impl CrashModel {
                 }
             }));
         }
-        CrashLoad {
+        TenantLoad {
             acknowledged,
             done,
             writers,
@@ -138,7 +186,7 @@ impl CrashModel {
 
     /// Compacts up to `behind` revisions before the last checked revision. Later revisions must
     /// stay readable for the next check.
-    pub async fn compact(&mut self, raw: &Raw, behind: i64) {
+    async fn compact(&mut self, raw: &Raw, behind: i64) {
         let revision = (self.history.last_revision() - behind).max(1);
         if raw.compact(revision).await.is_ok() {
             self.compacted = self.compacted.max(revision);
@@ -149,7 +197,7 @@ impl CrashModel {
     ///
     /// # Panics
     /// If an acknowledged write is missing, or the state does not match the events.
-    pub async fn check(&mut self, raw: &Raw, witnessed: &Witnessed) {
+    async fn check(&mut self, raw: &Raw, witnessed: &TenantWitnessed) {
         let last = raw.revision().await;
         let from = self.history.last_revision() + 1;
         self.history.extend(replay(raw, from, last).await);

@@ -8,7 +8,7 @@
 
 use holdfast_tests::{
     Kind, Log, PATIENCE, Raw,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     eventually, full_size, go_build, is_reference, password_of,
     wire::put,
 };
@@ -30,6 +30,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
 const MISSED_WRITES: usize = 300;
 const ROLE_CHANGE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The load in each of two tenants.
 #[derive(Clone, Copy)]
 struct Size {
     clients: usize,
@@ -43,9 +44,9 @@ impl Size {
         let seconds = env::var("HOLDFAST_FAULT_SECONDS");
         let seconds = seconds.ok().map(|seconds| seconds.parse().unwrap());
         let (clients, users, seconds) = if full_size() {
-            (200, 180, seconds.unwrap_or(600))
+            (100, 90, seconds.unwrap_or(600))
         } else {
-            (40, 30, seconds.unwrap_or(60))
+            (20, 15, seconds.unwrap_or(60))
         };
         let duration = Duration::from_secs(seconds);
         Self {
@@ -64,21 +65,17 @@ struct GoClients {
 }
 
 impl GoClients {
-    fn start(program: &Path, folder: &Path, cluster: &Cluster, size: Size) -> Self {
-        let ca = cluster.certificates().clients();
+    fn start(program: &Path, cluster: &Cluster, tenant: Tenant, size: Size) -> Self {
         // The listener requires a certificate. It names no user, because the clients log in with
         // passwords.
-        let certificate = ca.issue_client("go-clients").unwrap();
-        certificate.write(folder, "go-clients").unwrap();
+        let tls = cluster.certificates().client_flags(tenant, "");
         let endpoints = cluster.running().into_iter();
         let endpoints: Vec<_> = endpoints
             .map(|index| cluster.member(index).endpoint())
             .collect();
         let mut process = Command::new(program)
             .arg(format!("-endpoints={}", endpoints.join(",")))
-            .arg(format!("-cacert={}", ca.files().ca_cert.display()))
-            .arg(format!("-cert={}", folder.join("go-clients.crt").display()))
-            .arg(format!("-key={}", folder.join("go-clients.key").display()))
+            .args(tls)
             .arg(format!("-clients={}", size.clients))
             .arg(format!("-users={}", size.users))
             .arg(format!("-user={}", user("{n}")))
@@ -138,9 +135,9 @@ fn user(number: impl std::fmt::Display) -> String {
 }
 
 /// Grants each user access to the keys with its name as prefix, and to all keys below `shared/`.
-async fn add_users(cluster: &Cluster, count: usize) {
-    cluster.enable_auth(&[]).await;
-    let root = cluster.raw(0);
+async fn add_users(cluster: &Cluster, tenant: Tenant, count: usize) {
+    cluster.enable_auth_in(tenant, &[]).await;
+    let root = cluster.client(tenant, 0, "root");
     root.role_add("other").await.unwrap();
     root.role_add("shared").await.unwrap();
     let shared = (Kind::Readwrite, "shared/", "shared0");
@@ -248,7 +245,7 @@ async fn catch_up_by_snapshot(cluster: &mut Cluster) {
 
 async fn replace_member(cluster: &mut Cluster) {
     let (leader, old) = (cluster.leader().await, cluster.follower().await);
-    let (root, id) = (cluster.raw(leader), cluster.id(old).await);
+    let (root, id) = (cluster.admin(leader), cluster.id(old).await);
     // For some seconds after members were started, the cluster refuses membership changes.
     let refused_at_first = Duration::from_secs(60);
     eventually(refused_at_first, "a member is removed", async || {
@@ -295,15 +292,18 @@ async fn go_clients_notice_nothing_of_what_operators_do() {
     let folder = tempfile::tempdir().unwrap();
     go_build("go-clients", &["."], folder.path());
     let program = folder.path().join("go-clients");
-    let options = ClusterOptions::new().tls().short_log(50);
+    let options = ClusterOptions::new().short_log(50);
     // With the default bcrypt cost, etcd would use all CPU time of a small machine for hashing.
     let options = options.flag("--snapshot-count=100").flag("--bcrypt-cost=4");
     let mut cluster = Cluster::start(3, options.flag("--log-level=debug"));
-    add_users(&cluster, size.users).await;
-    let mut program = GoClients::start(&program, folder.path(), &cluster, size);
-    program.wait_connected();
-    let members = (0..3).map(|index| cluster.raw(index)).collect();
-    let role_changes = tokio::spawn(change_roles(members, size.users));
+    let (mut programs, mut role_changes) = (Vec::new(), tokio::task::JoinSet::new());
+    for &tenant in cluster.tenants() {
+        add_users(&cluster, tenant, size.users).await;
+        let clients = GoClients::start(&program, &cluster, tenant, size);
+        clients.wait_connected();
+        programs.push(clients);
+        role_changes.spawn(change_roles(cluster.clients(tenant, "root"), size.users));
+    }
     let began = Instant::now();
     while began.elapsed() < size.duration {
         for steps in ROUND {
@@ -312,16 +312,17 @@ async fn go_clients_notice_nothing_of_what_operators_do() {
                 step.run(&mut cluster).await;
             }
             eprintln!("{} the clients go on", time_of_day());
-            tokio::task::block_in_place(|| program.wait_served());
+            tokio::task::block_in_place(|| programs.iter_mut().for_each(GoClients::wait_served));
         }
     }
-    role_changes.abort();
-    let report = program.finish();
-    eprintln!("{report:#}");
-    assert_eq!(report["clients"], size.clients);
-    // Clients of etcd do notice interruptions, so its report is only for comparison.
-    assert!(
-        is_reference() || report["wrongs_count"] == 0,
-        "see the report"
-    );
+    role_changes.abort_all();
+    for report in programs.into_iter().map(GoClients::finish) {
+        eprintln!("{report:#}");
+        assert_eq!(report["clients"], size.clients);
+        // Clients of etcd do notice interruptions, so its report is only for comparison.
+        assert!(
+            is_reference() || report["wrongs_count"] == 0,
+            "see the report"
+        );
+    }
 }

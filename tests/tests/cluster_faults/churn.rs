@@ -1,6 +1,10 @@
 //! Continuous changes of users, roles and permissions.
 
-use holdfast_tests::{Kind, Raw, cluster::Cluster, wire::put};
+use holdfast_tests::{
+    Kind, Raw,
+    cluster::{Cluster, Tenant},
+    wire::put,
+};
 use std::{
     sync::{
         Arc,
@@ -39,12 +43,9 @@ pub(crate) struct Churn {
 }
 
 impl Churn {
-    pub(crate) fn start(cluster: &Cluster) -> Self {
+    pub(crate) fn start(cluster: &Cluster, tenant: Tenant) -> Self {
         let done = Arc::new(AtomicBool::new(false));
-        let stubs = |user| -> Vec<Raw> {
-            let all = cluster.all().into_iter();
-            all.map(|index| cluster.raw_as(index, user)).collect()
-        };
+        let stubs = |user| cluster.clients(tenant, user);
         let tasks = vec![
             tokio::spawn(change(stubs("root"), done.clone())),
             tokio::spawn(attempt(stubs("guest"), done.clone())),

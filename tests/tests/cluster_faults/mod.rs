@@ -1,5 +1,6 @@
 //! Clients run requests while members are killed, suspended, disconnected, slowed down, filled up
-//! and replaced. Their observations must be consistent with a single history.
+//! and replaced. Their observations must be consistent with a single history. Two tenants run the
+//! same kind of traffic on the same keys, beside a third one. Each of the two is checked.
 //!
 //! `HOLDFAST_FAULT_SECONDS` sets the duration of each test in seconds (12; 600 with
 //! `HOLDFAST_FULL=1`), in rounds of at most a minute with a new cluster each. `HOLDFAST_SEED`
@@ -14,7 +15,7 @@ use faults::Fault;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tests::{
     PATIENCE, Raw, SmallDisk,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     eventually, full_size,
     history::History,
     is_reference,
@@ -43,8 +44,6 @@ fn number(name: &str) -> Option<u64> {
 struct Plan {
     members: usize,
     traffic: Kind,
-    /// Enables TLS and authentication with certificates.
-    auth: bool,
     faults: &'static [Fault],
 }
 
@@ -54,7 +53,6 @@ async fn three_members_with_plain_traffic_and_users() {
     run(Plan {
         members: 3,
         traffic: Kind::Plain,
-        auth: true,
         faults: Fault::ALL,
     })
     .await;
@@ -66,7 +64,6 @@ async fn three_members_with_the_traffic_of_kubernetes() {
     run(Plan {
         members: 3,
         traffic: Kind::Kubernetes,
-        auth: true,
         faults: Fault::ALL,
     })
     .await;
@@ -78,7 +75,6 @@ async fn one_member_with_plain_traffic() {
     run(Plan {
         members: 1,
         traffic: Kind::Plain,
-        auth: false,
         faults: Fault::OF_ONE,
     })
     .await;
@@ -90,7 +86,6 @@ async fn one_member_with_the_traffic_of_kubernetes_and_users() {
     run(Plan {
         members: 1,
         traffic: Kind::Kubernetes,
-        auth: true,
         faults: Fault::OF_ONE,
     })
     .await;
@@ -120,14 +115,14 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
         // Members that were briefly disconnected get a snapshot.
         options = options.flag("--snapshot-count=50").short_log(10);
     }
-    if plan.auth {
-        options = options.tls();
-    }
     if let Some(disk) = &disk {
         options = options.data(plan.members - 1, disk.data());
     }
     let mut cluster = Cluster::start(plan.members, options);
-    let work = Work::start(&cluster, plan, random).await;
+    let mut works = Vec::new();
+    for tenant in cluster.tenants() {
+        works.push(Work::start(&cluster, *tenant, plan.traffic, random).await);
+    }
     let deadline = Instant::now() + length;
     let mut queue = Vec::new();
     while Instant::now() < deadline {
@@ -136,6 +131,7 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
             queue.shuffle(random);
         }
         let kind = Fault::wanted().unwrap_or_else(|| queue.pop().unwrap());
+        let work = &works[random.random_range(0..works.len())];
         let before = work.load.recorder.answered();
         let began = Instant::now();
         faults::inject(&mut cluster, kind, disk.as_ref(), &work.load, random).await;
@@ -144,35 +140,30 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
         eprintln!("{kind:?}: {:?}, {answered} calls answered", began.elapsed());
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
-    work.stop_and_check(&cluster).await;
+    stop_and_check_all(works, &cluster).await;
 }
 
-/// Running clients and watchers.
+async fn stop_and_check_all(works: Vec<Work>, cluster: &Cluster) {
+    futures::future::join_all(works.into_iter().map(|work| work.stop_and_check(cluster))).await;
+}
+
+/// Running clients and watchers of one tenant.
 struct Work {
-    plan: Plan,
+    tenant: Tenant,
     observers: Vec<Observer>,
     load: Load,
-    churn: Option<churn::Churn>,
+    churn: churn::Churn,
 }
 
 impl Work {
-    async fn start(cluster: &Cluster, plan: Plan, random: &mut StdRng) -> Self {
-        if plan.auth {
-            cluster
-                .enable_auth(&[("worker", "k/"), ("guest", "guest/")])
-                .await;
-        }
-        let observers = observe(cluster, plan.traffic.prefix());
-        let load = Load::start(
-            cluster,
-            plan.traffic,
-            plan.auth,
-            &observers,
-            random.random(),
-        );
-        let churn = plan.auth.then(|| churn::Churn::start(cluster));
+    async fn start(cluster: &Cluster, tenant: Tenant, traffic: Kind, random: &mut StdRng) -> Self {
+        let users = [("worker", "k/"), ("guest", "guest/")];
+        cluster.enable_auth_in(tenant, &users).await;
+        let observers = observe(cluster, tenant, traffic.prefix());
+        let load = Load::start(cluster, tenant, traffic, &observers, random.random());
+        let churn = churn::Churn::start(cluster, tenant);
         Self {
-            plan,
+            tenant,
             observers,
             load,
             churn,
@@ -183,18 +174,16 @@ impl Work {
     /// that all members have it.
     async fn stop_and_check(self, cluster: &Cluster) {
         let Self {
-            plan,
+            tenant,
             observers,
             load,
             churn,
         } = self;
-        let guests = match churn {
-            Some(churn) => churn.stop().await,
-            None => Vec::new(),
-        };
+        let guests = churn.stop().await;
         let compacted = load.stop_compactions().await;
         let recorder = load.stop().await;
-        let history = converge(cluster, &observers).await;
+        let history = converge(cluster, tenant, &observers).await;
+        assert!(history.last_revision() > 1, "no write in {tenant:?}");
         let operations = recorder.operations();
         let mut wrongs = check_order(&operations, &history, &first_seen(&observers));
         wrongs.extend(check_registers(
@@ -207,7 +196,8 @@ impl Work {
         }
         wrongs.extend(churn::check_guests(&guests));
         eprintln!(
-            "{} calls, {} answered, {} revisions, compacted at {compacted}, {} snapshots, {} wrongs",
+            "{tenant:?}: {} calls, {} answered, {} revisions, compacted at {compacted}, \
+             {} snapshots, {} wrongs",
             operations.len(),
             recorder.answered(),
             history.last_revision(),
@@ -220,7 +210,7 @@ impl Work {
             wrongs.len(),
             wrongs[..wrongs.len().min(10)].join("\n")
         );
-        compare_members(cluster, &history, plan.auth).await;
+        compare_members(cluster, tenant, &history).await;
     }
 }
 
@@ -239,7 +229,7 @@ fn snapshots(cluster: &Cluster) -> usize {
 }
 
 /// Watchers of all keys and of a prefix, on every member.
-fn observe(cluster: &Cluster, prefix: &str) -> Vec<Observer> {
+fn observe(cluster: &Cluster, tenant: Tenant, prefix: &str) -> Vec<Observer> {
     let mut observers = Vec::new();
     for member in cluster.all() {
         let all = pb::WatchCreateRequest {
@@ -248,21 +238,29 @@ fn observe(cluster: &Cluster, prefix: &str) -> Vec<Observer> {
             prev_kv: true,
             ..watch_key("\0")
         };
-        observers.push(Observer::start(member, cluster.raw(member), all));
+        observers.push(Observer::start(
+            member,
+            cluster.client(tenant, member, "root"),
+            all,
+        ));
         let part = pb::WatchCreateRequest {
             start_revision: 1,
             progress_notify: true,
             ..watch_prefix(prefix)
         };
-        observers.push(Observer::start(member, cluster.raw(member), part));
+        observers.push(Observer::start(
+            member,
+            cluster.client(tenant, member, "root"),
+            part,
+        ));
     }
     observers
 }
 
 /// Waits until all leases have expired and all watchers are up to date. Returns all events.
-async fn converge(cluster: &Cluster, observers: &[Observer]) -> History {
+async fn converge(cluster: &Cluster, tenant: Tenant, observers: &[Observer]) -> History {
     cluster.wait_healthy().await;
-    let raw = cluster.raw(cluster.running()[0]);
+    let raw = cluster.client(tenant, cluster.running()[0], "root");
     eventually(
         Duration::from_secs(60),
         "leases end that nobody keeps",
@@ -289,8 +287,8 @@ async fn converge(cluster: &Cluster, observers: &[Observer]) -> History {
 
 /// Checks that all members have the state that results from the events, and the same users and
 /// roles.
-async fn compare_members(cluster: &Cluster, history: &History, auth: bool) {
-    let hash = cluster.same_hash().await;
+async fn compare_members(cluster: &Cluster, tenant: Tenant, history: &History) {
+    let hash = cluster.same_hash_in(tenant).await;
     let expected = history.hash_kv(history.last_revision(), hash.compact_revision);
     assert_eq!(
         hash.hash, expected,
@@ -301,7 +299,7 @@ async fn compare_members(cluster: &Cluster, history: &History, auth: bool) {
     let expected: Vec<_> = model.all().cloned().collect();
     let mut users = Vec::new();
     for index in cluster.running() {
-        let raw = cluster.raw(index);
+        let raw = cluster.client(tenant, index, "root");
         raw.range(get("a")).await.unwrap();
         let local = pb::RangeRequest {
             serializable: true,
@@ -315,9 +313,8 @@ async fn compare_members(cluster: &Cluster, history: &History, auth: bool) {
             found.kvs == expected,
             "the keys of m{index} are not what the events make"
         );
-        if auth {
-            users.push(auth_state(&raw).await);
-        }
+
+        users.push(auth_state(&raw).await);
     }
     for state in &users {
         assert_eq!(state, &users[0], "members differ in users and roles");

@@ -3,7 +3,7 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw,
-    cluster::Cluster,
+    cluster::{Cluster, Tenant},
     observed::{Observer, Outcome, Recorder, Request},
     wire::{Against, IntoOp, b, cmp, del, get, prefix_end, put, put_leased, ranged, txn},
 };
@@ -69,24 +69,20 @@ struct Client {
     began: Instant,
     /// The last known revision of each key.
     known: HashMap<String, i64>,
-    guarded: bool,
 }
 
 impl Load {
     pub(crate) fn start(
         cluster: &Cluster,
+        tenant: Tenant,
         kind: Kind,
-        auth: bool,
         observers: &[Observer],
         seed: u64,
     ) -> Self {
         let recorder = Recorder::default();
         let done = Arc::new(AtomicBool::new(false));
         let values = Arc::new(AtomicU64::new(0));
-        let workers = cluster.all().into_iter();
-        let stubs: Vec<_> = workers
-            .map(|index| cluster.raw_as(index, "worker"))
-            .collect();
+        let stubs = cluster.clients(tenant, "worker");
         let client = |number: usize| Client {
             number,
             stubs: stubs.clone(),
@@ -96,7 +92,6 @@ impl Load {
             random: StdRng::seed_from_u64(seed.wrapping_add(u64::try_from(number).unwrap())),
             began: Instant::now(),
             known: HashMap::new(),
-            guarded: auth,
         };
         let clients =
             (0..CLIENTS).map(|number| tokio::spawn(client(number).work(kind, done.clone())));
@@ -115,11 +110,7 @@ impl Load {
                 }
             }
         });
-        let roots: Vec<_> = cluster
-            .all()
-            .into_iter()
-            .map(|index| cluster.raw(index))
-            .collect();
+        let roots = cluster.clients(tenant, "root");
         let compactor = tokio::spawn(compact(roots, floor, compacted.clone(), compacting.clone()));
         Self {
             stubs,
@@ -315,9 +306,6 @@ impl Client {
 
     /// A put without permission.
     async fn forbidden(&mut self, value: &str) -> Outcome {
-        if !self.guarded {
-            return self.list("k/r/", false).await;
-        }
         let outcome = self.call(Request::Put(put("forbidden", value))).await;
         assert!(
             !matches!(outcome, Outcome::Put(_)),

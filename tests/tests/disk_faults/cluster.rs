@@ -3,6 +3,7 @@
 
 use super::random::{SNAPSHOT_COUNT, inject_fault, number};
 use holdfast_tests::{
+    Raw,
     cluster::{Cluster, ClusterOptions},
     crash_load::CrashModel,
     fault_disk::FaultDisk,
@@ -31,8 +32,7 @@ async fn a_cluster_loses_nothing_on_failing_disks() {
     let mut cluster = Cluster::start(MEMBERS, options);
     let mut model = CrashModel::default();
     while began.elapsed() < Duration::from_secs(seconds) {
-        let stubs: Vec<_> = (0..MEMBERS).map(|member| cluster.raw(member)).collect();
-        let load = model.start_load_on(&stubs);
+        let load = model.start_load(&tenants_of(&cluster));
         for _ in 0..random.random_range(0..3) {
             let member = random.random_range(0..MEMBERS);
             let fault = inject_fault(&disks[member], &mut random);
@@ -51,7 +51,7 @@ async fn a_cluster_loses_nothing_on_failing_disks() {
         }
         let witnessed = load.end().await;
         eprintln!(
-            "all are killed after {} acknowledged writes",
+            "all are killed after {:?} acknowledged writes",
             witnessed.writes()
         );
         for disk in &disks {
@@ -59,7 +59,7 @@ async fn a_cluster_loses_nothing_on_failing_disks() {
         }
         cluster.restart_all(&[0, 1, 2]);
         cluster.wait_healthy().await;
-        model.check(&cluster.raw(0), &witnessed).await;
+        model.check(&tenants_of(&cluster), &witnessed).await;
         cluster.same_hash().await;
     }
 }
@@ -73,4 +73,11 @@ fn recover(disk: &FaultDisk, random: &mut StdRng) {
     if random.random_ratio(1, 3) {
         disk.power_cut(random.random());
     }
+}
+
+fn tenants_of(cluster: &Cluster) -> Vec<Vec<Raw>> {
+    let tenants = cluster.tenants().iter();
+    tenants
+        .map(|tenant| cluster.clients(*tenant, "root"))
+        .collect()
 }

@@ -7,7 +7,7 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, Server,
-    crash_load::CrashModel,
+    crash_load::{CrashModel, tenants_of},
     fault_disk::{Fault, FaultDisk},
     full_size,
 };
@@ -69,11 +69,12 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
     let mut round = 0;
     while began.elapsed() < Duration::from_secs(seconds) {
         round += 1;
-        let load = model.start_load(&server).await;
+        let tenants = tenants_of(&server).await;
+        let load = model.start_load(&tenants);
         let fault = inject_fault(&disk, &mut random);
-        let raw = server.raw().await;
+        let raw = tenants[0][0].clone();
         if random.random_ratio(1, 4) {
-            model.compact(&raw, random.random_range(0..20)).await;
+            model.compact(&tenants, random.random_range(0..20)).await;
         }
         let backup = random
             .random_ratio(1, 4)
@@ -93,7 +94,7 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
         // Some faults have an effect only after a clean restart and a much later power cut.
         let cut = random.random_ratio(1, 3);
         eprintln!(
-            "round {round}: {fault}; {} writes acknowledged in {moment:?}; ended by itself: {ended}; power cut: {cut}",
+            "round {round}: {fault}; {:?} writes acknowledged in {moment:?}; ended by itself: {ended}; power cut: {cut}",
             witnessed.writes(),
         );
         let unseen = disk.unseen_changes();
@@ -102,7 +103,7 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
             disk.power_cut(random.random());
         }
         server.restart();
-        model.check(&server.raw().await, &witnessed).await;
+        model.check(&tenants_of(&server).await, &witnessed).await;
     }
 }
 

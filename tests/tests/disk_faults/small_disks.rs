@@ -7,7 +7,7 @@ use super::random::number;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Raw, SmallDisk,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     eventually, full_size,
     wire::{get, put},
 };
@@ -21,11 +21,12 @@ use std::{
 };
 
 const MEMBERS: usize = 3;
-const WRITERS: usize = 6;
+/// In each of two tenants.
+const WRITERS: usize = 3;
 const KEYS_PER_WRITER: u64 = 300;
 const VALUE_BYTES: usize = 20_000;
 /// Number of revisions kept by compactions. Old revisions use most of the disk space.
-const REVISIONS_KEPT: i64 = 2_000;
+const REVISIONS_KEPT: i64 = 1_000;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a restarted member to catch up.
 const CATCH_UP: Duration = Duration::from_secs(60);
@@ -118,11 +119,16 @@ async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
     });
     let mut cluster = Cluster::start(MEMBERS, options);
     let raws: Vec<_> = (0..MEMBERS).map(|member| cluster.raw(member)).collect();
-    let (taken, done) = (Acknowledged::default(), Arc::new(AtomicBool::new(false)));
-    let mut tasks = vec![tokio::spawn(compact(raws.clone(), done.clone()))];
-    for writer in 0..WRITERS {
-        let load = write(writer, raws.clone(), taken.clone(), done.clone());
-        tasks.push(tokio::spawn(load));
+    let done = Arc::new(AtomicBool::new(false));
+    let (mut tasks, mut written) = (Vec::new(), Vec::new());
+    for &tenant in cluster.tenants() {
+        let (roots, taken) = (cluster.clients(tenant, "root"), Acknowledged::default());
+        tasks.push(tokio::spawn(compact(roots.clone(), done.clone())));
+        for writer in 0..WRITERS {
+            let load = write(writer, roots.clone(), taken.clone(), done.clone());
+            tasks.push(tokio::spawn(load));
+        }
+        written.push((tenant, taken));
     }
     let mut member = 0;
     while Instant::now() < end {
@@ -152,10 +158,17 @@ async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
         task.await.unwrap();
     }
     cluster.wait_healthy().await;
+    for (tenant, taken) in written {
+        check(&cluster, tenant, &taken).await;
+    }
+}
+
+async fn check(cluster: &Cluster, tenant: Tenant, taken: &Acknowledged) {
+    let root = cluster.client(tenant, 0, "root");
     let taken = std::mem::take(&mut *taken.lock().unwrap());
     eprintln!("{} keys were written", taken.len());
     for (key, number) in taken {
-        let found = raws[0].range(get(&key)).await.unwrap();
+        let found = root.range(get(&key)).await.unwrap();
         let value = found.kvs.first().map_or(&[][..], |kv| &kv.value);
         let text = String::from_utf8_lossy(value);
         let found: Option<u64> = text.split(' ').next().and_then(|n| n.parse().ok());
@@ -164,5 +177,5 @@ async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
             "{key}: {found:?}, and {number} was acknowledged"
         );
     }
-    cluster.same_hash().await;
+    cluster.same_hash_in(tenant).await;
 }

@@ -4,7 +4,11 @@
 //! `HOLDFAST_CRASH_ROUNDS` sets the number of rounds (20; 200 with `HOLDFAST_FULL=1`).
 //! `HOLDFAST_SEED` repeats a run.
 
-use holdfast_tests::{Server, crash_load::CrashModel, full_size};
+use holdfast_tests::{
+    Server,
+    crash_load::{CrashModel, tenants_of},
+    full_size,
+};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{env, time::Duration};
 
@@ -21,22 +25,22 @@ async fn acknowledged_writes_survive_sigkill() {
     let mut server = Server::start();
     let mut model = CrashModel::default();
     for round in 0..rounds {
-        let load = model.start_load(&server).await;
+        let tenants = tenants_of(&server).await;
+        let load = model.start_load(&tenants);
         if round % 4 == 3 {
             // Compact under load, but only revisions that have been checked.
             let behind = random.random_range(0..20);
-            model.compact(&server.raw().await, behind).await;
+            model.compact(&tenants, behind).await;
         }
         let moment = Duration::from_micros(random.random_range(1_000..400_000));
         tokio::time::sleep(moment).await;
         server.kill();
         let witnessed = load.end().await;
         server.restart();
-        model.check(&server.raw().await, &witnessed).await;
+        model.check(&tenants_of(&server).await, &witnessed).await;
         eprintln!(
-            "round {round}: killed after {moment:?}, {} writes acknowledged, revision {}",
+            "round {round}: killed after {moment:?}, {:?} writes acknowledged",
             witnessed.writes(),
-            model.last_revision()
         );
     }
 }
