@@ -13,11 +13,10 @@ use tonic::Code;
 /// Timeout for transfers of hundreds of megabytes, with all members on the same disk.
 const LONG: Duration = Duration::from_secs(120);
 
-/// Retries a put that fails because of overload or a timeout, as clients do.
+/// Sends a put again while the server applies backpressure, as clients do.
 async fn put_until_taken(raw: &Raw, key: &str, value: &str) {
-    while let Err(status) = raw.put(put(key, value)).await {
-        let tries = [Code::ResourceExhausted, Code::Cancelled, Code::Unavailable];
-        assert!(tries.contains(&status.code()), "{status:?}");
+    while let Err(status) = raw.kv.clone().put(put(key, value)).await {
+        assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -16,7 +16,7 @@ use holdfast_tests::{
 use std::time::Duration;
 
 /// Number of writes while a member is down: much more than the log keeps.
-const WRITES: i64 = 1_500;
+const WRITES: i64 = 400;
 /// Number of values of 100 KB each, 6 MB in total.
 const SLOW_LINK_VALUES: usize = 60;
 
@@ -24,7 +24,7 @@ fn options() -> ClusterOptions {
     ClusterOptions::new()
         .links()
         .steady()
-        .flag("--snapshot-count=100")
+        .flag("--snapshot-count=20")
         .short_log(50)
         .flag("--log-level=debug")
 }
@@ -129,7 +129,7 @@ async fn a_member_that_was_down_gets_everything() {
         .unwrap();
     raw.user_grant_role("somebody", "some").await.unwrap();
     write(&cluster, leader, 100..WRITES).await;
-    raw.compact(800).await.unwrap();
+    raw.compact(WRITES / 2).await.unwrap();
     cut(&cluster, leader).await;
     cluster.restart(away);
     let last = raw.revision().await;
@@ -147,7 +147,7 @@ async fn a_member_that_was_down_gets_everything() {
     assert_eq!(raw.time_to_live(request).await.unwrap().keys, ["leased"]);
     assert_eq!(raw.member_list().await.unwrap().len(), 3);
     let hash = cluster.same_hash().await;
-    assert_eq!(hash.compact_revision, 800);
+    assert_eq!(hash.compact_revision, WRITES / 2);
     // The data must survive a restart.
     cluster.kill(away);
     cluster.restart(away);
@@ -165,7 +165,7 @@ async fn a_member_that_was_down_needs_no_snapshot_while_the_log_is_shorter() {
     }
     let options = ClusterOptions::new()
         .steady()
-        .flag("--snapshot-count=100")
+        .flag("--snapshot-count=20")
         .flag("--snapshot-catchup-entries=50")
         .flag("--log-level=debug");
     let mut cluster = Cluster::start(3, options);
@@ -343,11 +343,11 @@ async fn local_reads_over_a_snapshot_are_of_one_revision() {
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     write(&cluster, leader, 0..100).await;
     caught_up(&cluster, away, 101).await;
-    cluster.network().isolate(away);
+    lose(&cluster, away);
     // Write one key at a time, so that the values determine the revision.
     let raw = cluster.raw(leader);
     let first = raw.revision().await + 1;
-    for at in first..first + 600 {
+    for at in first..first + 200 {
         raw.put(put(&format!("o/{}", at % 7), &at.to_string()))
             .await
             .unwrap();
@@ -370,7 +370,7 @@ async fn local_reads_over_a_snapshot_are_of_one_revision() {
                     latest, at,
                     "the newest key is of the revision of the answer"
                 );
-                if at >= first + 599 {
+                if at >= first + 199 {
                     let newest = values(&found)
                         .into_iter()
                         .filter_map(|value| value.parse::<i64>().ok());

@@ -29,7 +29,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(90);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
     holdfast_only!();
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let trusted = cluster.certificates().peers().files().ca_cert;
     let folder = tempfile::tempdir().unwrap();
     let ca = DevCa::open_or_create(&folder.path().join("new")).unwrap();

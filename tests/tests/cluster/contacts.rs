@@ -160,15 +160,15 @@ async fn stay(cluster: &mut Cluster) {
 /// Like an operator who replaces the machine of the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_changed_right_after_their_leader_is_lost() {
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.wait_healthy().await;
     let leader = cluster.leader().await;
     let others: Vec<_> = cluster.all().into_iter().filter(|i| *i != leader).collect();
     let [one, two] = [others[0], others[1]].map(|index| cluster.admin(index));
     cluster.kill(leader);
     let ask = async { tokio::join!(one.member_remove(1234), two.member_remove(1234)) };
-    // An election takes a second or two, and the timeout of etcdctl is five seconds.
-    let answers = within(Duration::from_secs(4), "the next leader's answer", ask).await;
+    // A request that waited for the old leader would end only with the request timeout.
+    let answers = within(PATIENCE, "the next leader's answer", ask).await;
     for answer in [answers.0, answers.1] {
         assert_eq!(answer.unwrap_err().code(), Code::NotFound);
     }

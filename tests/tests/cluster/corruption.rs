@@ -7,16 +7,12 @@
 
 use super::{holdfastctl, restore::restore};
 use holdfast_tests::{
-    Server, ServerOptions,
+    PATIENCE, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     copy_folder, holdfast_only,
     wire::{get, put, values},
 };
-use std::{
-    fs,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{fs, path::Path};
 
 /// Backups of one server at the same position of the log, whose data differs in one value.
 async fn different_backups<const COUNT: usize>(folder: &Path, values: [&str; COUNT]) {
@@ -44,7 +40,7 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     different_backups(folder.path(), ["right", "wrong"]).await;
-    let mut cluster = Cluster::start(3, ClusterOptions::new().missing(3));
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady().missing(3));
     for (member, value) in ["right", "right", "wrong"].into_iter().enumerate() {
         let file = folder.path().join(value);
         let restored = restore(&cluster, member, file.to_str().unwrap()).await;
@@ -76,11 +72,17 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
 #[test]
 fn a_member_that_is_down_does_not_hold_up_the_check_at_startup() {
     holdfast_only!();
-    let options = ClusterOptions::new().flag("--feature-gates=InitialCorruptCheck=true");
+    let options = ClusterOptions::new()
+        .steady()
+        .flag("--feature-gates=InitialCorruptCheck=true");
     let mut cluster = Cluster::start(3, options);
     cluster.terminate(2);
     cluster.terminate(0);
-    let begun = Instant::now();
-    cluster.restart(0);
-    assert!(begun.elapsed() < Duration::from_secs(30));
+    let mark = cluster.member(0).log().len();
+    cluster.launch(0);
+    // A wait for the hash of the stopped member would last a minute.
+    for text in ["cannot get a member's hash", "ready to serve"] {
+        let said = cluster.member(0).log().wait_after(mark, text, PATIENCE);
+        assert!(said.is_some(), "{text}");
+    }
 }

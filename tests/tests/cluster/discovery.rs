@@ -54,7 +54,7 @@ impl Token {
     fn members(&self, count: usize, options: ClusterOptions) -> Cluster {
         let options = options.flag("--initial-cluster=").flag("--log-level=debug");
         let options = self.flags.iter().fold(options, ClusterOptions::flag);
-        Cluster::start(count, options.missing(count))
+        Cluster::start(count, options.steady().missing(count))
     }
 
     /// The values of all registrations, sorted.

@@ -20,23 +20,18 @@ use holdfast_tests::{
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// The server's own timeout is 7 s with the default election timeout.
-const TIMEOUT: Duration = Duration::from_secs(12);
-
 fn three() -> Cluster {
     Cluster::start(3, ClusterOptions::new())
 }
 
-/// A cluster with only one running member, and that member.
-async fn lone() -> (Cluster, usize, Raw) {
-    let mut cluster = three();
+/// Kills all members but the leader. Returns its index and a client.
+async fn leave_alone(cluster: &mut Cluster) -> (usize, Raw) {
     let last = cluster.leader().await;
     let raw = cluster.raw(last);
-    raw.put(put("k", "v")).await.unwrap();
     for other in (0..3).filter(|index| *index != last) {
         cluster.kill(other);
     }
-    (cluster, last, raw)
+    (last, raw)
 }
 
 async fn no_leader(raw: &Raw) -> pb::StatusResponse {
@@ -69,9 +64,15 @@ fn timed_out<T: std::fmt::Debug>(answer: Result<T, Status>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_local_reads_go_on() {
-    let (mut cluster, last, raw) = lone().await;
-    let write = within(TIMEOUT, "a refused write", raw.put(put("k", "lost")));
-    let read = within(TIMEOUT, "a refused read", raw.range(get("k")));
+    let mut cluster = three();
+    cluster
+        .raw(cluster.leader().await)
+        .put(put("k", "v"))
+        .await
+        .unwrap();
+    let (last, raw) = leave_alone(&mut cluster).await;
+    let write = within(PATIENCE, "a refused write", raw.put(put("k", "lost")));
+    let read = within(PATIENCE, "a refused read", raw.range(get("k")));
     let (write, read) = tokio::join!(write, read);
     timed_out(write);
     timed_out(read);
@@ -89,23 +90,23 @@ async fn without_a_quorum_local_reads_go_on() {
     assert_eq!(hash.hash_revision, 2);
     let calls = (
         within(
-            TIMEOUT,
+            PATIENCE,
             "a refused grant",
             raw.grant(pb::LeaseGrantRequest { ttl: 60, id: 5 }),
         ),
-        within(TIMEOUT, "a refused compaction", raw.compact(2)),
-        within(TIMEOUT, "a refused delete", raw.delete(del("k"))),
+        within(PATIENCE, "a refused compaction", raw.compact(2)),
+        within(PATIENCE, "a refused delete", raw.delete(del("k"))),
         within(
-            TIMEOUT,
+            PATIENCE,
             "a refused txn",
             raw.txn(always(vec![put("k", "lost").op()])),
         ),
         within(
-            TIMEOUT,
+            PATIENCE,
             "a refused user",
             raw.user_add("u", "a long password"),
         ),
-        within(TIMEOUT, "a refused member list", raw.member_list()),
+        within(PATIENCE, "a refused member list", raw.member_list()),
     );
     let (grant, compact, delete, txn, user, members) =
         tokio::join!(calls.0, calls.1, calls.2, calls.3, calls.4, calls.5);
@@ -172,7 +173,8 @@ async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_pages_tell_of_a_lost_quorum() {
-    let (cluster, last, raw) = lone().await;
+    let mut cluster = three();
+    let (last, raw) = leave_alone(&mut cluster).await;
     no_leader(&raw).await;
     let page = cluster.page(last, "/health").await.unwrap();
     assert_eq!(page.status, 503, "{}", page.text);
@@ -208,6 +210,7 @@ async fn streams_that_need_a_leader_wait_for_the_next_one() {
                 watches.push(watch);
             }
             now = followers[0].status().await.unwrap().leader;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
     .await;
@@ -260,7 +263,7 @@ async fn streams_that_need_a_leader_end_without_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alarm_of_one_member_stops_writes_on_all() {
-    let cluster = three();
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let members: Vec<_> = (0..3).map(|index| cluster.raw(index)).collect();
     let of = cluster.id(1).await;
     let change = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest {
@@ -305,7 +308,7 @@ async fn an_alarm_of_one_member_stops_writes_on_all() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_member_that_is_full_stops_writes_on_all() {
-    let mut cluster = three();
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let full = cluster.follower().await;
     cluster.kill(full);
     // Only this member gets the quota, because the flag applies to later starts.

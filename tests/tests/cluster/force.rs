@@ -51,10 +51,9 @@ struct Lost {
 async fn lost(pending: Pending) -> Lost {
     // Heartbeats are delayed too, which must not cause an election.
     let options = ClusterOptions::new()
+        .flag("--election-timeout=5000")
         .idle_neighbour()
         .links()
-        .flag("--heartbeat-interval=100")
-        .flag("--election-timeout=5000")
         .flag("--strict-reconfig-check=false");
     let is_learner = matches!(pending, Pending::Promote);
     let mut cluster = Cluster::start(if is_learner { 2 } else { 3 }, options);
@@ -190,7 +189,9 @@ async fn a_member_that_was_just_added_does_not_block_the_new_cluster() {
     holdfast_only!();
     let mut cluster = Cluster::start(
         3,
-        ClusterOptions::new().flag("--strict-reconfig-check=false"),
+        ClusterOptions::new()
+            .flag("--election-timeout=5000")
+            .flag("--strict-reconfig-check=false"),
     );
     let leader = cluster.leader().await;
     let last = cluster.follower().await;
@@ -288,7 +289,7 @@ async fn members_that_were_given_up_do_not_serve_beside_the_one_that_went_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_without_their_data_do_not_begin_anew_beside_the_one_that_has_it() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.raw(0).put(put("k", "v")).await.unwrap();
     cluster.wait_healthy().await;
     for index in 0..3 {
@@ -321,7 +322,7 @@ async fn members_without_their_data_do_not_begin_anew_beside_the_one_that_has_it
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forgotten_flag_removes_no_new_members() {
     holdfast_only!();
-    let mut cluster = Cluster::start(1, ClusterOptions::new());
+    let mut cluster = Cluster::start(1, ClusterOptions::new().steady());
     cluster.kill(0);
     cluster.restart_with(0, FORCE);
     let (added, _) = cluster.add(false).await;
@@ -341,7 +342,7 @@ async fn a_forgotten_flag_removes_no_new_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_members_are_compared_by_their_data() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let early = cluster.follower().await;
     let folder = |cluster: &Cluster, index: usize| {
         let folder = cluster.member(index).data_dir();

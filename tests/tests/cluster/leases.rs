@@ -9,7 +9,7 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch,
-    cluster::{Cluster, ClusterOptions, Stop},
+    cluster::{Cluster, ClusterOptions, Link, Stop},
     event_text, eventually, holdfast_only, refused, watch_prefix,
     wire::{get, keys, put_leased, revision},
     within,
@@ -22,8 +22,8 @@ use tonic::Code;
 const KEPT: i64 = 6;
 const GONE: &str = "etcdserver: requested lease not found";
 
-fn three() -> (Cluster, Vec<Raw>) {
-    let cluster = Cluster::start(3, ClusterOptions::new());
+fn three(options: ClusterOptions) -> (Cluster, Vec<Raw>) {
+    let cluster = Cluster::start(3, options);
     let members = (0..3).map(|index| cluster.raw(index)).collect();
     (cluster, members)
 }
@@ -39,7 +39,7 @@ async fn ttl(member: &Raw, id: i64) -> pb::LeaseTimeToLiveResponse {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_lease_call_works_on_each_member() {
-    let (_cluster, members) = three();
+    let (_cluster, members) = three(ClusterOptions::new().steady());
     for (index, member) in members.iter().enumerate() {
         let id = 100 + i64::try_from(index).unwrap();
         assert_eq!(member.grant(grant(600, id)).await.unwrap().ttl, 600);
@@ -60,13 +60,15 @@ async fn each_lease_call_works_on_each_member() {
             // Lease lists and TTLs show the applied state of the member. The linearizable read
             // waits for that.
             other.range(get("l")).await.unwrap();
+            let renewed = Instant::now();
             assert_eq!(other.keep_alive(id).await.unwrap(), 600);
             let found = ttl(other, id).await;
             assert_eq!(
                 (found.granted_ttl, &found.keys),
                 (600, &vec![key.clone().into()])
             );
-            assert!((598..=600).contains(&found.ttl), "{found:?}");
+            let least = 599 - i64::try_from(renewed.elapsed().as_secs()).unwrap();
+            assert!((least..=600).contains(&found.ttl), "{found:?}");
             assert!(other.leases().await.unwrap().contains(&id));
         }
         members[(index + 2) % 3].revoke(id).await.unwrap();
@@ -86,13 +88,14 @@ async fn each_lease_call_works_on_each_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_ends_once_and_on_all_members() {
-    let (_cluster, members) = three();
+    // The shortest TTL is one and a half election timeouts.
+    let (_cluster, members) = three(ClusterOptions::new().flag("--election-timeout=5000"));
     let mut watches = Vec::new();
     for member in &members {
         watches.push(RawWatch::on(member, watch_prefix("l/")).await.0);
     }
     let granted = Instant::now();
-    members[0].grant(grant(5, 7)).await.unwrap();
+    members[0].grant(grant(8, 7)).await.unwrap();
     let at = revision(
         &members[1]
             .put(put_leased("l/a", "v", 7))
@@ -103,7 +106,7 @@ async fn a_lease_ends_once_and_on_all_members() {
     for watch in &mut watches {
         let events: Vec<_> = watch.events(2).await.iter().map(event_text).collect();
         assert_eq!(events, [format!("+l/a=v@{at}"), format!("-l/a@{}", at + 1)]);
-        assert!(granted.elapsed() >= Duration::from_millis(4_950));
+        assert!(granted.elapsed() >= Duration::from_millis(7_950));
     }
     for member in &members {
         let gone = async || member.leases().await.unwrap().is_empty().then_some(());
@@ -113,7 +116,7 @@ async fn a_lease_ends_once_and_on_all_members() {
 
 /// Stops the leader while clients renew leases through the other members.
 async fn kept_through(stop: Stop) {
-    let (mut cluster, members) = three();
+    let (mut cluster, members) = three(ClusterOptions::new());
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|index| *index != leader).collect();
     // One lease that is renewed and one that is not.
@@ -177,7 +180,7 @@ async fn a_leader_that_leaves_takes_no_lease_with_it() {
 /// A suspended leader must not revoke leases that were renewed at its successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
-    let (mut cluster, members) = three();
+    let (mut cluster, members) = three(ClusterOptions::new());
     let leader = cluster.leader().await;
     members[leader].grant(grant(KEPT, 1)).await.unwrap();
     members[leader]
@@ -208,7 +211,7 @@ async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
 async fn a_leader_that_hangs_holds_up_no_keep_alive_once_there_is_another() {
     // etcd keeps asking the old leader until the request times out.
     holdfast_only!();
-    let (mut cluster, members) = three();
+    let (mut cluster, members) = three(ClusterOptions::new());
     let leader = cluster.leader().await;
     let old = cluster.id(leader).await;
     let asked = members[(leader + 1) % 3].clone();
@@ -223,15 +226,15 @@ async fn a_leader_that_hangs_holds_up_no_keep_alive_once_there_is_another() {
         (now != 0 && now != old).then_some(())
     })
     .await;
-    // Much less than the request timeout of seven seconds.
-    let kept = within(Duration::from_millis(4500), "the keep-alive", kept).await;
+    // A keep-alive that waited for the old leader would fail with the request timeout.
+    let kept = within(PATIENCE, "the keep-alive", kept).await;
     assert_eq!(kept.unwrap().unwrap(), 600);
     cluster.resume(leader);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_survive_the_restart_of_all() {
-    let (mut cluster, members) = three();
+    let (mut cluster, members) = three(ClusterOptions::new().steady());
     members[1].grant(grant(600, 9)).await.unwrap();
     members[2].put(put_leased("l/a", "v", 9)).await.unwrap();
     for index in 0..3 {
@@ -257,8 +260,7 @@ async fn leases_survive_the_restart_of_all() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_stream_renews_thousands_of_leases_in_time() {
     const LEASES: i64 = 3_000;
-    const LIMIT: Duration = Duration::from_secs(1);
-    let (cluster, members) = three();
+    let (cluster, members) = three(ClusterOptions::new().steady().links());
     let follower = &members[cluster.follower().await];
     let mut grants = tokio::task::JoinSet::new();
     for id in 1..=LEASES {
@@ -267,16 +269,21 @@ async fn one_stream_renews_thousands_of_leases_in_time() {
     }
     grants.join_all().await;
     let requests = tokio_stream::iter((1..=LEASES).map(|id| pb::LeaseKeepAliveRequest { id }));
-    let begun = Instant::now();
+    // With one round trip to the leader for each lease, the renewals would take minutes.
+    let distant = Link {
+        delay: Duration::from_millis(20),
+        ..Link::default()
+    };
+    cluster.network().surround(cluster.leader().await, distant);
     let mut lease = follower.lease.clone();
     let mut answers = lease.lease_keep_alive(requests).await.unwrap().into_inner();
-    for id in 1..=LEASES {
-        let answer = answers.message().await.unwrap().unwrap();
-        assert_eq!((answer.id, answer.ttl), (id, 600));
-    }
-    let took = begun.elapsed();
-    eprintln!("renewed in {took:?}");
-    assert!(took < LIMIT, "{took:?}");
+    within(PATIENCE, "all renewals", async {
+        for id in 1..=LEASES {
+            let answer = answers.message().await.unwrap().unwrap();
+            assert_eq!((answer.id, answer.ttl), (id, 600));
+        }
+    })
+    .await;
 }
 
 /// Clients wait for each renewal for a third of the TTL.
@@ -290,11 +297,15 @@ async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
     away.grant(grant(600, 1)).await.unwrap();
     assert_eq!(away.keep_alive(1).await.unwrap(), 600);
     cluster.network().isolate(index);
-    let begun = Instant::now();
-    away.keep_alive(1).await.unwrap_err();
-    // The request timeout: 5 s plus two election timeouts.
-    let took = begun.elapsed();
-    assert!(took < Duration::from_secs(9), "{took:?}");
+    let later_read = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        away.range(get("k")).await
+    };
+    tokio::select! {
+        biased;
+        renewal = away.keep_alive(1) => drop(renewal.unwrap_err()),
+        read = later_read => panic!("a later request has ended first: {read:?}"),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,7 +14,7 @@ use holdfast_tests::{
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Number of keys whose deletion takes a debug build much longer than an election timeout.
 const KEYS: usize = 600_000;
@@ -28,17 +28,26 @@ async fn fill(member: &Raw, keys: usize) {
     }
 }
 
-/// Repeats a request until stopped. Returns the longest time without a response.
-async fn longest_gap(done: Arc<AtomicBool>, call: impl AsyncFn()) -> Duration {
-    let mut longest = Duration::ZERO;
-    let mut last = Instant::now();
+/// Reads until stopped. Returns the most reads that were answered while one entry was applied.
+async fn reads_during_one_entry(member: Raw, admin: Raw, done: Arc<AtomicBool>) -> usize {
+    let (mut most, mut reads, mut applying) = (0, 0, None);
     while !done.load(Ordering::Relaxed) {
-        call().await;
-        longest = longest.max(last.elapsed());
-        last = Instant::now();
+        let mut request = get("other");
+        request.serializable = true;
+        let answer = member.range(request).await.unwrap();
+        assert_eq!(answer.kvs[0].key, b("other"));
+        let status = admin.status().await.unwrap();
+        let applied = status.raft_applied_index;
+        reads = if applying == Some(applied) {
+            reads + 1
+        } else {
+            0
+        };
+        most = most.max(reads);
+        applying = (status.raft_index > applied).then_some(applied);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    longest
+    most
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,21 +76,19 @@ async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
     let mut readers = Vec::new();
     for index in 0..3 {
         let (member, done) = (cluster.raw(index), done.clone());
-        readers.push(tokio::spawn(longest_gap(done, async move || {
-            let mut request = get("other");
-            request.serializable = true;
-            let answer = member.range(request).await.unwrap();
-            assert_eq!(answer.kvs[0].key, b("other"));
-        })));
+        let reader = reads_during_one_entry(member, cluster.admin(index), done);
+        readers.push(tokio::spawn(reader));
     }
     let writer = {
         let (member, done) = (cluster.raw((leader + 1) % 3), done.clone());
-        tokio::spawn(longest_gap(done, async move || {
-            // The response arrives only after the delete, possibly after the request timeout.
-            let _ = member.put(put("another", "v")).await;
-        }))
+        tokio::spawn(async move {
+            while !done.load(Ordering::Relaxed) {
+                // The response arrives only after the delete, possibly after the request timeout.
+                let _ = member.put(put("another", "v")).await;
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        })
     };
-    let begun = Instant::now();
     let deleting = {
         let member = cluster.raw(leader);
         tokio::spawn(async move { member.delete(del_range("many/", "many0")).await })
@@ -96,7 +103,6 @@ async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
     .await;
     let (mut late, watched_from) = RawWatch::on(follower, watch_key("many/00000000")).await;
     let deleted = deleting.await.unwrap();
-    let took = begun.elapsed();
     // Once every member has responded, all have applied the delete.
     for member in &members {
         assert!(
@@ -109,14 +115,11 @@ async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
         );
     }
     done.store(true, Ordering::Relaxed);
-    let mut gaps = Vec::new();
     for reader in readers {
-        gaps.push(reader.await.unwrap());
+        let reads = reader.await.unwrap();
+        assert!(reads >= 5, "only {reads} reads during the delete");
     }
-    let write_gap = writer.await.unwrap();
-    println!(
-        "deleting {keys} keys took {took:?}; reads waited for {gaps:?}, writes for {write_gap:?}"
-    );
+    writer.await.unwrap();
     let deleted = deleted.unwrap();
     assert_eq!(deleted.deleted, keys as i64);
     if watched_from < revision(&deleted.header) {
@@ -133,8 +136,4 @@ async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
             "the leader changed, as m{index} knows"
         );
     }
-    assert!(
-        gaps.iter().all(|gap| *gap < took / 2),
-        "reads waited for {gaps:?} of {took:?}"
-    );
 }

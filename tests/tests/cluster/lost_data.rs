@@ -29,7 +29,7 @@ fn refused(exit: &Exit) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_log_and_store_does_not_vote_again() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.kill(0);
     cluster.wait_healthy().await;
     let raw = cluster.raw(1);
@@ -54,7 +54,7 @@ async fn a_member_without_log_and_store_does_not_vote_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_joined_does_not_start_without_log_and_store() {
     holdfast_only!();
-    let mut cluster = Cluster::start(1, ClusterOptions::new());
+    let mut cluster = Cluster::start(1, ClusterOptions::new().steady());
     let (joined, _) = cluster.add(true).await;
     cluster.terminate(joined);
     let data = cluster.member(joined).data_dir().to_owned();
@@ -66,7 +66,7 @@ async fn a_member_that_joined_does_not_start_without_log_and_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_its_store_does_not_start() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.raw(0).put(put("k", "v")).await.unwrap();
     cluster.terminate(1);
     fs::remove_dir_all(cluster.member(1).data_dir().join("store")).unwrap();
@@ -80,7 +80,7 @@ async fn a_member_without_its_store_does_not_start() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_member_of_a_grown_cluster_rebuilds_its_store() {
     holdfast_only!();
-    let mut cluster = Cluster::start(1, ClusterOptions::new());
+    let mut cluster = Cluster::start(1, ClusterOptions::new().steady());
     cluster.raw(0).put(put("k", "1")).await.unwrap();
     cluster.add(false).await;
     cluster.add(false).await;

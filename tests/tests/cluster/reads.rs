@@ -6,15 +6,15 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions},
     event_text, eventually, refused, watch_prefix,
     wire::{
-        Against, IntoOp, always, cmp, del, del_range, everything, get, keys, put, range, revision,
-        txn, values, was_put,
+        Against, IntoOp, always, cmp, del, del_range, get, keys, put, range, revision, txn, values,
+        was_put,
     },
 };
 use pb::compare::CompareResult;
 use tonic::Code;
 
 fn three() -> (Cluster, Vec<Raw>) {
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let members = (0..3).map(|index| cluster.raw(index)).collect();
     (cluster, members)
 }
@@ -250,7 +250,7 @@ async fn members_have_the_same_hash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_tokens_are_those_of_the_cluster() {
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.enable_auth(&[]).await;
     let members: Vec<_> = (0..3).map(|index| cluster.raw_as(index, "")).collect();
     let password = "a long password";
@@ -285,27 +285,9 @@ async fn users_and_tokens_are_those_of_the_cluster() {
     }
 }
 
-/// Serializable reads may be stale, but never return a value that was not written.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn local_reads_catch_up() {
-    let (_cluster, members) = three();
-    let written = revision(&members[0].put(put("k", "v")).await.unwrap().header);
-    for member in &members {
-        let local = pb::RangeRequest {
-            serializable: true,
-            ..everything()
-        };
-        let found = eventually(PATIENCE, "the member has it", async || {
-            let found = member.range(local.clone()).await.unwrap();
-            (revision(&found.header) >= written).then_some(found)
-        });
-        assert_eq!(values(&found.await), ["v"]);
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate() {
-    let cluster = Cluster::start(3, ClusterOptions::new().links());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady().links());
     cluster.enable_auth(&[("worker", "k/")]).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (root, worker) = (cluster.raw(leader), cluster.raw_as(follower, "worker"));

@@ -12,7 +12,7 @@ use std::fs;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_member_that_still_has_the_lost_writes_stops_and_says_what_to_do() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let folder = tempfile::tempdir().unwrap();
     let old = folder.path().join("old");
     let data = cluster.member(1).data_dir().to_owned();

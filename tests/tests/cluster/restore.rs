@@ -56,7 +56,7 @@ async fn save(cluster: &Cluster, file: &str) {
 }
 
 async fn restored(size: usize) {
-    let cluster = Cluster::start(size, ClusterOptions::new());
+    let cluster = Cluster::start(size, ClusterOptions::new().steady());
     fill(&cluster.raw(0)).await;
     let root = cluster.raw(0).login("root", ROOT_PASSWORD).await.unwrap();
     let before = root.hash_kv(0).await.unwrap();
@@ -81,7 +81,7 @@ async fn restored(size: usize) {
     assert!(refusal.contains("has a member's data"), "{refusal}");
     drop(cluster);
     // The tenant becomes `default` of a new cluster.
-    let mut cluster = Cluster::start(size, ClusterOptions::new().missing(size));
+    let mut cluster = Cluster::start(size, ClusterOptions::new().steady().missing(size));
     for index in cluster.all() {
         restore(&cluster, index, file).await.unwrap();
     }

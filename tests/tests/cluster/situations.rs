@@ -188,7 +188,7 @@ async fn members_that_end() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_removed() {
     holdfast_only!();
-    let (cluster, leader, roots) = three(ClusterOptions::new()).await;
+    let (cluster, leader, roots) = three(ClusterOptions::new().steady()).await;
     let [here, other] = [1, 2].map(|step| (leader + step) % 3);
     let mut client = Client::of(&cluster.raw_as(here, "")).await;
     let id = roots[here]
@@ -214,7 +214,9 @@ async fn a_member_that_is_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn identities_that_end() {
     holdfast_only!();
-    let options = ClusterOptions::new().flag(format!("--auth-token-ttl={SHORT}"));
+    let options = ClusterOptions::new()
+        .steady()
+        .flag(format!("--auth-token-ttl={SHORT}"));
     let (cluster, ..) = three(options).await;
     let (member, root) = (cluster.raw_as(0, ""), cluster.raw(0));
     let again = async || {

@@ -107,9 +107,7 @@ async fn full_logs_stop_no_cluster() {
     eprintln!("{deletes} deletes");
     for member in 0..3 {
         eventually(PATIENCE, &format!("m{member} takes a delete"), async || {
-            let raw = cluster.raw(member);
-            let deleted = tokio::time::timeout(Duration::from_secs(1), raw.delete(del("k")));
-            deleted.await.ok()?.ok()
+            cluster.raw(member).delete(del("k")).await.ok()
         })
         .await;
     }

@@ -48,7 +48,7 @@ async fn a_start_that_ends_at_any_write_loses_nothing() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
     let disk = FaultDisk::new();
-    let options = ClusterOptions::new().disk(0, &disk).missing(3);
+    let options = ClusterOptions::new().steady().disk(0, &disk).missing(3);
     let mut cluster = Cluster::start(3, options);
     let alone = format!("--initial-cluster=m0={}", cluster.member(0).peer_url());
     disk.inject(&Fault::failed_write("/identity", Errno::NOSPC));
@@ -69,7 +69,7 @@ async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() {
     let disk = FaultDisk::new();
-    let mut cluster = Cluster::start(1, ClusterOptions::new().disk(1, &disk));
+    let mut cluster = Cluster::start(1, ClusterOptions::new().steady().disk(1, &disk));
     let (joiner, _) = cluster.add_unstarted(false).await;
     let alone = format!("--initial-cluster=m1={}", cluster.member(joiner).peer_url());
     disk.inject(&Fault::failed_write("/identity", Errno::NOSPC));
@@ -86,7 +86,7 @@ async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() 
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_forced_first_start_that_broke_off_can_be_repeated() {
     let disk = FaultDisk::new();
-    let options = ClusterOptions::new().disk(0, &disk).missing(3);
+    let options = ClusterOptions::new().steady().disk(0, &disk).missing(3);
     let mut cluster = Cluster::start(3, options);
     disk.inject(&Fault::failed_write("/identity", Errno::NOSPC));
     cluster.try_restart_with(0, FORCE).unwrap_err();
@@ -100,7 +100,7 @@ async fn a_forced_first_start_that_broke_off_can_be_repeated() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_member_that_never_received_the_data_starts_again() {
     let disk = FaultDisk::new();
-    let mut cluster = Cluster::start(1, ClusterOptions::new().disk(1, &disk));
+    let mut cluster = Cluster::start(1, ClusterOptions::new().steady().disk(1, &disk));
     let (joiner, _) = cluster.add_unstarted(false).await;
     let fault = disk.inject(&Fault::failed_write("/generation-", Errno::IO));
     cluster.launch(joiner);

@@ -230,7 +230,7 @@ async fn an_observer_sees_each_leader_and_each_of_its_values() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_spans_three_members() {
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.wait_healthy().await;
     observe_an_election([&cluster.raw(0), &cluster.raw(1), &cluster.raw(2)]).await;
 }

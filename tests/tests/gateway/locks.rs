@@ -235,7 +235,7 @@ async fn the_service_and_etcdctl_lock_share_one_queue() {
 async fn clients_of_three_members_exclude_each_other() {
     const CLIENTS: i64 = 6;
     const ROUNDS: i64 = 15;
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.wait_healthy().await;
     grant(&cluster.raw(0), 1..=CLIENTS).await;
     cluster.raw(0).put(put("counter", "0")).await.unwrap();
@@ -256,7 +256,7 @@ async fn clients_of_three_members_exclude_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_keeps_its_place_when_the_leader_fails() {
-    let mut cluster = Cluster::start(3, ClusterOptions::new());
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let leader = cluster.leader().await;
     let [one, other] = [1, 2].map(|step| cluster.raw((leader + step) % 3));
     grant(&one, 1..=3).await;

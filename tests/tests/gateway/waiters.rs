@@ -341,7 +341,7 @@ async fn hundreds_of_waiters_hold_no_threads_and_all_get_their_turn() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_that_is_noticed_late_does_not_take_the_lock_from_a_retry() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, ClusterOptions::etcd());
+    let mut cluster = Cluster::start(3, ClusterOptions::etcd().steady());
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let raw = cluster.raw(leader);
     grant(&raw, 1..=3).await;

@@ -223,12 +223,8 @@ impl Talk {
 }
 
 impl Target {
-    pub(crate) async fn start() -> Target {
-        Self::with(ClusterOptions::new()).await
-    }
-
     /// A cluster with a stable leader, even on a busy machine.
-    pub(crate) async fn steady() -> Target {
+    pub(crate) async fn start() -> Target {
         Self::with(ClusterOptions::new().steady()).await
     }
 

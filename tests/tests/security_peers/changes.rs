@@ -16,7 +16,7 @@ async fn line(target: &Target, to: usize) -> Line {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_members_is_what_it_says() {
     holdfast_only!();
-    let mut target = Target::steady().await;
+    let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
     let leader = target.cluster.leader().await;
     let (own, other) = (target.ids[leader], target.ids[1 - leader]);

@@ -5,7 +5,7 @@ use super::attacker::{Target, frame};
 use bytes::Bytes;
 use holdfast_certs::{ServerTls, ServerTlsSettings, accept};
 use holdfast_proto::peer as pb;
-use holdfast_tests::holdfast_only;
+use holdfast_tests::{cluster::ClusterOptions, holdfast_only};
 use http::{HeaderMap, HeaderValue, Response};
 use std::{sync::Arc, time::Duration};
 use tokio::{net::TcpListener, task::JoinHandle};
@@ -67,7 +67,7 @@ fn say(
 /// Starts the last of three members while only the attacker can be reached. Returns its log, and
 /// whether it is still running.
 async fn alone_with(answer: impl Fn(&Target) -> Answer) -> (Vec<String>, bool) {
-    let mut target = Target::start().await;
+    let mut target = Target::with(ClusterOptions::new()).await;
     let answer = answer(&target);
     let mark = target.cluster.member(2).log().len();
     target.cluster.kill(0);

@@ -1,6 +1,7 @@
 //! Members that claim another identity or belong to another cluster.
 
-use super::attacker::{Line, Target, frame, framed};
+use super::attacker::{Target, frame, framed};
+use holdfast_certs::Issued;
 use holdfast_proto::peer as pb;
 use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only};
 use prost::Message;
@@ -15,7 +16,7 @@ fn first(hello: pb::Hello) -> pb::MessageBatch {
 
 /// Sends the same Hello in every type of call. Each must be refused for this reason and counted,
 /// and the first one logged.
-async fn refused_in_all(target: &Target, line: &mut Line, hello: &pb::Hello, reason: &str) {
+async fn refused_in_all(target: &Target, shown: &Issued, hello: &pb::Hello, reason: &str) {
     let before = target.refused(0, reason).await;
     let hello = Some(hello.clone());
     let requests = [
@@ -60,6 +61,8 @@ async fn refused_in_all(target: &Target, line: &mut Line, hello: &pb::Hello, rea
             }),
         ),
     ];
+    // A new connection, because one without a valid Hello is closed after some seconds.
+    let mut line = target.line(0, shown).await.unwrap();
     let calls = requests.len();
     for (method, body) in requests {
         let answer = line.call(method, body).await.unwrap();
@@ -86,17 +89,15 @@ async fn a_certificate_speaks_for_the_member_that_it_names() {
         from_name: "m1".to_owned(),
         ..as_two.clone()
     };
-    let mut line = target.line(0, &one).await.unwrap();
-    refused_in_all(&target, &mut line, &as_two, "certificate").await;
-    refused_in_all(&target, &mut line, &mixed, "certificate").await;
-    let mut line = target.line(0, &two).await.unwrap();
+    refused_in_all(&target, &one, &as_two, "certificate").await;
+    refused_in_all(&target, &one, &mixed, "certificate").await;
     let as_one = target.hello(1, 0);
-    refused_in_all(&target, &mut line, &as_one, "certificate").await;
+    refused_in_all(&target, &two, &as_one, "certificate").await;
     let nameless = pb::Hello {
         from_name: String::new(),
         ..as_two.clone()
     };
-    refused_in_all(&target, &mut line, &nameless, "certificate").await;
+    refused_in_all(&target, &two, &nameless, "certificate").await;
     // Names of no member are refused too.
     for name in ["m7", "M2", "m22", "root"] {
         let named = target.cluster.certificates().peer(name);
@@ -150,9 +151,8 @@ async fn an_introduction_that_does_not_fit_is_refused() {
             }),
         ),
     ];
-    let mut line = target.line(0, &two).await.unwrap();
     for (reason, hello) in &wrong {
-        refused_in_all(&target, &mut line, hello, reason).await;
+        refused_in_all(&target, &two, hello, reason).await;
     }
     let log = target.cluster.member(0).log();
     assert!(log.contains("rejected a member on peer endpoint"));
@@ -209,8 +209,7 @@ async fn who_was_removed_or_belongs_to_another_cluster_is_refused() {
         to_member: target.ids[0],
         ..other.hello(2, 0)
     };
-    let mut line = target.line(0, &two).await.unwrap();
-    refused_in_all(&target, &mut line, &hello, "other_cluster").await;
+    refused_in_all(&target, &two, &hello, "other_cluster").await;
     drop(other);
     // When the member is removed, its open stream ends and new ones are refused.
     target.cluster.kill(2);
@@ -225,9 +224,8 @@ async fn who_was_removed_or_belongs_to_another_cluster_is_refused() {
         (answer.refusal.as_deref() == Some("removed")).then_some(())
     })
     .await;
-    let mut line = target.line(0, &two).await.unwrap();
     let hello = target.hello(2, 0);
-    refused_in_all(&target, &mut line, &hello, "removed").await;
+    refused_in_all(&target, &two, &hello, "removed").await;
     target.serves("the removal").await;
 }
 
@@ -298,7 +296,7 @@ async fn a_member_shows_from_its_start_when_its_certificates_end() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_lost_trusts_no_stranger() {
     holdfast_only!();
-    let mut target = Target::start().await;
+    let mut target = Target::with(ClusterOptions::new()).await;
     let hello = pb::Hello {
         from_member: 7,
         from_name: "m7".to_owned(),
@@ -314,8 +312,7 @@ async fn who_is_lost_trusts_no_stranger() {
     .await;
     // A certificate of the peer CA for a member of that name.
     let named = target.cluster.certificates().peer("m7");
-    let mut line = target.line(0, &named).await.unwrap();
-    refused_in_all(&target, &mut line, &hello, "unknown_member").await;
+    refused_in_all(&target, &named, &hello, "unknown_member").await;
     target.cluster.restart_all(&[1, 2]);
     target.serves("a stranger").await;
 }

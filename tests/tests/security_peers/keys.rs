@@ -99,7 +99,7 @@ async fn a_certificate_of_the_right_name_is_no_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_takes_the_place_of_a_founding_member() {
     holdfast_only!();
-    let mut target = Target::with(ClusterOptions::new().missing(1)).await;
+    let mut target = Target::with(ClusterOptions::new().steady().missing(1)).await;
     let own = target.member_certificate(0);
     let members = described(&mut target.line(0, &own).await.unwrap()).await;
     let missing = members.members.iter().find(|one| one.name == "m2").unwrap();
@@ -156,7 +156,9 @@ async fn a_pending_member_is_whoever_answers_at_its_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_away_asks_who_was_removed() {
     holdfast_only!();
-    let options = ClusterOptions::new().flag("--strict-reconfig-check=false");
+    let options = ClusterOptions::new()
+        .steady()
+        .flag("--strict-reconfig-check=false");
     let mut target = Target::with(options).await;
     target.cluster.terminate(1);
     let id = target.ids[2];
@@ -191,7 +193,7 @@ async fn a_member_that_was_away_asks_who_was_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_joiner_hears_only_the_cluster_that_it_was_told_of() {
     holdfast_only!();
-    let mut target = Target::with(ClusterOptions::new().links()).await;
+    let mut target = Target::with(ClusterOptions::new().steady().links()).await;
     let (joiner, id) = target.cluster.add_unstarted(false).await;
     target.cluster.launch(joiner);
     // It has asked for the members of the cluster. If it already has its snapshot, it refuses the
@@ -237,7 +239,7 @@ async fn a_joiner_hears_only_the_cluster_that_it_was_told_of() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_stolen_key_changes_is_in_the_leaders_audit_log() {
     holdfast_only!();
-    let mut target = Target::steady().await;
+    let mut target = Target::start().await;
     target.cluster.lead(0).await;
     target.cluster.kill(2);
     let term = target.raw(0).status().await.unwrap().raft_term;

@@ -196,7 +196,7 @@ async fn messages_that_are_none_are_refused() {
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
 async fn messages_that_would_panic_a_trusting_raft_are_refused() {
     holdfast_only!();
-    let mut target = Target::steady().await;
+    let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
     let base = [0, 1].map(|to| target.raft(to, HEARTBEAT, 0));
     let now = at(&target).await;
@@ -327,7 +327,7 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_follows_a_second_leader_of_a_term() {
     holdfast_only!();
-    let mut target = Target::steady().await;
+    let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
     let now = at(&target).await;
     let base = [0, 1].map(|to| target.raft(to, HEARTBEAT, now.term));

@@ -151,7 +151,7 @@ fn thread_time(pid: u32, name: &str) -> Duration {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handshakes_of_strangers_do_not_keep_raft_busy() {
     holdfast_only!();
-    let target = Target::steady().await;
+    let target = Target::start().await;
     let pid = target.cluster.member(0).pid();
     let dial = target.dial(0, None);
     let own = thread_time(pid, "hf-peer");

@@ -22,7 +22,7 @@ async fn write_keys(raw: &Raw, round: usize) -> Vec<KeyValue> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_step_returns_its_keys_while_they_are_compacted() {
-    let cluster = Cluster::start(3, ClusterOptions::new());
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let members = [0, 1, 2].map(|member| cluster.raw(member));
     let is_done = Cell::new(false);
     let compact = async {

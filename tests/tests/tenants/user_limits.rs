@@ -191,7 +191,7 @@ async fn commands_in_flight_count_for_quotas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_holds_on_a_member_that_got_a_snapshot() {
-    let mut cluster = Cluster::start(1, ClusterOptions::new());
+    let mut cluster = Cluster::start(1, ClusterOptions::new().steady());
     cluster.enable_auth(&[("alice", "k")]).await;
     let (root, old) = (cluster.raw(0), cluster.raw_as(0, "alice"));
     set(&root, "alice", "quota-bytes", 50_000).await.unwrap();
@@ -254,7 +254,9 @@ async fn an_alarm_ends_by_itself_only_if_the_server_raised_it_and_there_is_space
 async fn an_alarm_ends_after_a_restart_without_the_member_that_raised_it() {
     let mut cluster = Cluster::start(
         3,
-        ClusterOptions::new().flag("--quota-backend-bytes=100000"),
+        ClusterOptions::new()
+            .steady()
+            .flag("--quota-backend-bytes=100000"),
     );
     cluster.wait_healthy().await;
     assert_eq!(flood(&cluster.raw(0), "k").await, 9);

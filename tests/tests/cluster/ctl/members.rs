@@ -9,7 +9,7 @@ use holdfast_tests::{
 use std::process::Command;
 
 async fn cluster_of_one(program: std::path::PathBuf) -> (Cluster, Ctl) {
-    let cluster = Cluster::start(1, ClusterOptions::etcd().binary(program));
+    let cluster = Cluster::start(1, ClusterOptions::etcd().steady().binary(program));
     cluster.wait_healthy().await;
     let ctl = Ctl::ours(&cluster.member(0).endpoint());
     (cluster, ctl)
@@ -123,7 +123,7 @@ async fn a_login_at_one_member_is_valid_at_the_others_on_etcd() {
 
 async fn check_login(programs: Programs) {
     for program in programs.binaries() {
-        let cluster = Cluster::start(2, ClusterOptions::etcd().binary(program));
+        let cluster = Cluster::start(2, ClusterOptions::etcd().steady().binary(program));
         cluster.wait_healthy().await;
         let follower = cluster.follower().await;
         let id = cluster.id(follower).await;
@@ -143,7 +143,7 @@ async fn check_login(programs: Programs) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shell_runs_nothing_in_the_settings_of_a_new_member() {
     let name = "n$(id)`id`'!";
-    let cluster = Cluster::start(1, ClusterOptions::etcd());
+    let cluster = Cluster::start(1, ClusterOptions::etcd().steady());
     cluster.wait_healthy().await;
     let ctl = Ctl::ours(&cluster.member(0).endpoint());
     let mut add = ctl.command("member add --learner --peer-urls http://127.0.0.1:1");
