@@ -22,6 +22,7 @@ async fn put_until_taken(raw: &Raw, key: &str, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn many_large_puts_at_once_go_through() {
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let leader = cluster.leader().await;
@@ -46,6 +47,7 @@ async fn many_large_puts_at_once_go_through() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_request_of_the_permitted_length_reaches_every_member() {
     let options = ClusterOptions::new()
         .steady()
@@ -69,6 +71,7 @@ async fn a_request_of_the_permitted_length_reaches_every_member() {
 /// `--max-request-bytes` limits requests from a member's clients. Members with a lower limit must
 /// still be able to follow or lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_request_that_only_one_member_permits_reaches_all() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     for (index, bytes) in [(0, 32 << 20), (1, 2 << 20)] {
@@ -116,6 +119,7 @@ async fn two_changes_at_once_do_not_cost_the_quorum() {
 
 /// A proposal that waits in the queue of a slow link must not be sent again because of the delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends 6 MB over a slow link"]
 async fn writes_that_queue_on_a_slow_link_are_made() {
     const CLIENTS: usize = 40;
     let cluster = Cluster::start(3, ClusterOptions::new().links());

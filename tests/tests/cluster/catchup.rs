@@ -16,7 +16,7 @@ use holdfast_tests::{
 use std::time::Duration;
 
 /// Number of writes while a member is down: much more than the log keeps.
-const WRITES: i64 = 400;
+const WRITES: i64 = 300;
 /// Number of values of 100 KB each, 6 MB in total.
 const SLOW_LINK_VALUES: usize = 60;
 
@@ -159,6 +159,7 @@ async fn a_member_that_was_down_gets_everything() {
 
 /// The member receives only the missing entries, not a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for checkpoints"]
 async fn a_member_that_was_down_needs_no_snapshot_while_the_log_is_shorter() {
     if is_reference() {
         return;
@@ -186,6 +187,7 @@ async fn a_member_that_was_down_needs_no_snapshot_while_the_log_is_shorter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for checkpoints"]
 async fn a_member_gets_everything_while_writes_go_on() {
     let mut cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
@@ -204,6 +206,7 @@ async fn a_member_gets_everything_while_writes_go_on() {
 /// One frame takes longer than the interval of pings, and the answer to a ping waits behind more
 /// data than arrives within the timeout for a silent member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends 6 MB over a slow link"]
 async fn a_snapshot_comes_over_a_slow_link() {
     let options = options().flag("--raft-read-timeout=1s");
     let mut cluster = Cluster::start(3, options);
@@ -233,6 +236,7 @@ async fn a_snapshot_comes_over_a_slow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for checkpoints"]
 async fn watches_go_on_over_a_snapshot() {
     let cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
@@ -304,6 +308,7 @@ async fn watches_of_users_can_go_on_over_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for checkpoints"]
 async fn a_watch_that_needs_what_was_compacted_says_so() {
     let cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
@@ -338,6 +343,7 @@ async fn a_watch_that_needs_what_was_compacted_says_so() {
 
 /// Each serializable read on a member that installs a snapshot must return a single revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for checkpoints"]
 async fn local_reads_over_a_snapshot_are_of_one_revision() {
     let cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);

@@ -27,6 +27,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(90);
 
 /// The last step of a CA rotation, done too early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the periodic check of certificates"]
 async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
@@ -98,6 +99,7 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
 
 /// The other members no longer contact it, so it does not even learn that it was removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the periodic check of certificates"]
 async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new());

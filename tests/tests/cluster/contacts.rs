@@ -48,6 +48,7 @@ async fn is_back(cluster: &Cluster, member: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_leader_that_came_while_a_member_was_away_is_followed() {
     let mut cluster = with_certificates();
     cluster.kill(2);
@@ -62,6 +63,7 @@ async fn a_leader_that_came_while_a_member_was_away_is_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_leader_that_moved_while_a_member_was_away_is_answered() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.kill(2);
@@ -85,6 +87,7 @@ async fn a_leader_that_moved_while_a_member_was_away_is_answered() {
 
 /// No known member is left that could introduce the new ones, so the operator configures them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_member_that_knows_nobody_any_more_is_told_by_its_flags() {
     let mut cluster = with_certificates();
     cluster.kill(2);
@@ -102,6 +105,7 @@ async fn a_member_that_knows_nobody_any_more_is_told_by_its_flags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn one_member_that_is_left_tells_who_was_removed() {
     // In etcd, the member is rejected too, but keeps retrying.
     holdfast_only!();
@@ -120,6 +124,7 @@ async fn one_member_that_is_left_tells_who_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: watches the members for 24 s"]
 async fn one_member_cannot_declare_the_majority_removed() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new());

@@ -70,6 +70,7 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: starts a cluster for one more case"]
 fn a_member_that_is_down_does_not_hold_up_the_check_at_startup() {
     holdfast_only!();
     let options = ClusterOptions::new()

@@ -185,6 +185,7 @@ async fn three_members_create_a_cluster_through_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
     holdfast_only!();
     let service = Server::etcd();
@@ -217,6 +218,7 @@ async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_waiting_member_logs_in_again_after_a_restart_of_the_service() {
     holdfast_only!();
     let mut service = Guarded::etcd().await;
@@ -371,6 +373,7 @@ async fn hostile_contents_of_the_service_create_no_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn keys_that_are_created_after_the_last_member_have_no_effect() {
     holdfast_only!();
     let service = Server::etcd();

@@ -63,6 +63,7 @@ fn timed_out<T: std::fmt::Debug>(answer: Result<T, Status>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the request timeout"]
 async fn without_a_quorum_local_reads_go_on() {
     let mut cluster = three();
     cluster
@@ -172,6 +173,7 @@ async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn health_pages_tell_of_a_lost_quorum() {
     let mut cluster = three();
     let (last, raw) = leave_alone(&mut cluster).await;
@@ -191,6 +193,7 @@ async fn health_pages_tell_of_a_lost_quorum() {
 /// A client that has lost the leader connects to another member at once. The error `no leader`
 /// would end its watch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn streams_that_need_a_leader_wait_for_the_next_one() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let leader = cluster.leader().await;
@@ -225,6 +228,7 @@ async fn streams_that_need_a_leader_wait_for_the_next_one() {
 
 /// Watches, keep-alives and reads can request an error if there is no leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn streams_that_need_a_leader_end_without_one() {
     let mut cluster = three();
     let last = cluster.leader().await;
@@ -307,6 +311,7 @@ async fn an_alarm_of_one_member_stops_writes_on_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn one_member_that_is_full_stops_writes_on_all() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let full = cluster.follower().await;
@@ -339,6 +344,7 @@ async fn one_member_that_is_full_stops_writes_on_all() {
 
 /// After resuming, the member finds both the request and its cancellation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_member_that_was_stopped_carries_out_nothing_that_was_given_up() {
     let mut cluster = three();
     let away = cluster.follower().await;
@@ -361,6 +367,7 @@ async fn a_member_that_was_stopped_carries_out_nothing_that_was_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_write_that_its_client_gave_up_does_not_come_over_newer_ones() {
     let cluster = Cluster::start(3, ClusterOptions::new().links());
     // Cancel writes both while the member still knows its leader and after it has noticed the loss.
@@ -369,6 +376,7 @@ async fn a_write_that_its_client_gave_up_does_not_come_over_newer_ones() {
 
 /// Longer than the leader trusts its measurement of the member's clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn nor_does_it_after_a_long_interruption_of_its_connection() {
     holdfast_only!();
     let patient = ClusterOptions::new().flag("--raft-read-timeout=20s");

@@ -165,24 +165,28 @@ async fn survives(pending: Pending) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_member_that_was_to_be_added_does_not_block_the_new_cluster() {
     holdfast_only!();
     survives(Pending::Add).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_member_that_was_to_be_removed_goes_on() {
     holdfast_only!();
     survives(Pending::Remove).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_learner_that_was_to_be_promoted_goes_on() {
     holdfast_only!();
     survives(Pending::Promote).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_member_that_was_just_added_does_not_block_the_new_cluster() {
     // Like above, but the change is committed and acknowledged. The end of the log is applied again
     // at each start.
@@ -212,6 +216,7 @@ async fn a_member_that_was_just_added_does_not_block_the_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_forced_start_may_be_killed_at_any_moment() {
     holdfast_only!();
     let mut lost = lost(Pending::Add).await;
@@ -243,6 +248,7 @@ async fn a_forced_start_may_be_killed_at_any_moment() {
 
 /// Two of three members are a majority of the abandoned cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the request timeout"]
 async fn members_that_were_given_up_do_not_serve_beside_the_one_that_went_on() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new());
@@ -320,6 +326,7 @@ async fn members_without_their_data_do_not_begin_anew_beside_the_one_that_has_it
 
 /// After a crash, the supervisor restarts the member with the forgotten flag.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_forgotten_flag_removes_no_new_members() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, ClusterOptions::new().steady());

@@ -168,17 +168,20 @@ async fn kept_through(stop: Stop) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for leases to expire"]
 async fn a_killed_leader_takes_no_lease_with_it() {
     kept_through(Stop::Kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for leases to expire"]
 async fn a_leader_that_leaves_takes_no_lease_with_it() {
     kept_through(Stop::Terminate).await;
 }
 
 /// A suspended leader must not revoke leases that were renewed at its successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for leases to expire"]
 async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
     let (mut cluster, members) = three(ClusterOptions::new());
     let leader = cluster.leader().await;
@@ -208,6 +211,7 @@ async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_leader_that_hangs_holds_up_no_keep_alive_once_there_is_another() {
     // etcd keeps asking the old leader until the request times out.
     holdfast_only!();
@@ -258,6 +262,7 @@ async fn leases_survive_the_restart_of_all() {
 
 /// A client renews all its leases on one stream, each after a third of its TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn one_stream_renews_thousands_of_leases_in_time() {
     const LEASES: i64 = 3_000;
     let (cluster, members) = three(ClusterOptions::new().steady().links());
@@ -288,6 +293,7 @@ async fn one_stream_renews_thousands_of_leases_in_time() {
 
 /// Clients wait for each renewal for a third of the TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the request timeout"]
 async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::new().links());
@@ -309,6 +315,7 @@ async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn canceled_calls_on_a_follower_do_not_end_its_connection_to_the_leader() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

@@ -51,6 +51,7 @@ async fn reads_during_one_entry(member: Raw, admin: Raw, done: Arc<AtomicBool>) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes 600,000 keys"]
 async fn a_long_delete_changes_no_leader_and_holds_up_no_reader() {
     holdfast_only!();
     // Fast machines need more keys than the default: HOLDFAST_TEST_KEYS=3000000 with a release

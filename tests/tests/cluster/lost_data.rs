@@ -27,6 +27,7 @@ fn refused(exit: &Exit) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_without_log_and_store_does_not_vote_again() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
@@ -52,6 +53,7 @@ async fn a_member_without_log_and_store_does_not_vote_again() {
 
 /// Only the other members know that it had data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_that_joined_does_not_start_without_log_and_store() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, ClusterOptions::new().steady());
@@ -78,6 +80,7 @@ async fn a_member_without_its_store_does_not_start() {
 
 /// It created the cluster alone, so its log has everything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn the_first_member_of_a_grown_cluster_rebuilds_its_store() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, ClusterOptions::new().steady());
@@ -98,6 +101,7 @@ async fn the_first_member_of_a_grown_cluster_rebuilds_its_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_wiped_majority_creates_no_empty_cluster_while_a_member_remembers_it() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());

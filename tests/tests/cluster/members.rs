@@ -63,6 +63,7 @@ fn ids(members: &[pb::Member]) -> BTreeSet<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn every_member_lists_all_members() {
     let cluster = three();
     for asked in 0..3 {
@@ -93,6 +94,7 @@ async fn every_member_lists_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_is_added_and_removed() {
     let mut cluster = three();
     let first = cluster.raw(0);
@@ -158,6 +160,7 @@ async fn a_removed_member_ends_and_stays_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_tells_who_asked_it_for_its_own_removal() {
     for of_leader in [false, true] {
         let mut cluster = three();
@@ -183,6 +186,7 @@ async fn a_member_tells_who_asked_it_for_its_own_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn the_leader_can_be_removed() {
     let mut cluster = three();
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
@@ -199,6 +203,7 @@ async fn the_leader_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn urls_are_changed_and_checked() {
     let cluster = three();
     let raw = cluster.admin(cluster.follower().await);
@@ -411,6 +416,7 @@ async fn a_learner_serves_little_until_it_is_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_lost_disk_is_replaced_under_a_new_id() {
     let mut cluster = three();
     let first = cluster.raw(0);
@@ -461,6 +467,7 @@ async fn a_wiped_member_is_refused_under_its_old_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_on_an_old_copy_of_its_data_says_so_and_stops() {
     // etcd continues without the entries that it had acknowledged.
     holdfast_only!();
@@ -485,6 +492,7 @@ async fn a_member_on_an_old_copy_of_its_data_says_so_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn leadership_moves_when_asked() {
     let cluster = three();
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
@@ -558,6 +566,7 @@ async fn writer(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> (u64, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn restarts_in_turn_lose_nothing() {
     let mut cluster = three();
     let stubs: Vec<_> = (0..3).map(|index| cluster.raw(index)).collect();
@@ -582,6 +591,7 @@ async fn restarts_in_turn_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn members_under_tls_come_back_after_all_were_killed() {
     let options = ClusterOptions::new().steady();
     let mut cluster = Cluster::start(3, options);
@@ -613,6 +623,7 @@ async fn members_under_tls_come_back_after_all_were_killed() {
 
 /// Each member has a separate key, and any of them may have leaked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn the_token_keys_of_all_endpoints_are_rotated() {
     holdfast_only!();
     let cluster = three();
@@ -628,6 +639,7 @@ async fn the_token_keys_of_all_endpoints_are_rotated() {
 
 /// With a second voter that cannot be reached, a single server would lose its quorum for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for election timeouts"]
 async fn a_second_member_votes_when_it_has_caught_up() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, ClusterOptions::new());

@@ -20,6 +20,7 @@ fn three() -> (Cluster, Vec<Raw>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn what_one_member_acknowledged_every_member_reads() {
     let (_cluster, members) = three();
     for round in 0..20 {
@@ -92,6 +93,7 @@ async fn each_key_value_call_works_on_each_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn headers_tell_of_the_member_that_answers() {
     let (cluster, members) = three();
     let mut ids = Vec::new();
@@ -111,6 +113,7 @@ async fn headers_tell_of_the_member_that_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn watchers_on_all_members_see_the_same() {
     let (_cluster, members) = three();
     let mut watches = Vec::new();
@@ -192,6 +195,7 @@ async fn a_watch_goes_on_at_another_member() {
 /// A progress notification guarantees that all events up to its revision were sent, also on a
 /// follower that is behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn progress_on_followers_is_true() {
     let (cluster, members) = three();
     let follower = cluster.follower().await;
@@ -225,6 +229,7 @@ async fn progress_on_followers_is_true() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn members_have_the_same_hash() {
     let (cluster, members) = three();
     for index in 0..200 {

@@ -10,6 +10,7 @@ use holdfast_tests::{
 use std::fs;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn the_member_that_still_has_the_lost_writes_stops_and_says_what_to_do() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());

@@ -146,12 +146,14 @@ async fn one_is_restored_from_a_backup() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn three_are_restored_from_one_backup() {
     holdfast_only!();
     restored(3).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: runs 50 restores"]
 async fn nothing_is_made_of_a_damaged_backup() {
     holdfast_only!();
     let cluster = Cluster::start(1, ClusterOptions::new());

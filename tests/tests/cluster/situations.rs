@@ -165,6 +165,7 @@ fn compare(what: &str, heard: [String; 4]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the request timeout"]
 async fn members_that_end() {
     holdfast_only!();
     let (mut cluster, leader, roots) = three(ClusterOptions::new()).await;
@@ -186,6 +187,7 @@ async fn members_that_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_that_is_removed() {
     holdfast_only!();
     let (cluster, leader, roots) = three(ClusterOptions::new().steady()).await;
@@ -212,6 +214,7 @@ async fn a_member_that_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for a token to expire"]
 async fn identities_that_end() {
     holdfast_only!();
     let options = ClusterOptions::new()

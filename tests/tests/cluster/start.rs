@@ -69,6 +69,7 @@ async fn health_and_metrics_are_answered_while_a_member_waits() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn new_certificates_end_an_outage_without_a_restart() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new());

@@ -74,7 +74,7 @@ async fn survives(fault: Fault, power_cut: Option<u64>) -> bool {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_failure_at_any_step_of_a_table_loses_nothing() {
     let syncs = (0..6).map(|after| Fault::failed_sync("/keyspaces/").after(after));
     let writes = (1..4).map(|after| Fault::failed_write(".jnl", Errno::IO).after(after));

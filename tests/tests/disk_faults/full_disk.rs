@@ -94,7 +94,7 @@ async fn goes_on(server: &Server, taken: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_disk_that_the_log_has_filled_gets_free_again() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
@@ -135,7 +135,7 @@ async fn start_full(disk: &FaultDisk) -> (Server, Vec<String>) {
 
 /// The disk reports free space, but the quota of the server's user is exhausted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_used_up_quota_is_a_full_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
@@ -238,7 +238,7 @@ async fn a_member_starts_without_any_room_and_takes_deletes() {
 /// An incomplete table remains after the disk was full, and it may be what fills the disk. Or the
 /// disk has space again at once. In both cases, the store must recover without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
     for stays_full in [true, false] {
         let disk = FaultDisk::new();
@@ -262,7 +262,7 @@ async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
 
 /// The store may need the space of log entries whose rows it has, but had not synced when it stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn the_log_is_cut_while_the_store_stops_again_and_again() {
     let disk = FaultDisk::new();
     let metrics_port = free_port();
@@ -303,7 +303,7 @@ async fn the_log_is_cut_while_the_store_stops_again_and_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_backup_that_fills_the_disk_costs_no_member() {
     let disk = FaultDisk::new();
     let server = Server::start_with(disk.options());

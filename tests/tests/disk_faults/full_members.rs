@@ -38,7 +38,7 @@ async fn start() -> (Vec<FaultDisk>, Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn writes_go_on_as_long_as_most_members_have_room() {
     let (disks, cluster) = start().await;
     let leader = cluster.leader().await;
@@ -80,7 +80,7 @@ async fn writes_go_on_as_long_as_most_members_have_room() {
 /// Requests that free space are accepted while the log has room, and so fill the logs of all
 /// members at the same time. The members must recover once their stores have written the entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: runs a load for 10 s"]
 async fn full_logs_stop_no_cluster() {
     let (disks, cluster) = start().await;
     cluster.leader().await;

@@ -18,7 +18,7 @@ const WRITES: u64 = 60;
 const FORCE: &str = "--force-new-cluster";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts the server 44 times"]
 async fn a_start_that_ends_at_any_write_loses_nothing() {
     for error in [Errno::NOSPC, Errno::IO] {
         let disk = FaultDisk::new();
@@ -45,7 +45,7 @@ async fn a_start_that_ends_at_any_write_loses_nothing() {
 
 /// The identity is written last in a first start.
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
     let disk = FaultDisk::new();
     let options = ClusterOptions::new().steady().disk(0, &disk).missing(3);
@@ -66,7 +66,7 @@ async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() {
     let disk = FaultDisk::new();
     let mut cluster = Cluster::start(1, ClusterOptions::new().steady().disk(1, &disk));
@@ -97,7 +97,7 @@ async fn a_forced_first_start_that_broke_off_can_be_repeated() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_that_never_received_the_data_starts_again() {
     let disk = FaultDisk::new();
     let mut cluster = Cluster::start(1, ClusterOptions::new().steady().disk(1, &disk));

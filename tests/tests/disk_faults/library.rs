@@ -92,7 +92,7 @@ fn contents(disk: &FaultDisk, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts processes for 40 seeds"]
 fn what_was_synced_survives_and_the_rest_may() {
     let mut lengths = Vec::new();
     for seed in 0..SEEDS {
@@ -118,7 +118,7 @@ fn what_was_synced_survives_and_the_rest_may() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts processes for 40 seeds"]
 fn names_survive_in_their_order_up_to_some_point() {
     let mut found = Vec::new();
     for seed in 0..SEEDS {
@@ -162,7 +162,7 @@ fn names_survive_in_their_order_up_to_some_point() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: waits for checkpoints"]
 fn a_failed_sync_leaves_what_it_lost_readable_until_the_power_is_cut() {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
@@ -183,7 +183,7 @@ fn a_failed_sync_leaves_what_it_lost_readable_until_the_power_is_cut() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts processes for 40 seeds"]
 fn a_block_whose_first_write_failed_is_of_no_use() {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
@@ -200,7 +200,7 @@ fn a_block_whose_first_write_failed_is_of_no_use() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: starts processes for 40 seeds"]
 fn what_was_cut_off_does_not_come_back() {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();

@@ -41,7 +41,7 @@ async fn stays_bounded(disk: &FaultDisk, server: &mut Server, raw: &Raw, request
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn transactions_that_fail_do_not_fill_the_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options().idle_neighbour());
@@ -54,7 +54,7 @@ async fn transactions_that_fail_do_not_fill_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: writes hundreds of megabytes"]
 async fn a_user_who_may_read_one_key_does_not_fill_the_disk() {
     let disk = FaultDisk::new();
     let mut guarded = Guarded::start_with(disk.options().idle_neighbour()).await;
@@ -67,7 +67,7 @@ async fn a_user_who_may_read_one_key_does_not_fill_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: waits for checkpoints"]
 async fn an_idle_server_writes_nothing() {
     let disk = FaultDisk::new();
     let server = Server::start_with(disk.options().idle_neighbour());

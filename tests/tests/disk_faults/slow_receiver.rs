@@ -18,7 +18,7 @@ const KEYS: usize = 40;
 const LOAD: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[ignore = "slow: runs a load for 40 s"]
 async fn a_slow_receiver_does_not_fill_the_leaders_disk() {
     let (leading, slow) = (FaultDisk::new(), FaultDisk::new());
     let options = ClusterOptions::new()

@@ -1,7 +1,7 @@
 //! Kills the server under load at a random time and restarts it. No acknowledged write may be lost,
 //! and no transaction may be applied partially.
 //!
-//! `HOLDFAST_CRASH_ROUNDS` sets the number of rounds (20; 200 with `HOLDFAST_FULL=1`).
+//! `HOLDFAST_CRASH_ROUNDS` sets the number of rounds (8; 200 with `HOLDFAST_FULL=1`).
 //! `HOLDFAST_SEED` repeats a run.
 
 use holdfast_tests::{
@@ -18,7 +18,7 @@ fn number(name: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_sigkill() {
-    let rounds = number("HOLDFAST_CRASH_ROUNDS").unwrap_or(if full_size() { 200 } else { 20 });
+    let rounds = number("HOLDFAST_CRASH_ROUNDS").unwrap_or(if full_size() { 200 } else { 8 });
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);

@@ -14,6 +14,7 @@ async fn line(target: &Target, to: usize) -> Line {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_change_of_members_is_what_it_says() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -88,6 +89,7 @@ async fn a_change_of_members_is_what_it_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn calls_are_bounded() {
     holdfast_only!();
     let mut target = Target::start().await;

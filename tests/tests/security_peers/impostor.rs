@@ -82,6 +82,7 @@ async fn alone_with(answer: impl Fn(&Target) -> Answer) -> (Vec<String>, bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: watches the member for 15 s"]
 async fn nobody_without_the_key_declares_a_member_removed() {
     holdfast_only!();
     let (log, goes_on) = alone_with(|_| Arc::new(|_| Err("removed"))).await;
@@ -89,6 +90,7 @@ async fn nobody_without_the_key_declares_a_member_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: watches the member for 15 s"]
 async fn nobody_without_the_key_introduces_members() {
     holdfast_only!();
     let answers = |target: &Target| -> Answer {

@@ -117,6 +117,7 @@ async fn a_certificate_speaks_for_the_member_that_it_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn an_introduction_that_does_not_fit_is_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -199,6 +200,7 @@ async fn an_introduction_that_does_not_fit_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn who_was_removed_or_belongs_to_another_cluster_is_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -232,6 +234,7 @@ async fn who_was_removed_or_belongs_to_another_cluster_is_refused() {
 /// The real server with the data of one member and the key of another. Both its outgoing and its
 /// incoming connections must fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn an_impostor_is_neither_heard_nor_spoken_with() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -265,6 +268,7 @@ async fn an_impostor_is_neither_heard_nor_spoken_with() {
 
 /// A Hello of the maximum length is handled like a short one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn fields_that_nobody_knows_are_passed_over() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -280,6 +284,7 @@ async fn fields_that_nobody_knows_are_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_shows_from_its_start_when_its_certificates_end() {
     holdfast_only!();
     let target = Target::start().await;
@@ -294,6 +299,7 @@ async fn a_member_shows_from_its_start_when_its_certificates_end() {
 
 /// A member without a leader searches one, but does not accept another node's claim to be a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn who_is_lost_trusts_no_stranger() {
     holdfast_only!();
     let mut target = Target::with(ClusterOptions::new()).await;

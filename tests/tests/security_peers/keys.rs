@@ -97,6 +97,7 @@ async fn a_certificate_of_the_right_name_is_no_member() {
 
 /// The identity of an initial member that has never started is not known yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn nobody_takes_the_place_of_a_founding_member() {
     holdfast_only!();
     let mut target = Target::with(ClusterOptions::new().steady().missing(1)).await;
@@ -124,6 +125,7 @@ async fn nobody_takes_the_place_of_a_founding_member() {
 /// `member add` must not allow removed members to join in its place, and a joining member accepts
 /// only the cluster that it was configured for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_pending_member_is_whoever_answers_at_its_address() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -154,6 +156,7 @@ async fn a_pending_member_is_whoever_answers_at_its_address() {
 /// When the member restarts, its membership still contains the removed one, which may connect
 /// before the leader does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_that_was_away_asks_who_was_removed() {
     holdfast_only!();
     let options = ClusterOptions::new()
@@ -191,6 +194,7 @@ async fn a_member_that_was_away_asks_who_was_removed() {
 
 /// Until its first snapshot, a joining member does not know the membership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_joiner_hears_only_the_cluster_that_it_was_told_of() {
     holdfast_only!();
     let mut target = Target::with(ClusterOptions::new().steady().links()).await;

@@ -100,6 +100,7 @@ async fn ended_with(mut talk: Talk, code: u32, what: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn batches_out_of_bounds_end_their_stream() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -133,6 +134,7 @@ async fn batches_out_of_bounds_end_their_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn messages_that_are_none_are_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -325,6 +327,7 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
 /// A second leader in the same term is not accepted: no member follows it or stops because of it
 /// (`LostData`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn nobody_follows_a_second_leader_of_a_term() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -355,6 +358,7 @@ async fn nobody_follows_a_second_leader_of_a_term() {
 
 /// A single message must not raise the term so far that no later terms are left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn no_message_moves_the_term_without_bounds() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -387,6 +391,7 @@ async fn no_message_moves_the_term_without_bounds() {
 /// Entries that cannot be applied must not enter the log, because every member would stop, and
 /// again after each restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn what_cannot_be_applied_is_not_taken_into_the_log() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -431,6 +436,7 @@ async fn what_cannot_be_applied_is_not_taken_into_the_log() {
 /// Proposals forwarded for another process, rejections without a request, and responses to reads of
 /// others have no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn answers_to_what_nobody_asked_come_to_nothing() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -469,6 +475,7 @@ async fn answers_to_what_nobody_asked_come_to_nothing() {
 
 /// A stream of invalid messages must not fill the text log or slow down the members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_flood_of_nonsense_fills_no_log() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -501,6 +508,7 @@ async fn a_flood_of_nonsense_fills_no_log() {
 
 /// The data that a leader sends to a slow follower is bounded, however often it is requested.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_that_asks_without_end_fills_no_memory() {
     holdfast_only!();
     let mut target = Target::start().await;

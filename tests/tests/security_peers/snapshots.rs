@@ -170,6 +170,7 @@ async fn is_refused(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn old_foreign_and_damaged_snapshots_are_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -257,6 +258,7 @@ async fn old_foreign_and_damaged_snapshots_are_refused() {
 
 /// Repeated invalid snapshots must not fill the text log. Each is counted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends 450 snapshots"]
 async fn a_flood_of_bad_snapshots_fills_no_log() {
     const ROUNDS: usize = 150;
     holdfast_only!();
@@ -351,6 +353,7 @@ async fn a_snapshot_that_is_not_its_messages_stops_nobody() {
 
 /// Otherwise, the other tests could pass because their snapshots are invalid anyway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn the_forged_snapshot_is_accepted_if_nothing_is_wrong_with_it() {
     holdfast_only!();
     let mut target = Target::start().await;

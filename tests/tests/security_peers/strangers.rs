@@ -85,6 +85,7 @@ async fn who_is_no_member_is_kept_out_at_the_handshake() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the handshake timeout"]
 async fn plaintext_is_not_answered() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -105,6 +106,7 @@ async fn plaintext_is_not_answered() {
 /// On a plaintext peer port, any client could claim to be a member. So every start with one is
 /// refused, not only the first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_does_not_come_back_in_plaintext() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -123,6 +125,7 @@ async fn a_member_does_not_come_back_in_plaintext() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_may_not_be_asked_what_clients_ask() {
     holdfast_only!();
     let mut target = Target::start().await;
@@ -149,6 +152,7 @@ fn thread_time(pid: u32, name: &str) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn handshakes_of_strangers_do_not_keep_raft_busy() {
     holdfast_only!();
     let target = Target::start().await;

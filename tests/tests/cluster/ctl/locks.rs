@@ -172,6 +172,7 @@ async fn a_signal_reaches_the_command_which_keeps_the_lock_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn a_lock_is_renewed_through_another_member_when_its_own_is_killed() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

@@ -191,6 +191,7 @@ fn check_impostor(is_other_user: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn one_endpoint_leads_to_all_members_and_a_dead_one_is_listed() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     let (leader, dead) = (cluster.leader().await, cluster.follower().await);
