@@ -145,6 +145,7 @@ fn code(status: &Status) -> String {
 /// each member as `root`.
 async fn three(options: ClusterOptions) -> (Cluster, usize, Vec<Raw>) {
     let cluster = Cluster::start(3, options);
+    cluster.enable_auth(&[]).await;
     let leader = cluster.leader().await;
     let raw = cluster.raw(0);
     raw.user_add("u", &password_of("u")).await.unwrap();
@@ -255,5 +256,18 @@ async fn identities_that_end() {
     compare(
         "the user gets another password",
         client.hears(Some(&root)).await,
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn a_permission_that_ends_in_profile_etcd() {
+    holdfast_only!();
+    let (cluster, _, roots) = three(ClusterOptions::etcd().tls().steady()).await;
+    let mut client = Client::of(&cluster.raw_as(0, "")).await;
+    roots[0].role_revoke("u", "u/", "u0").await.unwrap();
+    compare(
+        "the same in profile `etcd`, where leases have no owner",
+        client.hears(Some(&roots[0])).await,
     );
 }
