@@ -3,7 +3,6 @@
 
 use super::LoginError;
 use super::schedule::{self, Schedule, Turn, WITHIN_CLASS};
-pub(super) use holdfast_threads::thread_time;
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
@@ -61,7 +60,7 @@ pub(super) struct PoolLimits {
 
 /// CPU time that a thread may use at once after being idle: about 250 logins. After a restart, all
 /// clients log in at once and must renew their leases.
-const BURST: Duration = Duration::from_secs(3);
+pub(super) const BURST: Duration = Duration::from_secs(3);
 
 /// Token bucket for the CPU time of a thread.
 pub(super) struct Allowance {
@@ -138,6 +137,14 @@ impl Pool {
     /// # Errors
     /// A thread cannot be started.
     pub(super) fn start(limits: PoolLimits) -> io::Result<Pool> {
+        Pool::with_clock(limits, holdfast_threads::thread_time)
+    }
+
+    /// Like [`Pool::start`]. `thread_time` returns the CPU time that the calling thread has used.
+    pub(super) fn with_clock(
+        limits: PoolLimits,
+        thread_time: fn() -> Duration,
+    ) -> io::Result<Pool> {
         let pool = Pool {
             shared: Arc::new(Shared {
                 limits,
@@ -149,7 +156,7 @@ impl Pool {
             let shared = pool.shared.clone();
             std::thread::Builder::new()
                 .name(format!("hf-login-{number}"))
-                .spawn(move || shared.work())?;
+                .spawn(move || shared.work(thread_time))?;
         }
         Ok(pool)
     }
@@ -235,7 +242,7 @@ impl Shared {
     }
 
     /// Main loop of a thread.
-    fn work(&self) {
+    fn work(&self, thread_time: fn() -> Duration) {
         holdfast_threads::lower_thread_priority();
         let mut allowance = Allowance::new(self.limits.share, Instant::now());
         let mut rest_until = Instant::now();

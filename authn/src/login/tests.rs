@@ -3,6 +3,7 @@ mod pool;
 
 use super::backoff::PAIR;
 use super::*;
+use holdfast_threads::thread_time;
 use prometheus::HistogramOpts;
 
 /// Longer than any operation here takes on a busy machine.
@@ -32,6 +33,16 @@ fn logins() -> Arc<Logins> {
 /// The hash of the password `right`.
 fn stored() -> PasswordHash {
     password::hash_argon2id(b"right", [7; 16], &HashParams::default()).unwrap()
+}
+
+/// A lower bound for the duration of a hash: a quarter of its CPU time. It holds under any load.
+fn hash_time_min() -> Duration {
+    let cpu_time = |_| {
+        let begun = thread_time();
+        std::hint::black_box(stored());
+        thread_time() - begun
+    };
+    (0..3).map(cpu_time).min().unwrap() / 4
 }
 
 async fn offer(
@@ -200,8 +211,8 @@ async fn an_old_password_again_and_again_keeps_nobody_out() {
     let stats = logins.stats();
     assert_eq!((stats.wrong, stats.right), (20, 1));
     // Each password was hashed only once, but each answer takes as long as a hash.
-    let once = Duration::from_nanos(stats.hashing_nanos) / 2;
-    assert!(shortest > once / 4, "{shortest:?} of {once:?}");
+    assert_eq!(logins.shared.hashing_seconds.get_sample_count(), 2);
+    assert!(shortest > hash_time_min(), "{shortest:?}");
 }
 
 #[tokio::test]
@@ -224,70 +235,44 @@ async fn budgets_and_stopping() {
 
 #[tokio::test]
 async fn unknown_users_take_as_long() {
-    const ROUNDS: usize = 25;
-    const MOST_ROUNDS: usize = 500;
-    let logins = logins_with(64 << 20, 1).unwrap();
-    let hash = stored();
-    // Compare the shortest times, since others depend on the load. On a busy machine, more rounds
-    // are needed until both kinds ran undisturbed.
-    let mut shortest = [Duration::MAX; 2];
-    let is_same = |[known, unknown]: [Duration; 2]| known.max(unknown) / 2 < known.min(unknown);
-    for round in 0..MOST_ROUNDS {
-        if round >= ROUNDS && is_same(shortest) {
-            break;
-        }
-        // Alternate the two kinds, so that other load affects both.
-        for (kind, stored) in [Some(hash.clone()), None].into_iter().enumerate() {
-            let user = format!("{}-{round}", ["ann", "nobody"][kind]);
-            let begun = Instant::now();
-            let checked = offer(&logins, &user, round as u32, "wrong", stored).await;
-            shortest[kind] = shortest[kind].min(begun.elapsed());
-            assert_eq!(checked, Ok(false));
-        }
+    let logins = logins();
+    // The scheme includes the cost parameters.
+    assert_eq!(logins.shared.decoy.scheme(), stored().scheme());
+    let least = hash_time_min();
+    for source in 0..5 {
+        let begun = Instant::now();
+        let checked = offer(&logins, &format!("nobody-{source}"), source, "wrong", None).await;
+        assert_eq!(checked, Ok(false));
+        assert!(begun.elapsed() > least, "no hash was computed");
     }
-    println!("known and unknown: {shortest:?}");
-    assert!(is_same(shortest), "{shortest:?}");
+    assert_eq!(logins.shared.hashing_seconds.get_sample_count(), 5);
 }
 
 /// The flood comes from many sources, so the back-off does not stop it. The fair queue must.
 #[tokio::test]
 async fn a_flood_leaves_room_for_others() {
-    const SECONDS: u64 = 3;
     let budget = 64 << 20;
     let logins = logins_with(budget, 1).unwrap();
-    let hash = stored();
-    let before = offer(&logins, "ann", 1, "right", Some(hash.clone())).await;
-    assert_eq!(before, Ok(true));
-    let flood = {
-        let logins = logins.clone();
-        tokio::spawn(async move {
-            let mut tick = tokio::time::interval(Duration::from_millis(10));
-            for round in 0..SECONDS * 100 {
-                tick.tick().await;
-                assert!(logins.stats().memory_bytes <= budget);
-                for number in 0..10 {
-                    let logins = logins.clone();
-                    let number = round as u32 * 10 + number;
-                    let (user, source) = (format!("user-{}", number % 7), 100 + number % 40);
-                    tokio::spawn(async move {
-                        let _ = offer(&logins, &user, source, "wrong", None).await;
-                    });
-                }
-            }
-        })
-    };
-    let mut longest = Duration::ZERO;
-    let mut served = 0;
-    while !flood.is_finished() {
-        let begun = Instant::now();
-        let checked = offer(&logins, "ann", 1, "right", Some(hash.clone())).await;
-        assert_eq!(checked, Ok(true));
-        longest = longest.max(begun.elapsed());
-        served += 1;
+    let hash = Some(stored());
+    assert_eq!(
+        offer(&logins, "ann", 1, "right", hash.clone()).await,
+        Ok(true)
+    );
+    let mut sources = 100..100_000;
+    for _ in 0..5 {
+        let refused = logins.stats().busy;
+        while logins.stats().busy == refused {
+            let source = sources.next().expect("the queue has a limit");
+            let flooded = logins.clone();
+            tokio::spawn(async move {
+                let _ = offer(&flooded, &format!("user-{source}"), source, "wrong", None).await;
+            });
+            tokio::task::yield_now().await;
+            assert!(logins.stats().memory_bytes <= budget);
+        }
+        assert_eq!(
+            offer(&logins, "ann", 1, "right", hash.clone()).await,
+            Ok(true)
+        );
     }
-    flood.await.unwrap();
-    let stats = logins.stats();
-    println!("{served} logins, the longest took {longest:?}; {stats:?}");
-    assert!(stats.blocked_user + stats.blocked_source + stats.busy > 500 * SECONDS);
-    assert!(longest < PATIENCE);
 }

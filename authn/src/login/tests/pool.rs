@@ -1,7 +1,16 @@
-use super::super::pool::{Allowance, PoolUse, thread_time};
+use super::super::pool::{Allowance, BURST, PoolUse};
 use super::*;
+use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
+
+/// CPU time after which a thread makes its longest pause, which is a minute.
+const EXHAUSTING: Duration = Duration::from_secs(3600);
+
+thread_local! {
+    /// The simulated CPU time of a pool's thread.
+    static THREAD_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
 
 /// An event of a job, as reported to the test.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,8 +71,7 @@ impl Work for Piece {
     }
 
     fn run(self: Box<Self>, _: Duration) {
-        let begun = thread_time();
-        while thread_time() - begun < self.uses {}
+        THREAD_TIME.set(THREAD_TIME.get() + self.uses);
         self.seen.send(Seen::Ran(self.name)).unwrap();
         if let Some(end) = self.end {
             // Dropping the sender also ends the job.
@@ -96,7 +104,7 @@ impl Bench {
 
     fn with(limits: PoolLimits) -> Bench {
         let (tell, seen) = mpsc::channel();
-        let pool = Pool::start(limits).unwrap();
+        let pool = Pool::with_clock(limits, || THREAD_TIME.get()).unwrap();
         Bench { pool, seen, tell }
     }
 
@@ -305,14 +313,13 @@ fn what_comes_does_not_wait_for_a_thread_that_rests() {
         share: 0.01,
     });
     let mut tiring = bench.piece("tiring", 1, 1);
-    // Far more than the burst: its thread must pause for a minute.
-    tiring.uses = Duration::from_millis(3_700);
+    tiring.uses = EXHAUSTING;
     bench.pool.submit(Box::new(tiring));
     assert_eq!(bench.ran(), "tiring");
     // Repeat it often: the error occurs only if the other thread is asleep again.
     for _ in 0..1_000 {
         while bench.pool.usage().running > 0 {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_micros(50));
         }
         bench.submit("next", 2);
         let seen = bench.seen.recv_timeout(LONG / 2);
@@ -320,7 +327,8 @@ fn what_comes_does_not_wait_for_a_thread_that_rests() {
     }
 }
 
-fn with_a_resting_thread() -> Bench {
+/// A pool with one thread, which is charged `uses` when the returned sender is dropped.
+fn with_a_tiring_job(uses: Duration) -> (Bench, mpsc::Sender<()>) {
     let bench = Bench::with(PoolLimits {
         threads: 1,
         memory_bytes: 1,
@@ -329,34 +337,35 @@ fn with_a_resting_thread() -> Bench {
         share: 0.2,
     });
     let mut tiring = bench.piece("tiring", 1, 1);
-    // More than the burst: the thread must pause for some seconds.
-    tiring.uses = Duration::from_millis(3_700);
-    bench.pool.submit(Box::new(tiring));
+    tiring.uses = uses;
+    let hold = bench.hold_piece(tiring);
     assert_eq!(bench.ran(), "tiring");
-    bench
+    (bench, hold)
 }
 
 /// After a restart, many clients log in with the same password and must renew their leases.
 #[test]
 fn a_thread_that_rests_answers_what_takes_no_hashing() {
-    let bench = with_a_resting_thread();
+    let (bench, hold) = with_a_tiring_job(EXHAUSTING);
+    drop(hold);
     bench.submit("unknown", 1);
     let known = |name| {
         let mut piece = bench.piece(name, 1, 1);
         piece.is_known = true;
         bench.pool.submit(Box::new(piece));
-        let seen = bench.seen.recv_timeout(Duration::from_secs(1));
-        assert_eq!(seen, Ok(Seen::Ran(name)));
+        assert_eq!(bench.ran(), name);
     };
     known("known");
     known("known, too");
-    assert_eq!(bench.ran(), "unknown");
+    bench.pool.stop();
+    assert_eq!(bench.next(), Seen::Refused("unknown", LoginError::Stopping));
 }
 
 /// Guesses that a paused thread has examined do not delay known clients.
 #[test]
 fn what_was_looked_at_keeps_its_turn() {
-    let bench = with_a_resting_thread();
+    // The thread will pause for 200 ms.
+    let (bench, hold) = with_a_tiring_job(BURST + Duration::from_millis(40));
     for _ in 0..20 {
         bench.submit("guess", 2);
     }
@@ -364,6 +373,7 @@ fn what_was_looked_at_keeps_its_turn() {
     let mut trusted = bench.piece("trusted", 4, 1);
     trusted.trusted = true;
     bench.pool.submit(Box::new(trusted));
+    drop(hold);
     let first = [bench.ran(), bench.ran(), bench.ran()];
     assert_eq!(first, ["trusted", "guess", "other"]);
 }
