@@ -3,13 +3,13 @@
 use crate::support;
 use std::{
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use crate::support::{
     Ca, Leaf, Pki, identity_of, leaf_params,
     openssl::{openssl, openssl_client},
-    raw_client, raw_handshake, refusal, valid_between,
+    raw_client, raw_handshake, refusal, thread_time, valid_between,
 };
 use holdfast_certs::{
     CaCertificate, CaError, CertificateIdentity, CrlUnknown, EkuPolicy, Invalid, LeafPolicy,
@@ -551,42 +551,41 @@ fn copies(ca: &Ca, number: usize) -> Vec<Vec<u8>> {
     (0..number).map(copy).collect()
 }
 
-/// The median time of a verification.
-fn verification(site: &Site, peer: &CertificateIdentity) -> Duration {
-    let mut times: Vec<_> = (0..500)
-        .map(|_| {
-            let begun = Instant::now();
-            assert_eq!(site.tls.still_valid(peer, SystemTime::now()), Ok(()));
-            begun.elapsed()
-        })
-        .collect();
-    times.sort();
-    times[times.len() / 2]
+fn cpu_time(work: impl FnOnce()) -> Duration {
+    let begun = thread_time();
+    work();
+    thread_time() - begun
 }
 
 #[tokio::test]
 async fn many_cas_do_not_slow_down_a_verification() {
     let ca = Ca::new("etcd-ca");
-    let site = Site::new(&[(1_000_000, &ca)]);
-    let peer = site.identity(&with_key_id(&ca)).await;
-    let with_one = verification(&site, &peer);
+    let [one, many] = [(); 2].map(|()| Site::new(&[(1_000_000, &ca)]));
+    let leaf = with_key_id(&ca);
+    let peers = [one.identity(&leaf).await, many.identity(&leaf).await];
     // All have the same name, which is the worst case.
     let copies = copies(&ca, 40_000);
-    let owners = (1..).zip(copies.chunks(4));
-    let begun = Instant::now();
     let own = [ca.der()];
-    let all = owners.chain([(1_000_000, &own[..])]);
-    assert_eq!(site.owned.replace_all(all), []);
-    let load = begun.elapsed();
-    let with_many = verification(&site, &peer);
-    let begun = Instant::now();
-    for owner in 1..=100 {
-        site.owned.remove(owner);
+    let load = |count: usize| {
+        let owners = (1..).zip(copies[..count].chunks(4));
+        let all = owners.chain([(1_000_000, &own[..])]);
+        cpu_time(|| assert_eq!(many.owned.replace_all(all), []))
+    };
+    // A linear cost grows by a factor of 100, a quadratic one by 10,000.
+    let (load_few, load_all) = (load(400), load(40_000));
+    assert!(load_all < 1_000 * load_few, "{load_all:?}, {load_few:?}");
+
+    let verify = |site: &Site, peer: &CertificateIdentity| {
+        cpu_time(|| assert_eq!(site.tls.still_valid(peer, SystemTime::now()), Ok(())))
+    };
+    let (mut with_one, mut with_many) = (Duration::MAX, Duration::MAX);
+    for _ in 0..100 {
+        with_one = with_one.min(verify(&one, &peers[0]));
+        with_many = with_many.min(verify(&many, &peers[1]));
     }
-    let removal = begun.elapsed() / 100;
-    println!("load {load:?}, removal {removal:?}, verification {with_one:?} and {with_many:?}");
     assert!(with_many < 3 * with_one, "{with_many:?}, {with_one:?}");
-    // Without optimisation it takes several times as long as in a release.
-    assert!(load < Duration::from_secs(10), "{load:?}");
-    assert!(removal < Duration::from_millis(10), "{removal:?}");
+
+    // A removal does not rebuild the index.
+    let removals = cpu_time(|| (1..=100).for_each(|owner| many.owned.remove(owner)));
+    assert!(removals < load_all, "{removals:?}, {load_all:?}");
 }

@@ -4,11 +4,12 @@ use crate::support;
 use std::{
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use crate::support::{
     Ca, HOUR, Pki, crl_params, identity_of, leaf_params, raw_client, raw_handshake, refusal,
+    thread_time,
 };
 use holdfast_certs::{
     ClientTls, CrlExpiry, CrlUnknown, HandshakeError, Invalid, Polled, ServerTls,
@@ -388,15 +389,11 @@ async fn each_of_two_cas_of_one_name_has_its_list() {
     }
 }
 
-/// The fastest of some handshakes, which other processes disturb least.
-async fn fastest_refusal(tls: &ServerTls, client: &ClientTls) -> Duration {
-    let mut fastest = Duration::MAX;
-    for _ in 0..50 {
-        let begun = Instant::now();
-        assert_eq!(refusal(tls, client).await, Invalid::Revoked);
-        fastest = fastest.min(begun.elapsed());
-    }
-    fastest
+/// The CPU time of a handshake. Both sides run on this thread.
+async fn refusal_cost(tls: &ServerTls, client: &ClientTls) -> Duration {
+    let begun = thread_time();
+    assert_eq!(refusal(tls, client).await, Invalid::Revoked);
+    thread_time() - begun
 }
 
 /// The length of a list does not slow down the verification of a certificate: the list has one
@@ -408,13 +405,18 @@ async fn a_long_list_is_read_once() {
     let bad = pki.client_ca.client("mallory");
     let client = pki.client_with(&bad);
     pki.write("crl", pki.client_ca.crl(&[&bad.serial]).pem().unwrap());
-    let with_short = fastest_refusal(&with_crl(&pki, |_| {}), &client).await;
+    let short = with_crl(&pki, |_| {});
     let others: Vec<_> = (1 << 40..(1 << 40) + REVOKED)
         .map(SerialNumber::from)
         .collect();
     let serials: Vec<_> = others.iter().chain([&bad.serial]).collect();
     pki.write("crl", pki.client_ca.crl(&serials).pem().unwrap());
-    let with_long = fastest_refusal(&with_crl(&pki, |_| {}), &client).await;
+    let long = with_crl(&pki, |_| {});
+    let (mut with_short, mut with_long) = (Duration::MAX, Duration::MAX);
+    for _ in 0..50 {
+        with_short = with_short.min(refusal_cost(&short, &client).await);
+        with_long = with_long.min(refusal_cost(&long, &client).await);
+    }
     assert!(
         with_long < 2 * with_short,
         "{with_long:?}, with a short list {with_short:?}"

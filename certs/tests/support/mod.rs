@@ -403,3 +403,9 @@ pub(crate) async fn refusal(tls: &ServerTls, client: &ClientTls) -> Invalid {
 pub(crate) fn in_future(by: Duration) -> SystemTime {
     SystemTime::now() + by
 }
+
+/// CPU time that this thread has used. Unlike wall-clock time, it excludes waiting for a core.
+pub(crate) fn thread_time() -> Duration {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(now).unwrap()
+}
