@@ -5,8 +5,7 @@ use std::{
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
-    thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use holdfast_audit::{
@@ -39,25 +38,13 @@ impl Log {
         .expect("written");
         let other = NodeKey::from_seed([8; 32]).expect("a key").public();
         fs::write(folder.path().join("wrong"), other.to_string()).expect("written");
-        let start = || {
-            let key = NodeKey::from_seed(SEED).expect("a key");
-            let mut config = AuditorConfig::new("n1", "cluster", "0.1.0", key);
-            config.rules = Rules::parse("rules: [{level: keys}]").expect("rules");
-            config.sinks = vec![SinkConfig::File(FileConfig::new(
-                folder.path().join("audit.log"),
-            ))];
-            Auditor::start(config)
-        };
-        let begun = Instant::now();
-        let (auditor, _) = loop {
-            match start() {
-                Ok(started) => break started,
-                // Child processes of other tests inherit open files and their locks until they call
-                // exec. Retry until the lock is free.
-                Err(_) if begun.elapsed() < Duration::from_secs(5) => thread::yield_now(),
-                Err(error) => panic!("an auditor: {error}"),
-            }
-        };
+        let mut config = AuditorConfig::new("n1", "cluster", "0.1.0", key);
+        config.rules = Rules::parse("rules: [{level: keys}]").expect("rules");
+        config.sinks = vec![SinkConfig::File(FileConfig::new(
+            folder.path().join("audit.log"),
+        ))];
+        config.deadline = PATIENCE;
+        let (auditor, _) = Auditor::start(config).expect("an auditor");
         let log = Log { folder, auditor };
         let refused = |code| Outcome::Denied {
             code,
@@ -166,7 +153,11 @@ fn a_log_is_proven_with_its_key_only() {
 
 #[test]
 fn a_log_that_is_being_written_is_proven_up_to_its_last_checkpoint() {
-    let log = Log::start_in(Log::start().stop());
+    // Continue a copy: child processes of other tests hold the original's lock until they exec.
+    let (stopped, copy) = (Log::start().stop(), tempfile::tempdir().expect("a folder"));
+    let [from, to] = [&stopped, &copy].map(|folder| folder.path().join("audit.log"));
+    fs::copy(from, to).expect("copied");
+    let log = Log::start_in(copy);
     let (code, out, err) = run(&[VERIFY, &["."]].concat(), log.folder.path());
     assert_eq!(code, Some(7), "{out}{err}");
     let said = "audit.log: proven up to the last checkpoint\n";

@@ -35,7 +35,8 @@ fn run_with_input(arguments: &[&str], input: &str) -> Output {
 
 /// An address on which no server listens.
 fn dead_endpoint() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    // On 127.0.0.1, the server of another test could get the port.
+    let listener = TcpListener::bind("127.1.1.2:0").expect("a free port");
     listener.local_addr().expect("bound").to_string()
 }
 

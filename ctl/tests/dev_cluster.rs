@@ -31,7 +31,14 @@ impl Site {
         let here = site.dir.path().display();
         let text = format!("#!/bin/sh\nhere='{here}'\nname=${{1#--name=}}\n{script}\n");
         let program = site.path("holdfast");
-        fs::write(&program, text).expect("a script");
+        // If this process wrote the file, a child of another test could inherit the descriptor.
+        // Running the script would then fail with ETXTBSY.
+        let written = Command::new("/bin/sh")
+            .args(["-c", "printf %s \"$1\" > \"$0\""])
+            .arg(&program)
+            .arg(text)
+            .status();
+        assert!(written.expect("a shell").success());
         fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("mode");
         site
     }
