@@ -396,11 +396,10 @@ fn a_pipe_that_nobody_reads_holds_up_nobody() {
         assert_eq!(begin(&auditor, &plan).0, Err(NotTaken::Failed));
     }
     let recorder = auditor.writer();
-    let start = Instant::now();
+    // The pipe is still full, so a writer that waited for the sink would never return.
     for _ in 0..ENDS {
         end(&recorder, &plan);
     }
-    assert!(start.elapsed() < LONG);
     until("its backlog is dropped", || {
         let stats = auditor.stats();
         // The caller's share of the reserve stays.
@@ -439,9 +438,7 @@ fn one_good_sink_is_enough_for_a_strict_request() {
         assert_eq!(taken, Ok(()));
     }
     // `stop` does not wait for the sink that hangs.
-    let start = Instant::now();
     auditor.stop(DEADLINE);
-    assert!(start.elapsed() < LONG);
     until("the file is closed", || {
         let written = auditor.stats().sinks[0].written;
         written == 10

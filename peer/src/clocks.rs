@@ -26,13 +26,17 @@ impl MemberClocks {
     /// Records a member's clock, which showed `shown` (milliseconds since 1970) during a round trip
     /// that took `took` and has just ended. If `shown` is 0, the member does not support it.
     pub(super) fn measured(&self, member: u64, shown: u64, took: Duration) {
+        self.measured_at(member, shown, took, unix_millis());
+    }
+
+    fn measured_at(&self, member: u64, shown: u64, took: Duration, now_millis: u64) {
         let Ok(shown) = i64::try_from(shown) else {
             return;
         };
         if shown == 0 || took > ROUND_TRIP_MAX {
             return;
         }
-        let then = i64::try_from(unix_millis()).unwrap_or(i64::MAX) - took.as_millis() as i64 / 2;
+        let then = i64::try_from(now_millis).unwrap_or(i64::MAX) - took.as_millis() as i64 / 2;
         let ahead = shown.saturating_sub(then);
         let before = self.ahead.write().insert(member, (ahead, Instant::now()));
         let before = before.map_or(0, |(ahead, _)| ahead);
@@ -105,12 +109,13 @@ mod tests {
     #[test]
     fn clocks_are_known_by_their_members() {
         let clocks = MemberClocks::default();
-        let shown = |ahead: i64| unix_millis().saturating_add_signed(ahead);
-        clocks.measured(1, shown(400_500), Duration::from_millis(2));
-        clocks.measured(2, shown(-70_500), Duration::from_millis(2));
-        clocks.measured(3, 0, Duration::ZERO);
-        clocks.measured(4, u64::MAX, Duration::ZERO);
-        clocks.measured(5, shown(9_500), Duration::from_secs(5));
+        let (begun, now) = (Instant::now(), unix_millis());
+        let shown = |ahead: i64| now.saturating_add_signed(ahead);
+        clocks.measured_at(1, shown(400_500), Duration::from_millis(2), now);
+        clocks.measured_at(2, shown(-70_500), Duration::from_millis(2), now);
+        clocks.measured_at(3, 0, Duration::ZERO, now);
+        clocks.measured_at(4, u64::MAX, Duration::ZERO, now);
+        clocks.measured_at(5, shown(9_500), Duration::from_secs(5), now);
         let known = [1, 2, 3, 4, 5].map(|member| clocks.ahead_seconds(member));
         assert_eq!(known, [400, -70, 0, 0, 0]);
         let before = clocks.settings();
@@ -121,10 +126,10 @@ mod tests {
         );
         assert_ne!(clocks.settings(), before);
         let age = clocks.age(2, shown(-62_000)).expect("it is known");
-        assert!(
-            age.is_sure && (900..5_000).contains(&age.age.as_millis()),
-            "{age:?}"
-        );
+        // Half of the round trip adds a millisecond.
+        let expected = 1_501..=1_501 + u128::from(unix_millis() - now);
+        assert!(expected.contains(&age.age.as_millis()), "{age:?}");
+        assert!(age.is_sure || begun.elapsed() > MEASURED);
         assert_eq!(clocks.age(3, shown(0)), None);
         assert_eq!(clocks.age(2, 0), None);
         clocks.forget(1);

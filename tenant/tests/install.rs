@@ -306,7 +306,6 @@ fn readers_see_the_state_before_or_the_state_after() {
     let tenants = machine.tenants().clone();
     let tenant = tenant(&machine);
     let readers = Readers::default();
-    let until = Instant::now() + Duration::from_secs(60);
     thread::scope(|scope| {
         for kind in 0..4 {
             let (tenants, tenant, readers) = (&tenants, &tenant, &readers);
@@ -332,6 +331,7 @@ fn readers_see_the_state_before_or_the_state_after() {
             let incoming = received(tenants.store(), ahead.tenants().store());
             let reads = readers.reads.load(Ordering::SeqCst);
             machine.install(incoming, Millis(0)).unwrap();
+            let until = Instant::now() + Duration::from_secs(60);
             while readers.reads.load(Ordering::SeqCst) < reads + 4 {
                 assert!(Instant::now() < until, "the readers stand still");
                 thread::yield_now();

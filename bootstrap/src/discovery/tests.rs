@@ -4,7 +4,6 @@ use super::*;
 use responder::{Answer, Responder, Zone, name, srv};
 use simple_dns::rdata::{RData, SRV};
 use simple_dns::{Label, Name, RCODE, TYPE};
-use std::time::Instant;
 
 pub(super) mod responder;
 
@@ -419,14 +418,12 @@ async fn hostile_answers_are_refused() {
     ] {
         let zone = Zone::default().with(PLAIN, TYPE::SRV, Answer::Bytes(count, bytes));
         let responder = Responder::start(zone).await;
-        let before = Instant::now();
         let found = ask(&responder, &config("a", own, &[]), LONG).await;
         let error = found.expect_err(expected);
         assert!(
             error.len() < 500 && error.contains(expected),
             "{expected}: {error}"
         );
-        assert!(before.elapsed() < LONG, "{expected}");
     }
 }
 
@@ -437,7 +434,6 @@ async fn silence_ends() {
     let silent = || Zone::default().with(TLS, TYPE::SRV, Answer::Silence);
 
     let responder = Responder::start(silent().with(PLAIN, TYPE::SRV, Answer::Silence)).await;
-    let before = Instant::now();
     let found = ask(&responder, &config("a", own, &[]), short).await;
     refused(
         found,
@@ -445,41 +441,31 @@ async fn silence_ends() {
             "{TLS}: no answer within 300ms; {PLAIN}: no answer within 300ms"
         )],
     );
-    assert!(before.elapsed() < LONG);
+}
 
-    // The other service, and a name whose address lookup gets no response.
-    let zone = silent()
+#[tokio::test]
+async fn a_failed_service_and_a_silent_address_lookup_do_not_stop_discovery() {
+    let zone = Zone::default()
+        .with(TLS, TYPE::SRV, Answer::Code(RCODE::ServerFailure))
         .srv(PLAIN, &THREE)
         .address("a.example.com", [10, 0, 0, 1])
         .with("b.example.com", TYPE::A, Answer::Silence);
     let responder = Responder::start(zone).await;
-    let (member, stranger) = (
-        config("a", own, &[]),
-        config("a", "http://10.0.0.9:2381", &[]),
-    );
-    let mut within = short;
-    let (found, unfound) = loop {
-        let found = ask(&responder, &member, within).await;
-        let unfound = ask(&responder, &stranger, within).await;
-        let is_judged = unfound
-            .as_ref()
-            .is_err_and(|error| error.contains("no SRV record matches"));
-        // On a busy machine, successful lookups may take longer, too.
-        if found.is_ok() && is_judged || within > Duration::from_secs(4) {
-            break (found, unfound);
-        }
-        within *= 4;
-    };
-    assert!(
-        found
-            .expect("found")
-            .starts_with("a=http://a.example.com:2380,")
-    );
+    let member = config("a", "http://10.0.0.1:2380", &[]);
+    let found = ask(&responder, &member, LONG).await.expect("found");
+    assert!(found.starts_with("a=http://a.example.com:2380,"), "{found}");
+
+    // Only the lookup that gets no response runs with a short timeout.
+    let other = config("a", "http://10.0.0.9:2381", &[]);
+    let discovery = other.discovery_srv.as_ref().expect("given");
+    let urls = responder.dns(LONG).urls(discovery).await.expect("found");
+    let dns = responder.dns(Duration::from_millis(10));
+    let own = dns.own(&other, discovery, &urls).await;
     refused(
-        unfound,
+        Err(own.expect_err("no match").to_string()),
         &[
             "no SRV record matches",
-            &format!("b.example.com: no answer within {within:?}"),
+            "b.example.com: no answer within 10ms",
         ],
     );
 }

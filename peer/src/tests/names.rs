@@ -104,9 +104,10 @@ fn a_lookup_that_takes_long_is_not_begun_again() {
         Ok(vec!["10.0.0.1:0".parse().expect("address")])
     });
     client(async {
-        for _ in 0..4 {
+        // The first attempt starts the lookup. The others take the second that makes it a slow one.
+        for _ in 0..11 {
             let asking = resolver.resolve("slow.example", Origin::Url);
-            let answer = tokio::time::timeout(Duration::from_millis(300), asking).await;
+            let answer = tokio::time::timeout(Duration::from_millis(100), asking).await;
             assert!(answer.is_err(), "{answer:?}");
         }
         // No caller is waiting when the response arrives.
@@ -134,9 +135,11 @@ fn lookups_have_a_bound_for_names_of_each_origin() {
         let asking = hosts
             .iter()
             .map(|host| resolver.resolve(host, Origin::Certificate));
-        let asking = futures::future::join_all(asking);
-        let ended = tokio::time::timeout(Duration::from_secs(1), asking).await;
-        assert!(ended.is_err());
+        let mut asking = futures::future::join_all(asking);
+        while dns.asked.load(Ordering::SeqCst) < 64 {
+            let ended = tokio::time::timeout(Duration::from_millis(100), &mut asking).await;
+            assert!(ended.is_err());
+        }
         assert_eq!(dns.asked.load(Ordering::SeqCst), 64);
         assert!(resolver.resolve("m.alive", Origin::Url).await.is_ok());
     });

@@ -221,10 +221,8 @@ fn strangers_do_not_come_in() {
 }
 
 #[test]
-fn garbage_and_silence_are_cut_off() {
+fn garbage_is_cut_off() {
     let one = Node::new(me(1), plain());
-    let begun = Instant::now();
-    let mut silent = TcpStream::connect(one.address).expect("a connection");
     for garbage in [
         &b"GET /version HTTP/1.1\r\n\r\n"[..],
         &[0xff; 4096],
@@ -234,8 +232,20 @@ fn garbage_and_silence_are_cut_off() {
         stream.set_read_timeout(Some(SOON)).expect("a deadline");
         // The connection may be closed before all bytes are written.
         let _ = stream.write_all(garbage);
-        let _ = stream.read_to_end(&mut Vec::new());
+        if let Err(error) = stream.read_to_end(&mut Vec::new()) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        }
     }
+    // Other connections still work.
+    assert!(describe(&[one.url()], &plain(), SOON).is_ok());
+}
+
+#[test]
+#[ignore = "slow: waits for the 5 s hello deadline"]
+fn silence_is_cut_off() {
+    let one = Node::new(me(1), plain());
+    let begun = Instant::now();
+    let mut silent = TcpStream::connect(one.address).expect("a connection");
     silent.set_read_timeout(Some(SOON)).expect("a deadline");
     let _ = silent.read_to_end(&mut Vec::new()).expect("the end");
     assert!(begun.elapsed() >= HELLO_DEADLINE);

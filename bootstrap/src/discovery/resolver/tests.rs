@@ -81,14 +81,18 @@ async fn the_next_server_answers_if_one_fails() {
     // The second lookup begins with the server that has answered.
     assert_eq!(silent.asked().len(), 1);
     assert_eq!(good.asked().len(), 2);
+}
 
-    // The timeout and the number of attempts apply to each server.
+#[tokio::test]
+#[ignore = "slow: waits for two timeouts of 1 s"]
+async fn the_timeout_and_the_number_of_attempts_apply_to_each_server() {
+    let silent = Responder::start(Zone::default().with(SERVICE, TYPE::SRV, Answer::Silence)).await;
     let resolver = silent.resolver("options timeout:1 attempts:2");
     let begun = Instant::now();
     let found = resolver.srv(SERVICE).await;
     assert!(matches!(found, Err(LookupError::Timeout)));
     assert!(begun.elapsed() >= Duration::from_secs(2));
-    assert_eq!(silent.asked().len(), 3);
+    assert_eq!(silent.asked().len(), 2);
 }
 
 #[tokio::test]

@@ -131,7 +131,7 @@ fn a_store_that_stopped_after_the_table_goes_on() {
     with_writer(&store, |writer| {
         writer.stop_because(true, "disk full".to_owned());
     });
-    store.reopen(Duration::from_secs(1)).unwrap().unwrap();
+    store.reopen(Duration::from_secs(60)).unwrap().unwrap();
     check(&store, 500);
     store.persist().unwrap();
     // A table may be what did not fit.

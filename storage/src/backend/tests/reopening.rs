@@ -3,7 +3,9 @@
 use super::*;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_millis(50);
+/// For a wait that must time out.
+const SHORT: Duration = Duration::from_millis(50);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn stop(store: &Store) {
     match &mut store.persister.lock().writer {
@@ -30,7 +32,7 @@ fn a_stopped_store_goes_on_after_it_is_opened_again() {
     check(&store, 80);
 
     let reader = store.view();
-    assert_eq!(store.reopen(PATIENCE).unwrap(), None, "somebody reads");
+    assert_eq!(store.reopen(SHORT).unwrap(), None, "somebody reads");
     check(&store, 80);
     drop(reader);
     let reopened = store.reopen(PATIENCE).unwrap().unwrap();
