@@ -15,3 +15,9 @@ mod outputs;
 mod reference;
 mod tenant;
 mod txn_grammar;
+
+/// Variables for commands that talk to a server. A busy machine can exceed the default timeouts.
+const LONG_TIMEOUTS: [(&str, &str); 2] = [
+    ("ETCDCTL_DIAL_TIMEOUT", "60s"),
+    ("ETCDCTL_COMMAND_TIMEOUT", "60s"),
+];

@@ -32,6 +32,7 @@ fn invalid_details_of_an_error_are_ignored() {
             let output = Command::new(env!("CARGO_BIN_EXE_holdfastctl"))
                 .args(["--endpoints", &address, login, "get", "k"])
                 .env_clear()
+                .envs(crate::LONG_TIMEOUTS)
                 .output()
                 .expect("the binary runs");
             assert_eq!(

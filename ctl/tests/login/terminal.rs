@@ -32,6 +32,7 @@ impl Session {
             .args(["--endpoints", &server.address])
             .args(arguments)
             .env_clear()
+            .envs(crate::LONG_TIMEOUTS)
             .stdin(there().expect("the other end"))
             .stdout(there().expect("the other end"))
             .stderr(Stdio::from(OwnedFd::from(there().expect("the other end"))))

@@ -13,7 +13,8 @@ fn holdfastctl(server: &Server, arguments: &[&str]) -> Command {
     command
         .args(["--endpoints", &server.address, "--debug"])
         .args(arguments)
-        .env_clear();
+        .env_clear()
+        .envs(crate::LONG_TIMEOUTS);
     command
 }
 

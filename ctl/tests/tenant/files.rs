@@ -118,6 +118,7 @@ fn the_files_of_a_new_tenant_can_be_used_at_once() {
         .arg(env!("CARGO_BIN_EXE_holdfastctl"))
         .arg(format!("https://{}", strict.address))
         .env("ETCDCTL_USER", "admin")
+        .envs(crate::LONG_TIMEOUTS)
         .output()
         .expect("a shell");
     let said = format!("https://{address} 3 \na active\nb active\nc active\n");

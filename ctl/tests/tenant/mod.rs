@@ -15,7 +15,11 @@ use std::{
 
 fn holdfastctl(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastctl"));
-    command.args(arguments).env_clear().stdin(Stdio::null());
+    command
+        .args(arguments)
+        .env_clear()
+        .envs(crate::LONG_TIMEOUTS)
+        .stdin(Stdio::null());
     command
 }
 
