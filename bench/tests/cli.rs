@@ -59,10 +59,7 @@ impl Drop for Noop {
 #[test]
 fn a_put_load_reports_as_json() {
     let server = Noop::start(&[]);
-    let (success, report) = server.load(
-        "http",
-        &["put", "--seconds", "0.3", "--warmup", "0.1", "--seed", "7"],
-    );
+    let (success, report) = server.load("http", &["put", "--requests", "1000", "--seed", "7"]);
     assert!(success, "{report}");
     assert_eq!(report["load"], "put");
     assert_eq!(report["seed"], 7);
@@ -71,13 +68,21 @@ fn a_put_load_reports_as_json() {
     let requests = report["requests"].as_f64().unwrap();
     let rate = report["throughput_per_second"].as_f64().unwrap();
     let seconds = report["seconds"].as_f64().unwrap();
-    assert!(requests > 0.0 && seconds >= 0.3, "{report}");
+    assert_eq!(report["requests"], 1_000);
     assert!((rate * seconds / requests - 1.0).abs() < 0.01);
     let latency = |name: &str| report["latency_us"][name].as_f64().unwrap();
     assert!(0.0 < latency("p50") && latency("p50") <= latency("p99"));
     assert!(latency("p99") <= latency("max"));
     assert!(report["server_peak_rss_bytes"].as_u64().unwrap() > 0);
     assert!(report["server_cpu_us_per_request"].is_number());
+}
+
+#[test]
+fn a_load_by_time_ends_after_it() {
+    let server = Noop::start(&[]);
+    let (_, report) = server.load("http", &["put", "--seconds", "0.2", "--warmup", "0.1"]);
+    assert_eq!(report["errors"], 0);
+    assert!(report["seconds"].as_f64().unwrap() >= 0.2, "{report}");
 }
 
 #[test]
