@@ -10,3 +10,11 @@ mod decisions;
 mod password;
 mod rules;
 mod token;
+
+/// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
+fn quick_or_full<T>(quick: T, full: T) -> T {
+    match std::env::var("HOLDFAST_FULL").as_deref() {
+        Ok("1") => full,
+        _ => quick,
+    }
+}

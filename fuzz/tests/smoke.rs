@@ -13,11 +13,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 /// Number of mutations of each committed input.
-const MUTATIONS: u64 = 400;
+const MUTATIONS: u64 = 40;
 /// The same for the targets that take long for each input.
-const SLOW_MUTATIONS: u64 = 40;
+const SLOW_MUTATIONS: u64 = 4;
 /// `HOLDFAST_FULL=1` multiplies both by this.
-const FULL_FACTOR: u64 = 10;
+const FULL_FACTOR: u64 = 100;
 
 /// Limits for the committed corpus. Larger ones belong on the fuzzing machine.
 const MAX_FILES: usize = 30;

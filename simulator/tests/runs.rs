@@ -7,10 +7,18 @@ use holdfast_simulator::{Counters, run};
 /// campaigned with an entry that was not on its disk.
 const ONCE: [u64; 1] = [9_564];
 
+/// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
+fn quick_or_full<T>(quick: T, full: T) -> T {
+    match std::env::var("HOLDFAST_FULL").as_deref() {
+        Ok("1") => full,
+        _ => quick,
+    }
+}
+
 #[test]
 fn no_seed_violates_anything() {
     let mut total = Counters::default();
-    for seed in (0..400).chain(ONCE) {
+    for seed in (0..quick_or_full(80, 400)).chain(ONCE) {
         let report = run(seed, 2_000, false);
         assert_eq!(report.violation, None, "seed {seed}");
         total.add(&report.counters);
@@ -36,7 +44,7 @@ fn no_seed_violates_anything() {
 
 #[test]
 fn a_seed_repeats_its_run() {
-    for seed in 0..100 {
+    for seed in 0..quick_or_full(15, 100) {
         let (first, second) = (run(seed, 1_000, false), run(seed, 1_000, false));
         assert_eq!(first.counters, second.counters, "seed {seed}");
         assert_eq!(first.violation, second.violation, "seed {seed}");

@@ -20,3 +20,12 @@ pub use types::{Change, LogPosition, Revision, Row, TenantId};
 pub fn crc32c(crc: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, bytes)
 }
+
+/// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
+#[cfg(test)]
+fn quick_or_full<T>(quick: T, full: T) -> T {
+    match std::env::var("HOLDFAST_FULL").as_deref() {
+        Ok("1") => full,
+        _ => quick,
+    }
+}

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 const KEYS: i64 = 40;
-const ROUNDS: i64 = 2_000;
 
 fn range(keys: KeyRange, order: Order) -> Range {
     Range {
@@ -82,7 +81,7 @@ fn a_read_of_the_present_never_fails_however_fast_the_past_goes_away() {
                 }
             })
         });
-        for round in 1..ROUNDS {
+        for round in 1..crate::quick_or_full(400, 2_000) {
             write(&mut machine, &tenant, round);
             if readers.iter().any(|reader| reader.is_finished()) {
                 break;

@@ -313,8 +313,10 @@ fn wide_grants() -> impl Iterator<Item = AuthChange> {
 #[test]
 fn what_is_shown_and_changed_lies_inside_what_was_granted() {
     let mut total = Seen::default();
+    let cases = crate::quick_or_full(32, 128);
+    let scaled = |count| count * cases as usize / 128;
     let config = ProptestConfig {
-        cases: 128,
+        cases,
         rng_seed: RngSeed::Fixed(20_261_120),
         failure_persistence: None,
         max_shrink_iters: 400,
@@ -345,14 +347,18 @@ fn what_is_shown_and_changed_lies_inside_what_was_granted() {
         })
         .unwrap();
     // Without any permissions the test would show nothing.
-    assert!(total.shown > 500, "only {} rows were shown", total.shown);
     assert!(
-        total.changed > 500,
+        total.shown > scaled(500),
+        "only {} rows were shown",
+        total.shown
+    );
+    assert!(
+        total.changed > scaled(500),
         "only {} rows were changed",
         total.changed
     );
     assert!(
-        total.denied > 100,
+        total.denied > scaled(100),
         "only {} commands were refused",
         total.denied
     );

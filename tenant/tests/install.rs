@@ -316,7 +316,7 @@ fn readers_see_the_state_before_or_the_state_after() {
                 }
             });
         }
-        for round in 1..60 {
+        for round in 1..crate::quick_or_full(15, 60) {
             let mut ahead = replica(&machine);
             let before = tenant.revision();
             for value in 0..3 {

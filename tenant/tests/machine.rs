@@ -461,7 +461,7 @@ fn check_held(
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 64,
+        cases: crate::quick_or_full(16, 64),
         rng_seed: RngSeed::Fixed(20_261_120),
         failure_persistence: None,
         max_shrink_iters: 400,

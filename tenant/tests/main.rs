@@ -31,3 +31,11 @@ mod strategies;
 mod tenants;
 mod txn_duplicates;
 mod world;
+
+/// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
+fn quick_or_full<T>(quick: T, full: T) -> T {
+    match std::env::var("HOLDFAST_FULL").as_deref() {
+        Ok("1") => full,
+        _ => quick,
+    }
+}

@@ -159,7 +159,7 @@ fn command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(4, 16), ..ProptestConfig::default() })]
 
     #[test]
     fn every_member_comes_to_the_same_membership(

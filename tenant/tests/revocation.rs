@@ -222,7 +222,6 @@ fn large(size: &Bytes) -> Command {
 fn run(first: &[Command], steps: Vec<Step>) {
     let mut world = World::new(2);
     world.apply(first);
-    let value = Bytes::from(vec![b'l'; 33 << 20]);
     for step in steps {
         match step {
             Step::Apply(changes) => {
@@ -259,6 +258,7 @@ fn run(first: &[Command], steps: Vec<Step>) {
                 world.step();
             }
             Step::Flood => {
+                let value = Bytes::from(vec![b'l'; 33 << 20]);
                 world.model.overflowed = true;
                 for _ in 0..3 {
                     world.apply(&[large(&value)]);
@@ -341,7 +341,7 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 12,
+        cases: crate::quick_or_full(2, 12),
         rng_seed: RngSeed::Fixed(20_261_120),
         failure_persistence: None,
         max_shrink_iters: 100,

@@ -154,7 +154,7 @@ fn a_log_is_intact_whenever_it_is_looked_at() {
     thread::scope(|scope| {
         let node = scope.spawn(|| {
             let node = Node::new(&auditor);
-            for id in 0..300 {
+            for id in 0..crate::quick_or_full(100, 300) {
                 node.put(id);
                 assert!(auditor.flush(LONG));
             }
@@ -174,14 +174,14 @@ fn a_log_is_intact_whenever_it_is_looked_at() {
 
 #[test]
 fn a_follower_misses_nothing_whenever_it_looks() {
-    const COUNT: u64 = 300;
+    let count: u64 = crate::quick_or_full(100, 300);
     let log = Log::new();
     let (auditor, _) = Auditor::start(rotating(&log, 10_000)).unwrap();
     let mut tail = read::tail(&log.path, 10, true).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| {
             let node = Node::new(&auditor);
-            for id in 0..COUNT {
+            for id in 0..count {
                 node.put(id);
                 assert!(auditor.flush(LONG));
             }
@@ -189,9 +189,9 @@ fn a_follower_misses_nothing_whenever_it_looks() {
         let mut seen = Vec::new();
         until("all records", || {
             seen.extend(rest(&mut tail));
-            seen.len() as u64 >= COUNT
+            seen.len() as u64 >= count
         });
-        assert_eq!(seen, (0..COUNT).collect::<Vec<u64>>());
+        assert_eq!(seen, (0..count).collect::<Vec<u64>>());
     });
     auditor.stop(LONG);
 }

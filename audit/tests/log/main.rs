@@ -157,3 +157,21 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
         std::thread::sleep(Duration::from_millis(1));
     }
 }
+
+/// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
+fn quick_or_full<T>(quick: T, full: T) -> T {
+    match std::env::var("HOLDFAST_FULL").as_deref() {
+        Ok("1") => full,
+        _ => quick,
+    }
+}
+
+/// The offsets at which a test damages a log: those next to a line break, and every 13th of the
+/// others. With `HOLDFAST_FULL=1`, all offsets.
+fn offsets(log: &[u8]) -> impl Iterator<Item = usize> {
+    let step = quick_or_full(13, 1);
+    (0..log.len()).filter(move |at| {
+        let around = &log[at.saturating_sub(1)..log.len().min(at + 2)];
+        at.is_multiple_of(step) || around.contains(&b'\n')
+    })
+}

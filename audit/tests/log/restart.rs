@@ -1,6 +1,6 @@
 //! Files are continued after a stop, a crash or damage.
 
-use crate::{LONG, Log, Node};
+use crate::{LONG, Log, Node, offsets};
 use holdfast_audit::{Auditor, NodeKey, Notice, read};
 use std::{
     fs::{self, OpenOptions, Permissions},
@@ -44,7 +44,10 @@ fn a_file_that_a_crash_cut_off_anywhere_is_continued_and_nothing_is_cut() {
         .take(3)
         .map(<[u8]>::len)
         .sum();
-    for length in created..=good.len() {
+    for length in offsets(&good)
+        .filter(|at| *at >= created)
+        .chain([good.len()])
+    {
         let log = Log::new();
         fs::write(&log.path, &good[..length]).unwrap();
         fs::set_permissions(&log.path, Permissions::from_mode(0o600)).unwrap();

@@ -1,6 +1,6 @@
 //! Rotation of full files within one chain.
 
-use crate::{LONG, Log, Node, until};
+use crate::{LONG, Log, Node, offsets, until};
 use holdfast_audit::{Auditor, AuditorConfig, SinkConfig, read};
 use std::fs;
 
@@ -75,7 +75,7 @@ fn a_file_that_is_missing_cut_off_or_out_of_place_is_noticed() {
         }
     }
     let whole = fs::read(&files[1]).unwrap();
-    for length in 0..whole.len() {
+    for length in offsets(&whole) {
         fs::write(&files[1], &whole[..length]).unwrap();
         assert!(!verify(&files).is_intact(), "{length}");
     }

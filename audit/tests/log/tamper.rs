@@ -1,6 +1,6 @@
 //! Verification detects every change that the chain can prove.
 
-use crate::Log;
+use crate::{Log, offsets};
 use aws_lc_rs::digest;
 use holdfast_audit::{
     NodeKey,
@@ -38,7 +38,7 @@ fn noticed(log: &Log, bytes: &[u8], what: &str) {
 fn every_bit_counts() {
     let log = two_sessions();
     let good = fs::read(&log.path).unwrap();
-    for at in 0..good.len() {
+    for at in offsets(&good) {
         for mask in [1, 0x20] {
             let mut bad = good.clone();
             bad[at] ^= mask;
@@ -51,12 +51,12 @@ fn every_bit_counts() {
 fn every_byte_that_is_removed_or_added_is_noticed() {
     let log = two_sessions();
     let good = fs::read(&log.path).unwrap();
-    for at in 0..good.len() {
+    for at in offsets(&good) {
         let mut bad = good.clone();
         bad.remove(at);
         noticed(&log, &bad, &format!("byte {at} removed"));
     }
-    for at in 0..=good.len() {
+    for at in offsets(&good).chain([good.len()]) {
         let mut bad = good.clone();
         bad.insert(at, b'\n');
         noticed(&log, &bad, &format!("an empty line at byte {at}"));

@@ -15,7 +15,6 @@ use model::{Model, Universe};
 use rand::RngExt;
 use std::env;
 
-const DECISIONS: u64 = 1_200_000;
 const CHANGES_PER_HISTORY: usize = 120;
 const DECISIONS_PER_CHANGE: usize = 40;
 
@@ -83,17 +82,20 @@ fn every_decision_is_what_asking_key_by_key_gives() {
     let mut universe = Universe::new();
     let mut generator = Generator::new(seed);
     let mut tally = Tally::default();
-    while tally.decisions < DECISIONS {
+    let decisions = crate::quick_or_full(120_000, 1_200_000);
+    while tally.decisions < decisions {
         history(seed, &mut generator, &mut universe, &mut tally);
     }
     println!("{tally:?}");
     // Check the coverage: each kind of decision must have occurred often.
+    // The shares vary more in a short run.
+    let least = decisions / crate::quick_or_full(400, 100);
     for often in [
         tally.granted_by_roles,
         tally.refused_by_roles,
         tally.granted_together,
     ] {
-        assert!(often > DECISIONS / 100, "HOLDFAST_SEED={seed}: {tally:?}");
+        assert!(often > least, "HOLDFAST_SEED={seed}: {tally:?}");
     }
 }
 

@@ -44,7 +44,7 @@ fn json() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(crate::quick_or_full(300, 2000)))]
 
     #[test]
     fn no_text_passes_or_panics(text in any::<String>(), now in any::<u64>()) {

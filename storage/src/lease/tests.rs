@@ -306,7 +306,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(300, 4_000), ..ProptestConfig::default() })]
     #[test]
     fn random_programs_agree_with_the_model(steps in vec(step(), 1..80)) {
         let (table, model, log) = (LeaseTable::new(EVERY), BTreeMap::new(), VecDeque::new());

@@ -236,7 +236,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 5000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(500, 5000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_crash_takes_nothing_that_was_synced(steps in prop::collection::vec(step(), 1..80), last in any::<u64>()) {

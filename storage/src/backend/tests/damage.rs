@@ -95,7 +95,8 @@ fn a_lost_tail_behind_the_mark_is_cut_and_nothing_before_it_is_lost() {
     let (crashed, mark, end) = crashed(dir.path());
     assert!(end > mark + 30_000);
     let mut copies = 0;
-    let step = (end - mark) / 23;
+    let (steps, copies_min) = crate::quick_or_full((5, 2), (23, 15));
+    let step = (end - mark) / steps;
     for (i, offset) in (mark..end).step_by(step as usize).enumerate() {
         for damage in ["cut", "zero page", "zero rest", "garble", "flip"] {
             let case = format!("{damage} at {offset} of {end}, mark {mark}");
@@ -128,14 +129,18 @@ fn a_lost_tail_behind_the_mark_is_cut_and_nothing_before_it_is_lost() {
             fs::remove_dir_all(path).unwrap();
         }
     }
-    assert!(copies >= 15, "{copies} of 24 garbled tails were kept");
+    assert!(
+        copies >= copies_min,
+        "only {copies} garbled tails were kept"
+    );
 }
 
 #[test]
 fn damage_before_the_mark_is_refused_untouched_or_set_aside_whole() {
     let dir = tempfile::tempdir().unwrap();
     let (crashed, mark, _) = crashed(dir.path());
-    for (i, offset) in (0..mark).step_by((mark / 20) as usize).enumerate() {
+    let step = mark / crate::quick_or_full(6, 20);
+    for (i, offset) in (0..mark).step_by(step as usize).enumerate() {
         let path = dir.path().join(format!("case-{i}"));
         image(&crashed, &path);
         let journal = journals(&path)[0].clone();
@@ -242,13 +247,14 @@ fn damaged_and_missing_lists_of_tables_are_damage() {
     let keyspaces = original.join("fjall/keyspaces");
     let lists = table_files(&keyspaces);
     assert!(lists.len() >= 9, "{lists:?}");
+    let (step, in_use_min) = crate::quick_or_full((49, 9), (7, 60));
     let mut in_use = 0;
     for list in &lists {
         let relative = list.strip_prefix(&original).unwrap();
         let bytes = fs::read(list).unwrap();
         // A table ends with the list of its parts.
         let from = bytes.len().saturating_sub(200);
-        for at in (from..bytes.len()).step_by(7).map(Some).chain([None]) {
+        for at in (from..bytes.len()).step_by(step).map(Some).chain([None]) {
             let path = dir.path().join("damaged");
             image(&original, &path);
             match at {
@@ -271,7 +277,7 @@ fn damaged_and_missing_lists_of_tables_are_damage() {
             fs::remove_dir_all(path).unwrap();
         }
     }
-    assert!(in_use >= 60, "{in_use}");
+    assert!(in_use >= in_use_min, "{in_use}");
 }
 
 #[test]
@@ -293,6 +299,7 @@ fn a_hole_in_the_history_is_noticed() {
 }
 
 #[test]
+#[ignore = "slow: writes 250 MiB"]
 fn journals_are_sealed_deleted_and_cut_as_the_store_grows() {
     let dir = tempfile::tempdir().unwrap();
     let live = dir.path().join("live");

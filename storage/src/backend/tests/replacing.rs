@@ -346,7 +346,7 @@ fn contents_for_another_store_and_a_full_disk_are_refused() {
 #[test]
 fn every_read_at_the_switch_sees_the_old_or_the_new() {
     const LAST: i64 = 120;
-    const ROUNDS: u64 = 30;
+    let rounds: u64 = crate::quick_or_full(6, 30);
     for ground in Ground::both() {
         let (store, _) = ground
             .try_open(StoreOptions {
@@ -355,7 +355,7 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
                 ..small()
             })
             .unwrap();
-        let streams: Vec<_> = (0..ROUNDS).map(|tag| stream(LAST, tag)).collect();
+        let streams: Vec<_> = (0..rounds).map(|tag| stream(LAST, tag)).collect();
         store.install(receive(&store, &streams[0])).unwrap();
         // The newest contents that are certainly in use, and the newest that may be.
         let (least, most) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -363,7 +363,7 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
         let revisions: Vec<Revision> = (2..=LAST).map(rev).collect();
         let tag_of = |rows: &[Row], case: &str| {
             assert_eq!(rows.len() as i64, LAST - 1, "{case}");
-            let tag: u64 = (0..ROUNDS)
+            let tag: u64 = (0..rounds)
                 .find(|tag| rows[0].value == tagged(2, *tag).value)
                 .unwrap();
             for row in rows {

@@ -241,7 +241,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(300, 2_000), ..ProptestConfig::default() })]
     #[test]
     fn any_chain_comes_back(versions in vec(version(), 1..20)) {
         let mut bytes = Vec::new();
@@ -281,7 +281,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(30, 500), ..ProptestConfig::default() })]
     #[test]
     fn entries_agree_with_lists(steps in vec(step(), 1..60)) {
         let mut run = Run::default();

@@ -209,7 +209,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(30, 400), ..ProptestConfig::default() })]
     #[test]
     fn random_programs_agree_with_the_model(steps in vec(step(), 1..60), spans in vec(span(), 1..4)) {
         let mut run = Run { mvcc: Mvcc::new(), model: Model::new(), rows: Rows::default(), held: Vec::new() };
