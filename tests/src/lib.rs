@@ -49,7 +49,7 @@ pub use anything::all_methods;
 pub use binary::{is_h2_engine, is_reference, reference_etcd, server_binary};
 pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;
-pub use cpu::cpu_time;
+pub use cpu::{cpu_time, put_delay};
 pub use disk::{SmallDisk, ThinDisk, copy_folder};
 pub use errors::{bad_token, denied, refused, refused_by, turned_away, unidentified};
 pub use go::go_build;
@@ -69,6 +69,12 @@ pub use users::{Guarded, Kind, Permission, ROOT_PASSWORD, password_of};
 pub use watching::{RawWatch, event_text, watch_key, watch_prefix};
 
 use std::time::{Duration, Instant};
+
+/// Variables that replace the short default timeouts of `holdfastctl` by [`PATIENCE`].
+pub const CTL_TIMEOUTS: [(&str, &str); 2] = [
+    ("ETCDCTL_DIAL_TIMEOUT", "20s"),
+    ("ETCDCTL_COMMAND_TIMEOUT", "20s"),
+];
 
 /// Timeout for anything that must happen. It is long, because debug builds may share two cores.
 pub const PATIENCE: Duration = Duration::from_secs(20);
