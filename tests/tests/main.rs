@@ -7,6 +7,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+mod abuse;
 mod api;
 mod auth;
 mod cluster;
@@ -18,10 +19,12 @@ mod disk_faults;
 mod errors;
 mod expensive_requests;
 mod expensive_search;
+mod extremes;
 mod fleet;
 mod gateway;
 mod go_clients;
 mod handbook;
+mod hogs;
 mod http2;
 mod kubernetes;
 mod node;

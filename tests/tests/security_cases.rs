@@ -211,14 +211,9 @@ fn every_case_has_tests_and_every_test_is_there() {
 fn every_case_is_performed_against_the_binary() {
     // Each case needs a black-box test, because unit tests do not show that the parts work
     // together.
-    let outside = ["tests/tests/", "server/tests/"];
     let missing: Vec<_> = entries()
         .into_iter()
-        .filter(|(_, tests)| {
-            !tests
-                .iter()
-                .any(|test| outside.iter().any(|at| test.starts_with(at)))
-        })
+        .filter(|(_, tests)| !tests.iter().any(|test| test.starts_with("tests/tests/")))
         .map(|(case, _)| case)
         .collect();
     assert!(missing.is_empty(), "{missing:?}");

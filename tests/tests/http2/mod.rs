@@ -11,15 +11,13 @@ macro_rules! own_engine_only {
 }
 
 mod attacks;
-mod client;
-#[expect(dead_code, reason = "the server's tests use the rest")]
-#[path = "../../../server/tests/support/frames.rs"]
-mod frames;
+pub(crate) mod client;
+pub(crate) mod frames;
 mod h2spec;
 mod lifetime;
 mod memory;
 mod requests;
-mod target;
+pub(crate) mod target;
 mod threads;
 
 fn is_own_engine() -> bool {

@@ -28,12 +28,20 @@ impl Cost {
         memory_bytes: 160 * MIB,
         cpu: Duration::from_secs(10),
     };
+
+    /// Like [`Self::CALLS`], with another limit for memory.
+    pub(crate) const fn mebibytes(count: u64) -> Self {
+        Self {
+            memory_bytes: count * MIB,
+            ..Self::CALLS
+        }
+    }
 }
 
 pub(crate) struct Target {
-    server: Server,
+    pub(crate) server: Server,
     /// The well-behaved client.
-    other: Raw,
+    pub(crate) other: Raw,
     pub(crate) port: u16,
     initial_rss_bytes: u64,
 }

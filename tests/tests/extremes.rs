@@ -1,10 +1,15 @@
 //! Extreme values that normal clients do not send: each gets a response, and none crashes the
 //! server.
 
-mod support;
-
 use holdfast_proto::etcdserverpb as pb;
-use support::{Server, range, within};
+use holdfast_tests::{
+    Server, holdfast_only, soon,
+    wire::{self, get, range},
+};
+
+async fn answered<F: Future>(call: F) -> F::Output {
+    soon("a response", call).await
+}
 
 /// The smallest and largest numbers in every numeric field of a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -12,13 +17,14 @@ use support::{Server, range, within};
 async fn numbers_at_the_ends_of_their_range() {
     use pb::watch_request::RequestUnion;
     const LAST: i64 = 77;
-    let mut server = Server::start(&[]);
-    let good = server.client().await;
-    good.put("k", b"v".to_vec()).await;
+    holdfast_only!();
+    let server = Server::start();
+    let good = server.raw().await;
+    good.put(wire::put("k", "v")).await.unwrap();
     let mut kv = good.kv.clone();
-    let mut lease = pb::lease_client::LeaseClient::new(good.channel.clone());
-    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(good.channel.clone());
-    let mut watch = pb::watch_client::WatchClient::new(good.channel.clone());
+    let mut lease = good.lease.clone();
+    let mut maintenance = good.maintenance.clone();
+    let mut watch = good.watch.clone();
     for number in [
         i64::MIN,
         i64::MIN + 1,
@@ -32,7 +38,7 @@ async fn numbers_at_the_ends_of_their_range() {
     ] {
         let small = number as i32;
         // Other tests check which values are rejected; here every request must get a response.
-        for end in [b"".as_slice(), b"\0"] {
+        for end in ["", "\0"] {
             for (count_only, keys_only) in [(false, false), (true, false), (false, true)] {
                 let request = pb::RangeRequest {
                     limit: number,
@@ -45,18 +51,18 @@ async fn numbers_at_the_ends_of_their_range() {
                     max_create_revision: number,
                     count_only,
                     keys_only,
-                    ..range(b"k", end)
+                    ..range("k", end)
                 };
-                let _ = within(kv.range(request.clone())).await;
+                let _ = answered(kv.range(request.clone())).await;
                 let limit = pb::RangeRequest {
                     limit: number,
-                    ..range(b"k", end)
+                    ..range("k", end)
                 };
-                within(kv.range(limit.clone())).await.unwrap();
+                answered(kv.range(limit.clone())).await.unwrap();
                 for request in [request, limit] {
-                    if let Ok(stream) = within(kv.range_stream(request)).await {
+                    if let Ok(stream) = answered(kv.range_stream(request)).await {
                         let mut stream = stream.into_inner();
-                        while let Ok(Some(_)) = within(stream.message()).await {}
+                        while let Ok(Some(_)) = answered(stream.message()).await {}
                     }
                 }
             }
@@ -66,7 +72,7 @@ async fn numbers_at_the_ends_of_their_range() {
             lease: number,
             ..pb::PutRequest::default()
         };
-        let _ = within(kv.put(put)).await;
+        let _ = answered(kv.put(put)).await;
         let txn = pb::TxnRequest {
             compare: vec![pb::Compare {
                 key: b"k".to_vec().into(),
@@ -79,42 +85,42 @@ async fn numbers_at_the_ends_of_their_range() {
                 request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
                     revision: number,
                     limit: number,
-                    ..range(b"k", b"\0")
+                    ..range("k", "\0")
                 })),
             }],
             ..pb::TxnRequest::default()
         };
-        let _ = within(kv.txn(txn)).await;
+        let _ = answered(kv.txn(txn)).await;
         for ttl in [number, 0] {
             let grant = pb::LeaseGrantRequest { ttl, id: number };
-            let _ = within(lease.lease_grant(grant)).await;
+            let _ = answered(lease.lease_grant(grant)).await;
         }
         let alive = futures::stream::iter([pb::LeaseKeepAliveRequest { id: number }]);
-        let mut alive = within(lease.lease_keep_alive(alive))
+        let mut alive = answered(lease.lease_keep_alive(alive))
             .await
             .unwrap()
             .into_inner();
-        let _ = within(alive.message()).await;
+        let _ = answered(alive.message()).await;
         let time = pb::LeaseTimeToLiveRequest {
             id: number,
             keys: true,
         };
-        within(lease.lease_time_to_live(time)).await.unwrap();
-        let _ = within(lease.lease_revoke(pb::LeaseRevokeRequest { id: number })).await;
+        answered(lease.lease_time_to_live(time)).await.unwrap();
+        let _ = answered(lease.lease_revoke(pb::LeaseRevokeRequest { id: number })).await;
         let hash = pb::HashKvRequest { revision: number };
-        let _ = within(maintenance.hash_kv(hash)).await;
+        let _ = answered(maintenance.hash_kv(hash)).await;
         let alarm = pb::AlarmRequest {
             action: small,
             member_id: number as u64,
             alarm: small,
         };
-        let _ = within(maintenance.alarm(alarm)).await;
+        let _ = answered(maintenance.alarm(alarm)).await;
         let disarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate as i32,
             member_id: number as u64,
             alarm: small,
         };
-        let _ = within(maintenance.alarm(disarm)).await;
+        let _ = answered(maintenance.alarm(disarm)).await;
         let requests = [
             RequestUnion::CreateRequest(pb::WatchCreateRequest {
                 key: b"k".to_vec().into(),
@@ -135,26 +141,25 @@ async fn numbers_at_the_ends_of_their_range() {
         let requests = requests.map(|request| pb::WatchRequest {
             request_union: Some(request),
         });
-        let mut answers = within(watch.watch(futures::stream::iter(requests)))
+        let mut answers = answered(watch.watch(futures::stream::iter(requests)))
             .await
             .unwrap()
             .into_inner();
         // The stream continues without requests. The response to the last watch shows that all are
         // handled.
-        while let Some(answer) = within(answers.message()).await.unwrap() {
+        while let Some(answer) = answered(answers.message()).await.unwrap() {
             if answer.watch_id == LAST {
                 break;
             }
         }
-        good.put("k", b"v".to_vec()).await;
+        good.put(wire::put("k", "v")).await.unwrap();
         if !(0..=2).contains(&number) {
             let compact = pb::CompactionRequest {
                 revision: number,
                 physical: true,
             };
-            assert!(within(kv.compact(compact)).await.is_err());
+            assert!(answered(kv.compact(compact)).await.is_err());
         }
-        assert!(server.runs(), "{number} ended it");
     }
-    assert_eq!(good.get("k").await.kvs.len(), 1);
+    assert_eq!(good.range(get("k")).await.unwrap().kvs.len(), 1);
 }

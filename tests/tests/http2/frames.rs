@@ -1,5 +1,6 @@
 //! Raw HTTP/2 frames for attacks, without flow control or state.
 
+use holdfast_tests::PATIENCE;
 use prost::Message;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -125,27 +126,6 @@ impl Attacker {
             .unwrap();
         Attacker { socket }
     }
-
-    /// Sends until all bytes are written. Returns `false` if the server has closed the connection,
-    /// or has read nothing for `patience`.
-    pub(crate) async fn send(&mut self, bytes: &[u8], patience: Duration) -> bool {
-        let sent = tokio::time::timeout(patience, self.socket.write_all(bytes)).await;
-        matches!(sent, Ok(Ok(())))
-    }
-
-    /// Waits until the server closes the connection, and discards received data.
-    pub(crate) async fn closed_within(&mut self, limit: Duration) -> bool {
-        let mut buffer = vec![0; 64 << 10];
-        let closed = async {
-            loop {
-                match self.socket.read(&mut buffer).await {
-                    Ok(0) | Err(_) => return,
-                    Ok(_) => {}
-                }
-            }
-        };
-        tokio::time::timeout(limit, closed).await.is_ok()
-    }
 }
 
 /// An attacker that respects the server's flow control, which it needs to send much data, and
@@ -164,7 +144,6 @@ struct Windows {
     /// Window updates of the server for streams.
     added: HashMap<u32, i64>,
     sent: HashMap<u32, i64>,
-    received: u64,
     closed: bool,
     ended: Vec<u32>,
 }
@@ -189,7 +168,7 @@ impl Attacker {
             paced.changed.notified().await;
         }
         let ack = frame(SETTINGS, ACK, 0, &[]);
-        assert!(paced.send(&ack, Duration::from_secs(1)).await);
+        assert!(paced.send(&ack, PATIENCE).await);
         paced
     }
 }
@@ -206,7 +185,6 @@ async fn listen(mut reader: OwnedReadHalf, windows: Arc<Mutex<Windows>>, changed
         }
         let mut windows = windows.lock().unwrap();
         match head[3] {
-            DATA => windows.received += length as u64,
             RST_STREAM => windows.ended.push(stream),
             HEADERS if head[4] & END_STREAM != 0 => windows.ended.push(stream),
             SETTINGS if head[4] & ACK == 0 => {
