@@ -12,15 +12,14 @@ use candidates::{Source, empty_fields, known, nested, of_the_past};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Call, Guarded, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, full_size,
-    holdfast_only, password_of, peak_rss_bytes, soon, watch_range,
-    wire::{IntoOp, always, del_range, put, put_leased, range},
+    holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
+    wire::{IntoOp, always, del_range, put_leased, range},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::env;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 const MIB: u64 = 1 << 20;
@@ -59,15 +58,8 @@ const SEARCHERS: [(&str, (&str, &str), Keys); 4] = [
     ),
     ("root", ("k/", "k/025"), Keys::short(0, DELETED_MAX)),
 ];
-/// Maximum duration of another client's put during one request.
+/// Maximum delay of another client's put during one request, in CPU time of a debug build.
 const PUT_MAX: Duration = Duration::from_millis(100);
-/// A request is repeated while the put takes longer than this.
-const PUT_GOAL: Duration = Duration::from_millis(50);
-/// Number of attempts. Delays by other processes affect some attempts, but not all.
-const TRIES: usize = 5;
-/// While all attempts exceed [`PUT_MAX`], they continue for this long. A slow phase of the disk or
-/// the machine can outlast five short ones.
-const TRIES_TIME: Duration = Duration::from_secs(40);
 
 /// Number of keys that were deleted, so that only a read of an old revision finds them.
 const OLD_KEYS: usize = 200_000;
@@ -120,59 +112,23 @@ impl Keys {
     }
 }
 
-/// Another client, which writes continuously.
+/// Another client, which writes during each request.
 struct Bystander {
-    /// Duration of the slowest put since the last reset, in microseconds.
-    longest: Arc<AtomicU64>,
-    /// Number of completed puts.
-    done: watch::Receiver<u64>,
-    task: tokio::task::JoinHandle<()>,
+    raw: Raw,
+    server_pid: u32,
 }
 
 impl Bystander {
-    fn start(raw: Raw) -> Bystander {
-        let longest = Arc::new(AtomicU64::new(0));
-        let (ended, done) = watch::channel(0);
-        let task = {
-            let longest = longest.clone();
-            tokio::spawn(async move {
-                loop {
-                    let begun = Instant::now();
-                    raw.put(put("bystander", "v")).await.unwrap();
-                    let took = begun.elapsed().as_micros();
-                    longest.fetch_max(took.try_into().unwrap(), Ordering::SeqCst);
-                    ended.send_modify(|done| *done += 1);
-                }
-            })
-        };
+    fn new(guarded: &Guarded) -> Bystander {
         Bystander {
-            longest,
-            done,
-            task,
+            raw: guarded.root.clone(),
+            server_pid: guarded.server.pid(),
         }
     }
 
-    /// Waits until a put has completed that started after this call.
-    async fn next(&self) {
-        let mut done = self.done.clone();
-        let before = *done.borrow();
-        let ended = soon("a put", done.wait_for(|done| *done >= before + 2)).await;
-        assert!(ended.is_ok(), "the bystander failed");
-    }
-
-    /// The duration of the slowest put during a request.
+    /// The longest delay of a put during a request.
     async fn beside(&self, call: impl Future<Output = ()>) -> Duration {
-        self.next().await;
-        self.longest.store(0, Ordering::SeqCst);
-        call.await;
-        self.next().await;
-        Duration::from_micros(self.longest.load(Ordering::SeqCst))
-    }
-}
-
-impl Drop for Bystander {
-    fn drop(&mut self) {
-        self.task.abort();
+        put_delay(self.server_pid, &self.raw, call).await.1
     }
 }
 
@@ -228,7 +184,7 @@ impl Searcher {
     }
 
     /// How long the request delays another client's put.
-    async fn try_once(&self, bystander: &Bystander, request: &Request) -> Duration {
+    async fn cost(&self, bystander: &Bystander, request: &Request) -> Duration {
         let raw = &self.raw;
         match request {
             Request::Keys(call) => {
@@ -297,20 +253,6 @@ impl Searcher {
             }
         }
     }
-
-    /// The shortest delay of several attempts, which excludes delays by other processes. Stops
-    /// early if an attempt is fast enough.
-    async fn cost(&self, bystander: &Bystander, request: &Request) -> Duration {
-        let (mut shortest, end) = (Duration::MAX, Instant::now() + TRIES_TIME);
-        for tries in 1.. {
-            shortest = shortest.min(self.try_once(bystander, request).await);
-            let is_decided = shortest < PUT_MAX || Instant::now() > end;
-            if shortest < PUT_GOAL || (tries >= TRIES && is_decided) {
-                break;
-            }
-        }
-        shortest
-    }
 }
 
 /// Formats a request for an error message.
@@ -340,12 +282,11 @@ impl Costs {
     }
 }
 
-/// The tests measure delays, so they run one after the other.
-static ALONE: Mutex<()> = Mutex::const_new(());
-
-fn server_options() -> ServerOptions {
-    ServerOptions::new()
+fn server_options(setup: ServerOptions) -> ServerOptions {
+    setup
         .flag(format!("--memory-budget-bytes={BUDGET_BYTES}"))
+        // A sync of the log can wait for the flush of the keys that the test has just written.
+        .flag("--unsafe-no-fsync")
         // Deleted keys are written again repeatedly, which needs a large quota.
         .flag("--quota-backend-bytes=17179869184")
         // A search may take longer than the default of five minutes.
@@ -365,9 +306,9 @@ async fn user_apart(guarded: &Guarded, name: &str, permissions: &[Permission<'_>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
     holdfast_only!();
-    let _alone = ALONE.lock().await;
     // All connections share one thread, which none of the requests may block.
-    let options = server_options().flag("--workers=1");
+    // Only in profile `etcd` can a user list the leases of others.
+    let options = server_options(ServerOptions::etcd()).flag("--workers=1");
     let guarded = Guarded::start_with(options).await;
     let root = &guarded.root;
     let keys = Keys::short(0, OLD_KEYS);
@@ -400,7 +341,7 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
         range: ("k/", "k0"),
         keys: Keys::short(0, 0),
     };
-    let bystander = Bystander::start(root.clone());
+    let bystander = Bystander::new(&guarded);
     let mut costs = Costs::default();
     let mut requests = of_the_past("k/0", "k/2", revision);
     requests.extend([Request::Leases, Request::LeaseKeys(1)]);
@@ -429,12 +370,11 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
 #[ignore = "long suite attacks"]
 async fn no_single_request_holds_up_others() {
     holdfast_only!();
-    let _alone = ALONE.lock().await;
     let seconds = number("HOLDFAST_SEARCH_SECONDS").unwrap_or(if full_size() { 600 } else { 6 });
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
 
-    let guarded = Guarded::start_with(server_options()).await;
+    let guarded = Guarded::start_with(server_options(ServerOptions::new())).await;
     Keys::short(0, KEYS).fill(&guarded.root, 0).await;
     let mut searchers = Vec::new();
     for (name, range, keys) in SEARCHERS {
@@ -446,7 +386,7 @@ async fn no_single_request_holds_up_others() {
         };
         searchers.push((name, Searcher { raw, range, keys }));
     }
-    let bystander = Bystander::start(guarded.root.clone());
+    let bystander = Bystander::new(&guarded);
 
     for (whose, searcher) in &searchers {
         let mut costs = Costs::default();
