@@ -4,11 +4,11 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::{Event, event::EventType};
 use holdfast_tests::{
-    Raw, RawWatch, Server, ServerOptions, holdfast_only, peak_rss_bytes, rss_bytes, watch_prefix,
+    Raw, RawWatch, Server, ServerOptions, holdfast_only, peak_rss_bytes, put_delay, rss_bytes,
+    watch_prefix,
     wire::{get, put},
 };
-use std::time::{Duration, Instant};
-use tokio::task::JoinHandle;
+use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
 const BUDGET_BYTES: u64 = 512 * MIB;
@@ -19,12 +19,12 @@ const VALUES: usize = 60;
 const VALUE_BYTES: usize = 1_000_000;
 /// Maximum delay of a reading client because of many others that do not read.
 const READ_MAX: Duration = Duration::from_secs(60);
-/// Maximum duration of another client's put, with a debug build on a busy machine.
+/// Maximum delay of another client's put, in CPU time of a debug build.
 const PUT_MAX: Duration = Duration::from_secs(1);
 
 fn start() -> Server {
     let budget = format!("--memory-budget-bytes={BUDGET_BYTES}");
-    Server::start_with(ServerOptions::new().flag(budget))
+    Server::start_with(ServerOptions::new().flag(budget).flag("--unsafe-no-fsync"))
 }
 
 /// Writes large values and deletes them, all at once or one by one. Returns the revision of the
@@ -63,20 +63,6 @@ fn with_previous(start_revision: i64) -> pb::WatchCreateRequest {
     }
 }
 
-/// Another client writes until the task is aborted or `stop` is set. Returns the duration of the
-/// slowest put.
-fn keep_putting(raw: Raw, stop: tokio::sync::watch::Receiver<bool>) -> JoinHandle<Duration> {
-    tokio::spawn(async move {
-        let mut longest = Duration::ZERO;
-        while !*stop.borrow() {
-            let begun = Instant::now();
-            raw.put(put("other", "v")).await.unwrap();
-            longest = longest.max(begun.elapsed());
-        }
-        longest
-    })
-}
-
 /// Reads until all deletes were received, and returns the total size of their previous values. A
 /// response may have the last puts, too.
 async fn read_all(watch: &mut RawWatch) -> usize {
@@ -97,23 +83,20 @@ async fn watchers_that_do_not_read(at_once: bool) {
     let server = start();
     let from = delete_large_values(&server.raw().await, at_once).await;
     let before = rss_bytes(server.pid());
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let putting = keep_putting(server.raw().await, stopped);
     let mut silent = Vec::new();
-    for _ in 0..WATCHERS {
-        // Create the watches one after the other, so that each reads from the store separately.
-        silent.push(RawWatch::on(&server.raw().await, with_previous(from)).await);
-    }
-    let begun = Instant::now();
-    let (mut reader, _) = RawWatch::on(&server.raw().await, with_previous(from)).await;
-    let bytes = read_all(&mut reader).await;
-    assert_eq!(bytes, VALUES * VALUE_BYTES);
-    let served = begun.elapsed();
-    stop.send_replace(true);
-    let longest = putting.await.unwrap();
+    let work = async {
+        for _ in 0..WATCHERS {
+            // Create the watches one after the other, so that each reads from the store separately.
+            silent.push(RawWatch::on(&server.raw().await, with_previous(from)).await);
+        }
+        let (mut reader, _) = RawWatch::on(&server.raw().await, with_previous(from)).await;
+        let bytes = read_all(&mut reader).await;
+        assert_eq!(bytes, VALUES * VALUE_BYTES);
+    };
+    let ((), longest) = put_delay(server.pid(), &server.raw().await, work).await;
     let peak = peak_rss_bytes(server.pid());
     eprintln!(
-        "{} MiB before, peak {} MiB; served after {served:?}; a put took {longest:?} at most",
+        "{} MiB before, peak {} MiB; a put took {longest:?} at most",
         before / MIB,
         peak / MIB
     );
@@ -147,16 +130,15 @@ async fn many_readers_of_one_large_delete_are_served_one_after_the_other() {
     let read = |mut watch: RawWatch| tokio::spawn(async move { read_all(&mut watch).await });
     let late = watches.split_off(WATCHERS / 2);
     let mut reading: Vec<_> = watches.into_iter().map(read).collect();
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let putting = keep_putting(server.raw().await, stopped);
-    delete_large_values(&raw, true).await;
-    // These are behind: they get the last puts and the deletes in one response.
-    reading.extend(late.into_iter().map(read));
-    for reading in reading {
-        assert_eq!(reading.await.unwrap(), VALUES * VALUE_BYTES);
-    }
-    stop.send_replace(true);
-    let longest = putting.await.unwrap();
+    let work = async {
+        delete_large_values(&raw, true).await;
+        // These are behind: they get the last puts and the deletes in one response.
+        reading.extend(late.into_iter().map(read));
+        for reading in reading {
+            assert_eq!(reading.await.unwrap(), VALUES * VALUE_BYTES);
+        }
+    };
+    let ((), longest) = put_delay(server.pid(), &server.raw().await, work).await;
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak {} MiB; a put took {longest:?} at most", peak / MIB);
     assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);

@@ -7,10 +7,11 @@
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    RawWatch, Server, ServerOptions, eventually, free_port, http_get, http_request, watch_key,
+    PATIENCE, RawWatch, Server, ServerOptions, eventually, free_port, http_get, http_request,
+    watch_key,
     wire::{get, put},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 #[tokio::test]
 async fn health_and_version() {
@@ -249,7 +250,7 @@ async fn metrics_count_what_happens() {
     raw.range(get("a")).await.unwrap();
     raw.range(get("")).await.unwrap_err();
     let (watch, _) = RawWatch::on(&raw, watch_key("a")).await;
-    let after = eventually(Duration::from_secs(10), "the counts", || async {
+    let after = eventually(PATIENCE, "the counts", || async {
         let after = samples(&http_get(server.port(), "/metrics").await.body);
         let grew =
             after["etcd_mvcc_db_total_size_in_bytes"] > before["etcd_mvcc_db_total_size_in_bytes"];

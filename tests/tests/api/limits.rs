@@ -12,14 +12,14 @@
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Raw, RawWatch, Server, ServerOptions, eventually, full_size, holdfast_only, http_get,
-    is_reference, peak_rss_bytes, rss_bytes, watch_key, watch_prefix,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually, full_size, holdfast_only,
+    http_get, is_reference, peak_rss_bytes, put_delay, rss_bytes, watch_key, watch_prefix,
     wire::{IntoOp, always, everything, get, put},
     within,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -62,8 +62,7 @@ fn bounded(grown: u64, limit: u64) {
 async fn ten_thousand_watches_on_one_connection() {
     const STREAMS: usize = 10;
     const WATCHES: usize = 1_000;
-    // Without syncs, the duration of a put depends on the watches and not on the disk.
-    let server = Server::start_with(ServerOptions::new().flag("--unsafe-no-fsync"));
+    let server = Server::start();
     let raw = server.raw().await;
     let before = rss_bytes(server.pid());
     let mut streams = Vec::new();
@@ -93,15 +92,12 @@ async fn ten_thousand_watches_on_one_connection() {
         }
     }
     // Watches of other keys do not slow down a put.
-    let started = Instant::now();
+    let cpu_before = cpu_time(server.pid());
     for _ in 0..100 {
         raw.put(put("unwatched", "v")).await.unwrap();
     }
-    assert!(
-        started.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        started.elapsed()
-    );
+    let cpu = cpu_time(server.pid()) - cpu_before;
+    assert!(cpu < Duration::from_secs(1), "{cpu:?}");
     // 16 KiB per watch is far more than a watch needs.
     bounded(
         report("10,000 watches", &server, before),
@@ -177,7 +173,7 @@ async fn a_watcher_that_never_reads() {
     let reading = tokio::spawn(async move {
         let mut seen = 0;
         let mut last = 1;
-        while let Some(answer) = reader.next_within(Duration::from_secs(10)).await {
+        while let Some(answer) = reader.next_within(PATIENCE).await {
             assert!(!answer.canceled, "one that reads is not cancelled");
             for event in answer.events {
                 let at = event.kv.unwrap().mod_revision;
@@ -246,7 +242,7 @@ async fn a_thousand_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
     const KEYS: usize = 100_000;
-    let server = Server::start();
+    let server = Server::start_with(ServerOptions::new().flag("--unsafe-no-fsync"));
     let raw = server.raw().await;
     let value = "v".repeat(256);
     let indexes: Vec<_> = (0..KEYS).collect();
@@ -276,22 +272,14 @@ async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
     // Four large ranges in parallel, while small requests continue.
     let mut large = JoinSet::new();
     for _ in 0..4 {
-        let raw = server.raw().await;
-        large.spawn(async move { raw.range(everything()).await.unwrap().kvs.len() });
+        // Without the usual timeout, because the last one may wait for all others.
+        let mut kv = server.raw().await.kv;
+        large.spawn(async move { kv.range(everything()).await.map(drop).unwrap() });
     }
     let small = server.raw().await;
-    let mut slowest = Duration::ZERO;
-    while large.try_join_next().is_none() {
-        let started = Instant::now();
-        small.put(put("small", "v")).await.unwrap();
-        slowest = slowest.max(started.elapsed());
-    }
-    large.join_all().await;
-    eprintln!(
-        "the slowest put beside four ranges of {} MiB took {slowest:?}",
-        size / MIB
-    );
-    assert!(slowest < Duration::from_secs(5), "{slowest:?}");
+    let large = within(9 * PATIENCE, "the ranges", large.join_all());
+    let (_, delay) = put_delay(server.pid(), &small, large).await;
+    assert!(delay < Duration::from_secs(1), "{delay:?}");
     // During each of the four requests, the response exists both as rows and as encoded bytes.
     bounded(report("ranges of 100,000 keys", &server, before), size * 16);
 }
@@ -300,7 +288,12 @@ async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
 async fn silent_sockets_do_not_keep_others_out() {
     const SOCKETS: usize = 2_000;
     raise_descriptor_limit();
-    let server = Server::start();
+    // The sockets must reach the server itself, and no timeout may make room for other clients.
+    let mut options = ServerOptions::etcd();
+    if !is_reference() {
+        options = options.flag("--tls-handshake-timeout=10m");
+    }
+    let server = Server::start_with(options);
     let before = rss_bytes(server.pid());
     let mut silent = Vec::new();
     for _ in 0..SOCKETS {
@@ -312,21 +305,7 @@ async fn silent_sockets_do_not_keep_others_out() {
     }
     assert!(silent.len() >= SOCKETS / 2, "{} sockets", silent.len());
     for round in 0..5 {
-        let started = Instant::now();
-        let raw = within(
-            Duration::from_secs(5),
-            "a good client connects",
-            server.raw(),
-        )
-        .await;
-        // A serializable read does not wait for the disk.
-        let request = pb::RangeRequest {
-            serializable: true,
-            ..get("a")
-        };
-        raw.range(request).await.unwrap();
-        let took = started.elapsed();
-        assert!(took < Duration::from_secs(2), "{took:?}");
+        let raw = server.raw().await;
         raw.put(put("a", &round.to_string())).await.unwrap();
     }
     assert_eq!(http_get(server.port(), "/health").await.status, 200);

@@ -13,13 +13,12 @@ use holdfast_proto::{
     },
 };
 use holdfast_tests::{
-    Raw, RawWatch, Server, ServerOptions, eventually,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually,
     history::History,
     refused, soon, watch_prefix,
     wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
 };
 use sha2::{Digest, Sha256};
-use std::time::Duration;
 use tonic::Code;
 
 #[tokio::test]
@@ -51,7 +50,7 @@ async fn status_tells_what_tools_read() {
         raw.put(put("k", &"v".repeat(10_000))).await.unwrap();
     }
     // etcd reports the size at the last commit of its backend, which is updated within 100 ms.
-    let after = eventually(Duration::from_secs(10), "the size grows", || async {
+    let after = eventually(PATIENCE, "the size grows", || async {
         let after = raw.status().await.unwrap();
         (after.db_size >= before.db_size + 500_000).then_some(after)
     })
@@ -369,7 +368,7 @@ async fn defragmentation_and_compaction_shrink_the_reported_size() {
     for _ in 0..200 {
         raw.put(put("k", &"v".repeat(10_000))).await.unwrap();
     }
-    let full = eventually(Duration::from_secs(10), "a large size", || async {
+    let full = eventually(PATIENCE, "a large size", || async {
         let size = raw.status().await.unwrap().db_size;
         (size > 1_500_000).then_some(size)
     })
@@ -386,7 +385,7 @@ async fn defragmentation_and_compaction_shrink_the_reported_size() {
         .defragment(pb::DefragmentRequest {})
         .await
         .unwrap();
-    eventually(Duration::from_secs(10), "a small size", || async {
+    eventually(PATIENCE, "a small size", || async {
         (raw.status().await.unwrap().db_size < full / 4).then_some(())
     })
     .await;

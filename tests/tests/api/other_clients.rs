@@ -226,19 +226,19 @@ async fn whoever_has_a_certificate_may_ask_how_the_cluster_is() {
 
 #[tokio::test]
 async fn a_token_that_is_used_lives_on() {
-    const TTL: u64 = 4;
-    let mut guarded = Guarded::start().await;
+    const TTL: u64 = 5;
+    let mut guarded = Guarded::etcd().await;
     guarded.add_user("u", &[(Kind::Readwrite, "a", "")]).await;
     guarded.server.terminate();
-    let options = ServerOptions::new().flag(format!("--auth-token-ttl={TTL}"));
+    let options = ServerOptions::etcd().flag(format!("--auth-token-ttl={TTL}"));
     guarded.server.restart_with(Guarded::options(options));
     let raw = guarded.server.raw().await;
     let once = raw.login("u", &password_of("u")).await.unwrap();
     let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(3 * TTL) {
+    while begun.elapsed() < Duration::from_secs(TTL + 3) {
         once.put(put("a", "1")).await.unwrap();
         // This test needs real time to pass, but less than the lifetime of an unused token.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 

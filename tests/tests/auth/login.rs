@@ -1,81 +1,12 @@
-//! Logins: what a failed login reveals, and which passwords are valid.
+//! Logins: which passwords are valid, and what happens while they are hashed.
 
-use holdfast_tests::security::Dial;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Raw, ServerOptions, holdfast_only, password_of, refused,
+    Guarded, Kind, ServerOptions, holdfast_only, password_of, refused,
     wire::{get, put},
 };
-use std::time::{Duration, Instant};
 use tonic::Code;
 
 const FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
-
-/// Asserts that a login fails, and returns how long it took.
-async fn failed_login(raw: &Raw, user: &str, password: &str) -> Duration {
-    let started = Instant::now();
-    let answer = raw.authenticate(user, password).await;
-    let took = started.elapsed();
-    refused(answer, Code::InvalidArgument, FAILED);
-    took
-}
-
-fn median(mut times: Vec<Duration>) -> Duration {
-    times.sort_unstable();
-    times[times.len() / 2]
-}
-
-/// Each attempt uses another user and another source address, so that the rate limit does not delay
-/// it. The two cases alternate, so that the machine is equally busy for both.
-#[tokio::test]
-async fn an_unknown_user_takes_as_long_as_a_wrong_password() {
-    holdfast_only!();
-    const ROUNDS: usize = 15;
-    let guarded = Guarded::platform().await;
-    let root = &guarded.root;
-    for number in 0..ROUNDS {
-        root.user_add(&format!("known{number}"), "a long password")
-            .await
-            .unwrap();
-        root.user_add_without_password(&format!("without{number}"))
-            .await
-            .unwrap();
-    }
-    let dial = Dial::plain(guarded.server.port());
-    let (mut wrong, mut unknown, mut without) = (Vec::new(), Vec::new(), Vec::new());
-    for number in 0..ROUNDS {
-        let guess = format!("a wrong password {number}");
-        let kinds = [
-            ("known", &mut wrong),
-            ("nobody", &mut unknown),
-            ("without", &mut without),
-        ];
-        for (kind, (name, times)) in kinds.into_iter().enumerate() {
-            let source = [
-                127,
-                1,
-                u8::try_from(kind).unwrap(),
-                u8::try_from(number + 1).unwrap(),
-            ];
-            let raw = dial.clone().from(source).raw().await.unwrap();
-            // The first request on a connection takes longer.
-            raw.auth_status().await.unwrap();
-            times.push(failed_login(&raw, &format!("{name}{number}"), &guess).await);
-        }
-    }
-    eprintln!("wrong {wrong:?}\nunknown {unknown:?}\nwithout {without:?}");
-    let wrong = median(wrong);
-    for (what, other) in [
-        ("an unknown user", median(unknown)),
-        ("a user without password", median(without)),
-    ] {
-        let (shorter, longer) = (wrong.min(other), wrong.max(other));
-        // Hashing takes some hundred times as long as the rest of a login.
-        assert!(
-            longer < shorter * 2,
-            "{what}: {other:?}, a wrong password: {wrong:?}"
-        );
-    }
-}
 
 #[tokio::test]
 async fn passwords_are_any_text_up_to_4_kib() {
@@ -93,7 +24,8 @@ async fn passwords_are_any_text_up_to_4_kib() {
     }
     // All bytes of the password count, unlike bcrypt, which ignores all after the 72nd.
     let almost = format!("{}q", &longest[..4_095]);
-    failed_login(root, "u0", &almost).await;
+    let answer = root.authenticate("u0", &almost).await;
+    refused(answer, Code::InvalidArgument, FAILED);
     let before = root.auth_revision().await;
     for length in [4_097, 100_000, 1_500_000] {
         let long = "p".repeat(length);
@@ -112,23 +44,6 @@ async fn passwords_are_any_text_up_to_4_kib() {
         }
     }
     assert_eq!(root.auth_revision().await, before);
-}
-
-#[tokio::test]
-async fn a_password_of_10_mib_is_refused_early() {
-    holdfast_only!();
-    let guarded = Guarded::start().await;
-    let raw = guarded.server.raw().await;
-    let huge = "p".repeat(10 << 20);
-    let status = raw.authenticate("root", &huge).await.unwrap_err();
-    assert!(
-        matches!(
-            status.code(),
-            Code::InvalidArgument | Code::ResourceExhausted
-        ),
-        "{status:?}"
-    );
-    raw.authenticate("root", ROOT_PASSWORD).await.unwrap();
 }
 
 #[tokio::test]

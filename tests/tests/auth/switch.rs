@@ -285,6 +285,7 @@ async fn whoever_owns_the_data_directory_can_be_root_again() {
     let run = async |arguments: &[&str]| {
         let holdfastctl = server_binary().with_file_name("holdfastctl");
         let output = tokio::process::Command::new(holdfastctl)
+            .envs(holdfast_tests::CTL_TIMEOUTS)
             .args(arguments)
             .output();
         let output = output.await.unwrap();

@@ -8,8 +8,8 @@
 use holdfast_tests::{
     Guarded,
     Kind::{Read, Readwrite, Write},
-    PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, copy_folder, denied,
-    event_text, eventually, holdfast_only, is_reference, password_of, turned_away, watch_key,
+    ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, copy_folder, denied,
+    event_text, holdfast_only, is_reference, password_of, turned_away, watch_key,
     wire::{get, put},
 };
 use std::{fs, time::Duration};
@@ -233,7 +233,7 @@ async fn a_token_of_another_cluster_is_no_token() {
 }
 
 /// The token lifetime on a server of [`short_lived`], in seconds.
-const SHORT: u64 = 4;
+const SHORT: u64 = 5;
 
 /// A server with short-lived tokens, and a client authenticated as `u`. The user is created
 /// earlier, because that may take longer than the token lifetime.
@@ -250,15 +250,9 @@ async fn short_lived() -> (Server, Raw) {
 
 /// Waits until the token of `user` has expired.
 async fn expired(user: &Raw) {
-    // Each use of a token extends its lifetime, so wait longer than that between attempts.
-    let pause = Duration::from_secs(SHORT + 2);
-    eventually(PATIENCE, "the token ends", || async {
-        tokio::time::sleep(pause).await;
-        let status = user.range(get("a")).await.err()?;
-        assert_eq!(status.code(), Code::Unauthenticated, "{status:?}");
-        Some(())
-    })
-    .await;
+    // Polling is not possible, because each use of a token extends its lifetime.
+    tokio::time::sleep(Duration::from_secs(SHORT + 2)).await;
+    bad_token(user.range(get("a")).await);
 }
 
 #[tokio::test]

@@ -21,6 +21,7 @@ use std::{path::Path, process::Command};
 fn ctl(directory: &Path, arguments: &str) -> Command {
     let mut command = Command::new(holdfastctl());
     command
+        .envs(holdfast_tests::CTL_TIMEOUTS)
         .current_dir(directory)
         .args(arguments.split_whitespace());
     command

@@ -6,7 +6,7 @@
 use super::program::{LEASES, Step, resolve, resolve_range, resolve_txn};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Raw, RawWatch, Server, event_text,
+    PATIENCE, Raw, RawWatch, Server, event_text,
     wire::{put, revision},
 };
 use pb::response_op::Response;
@@ -145,7 +145,7 @@ fn equal(step: usize, (ours, theirs): (String, String)) -> Result<(), Mismatch> 
 async fn settle(sides: &mut (Side, Side), step: usize) -> Result<(), Mismatch> {
     sides.0.fence().await;
     sides.1.fence().await;
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + PATIENCE;
     loop {
         let views = (sides.0.view(), sides.1.view());
         if views.0 == views.1 {
@@ -285,7 +285,7 @@ impl Side {
             return;
         }
         let current = self.raw.revision().await;
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + PATIENCE;
         for watch in &mut self.watches {
             let mut told = false;
             while watch.live && watch.waits_for <= current && !told {

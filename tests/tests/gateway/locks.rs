@@ -206,7 +206,7 @@ async fn the_lock_passes_on_when_the_holders_lease_expires() {
     let server = Server::start();
     let raw = server.raw().await;
     grant(&raw, [2]).await;
-    let short = pb::LeaseGrantRequest { ttl: 3, id: 1 };
+    let short = pb::LeaseGrantRequest { ttl: 5, id: 1 };
     raw.grant(short).await.unwrap();
     lock(&raw, "m", 1).await.unwrap();
     lock(&raw, "m", 2).await.unwrap();

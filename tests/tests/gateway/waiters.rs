@@ -110,7 +110,7 @@ async fn a_waiter_is_told_at_once_when_its_lease_or_key_ends() {
     let mut patient = queue(&raw, "m", 1).await;
     for lease in 2..=5 {
         if lease == 5 {
-            raw.grant(LeaseGrantRequest { ttl: 3, id: 5 })
+            raw.grant(LeaseGrantRequest { ttl: 5, id: 5 })
                 .await
                 .unwrap();
         }

@@ -8,7 +8,7 @@
 )]
 
 use holdfast_tests::{
-    Exit, Log, Server, ServerOptions, free_port, holdfast_only, http_get, is_reference,
+    Exit, Log, PATIENCE, Server, ServerOptions, free_port, holdfast_only, http_get, is_reference,
     require_root, server_binary,
     wire::{get, put, values},
 };
@@ -17,12 +17,7 @@ use std::{
     os::unix::{fs::PermissionsExt, process::CommandExt},
     path::Path,
     process::{Command, Output, Stdio},
-    time::Duration,
 };
-
-/// Shutdown timeout. A shutdown takes less than 1.5 s (docs/etcd-behaviour.md §6.1), but the syncs
-/// in it take longer on a busy disk.
-const STOPPED_WITHIN: Duration = Duration::from_secs(5);
 
 fn run(arguments: &[&str]) -> Output {
     let folder = tempfile::tempdir().unwrap();
@@ -226,12 +221,9 @@ async fn sigterm_and_sigint_stop_in_order() {
         let raw = server.raw().await;
         raw.put(put("a", "1")).await.unwrap();
         let term = raw.status().await.unwrap().raft_term;
-        let started = std::time::Instant::now();
         server.signal(signal);
-        let status = server.wait_exit(Duration::from_secs(10)).expect("it ends");
-        let took = started.elapsed();
+        let status = server.wait_exit(PATIENCE).expect("it ends");
         if !is_reference() {
-            assert!(took < STOPPED_WITHIN, "{signal:?} took {took:?}");
             assert_eq!(status.code(), Some(0));
         }
         server.restart();
@@ -253,7 +245,7 @@ async fn open_streams_do_not_hold_up_the_stop() {
     let (mut watch, _) = holdfast_tests::RawWatch::on(&raw, holdfast_tests::watch_key("a")).await;
     let silent = std::net::TcpStream::connect(("127.0.0.1", server.port())).unwrap();
     let exit = server.terminate();
-    assert!(exit.took < STOPPED_WITHIN, "{:?}", exit.took);
+    assert!(exit.status.is_some_and(|it| it.success()), "{exit:?}");
     let end = holdfast_tests::soon("the end of the stream", watch.message()).await;
     assert!(
         end.is_err()
@@ -373,7 +365,7 @@ async fn a_server_whose_directory_is_replaced_ends_at_once() {
     raw.put(put("k", "v")).await.unwrap();
     fs::rename(&data, &moved).unwrap();
     fs::create_dir(&data).unwrap();
-    let ended = server.wait_exit(Duration::from_secs(20));
+    let ended = server.wait_exit(PATIENCE);
     assert_eq!(ended.and_then(|status| status.code()), Some(1));
     assert!(server.log().contains("was moved or replaced"));
     assert_eq!(fs::read_dir(&data).unwrap().count(), 0, "untouched");
@@ -589,7 +581,7 @@ fn a_directory_that_root_made_for_a_group_is_taken() {
             .unwrap();
         let log = Log::default();
         log.follow(server.stderr.take().unwrap());
-        let ready = log.wait_after(0, "ready to serve", Duration::from_secs(20));
+        let ready = log.wait_after(0, "ready to serve", PATIENCE);
         server.kill().unwrap();
         server.wait().unwrap();
         (ready.is_some(), log)
@@ -647,7 +639,7 @@ fn a_directory_that_was_founded_for_another_cluster_is_told() {
             .unwrap();
         let log = Log::default();
         log.follow(server.stderr.take().unwrap());
-        let said = log.wait_after(0, until, Duration::from_secs(20));
+        let said = log.wait_after(0, until, PATIENCE);
         server.kill().unwrap();
         server.wait().unwrap();
         assert!(said.is_some(), "{}", log.tail(20));

@@ -101,6 +101,7 @@ async fn every_member_is_asked() {
     cluster.wait_healthy().await;
     let check = async |endpoints: String| {
         let check = tokio::process::Command::new(server_binary().with_file_name("holdfastctl"))
+            .envs(holdfast_tests::CTL_TIMEOUTS)
             .args(["--endpoints", &endpoints, "profile", "upgrade", "--check"])
             .output()
             .await

@@ -2,7 +2,7 @@
 //! (docs/etcd-behaviour.md §4.1, §6).
 
 use holdfast_tests::{
-    Server, ServerOptions, eventually, free_port, server_binary,
+    PATIENCE, Server, ServerOptions, eventually, free_port, server_binary,
     wire::{get, put},
 };
 use std::{
@@ -28,15 +28,11 @@ async fn the_log_level_and_outputs_are_flags() {
         .flag(format!("--log-outputs=stderr,{}", file.display()))
         .flag("--log-level=debug");
     let server = Server::start_with(options);
-    eventually(
-        Duration::from_secs(10),
-        "the same lines in the file",
-        || async {
-            let text = fs::read_to_string(&file).unwrap_or_default();
-            text.contains("ready to serve client requests")
-                .then_some(())
-        },
-    )
+    eventually(PATIENCE, "the same lines in the file", || async {
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        text.contains("ready to serve client requests")
+            .then_some(())
+    })
     .await;
     drop(server);
 }
@@ -149,9 +145,7 @@ async fn systemd_is_notified_when_clients_are_served() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket
-        .set_read_timeout(Some(Duration::from_secs(20)))
-        .unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let options = ServerOptions::etcd().env("NOTIFY_SOCKET", path.to_str().unwrap());
     let server = Server::start_with(options);
     let mut heard = String::new();

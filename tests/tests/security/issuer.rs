@@ -94,7 +94,7 @@ impl External {
 /// While authentication is disabled, streams continue after their token has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_whose_token_has_ended_cost_nothing_while_auth_is_off() {
-    const LIFE: u64 = 3;
+    const LIFE: u64 = 6;
     holdfast_only!();
     let external = External::start().await;
     let server = &external.guarded.server;

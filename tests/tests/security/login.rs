@@ -1,7 +1,5 @@
 //! Attacks on logins: user enumeration, password guessing, extremely long passwords and floods.
 //! Also password hashes imported from etcd.
-//!
-//! `HOLDFAST_FULL=1` runs the flood at full length and checks the documented limit.
 
 #![expect(
     clippy::unwrap_used,
@@ -15,17 +13,11 @@ use holdfast_tests::security::{Dial, holds, sample, snapshot};
 use holdfast_tests::{
     Guarded,
     Kind::Readwrite,
-    PATIENCE, ROOT_PASSWORD, Raw, Server, ServerOptions, cpu_time, eventually, full_size,
-    holdfast_only, http_get, password_of, peak_rss_bytes, refused, rss_bytes,
+    PATIENCE, ROOT_PASSWORD, Raw, Server, ServerOptions, cpu_time, eventually, holdfast_only,
+    http_get, password_of, peak_rss_bytes, put_delay, refused, rss_bytes,
     wire::{get, put},
 };
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -195,7 +187,7 @@ async fn hundreds_of_clients_of_one_user_log_in_at_once() {
     const CLIENTS: usize = 300;
     let guarded = Guarded::start().await;
     guarded.add_user("app", &[]).await;
-    let begun = Instant::now();
+    let before = cpu_time(guarded.server.pid());
     let mut logins = JoinSet::new();
     for _ in 0..CLIENTS {
         let raw = guarded.server.raw().await;
@@ -210,9 +202,10 @@ async fn hundreds_of_clients_of_one_user_log_in_at_once() {
     while let Some(login) = logins.join_next().await {
         login.unwrap();
     }
-    let took = begun.elapsed();
-    println!("{CLIENTS} logins: {took:?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    // A hash for each login would exceed the 3 s after which hashing is rate limited.
+    let cpu = cpu_time(guarded.server.pid()) - before;
+    eprintln!("{CLIENTS} logins: {cpu:?}");
+    assert!(cpu < Duration::from_secs(3), "{cpu:?}");
 }
 
 #[tokio::test]
@@ -309,7 +302,6 @@ async fn a_password_of_10_mib_is_refused_early() {
     let memory = rss_bytes(guarded.server.pid());
     for length in [5_000, 1 << 20, 10 << 20] {
         let long = "p".repeat(length);
-        let started = Instant::now();
         for (user, password) in [
             ("u", &*long),
             ("nobody", &*long),
@@ -332,8 +324,6 @@ async fn a_password_of_10_mib_is_refused_early() {
             let status = answer.unwrap_err();
             assert!(!status.message().contains("ppp"), "{status:?}");
         }
-        let took = started.elapsed();
-        assert!(took < Duration::from_secs(3), "{length} bytes: {took:?}");
     }
     assert_eq!(
         hashed(&guarded.server).await,
@@ -416,7 +406,7 @@ async fn hashes_of_absurd_cost_are_not_taken() {
     let guarded = Guarded::start().await;
     let salt = "c29tZXNhbHRzb21lc2FsdA";
     let tag = "A".repeat(43);
-    let started = Instant::now();
+    let before = cpu_time(guarded.server.pid());
     for hash in [
         "$2a$31$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC".to_owned(),
         "$2a$00$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC".to_owned(),
@@ -438,84 +428,28 @@ async fn hashes_of_absurd_cost_are_not_taken() {
         assert_eq!(status.code(), Code::InvalidArgument, "{hash}: {status:?}");
         assert!(!status.message().contains(&hash[1..]), "{status:?}");
     }
-    assert!(
-        started.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        started.elapsed()
-    );
+    let cpu = cpu_time(guarded.server.pid()) - before;
+    assert!(cpu < Duration::from_secs(1), "{cpu:?}");
     assert_eq!(guarded.root.user_list().await.unwrap(), ["root"]);
 }
 
-/// Runs sixteen concurrent puts for `time`. Returns the number of puts per second.
-async fn put_rate(raw: &Raw, time: Duration) -> f64 {
-    let done = Arc::new(AtomicU64::new(0));
-    let until = Instant::now() + time;
-    let mut writers = JoinSet::new();
-    for writer in 0..16 {
-        let (raw, done) = (raw.clone(), done.clone());
-        writers.spawn(async move {
-            while Instant::now() < until {
-                raw.put(put(&format!("w{writer}"), "v")).await.unwrap();
-                done.fetch_add(1, Relaxed);
-            }
-        });
-    }
-    writers.join_all().await;
-    done.load(Relaxed) as f64 / time.as_secs_f64()
-}
-
-/// The requests of a flood.
-#[derive(Clone, Copy, PartialEq)]
-enum Flood {
-    Logins,
-    /// Requests with almost no cost on the server. They measure the CPU time that the client itself
-    /// takes on the shared machine.
-    Trifles,
-}
-
-/// Sends 1,000 requests per second until stopped. Returns their number, and counts successful
-/// logins in `right`.
-async fn flood(
-    kind: Flood,
-    clients: Vec<Raw>,
-    users: usize,
-    stop: Arc<AtomicBool>,
-    right: Arc<AtomicU64>,
-) -> u64 {
-    let mut attempted = 0;
-    let mut every = tokio::time::interval(Duration::from_millis(10));
+/// Sends 1,000 logins in a second. Some must succeed.
+async fn flood(clients: &[Raw], users: usize) {
+    let mut every = tokio::time::interval(Duration::from_millis(1));
     let mut running = JoinSet::new();
-    while !stop.load(Relaxed) {
+    for (index, raw) in clients.iter().cycle().take(1_000).cloned().enumerate() {
         every.tick().await;
-        for _ in 0..10 {
-            let index = attempted as usize;
-            let raw = clients[index % clients.len()].clone();
-            let (user, right) = (format!("u{}", index % users), right.clone());
-            attempted += 1;
-            running.spawn(async move {
-                if kind == Flood::Trifles {
-                    raw.auth_status().await.unwrap();
-                    return;
-                }
-                match raw.authenticate(&user, &password_of(&user)).await {
-                    Ok(_) => _ = right.fetch_add(1, Relaxed),
-                    Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
-                }
-            });
-        }
-        while let Some(ended) = running.try_join_next() {
-            ended.unwrap();
+        let user = format!("u{}", index % users);
+        running.spawn(async move { raw.authenticate(&user, &password_of(&user)).await });
+    }
+    let mut has_succeeded = false;
+    while let Some(login) = running.join_next().await {
+        match login.unwrap() {
+            Ok(_) => has_succeeded = true,
+            Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
         }
     }
-    // Cancel pending requests, because hashing their passwords would affect the next measurement.
-    running.shutdown().await;
-    attempted
-}
-
-/// The median.
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
+    assert!(has_succeeded);
 }
 
 /// Issues #9713 and #11735 of etcd: logins were hashed while holding a lock, at about eighteen per
@@ -524,18 +458,13 @@ fn median(mut figures: Vec<f64>) -> f64 {
 async fn issue_9713_and_11735_a_flood_of_logins_slows_nobody_elses_puts() {
     holdfast_only!();
     const USERS: usize = 20;
-    let (rounds, time, least) = if full_size() {
-        (5, Duration::from_secs(6), 0.9)
-    } else {
-        // Clients, server and other tests share few cores here. With many short rounds, short
-        // disturbances affect only a few of them.
-        (11, Duration::from_millis(500), 0.4)
-    };
     // Without syncs, the result depends on the CPU and not on the disk.
     let options = ServerOptions::new().flag("--unsafe-no-fsync");
     let guarded = Guarded::start_with(options).await;
     let server = &guarded.server;
-    guarded.add_user("writer", &[(Readwrite, "w", "x")]).await;
+    guarded
+        .add_user("writer", &[(Readwrite, "other", "")])
+        .await;
     for user in 0..USERS {
         let name = format!("u{user}");
         guarded
@@ -553,50 +482,17 @@ async fn issue_9713_and_11735_a_flood_of_logins_slows_nobody_elses_puts() {
     for source in 0..8 {
         clients.push(from(server, [127, 3, 0, source + 1]).await);
     }
-    // Warm up.
-    put_rate(&writer, time / 2).await;
-    let memory = rss_bytes(server.pid());
-    let right = Arc::new(AtomicU64::new(0));
-    let begin = |kind| {
-        let stop = Arc::new(AtomicBool::new(false));
-        let flood = flood(kind, clients.clone(), USERS, stop.clone(), right.clone());
-        (tokio::spawn(flood), stop)
-    };
-    let beside = async |kind| {
-        let (flooding, stop) = begin(kind);
-        let rate = put_rate(&writer, time).await;
-        stop.store(true, Relaxed);
-        (rate, flooding.await.unwrap())
-    };
-    let (mut before, _) = beside(Flood::Trifles).await;
-    let mut written = before;
-    let (mut shares, mut attempts) = (Vec::new(), Vec::new());
-    for _ in 0..rounds {
-        let (during, logins) = beside(Flood::Logins).await;
-        let (after, trifles) = beside(Flood::Trifles).await;
-        let calm = f64::midpoint(before, after);
-        eprintln!("{calm:.0} puts/s beside {trifles} trifles, {during:.0} beside {logins} logins");
-        shares.push(during / calm);
-        attempts.push(logins as f64 / trifles as f64);
-        written += during + after;
-        before = after;
-    }
-    let (share, attempts) = (median(shares), median(attempts));
-    assert!(share >= least, "{share:.2} of the puts");
-    assert!(attempts > 0.5, "{attempts:.2}: no flood of logins");
-    // The clients of the flood can log in too, one after the other.
-    let (flooding, stop) = begin(Flood::Logins);
-    let let_in = || async { (right.load(Relaxed) > 0).then_some(()) };
-    eventually(PATIENCE, "a login amid the flood", let_in).await;
-    stop.store(true, Relaxed);
-    flooding.await.unwrap();
-    // Hashes may use 64 MiB in total. The puts need additional memory, because there is no
-    // compaction and the index contains every revision.
-    let history = (written * time.as_secs_f64() * 100.0) as u64;
+    let (memory, before) = (rss_bytes(server.pid()), cpu_time(server.pid()));
+    let ((), delay) = put_delay(server.pid(), &writer, flood(&clients, USERS)).await;
+    assert!(delay < Duration::from_millis(300), "{delay:?}");
+    // A hash for each login would take 12 s from the puts.
+    let cpu = cpu_time(server.pid()) - before;
+    assert!(cpu < Duration::from_secs(8), "{cpu:?}");
+    // Hashes may use 64 MiB in total.
     let grown = peak_rss_bytes(server.pid()).saturating_sub(memory);
     eprintln!("{} MiB more", grown / MIB);
-    assert!(grown < 160 * MIB + history, "{} MiB", grown / MIB);
-    guarded.root.range(get("w0")).await.unwrap();
+    assert!(grown < 160 * MIB, "{} MiB", grown / MIB);
+    guarded.root.range(get("other")).await.unwrap();
     guarded
         .anonymous()
         .login("root", ROOT_PASSWORD)

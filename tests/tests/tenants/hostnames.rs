@@ -415,6 +415,7 @@ async fn the_recovery_socket_is_of_the_default_tenant() {
     let folder = server.server.data_dir();
     let run = async |arguments: &[&str]| {
         let output = tokio::process::Command::new(holdfastctl())
+            .envs(holdfast_tests::CTL_TIMEOUTS)
             .args(arguments)
             .output();
         let output = output.await.unwrap();

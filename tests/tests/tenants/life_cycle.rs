@@ -305,14 +305,14 @@ async fn leases_outlive_a_suspension() {
     let admin = server.root().await;
     let a = create(&admin, "a").await;
     let raw = a.raw(&server, "root").await;
-    let grant = LeaseGrantRequest { ttl: 3, id: 1 };
+    let grant = LeaseGrantRequest { ttl: 5, id: 1 };
     raw.grant(grant).await.unwrap();
     raw.put(put_leased("k", "v", 1)).await.unwrap();
     set_mode(&admin, "a", pb::TenantMode::Frozen).await.unwrap();
     // Longer than its TTL.
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    tokio::time::sleep(Duration::from_secs(6)).await;
     set_mode(&admin, "a", pb::TenantMode::Active).await.unwrap();
     let raw = a.raw(&server, "root").await;
-    assert_eq!(raw.keep_alive(1).await.unwrap(), 3);
+    assert_eq!(raw.keep_alive(1).await.unwrap(), 5);
     assert_eq!(raw.range(get("k")).await.unwrap().count, 1);
 }
