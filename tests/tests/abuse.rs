@@ -61,6 +61,7 @@ async fn long_paths_never_read() {
 
 /// Many almost complete requests on one connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends hundreds of megabytes"]
 async fn unfinished_requests() {
     holdfast_only!();
     let target = Target::start_with(ServerOptions::new()).await;

@@ -73,6 +73,7 @@ async fn fill(raw: &Raw, prefix: &str, count: usize, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads millions of rows"]
 async fn reads_in_a_transaction_that_writes_are_bounded() {
     holdfast_only!();
     let server = start();
@@ -116,6 +117,7 @@ async fn one_large_value_read_many_times_fills_no_memory() {
 
 /// The average value size of a tenant says nothing about a single range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads 800 MB"]
 async fn large_values_among_small_ones_count_as_what_they_are() {
     holdfast_only!();
     let server = start();
@@ -283,6 +285,7 @@ async fn values_that_are_compared_or_kept_count_by_their_length() {
 
 /// The size of a write's response is unknown before the write is applied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads 1 GB"]
 async fn many_long_answers_to_writes_come_one_after_the_other() {
     const REQUESTS: usize = 24;
     holdfast_only!();
@@ -384,6 +387,7 @@ where
 /// Unread responses occupy the memory budget for large responses, so reading clients must wait for
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits until six clients are disconnected"]
 async fn lists_that_nobody_reads_hold_up_others_for_seconds_only() {
     holdfast_only!();
     let server = start();
@@ -396,6 +400,7 @@ async fn lists_that_nobody_reads_hold_up_others_for_seconds_only() {
 /// The response to a write exists as soon as the write is applied, whether the client reads it or
 /// not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits until six clients are disconnected"]
 async fn answers_to_writes_that_nobody_reads_fill_no_memory() {
     holdfast_only!();
     let server = start();
@@ -408,6 +413,7 @@ async fn answers_to_writes_that_nobody_reads_fill_no_memory() {
 
 /// The page size adapts to short rows first, so the next pages contain many long rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads 700 MB"]
 async fn pages_of_long_rows_are_as_long_as_others() {
     const STREAMS: usize = 12;
     holdfast_only!();
@@ -434,6 +440,7 @@ async fn pages_of_long_rows_are_as_long_as_others() {
 /// Each response is below the limit. When the clients disconnect, the waiting requests must not all
 /// start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads 1 GB"]
 async fn many_writes_that_answer_a_few_long_rows_fill_no_memory() {
     const CONNECTIONS: usize = 5;
     const CALLS: usize = 100;

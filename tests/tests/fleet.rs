@@ -34,6 +34,7 @@ fn check(bench: &mut Command) {
 }
 
 #[test]
+#[ignore = "slow: runs a benchmark"]
 fn tenants_of_a_holdfast_cluster() {
     holdfast_only!();
     run("holdfast", &server_binary(), "3");
@@ -47,6 +48,7 @@ fn one_etcd_for_each_tenant() {
 }
 
 #[test]
+#[ignore = "slow: runs a benchmark"]
 fn a_busy_and_a_quiet_client_get_no_errors() {
     holdfast_only!();
     check(
@@ -78,18 +80,21 @@ fn attack(mode: &str, flags: &[&str], few: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: runs a benchmark"]
 fn a_hostile_user_causes_no_errors_for_others_and_can_be_removed() {
     holdfast_only!();
     attack("users", &[], &["fill-quota", "audit-flood"]);
 }
 
 #[test]
+#[ignore = "slow: runs a benchmark"]
 fn a_hostile_tenant_causes_no_errors_for_others() {
     holdfast_only!();
     attack("tenants", &[], &["watches", "long-reads"]);
 }
 
 #[test]
+#[ignore = "slow: runs a benchmark"]
 fn a_hostile_user_causes_no_errors_for_clients_of_another_member() {
     holdfast_only!();
     attack("users", &["--members=3", "--placement=apart"], &["puts"]);

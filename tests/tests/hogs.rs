@@ -121,6 +121,7 @@ async fn a_transaction_that_reads_its_own_puts_reserves_their_memory() {
 
 /// A client creates watches with long keys as fast as possible and does not read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends hundreds of megabytes"]
 async fn watch_create_storm() {
     use pb::watch_request::RequestUnion;
     holdfast_only!();

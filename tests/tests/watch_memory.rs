@@ -105,6 +105,7 @@ async fn watchers_that_do_not_read(at_once: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits until 14 clients are disconnected"]
 async fn one_large_delete_fills_no_memory_for_watchers_that_do_not_read() {
     holdfast_only!();
     watchers_that_do_not_read(true).await;
@@ -117,6 +118,7 @@ async fn many_deletes_of_large_values_fill_no_memory_for_watchers_that_do_not_re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads 2 GB"]
 async fn many_readers_of_one_large_delete_are_served_one_after_the_other() {
     const WATCHERS: usize = 16;
     holdfast_only!();

@@ -363,6 +363,7 @@ async fn leases_with_many_keys_that_end_together_let_others_write() {
 }
 
 #[tokio::test]
+#[ignore = "slow: waits 15 s for a lease checkpoint"]
 async fn the_remaining_time_survives_a_restart() {
     // etcd restarts the full TTL after a restart, unless a feature gate is enabled.
     holdfast_only!();

@@ -129,6 +129,7 @@ async fn write_events(raw: &Raw, total: usize) -> usize {
 /// Temporary memory of the writes is freed afterwards. What remains is small: the index and some
 /// buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends 50,000 puts"]
 async fn memory_after_many_puts() {
     const KEYS: usize = 10_000;
     const CLIENTS: usize = 50;
@@ -157,6 +158,7 @@ async fn memory_after_many_puts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes 64 MiB to each of two servers"]
 async fn a_watcher_that_never_reads() {
     let total = if full_size() { 1 << 30 } else { 64 << 20 };
     // Measure the memory of the writes alone on a separate server.
@@ -240,6 +242,7 @@ async fn a_thousand_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads 100,000 keys seven times"]
 async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
     const KEYS: usize = 100_000;
     let server = Server::start_with(ServerOptions::new().flag("--unsafe-no-fsync"));

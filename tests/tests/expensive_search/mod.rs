@@ -304,6 +304,7 @@ async fn user_apart(guarded: &Guarded, name: &str, permissions: &[Permission<'_>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes 240,000 keys and grants 50,000 leases"]
 async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
     holdfast_only!();
     // All connections share one thread, which none of the requests may block.

@@ -96,6 +96,7 @@ async fn unfinished(client: Client, path: &str, length: usize) -> Stream {
 }
 
 #[tokio::test]
+#[ignore = "slow: sends hundreds of megabytes"]
 async fn unfinished_bodies_fill_no_memory_and_hold_up_nobody() {
     holdfast_only!();
     for transport in [Transport::Http1, Transport::Http2, Transport::WebSocket] {

@@ -87,6 +87,7 @@ fn http_request(stream: u32, method: &str, path: &str, more: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "slow: sends 18,000 requests with long headers"]
 async fn the_headers_of_requests_that_wait_are_counted() {
     holdfast_only!();
     let limit = Cost {

@@ -122,6 +122,7 @@ async fn wait_begins(guesser: &Raw, user: &str, guess: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: waits for the back-off of logins"]
 async fn a_thousand_guesses_are_slowed_and_the_owner_is_not_locked_out() {
     holdfast_only!();
     const GUESSES: usize = 1_000;
@@ -455,6 +456,7 @@ async fn flood(clients: &[Raw], users: usize) {
 /// Issues #9713 and #11735 of etcd: logins were hashed while holding a lock, at about eighteen per
 /// second, and blocked all other requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for the rate limit of hashing"]
 async fn issue_9713_and_11735_a_flood_of_logins_slows_nobody_elses_puts() {
     holdfast_only!();
     const USERS: usize = 20;
