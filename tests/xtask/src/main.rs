@@ -93,9 +93,9 @@ fn run_suite(suite: &Suite) -> Result {
         }
         Action::Script(line) => {
             let ctl = server.with_file_name("holdfastctl");
-            return run(command(line)
-                .env("HOLDFAST", server)
-                .env("HOLDFASTCTL", ctl));
+            let mut script = command(line);
+            script.env("HOLDFAST", &server).env("HOLDFASTCTL", ctl);
+            script
         }
     };
     tests.envs(

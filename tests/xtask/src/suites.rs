@@ -231,6 +231,20 @@ pub(crate) const SUITES: &[Suite] = &[
         variable: FULL_SIZE,
     },
     Suite {
+        name: "procedures",
+        about: "the operating procedures, with limits for their gaps in writes",
+        tools: &[TIER_2],
+        action: Repeat(blackbox("procedures::")),
+        variable: FULL_SIZE,
+    },
+    Suite {
+        name: "models",
+        about: "model tests and the simulator with more random cases",
+        tools: &[],
+        action: Script("cargo test --workspace --lib --test integration --test log --test runs"),
+        variable: FULL_SIZE,
+    },
+    Suite {
         name: "console",
         about: "the console with a million keys",
         tools: &[&[ETCD]],
