@@ -16,13 +16,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) fn keep_ready(node: &Node) -> Result<(), LogError> {
     lower_thread_priority();
     let spares = node.group.spares();
-    let mut is_starting = spares.has_work();
     while spares.wait_for_work() {
-        let worked = match std::mem::take(&mut is_starting) {
-            true => spares.work(),
-            false => spares.work_slowly(),
-        };
-        match worked {
+        match spares.work_slowly() {
             // Appends within a segment need no space, and there may be space again for the next
             // one.
             Ok(()) | Err(LogError::NoSpace { .. }) => {}
