@@ -151,6 +151,15 @@ impl Drop for PasswordChange<'_> {
 }
 
 impl Node {
+    /// Waits until this member's listeners accept the clients of all tenants that it has applied,
+    /// or for the request timeout.
+    pub async fn until_tenants_known(&self) {
+        let changes = self.tenants.registry().changes();
+        let mut known = self.tenants_known.subscribe();
+        let is_known = known.wait_for(|known| *known >= changes);
+        let _ = tokio::time::timeout(request_timeout(&self.config), is_known).await;
+    }
+
     /// Starts a password change, unless the same caller is changing this user's password already.
     /// This limits the CPU time for password hashing. Users cannot prevent an administrator from
     /// resetting their password.

@@ -45,6 +45,8 @@ pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
     while !spares.has_reserve() && !node.disks.is_low() && begun.elapsed() < RESERVE_TIMEOUT {
         tokio::time::sleep(RESERVE_POLL_INTERVAL).await;
     }
+    // The replayed log may have created tenants.
+    node.until_tenants_known().await;
     node.readiness.set();
     Ok(())
 }

@@ -9,7 +9,6 @@ use holdfast_authn::unix_now;
 use holdfast_certs::CaCertificate;
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
-use holdfast_node::request_timeout;
 use holdfast_proto::admin as pb;
 use holdfast_storage::TenantId;
 use holdfast_tenant::{
@@ -240,21 +239,11 @@ impl Connection {
         let command = call.authorize(command).await?;
         match self.commit(call, command).await? {
             Answer::Tenant(id, record) => {
-                self.until_known().await;
+                self.node().until_tenants_known().await;
                 Ok(self.shown(id, &record))
             }
             _ => Err(unexpected()),
         }
-    }
-
-    /// Waits until this member accepts the clients of a tenant that was just created or changed.
-    async fn until_known(&self) {
-        let node = self.node();
-        let changes = node.tenants.registry().changes();
-        let mut known = node.tenants_known.subscribe();
-        let is_known = known.wait_for(|known| *known >= changes);
-        // The change is made in any case, so the answer is no error.
-        let _ = tokio::time::timeout(request_timeout(&node.config), is_known).await;
     }
 
     /// Checks the client CAs of a tenant.

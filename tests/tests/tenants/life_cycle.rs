@@ -31,6 +31,18 @@ async fn delete(admin: &Raw, name: &str, force: bool, grace: Option<i64>) -> Res
 }
 
 #[tokio::test]
+async fn a_ready_member_accepts_the_clients_of_tenants_from_its_replayed_log() {
+    let site = Site::new();
+    let mut server = site.strict(&[]);
+    for round in 0..5 {
+        let owner = create(&server.root().await, &format!("t{round}")).await;
+        server.server.kill();
+        server.server.restart();
+        assert_eq!(owner.is_unknown(&server).await, None);
+    }
+}
+
+#[tokio::test]
 async fn tenants_survive_a_restart() {
     let site = Site::new();
     let mut server = site.strict(&[]);
