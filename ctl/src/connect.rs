@@ -385,12 +385,22 @@ impl<'a> Client<'a> {
         let failure = Failure::rpc(Exit::BadConnection, &status);
         Err(match status.code() {
             _ if is_misconfigured(&status) => LinkError::Misconfigured(failure),
-            Code::Unavailable => LinkError::Unreachable(failure),
+            // A proxy accepts the connection of a member that is down, and then closes it.
+            code if is_outage(code) => LinkError::Unreachable(failure),
             // Do not try other endpoints: a wrong password fails everywhere, and each attempt
             // counts towards the lock-out.
             _ => LinkError::Refused(failure),
         })
     }
+}
+
+/// Whether a member that is down or stalled, or a broken connection, can cause this code.
+pub(crate) fn is_outage(code: Code) -> bool {
+    use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
+    matches!(
+        code,
+        Unavailable | DeadlineExceeded | Cancelled | Internal | Unknown
+    )
 }
 
 /// Why connecting to an endpoint failed.

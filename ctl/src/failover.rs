@@ -11,7 +11,7 @@ use tonic::{Code, Request, Status, Streaming, metadata::MetadataValue};
 
 use crate::{
     Exit, Failure,
-    connect::{Client, Link, LinkError},
+    connect::{Client, Link, LinkError, is_outage},
     login::{is_stale, is_stale_reason},
     output,
 };
@@ -203,11 +203,7 @@ fn classify(status: &Status) -> AttemptError {
         Code::Unavailable if status.message().starts_with("etcdserver: not ready") => {
             AttemptError::NotExecuted(failure)
         }
-        Code::Unavailable
-        | Code::DeadlineExceeded
-        | Code::Cancelled
-        | Code::Internal
-        | Code::Unknown => AttemptError::Unknown(failure),
+        code if is_outage(code) => AttemptError::Unknown(failure),
         _ => AttemptError::Final(failure),
     }
 }

@@ -95,7 +95,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
                     sleep(RECONNECT_PAUSE).await;
                     continue;
                 }
-                Err(status) if status.code() == Code::Unavailable => {}
+                Err(status) if crate::connect::is_outage(status.code()) => {}
                 Err(status) => return Err(Failure::rpc(Exit::BadConnection, &status)),
             }
         }

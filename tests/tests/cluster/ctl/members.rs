@@ -2,7 +2,7 @@
 
 use super::{Ctl, Programs, failure};
 use holdfast_tests::{
-    ROOT_PASSWORD,
+    Guarded, ROOT_PASSWORD, Server,
     cluster::{Cluster, ClusterOptions},
     outcome,
 };
@@ -155,4 +155,13 @@ async fn a_shell_runs_nothing_in_the_settings_of_a_new_member() {
     let read = outcome(Command::new("sh").args(["-ec", script, &settings])).unwrap();
     assert_eq!(read.matches(name).count(), 2, "{read}");
     assert!(!read.contains("uid="), "{read}");
+}
+
+#[tokio::test]
+async fn a_login_moves_on_from_the_proxy_of_a_member_that_is_down() {
+    let (mut down, up) = (Server::start(), Guarded::start().await);
+    down.kill();
+    let endpoints = format!("{},{}", down.endpoint(), up.server.endpoint());
+    let ctl = Ctl::ours(&endpoints).logged_in("root", ROOT_PASSWORD);
+    assert!(ctl.says("member list").contains("default"));
 }
