@@ -17,7 +17,7 @@ use holdfast_proto::{
 };
 use std::{
     convert::Infallible,
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::{Arc, LazyLock},
     thread,
     time::Duration,
@@ -239,7 +239,11 @@ async fn forward_one(mut client: TcpStream, ways: &[Dial; 2]) -> Option<()> {
         tokio::task::yield_now().await;
     }
     let way = if first == *b"PRI" { &ways[0] } else { &ways[1] };
-    let mut server = way.open().await.ok()?;
+    // The server has limits for each source address.
+    let IpAddr::V4(source) = client.peer_addr().ok()?.ip() else {
+        return None;
+    };
+    let mut server = way.clone().from(source.octets()).open().await.ok()?;
     let ended = copy_bidirectional(&mut client, &mut server).await;
     let _ = server.shutdown().await;
     ended.ok().map(drop)

@@ -143,9 +143,14 @@ pub struct Audited {
 impl Audited {
     /// Starts a server with these audit rules, or without rules if empty.
     pub async fn start(rules: &str, flags: &[&str]) -> Self {
+        Self::start_with(ServerOptions::new(), rules, flags).await
+    }
+
+    /// The same in another set-up. The neighbour is idle, so all records are those of the test.
+    pub async fn start_with(options: ServerOptions, rules: &str, flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let file = AuditFile::beside(folder.path());
-        let mut options = ServerOptions::new().flag(file.flag());
+        let mut options = options.idle_neighbour().flag(file.flag());
         if !rules.is_empty() {
             let path = folder.path().join("rules.yaml");
             fs::write(&path, rules).unwrap();

@@ -226,7 +226,7 @@ async fn the_metrics_that_dashboards_use() {
 
 #[tokio::test]
 async fn metrics_count_what_happens() {
-    let server = Server::platform();
+    let server = Server::start_with(ServerOptions::platform().idle_neighbour());
     let raw = server.raw().await;
     let started = |method: &str| {
         format!(

@@ -196,7 +196,7 @@ async fn a_serializable_read_of_a_sole_member_sees_acknowledged_writes() {
 
 #[tokio::test]
 async fn keys_and_values_are_any_bytes() {
-    let server = Server::start();
+    let server = Server::etcd();
     let mut client = server.client().await;
     let keys: [&[u8]; 6] = [
         b"\0",

@@ -70,7 +70,7 @@ async fn status_shows_the_quota_that_was_given() {
 
 #[tokio::test]
 async fn the_member_list_has_one_member() {
-    let server = Server::platform();
+    let server = Server::etcd();
     let raw = server.raw().await;
     let me = raw.status().await.unwrap().header.unwrap().member_id;
     for linearizable in [false, true] {

@@ -147,7 +147,7 @@ async fn any_authority_is_served() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("clients.sock");
     let port = free_port();
-    let _server = Server::start_with(ServerOptions::new().flag(format!(
+    let _server = Server::start_with(ServerOptions::etcd().flag(format!(
         "--listen-client-urls=http://127.0.0.1:{port},unix://{}",
         socket.display()
     )));

@@ -87,7 +87,7 @@ impl Ctl<'_> {
 #[ignore = "needs etcdctl"]
 fn five_lines_add_a_user_a_role_and_a_range() {
     for program in programs() {
-        let server = Server::start_with(Guarded::options(ServerOptions::new()));
+        let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
         let ctl = Ctl {
             program: &program,
             server: &server,
@@ -140,7 +140,7 @@ fn five_lines_add_a_user_a_role_and_a_range() {
 #[ignore = "needs etcdctl"]
 fn the_rest_of_user_and_role_commands() {
     for program in programs() {
-        let server = Server::start_with(Guarded::options(ServerOptions::new()));
+        let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
         let ctl = Ctl {
             program: &program,
             server: &server,
@@ -198,7 +198,7 @@ fn the_rest_of_user_and_role_commands() {
 #[ignore = "needs etcdctl"]
 fn the_other_commands_of_a_user() {
     for program in programs() {
-        let server = Server::start_with(Guarded::options(ServerOptions::new()));
+        let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
         let ctl = Ctl {
             program: &program,
             server: &server,

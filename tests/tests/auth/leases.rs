@@ -11,7 +11,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Guarded,
     Kind::{Read, Readwrite, Write},
-    PATIENCE, Raw, ServerOptions, denied, eventually, holdfast_only, refused, soon, unidentified,
+    PATIENCE, Raw, denied, eventually, holdfast_only, refused, soon, unidentified,
     wire::{IntoOp, always, everything, get, keys, put, put_leased},
 };
 use tokio_stream::{StreamExt, iter};
@@ -42,17 +42,9 @@ async fn time_to_live(by: &Raw, id: i64, keys: bool) -> Result<Vec<String>, Stat
     Ok(keys)
 }
 
-/// A server in profile `strict` with authentication enabled.
-async fn strict() -> Guarded {
-    let options = ServerOptions::new()
-        .flag("--profile=strict")
-        .flag("--initial-auth=false");
-    Guarded::start_with(options).await
-}
-
 #[tokio::test]
 async fn a_lease_without_keys_is_everybodys_as_in_etcd() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     let user = guarded.user("u", &[]).await;
     let nobody = guarded.anonymous();
@@ -115,7 +107,7 @@ async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
 
 #[tokio::test]
 async fn root_may_do_anything_with_any_lease() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     let user = guarded.user("u", &[(Readwrite, "u", "")]).await;
     lease(&user, 10).await;
@@ -132,7 +124,7 @@ async fn root_may_do_anything_with_any_lease() {
 
 #[tokio::test]
 async fn attaching_needs_write_on_all_keys_that_are_attached_already() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     lease(root, 10).await;
     let user = guarded.user("u", &[(Write, "u", "v")]).await;
@@ -168,7 +160,7 @@ async fn a_missing_lease_is_not_told_to_who_may_not_put() {
 
 #[tokio::test]
 async fn cve_2023_32082_time_to_live_does_not_tell_keys_without_read() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     lease(root, 10).await;
     for key in ["open", "secret"] {
@@ -194,7 +186,7 @@ async fn cve_2023_32082_time_to_live_does_not_tell_keys_without_read() {
 
 #[tokio::test]
 async fn the_list_of_leases_needs_read_on_every_attached_key() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     for id in [10, 11, 12] {
         lease(root, id).await;
@@ -252,7 +244,7 @@ async fn a_stream_of_keep_alives_checks_each_lease_by_itself() {
 #[tokio::test]
 async fn strict_a_lease_belongs_to_its_creator() {
     holdfast_only!();
-    let guarded = strict().await;
+    let guarded = Guarded::start().await;
     let root = &guarded.root;
     let owner = guarded.user("owner", &[(Readwrite, "o", "p")]).await;
     let other = guarded
@@ -290,7 +282,7 @@ async fn strict_a_lease_belongs_to_its_creator() {
 #[tokio::test]
 async fn strict_a_creator_of_the_same_name_is_another_user() {
     holdfast_only!();
-    let guarded = strict().await;
+    let guarded = Guarded::start().await;
     let root = &guarded.root;
     let user = guarded.user("u", &[]).await;
     lease(&user, 10).await;
@@ -311,7 +303,7 @@ async fn strict_a_creator_of_the_same_name_is_another_user() {
 #[tokio::test]
 async fn strict_ownership_outlives_a_restart() {
     holdfast_only!();
-    let mut guarded = strict().await;
+    let mut guarded = Guarded::start().await;
     guarded.add_user("u", &[]).await;
     guarded.add_user("v", &[]).await;
     lease(&guarded.login("u").await, 10).await;

@@ -11,7 +11,7 @@ const FAILED: &str = "etcdserver: authentication failed, invalid user ID or pass
 #[tokio::test]
 async fn passwords_are_any_text_up_to_4_kib() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     let longest = "p".repeat(4_096);
     for (number, password) in [longest.as_str(), "πάσσwörd 密码 \n\0\u{7f}", " "]
@@ -73,7 +73,7 @@ async fn strict_passwords_have_12_bytes_at_least() {
 
 #[tokio::test]
 async fn short_passwords_are_taken_as_in_etcd() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     root.user_add("u", "p").await.unwrap();
     let user = root.login("u", "p").await.unwrap();

@@ -45,12 +45,12 @@ fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
 
 /// A server with authentication disabled.
 fn open() -> Server {
-    Server::start_with(Guarded::options(ServerOptions::new()))
+    Server::start_with(Guarded::options(ServerOptions::new().without_users()))
 }
 
 #[tokio::test]
 async fn every_change_raises_the_auth_revision_by_one_and_nothing_else_does() {
-    let server = open();
+    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     let nobody = raw.anonymous();
     let mut expected = 1;
@@ -265,7 +265,7 @@ async fn role_calls_name_what_is_wrong() {
 #[tokio::test]
 async fn an_unknown_kind_of_permission_is_refused() {
     holdfast_only!();
-    let server = open();
+    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     raw.role_add("r").await.unwrap();
     for kind in [-1, 3, i32::MAX] {

@@ -11,8 +11,8 @@ use holdfast_proto::{etcdserverpb as pb, mvccpb};
 use holdfast_tests::{
     Guarded,
     Kind::{Read, Readwrite, Write},
-    Raw, RawWatch, Server, denied, eventually, full_size, holdfast_only, is_reference, reason,
-    soon, turned_away, unidentified, watch_key, watch_range,
+    Raw, RawWatch, Server, ServerOptions, denied, eventually, full_size, holdfast_only,
+    is_reference, reason, soon, turned_away, unidentified, watch_key, watch_range,
     wire::{IntoOp, always, b, everything, put, revision},
 };
 use std::{
@@ -260,7 +260,7 @@ async fn a_watch_that_is_behind_catches_up_no_further_than_its_revocation() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn anonymous_watches_end_when_auth_is_enabled() {
     holdfast_only!();
-    let server = Server::start();
+    let server = Server::start_with(ServerOptions::new().without_users());
     let raw = server.raw().await;
     raw.user_add("root", "root's long password").await.unwrap();
     raw.user_grant_role("root", "root").await.unwrap();
@@ -444,7 +444,7 @@ async fn keep_alive_streams_end_with_their_user() {
 
 #[tokio::test]
 async fn nobody_keeps_a_lease_alive_after_a_loss() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let root = &guarded.root;
     for loss in LOSSES {
         // Renewals need only WRITE. In etcd, the stream also continues after a password change.
@@ -478,7 +478,7 @@ async fn nobody_keeps_a_lease_alive_after_a_loss() {
 #[tokio::test]
 async fn keep_alive_streams_end_when_auth_is_enabled() {
     holdfast_only!();
-    let server = Server::start();
+    let server = Server::start_with(ServerOptions::new().without_users());
     let raw = server.raw().await;
     raw.user_add("root", "root's long password").await.unwrap();
     raw.user_grant_role("root", "root").await.unwrap();

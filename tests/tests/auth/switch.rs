@@ -51,12 +51,12 @@ fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
 
 /// A server with authentication disabled.
 fn open() -> Server {
-    Server::start_with(Guarded::options(ServerOptions::new()))
+    Server::start_with(Guarded::options(ServerOptions::new().without_users()))
 }
 
 #[tokio::test]
 async fn auth_is_off_at_first_and_everybody_may_administer() {
-    let server = open();
+    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     let status = raw.auth_status().await.unwrap();
     assert!(!status.enabled);
@@ -99,7 +99,7 @@ async fn auth_is_enabled_only_with_a_root_that_can_administer() {
 #[tokio::test]
 async fn auth_is_not_enabled_when_nobody_could_log_in_as_root() {
     holdfast_only!();
-    let server = open();
+    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     raw.user_add_without_password("root").await.unwrap();
     raw.user_grant_role("root", "root").await.unwrap();

@@ -139,7 +139,10 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 type ServerKind = (&'static str, ServerOptions);
 
 fn holdfast() -> ServerKind {
-    ("Holdfast", ServerOptions::new())
+    (
+        "Holdfast",
+        ServerOptions::platform().flag("--max-key-bytes=0"),
+    )
 }
 
 fn etcd() -> ServerKind {

@@ -2,7 +2,7 @@
 
 use super::{Browser, Console, grant_lease, kinds, open_as_root, put, root, stored};
 use holdfast_tests::{
-    Guarded, Kind, Raw, password_of,
+    Guarded, Kind, Raw, ServerOptions, password_of,
     wire::{del, put_leased},
 };
 
@@ -15,8 +15,14 @@ const POD: &[u8] =
 async fn root_walks_each_page() {
     let mut browser = Browser::start();
     for (kind, options) in kinds() {
-        let (guarded, _console) = open_as_root(&mut browser, options).await;
         let is_holdfast = kind == "Holdfast";
+        // The walk begins without tenants and audit files.
+        let options = if is_holdfast {
+            ServerOptions::etcd()
+        } else {
+            options
+        };
+        let (guarded, _console) = open_as_root(&mut browser, options).await;
         browser.click("Overview");
         browser.sees(&[
             "Members that answer: 1 of 1",

@@ -206,7 +206,7 @@ async fn leases(produced: &mut Produced) {
 }
 
 async fn maintenance(produced: &mut Produced) {
-    let server = Server::start();
+    let server = Server::platform();
     let raw = server.raw().await;
     let mut maintenance = raw.maintenance.clone();
     let target = pb::MoveLeaderRequest { target_id: 404 };
@@ -253,7 +253,7 @@ async fn maintenance(produced: &mut Produced) {
 }
 
 async fn auth(produced: &mut Produced) {
-    let server = Server::start_with(Guarded::options(ServerOptions::new()));
+    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     let off = "authentication is not enabled";
     produced.take("login", off, raw.authenticate("root", ROOT_PASSWORD).await);

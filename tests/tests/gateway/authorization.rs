@@ -9,7 +9,8 @@ use super::{
 use holdfast_tests::{
     Guarded,
     Kind::{Read, Readwrite, Write},
-    bad_token, denied, holdfast_only, is_reference, refused, turned_away, unidentified,
+    ServerOptions, bad_token, denied, holdfast_only, is_reference, refused, turned_away,
+    unidentified,
     wire::{put, put_leased},
 };
 use serde_json::{Value, json};
@@ -60,8 +61,8 @@ async fn permitted(client: &Client, row: &Row) {
     }
 }
 
-async fn start() -> (Guarded, Client) {
-    let guarded = Guarded::start().await;
+async fn start(options: ServerOptions) -> (Guarded, Client) {
+    let guarded = Guarded::start_with(options).await;
     guarded.add_user("u", &[]).await;
     let client = Client::plain(guarded.server.port());
     (guarded, client)
@@ -69,7 +70,7 @@ async fn start() -> (Guarded, Client) {
 
 #[tokio::test]
 async fn cve_2026_33413_no_path_is_open_to_a_caller_without_the_permission() {
-    let (guarded, client) = start().await;
+    let (guarded, client) = start(ServerOptions::new()).await;
     let before = guarded.root.auth_revision().await;
     all_refused(&client, Need::Nothing, NO_USER).await;
     all_refused(&client.token("garbage"), Need::Nothing, BAD_TOKEN).await;
@@ -88,7 +89,7 @@ async fn cve_2026_33413_no_path_is_open_to_a_caller_without_the_permission() {
 
 #[tokio::test]
 async fn every_path_is_open_to_a_caller_with_the_permission() {
-    let (guarded, client) = start().await;
+    let (guarded, client) = start(ServerOptions::etcd()).await;
     guarded.add_user("keys", &[(Readwrite, "\0", "\0")]).await;
     let mut callers = vec![(Need::Nothing, client.clone())];
     for (has, name) in [
@@ -116,7 +117,7 @@ async fn fails(client: &Client, path: &str, body: &str) {
 /// CVE-2026-73499, CVE-2026-44283, CVE-2026-33343 and CVE-2023-32082.
 #[tokio::test]
 async fn known_bypasses_of_permissions_fail_in_every_spelling() {
-    let (guarded, client) = start().await;
+    let (guarded, client) = start(ServerOptions::new()).await;
     let root = &guarded.root;
     root.role_set("u", &[(Read, "a", ""), (Write, "w", "")])
         .await;
@@ -127,7 +128,6 @@ async fn known_bypasses_of_permissions_fail_in_every_spelling() {
     let mut attacks = vec![
         ("lease/timetolive", json!({ "ID": 1, "keys": true })),
         ("lease/revoke", json!({ "ID": 1 })),
-        ("lease/leases", json!({})),
         ("kv/put", json!({ "key": "dw==", "prevKv": true })),
         ("kv/put", json!({ "key": "dw==", "lease": "1e0" })),
         ("kv/deleterange", json!({ "key": "dw==", "prevKv": true })),
@@ -160,6 +160,8 @@ async fn known_bypasses_of_permissions_fail_in_every_spelling() {
             eprintln!("{path} {body}");
             denied(client.call(path, &body.to_string()).await);
         }
+        let listed = client.ok("lease/leases", "{}").await;
+        assert_eq!(listed.get("leases"), None);
         // Two readers of such a text might disagree about its key.
         for body in [
             r#"{"key":"YQ==","key":"Yg=="}"#,
@@ -174,7 +176,7 @@ async fn known_bypasses_of_permissions_fail_in_every_spelling() {
 
 #[tokio::test]
 async fn no_header_and_no_path_reaches_another_method() {
-    let (guarded, client) = start().await;
+    let (guarded, client) = start(ServerOptions::new()).await;
     let put = pair("a", "1");
     for name in [
         "X-Forwarded-User",
@@ -200,7 +202,7 @@ async fn no_header_and_no_path_reaches_another_method() {
 #[tokio::test]
 async fn a_revoked_permission_ends_open_streams_before_the_next_event() {
     holdfast_only!();
-    let (guarded, client) = start().await;
+    let (guarded, client) = start(ServerOptions::etcd()).await;
     let root = &guarded.root;
     for loss in ["permission", "role", "user", "password"] {
         guarded.add_user(loss, &[(Readwrite, "a", "")]).await;
@@ -240,7 +242,7 @@ async fn a_revoked_permission_ends_open_streams_before_the_next_event() {
 #[tokio::test]
 async fn a_connection_does_not_remember_the_token_of_an_earlier_request() {
     use super::client::{http1, http2, json_of, outcome};
-    let (guarded, nobody) = start().await;
+    let (guarded, nobody) = start(ServerOptions::new()).await;
     let root = nobody.token(&token_of(&guarded, "root").await);
     let user = nobody.token(&token_of(&guarded, "u").await);
     let garbage = nobody.token("garbage");

@@ -4,14 +4,14 @@ use super::{
     MIB,
     client::{Client, json_of, outcome},
     floods::{MemoryWatch, flood},
-    pair, start,
+    pair, start_with,
 };
-use holdfast_tests::{holdfast_only, soon};
+use holdfast_tests::{ServerOptions, holdfast_only, soon};
 use tonic::Code;
 
 /// Sends each body in both versions of HTTP, and checks that the status is one of those given.
 async fn withstands(cases: &[(&str, Vec<u8>, &[u16])]) {
-    let (server, client) = start(&[]);
+    let (server, client) = start_with(ServerOptions::etcd(), &[]);
     let memory = MemoryWatch::begin(&server);
     for client in client.versions() {
         for (path, body, statuses) in cases {
@@ -224,7 +224,7 @@ async fn endless(client: &Client, path: &str, start: &str, piece: &str) {
 #[tokio::test]
 async fn a_text_without_end_is_cut_off() {
     holdfast_only!();
-    let (server, client) = start(&[]);
+    let (server, client) = start_with(ServerOptions::etcd(), &[]);
     let memory = MemoryWatch::begin(&server);
     for client in client.versions() {
         for path in ["kv/put", "watch", "lease/keepalive"] {

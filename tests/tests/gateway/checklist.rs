@@ -2,9 +2,9 @@
 
 use super::{
     client::{Client, Transport, json_of, outcome},
-    site_with_server_named, start,
+    site_with_server_named, start_with,
 };
-use holdfast_tests::holdfast_only;
+use holdfast_tests::{ServerOptions, holdfast_only};
 use serde_json::Value;
 
 /// Checks all rows. `prefix` replaces `/v3/`.
@@ -91,13 +91,13 @@ fn shorten(body: &str) -> String {
 
 #[tokio::test]
 async fn all_40_requests_have_etcds_answers() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     check_all(&client, "/v3/").await;
 }
 
 #[tokio::test]
 async fn the_answers_are_the_same_below_v3beta() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     check_all(&client, "/v3beta/").await;
 }
 
@@ -112,6 +112,6 @@ async fn the_answers_are_the_same_over_http_2_with_tls() {
 #[tokio::test]
 async fn the_answers_are_the_same_over_plaintext_http_2() {
     holdfast_only!();
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     check_all(&client.over(Transport::Http2), "/v3/").await;
 }

@@ -1,8 +1,8 @@
 //! The attacks of `attack.html`, from a real browser.
 
-use super::{origins::OPEN_STRICT, start};
+use super::{origins::OPEN_STRICT, start_with};
 use holdfast_tests::{
-    PATIENCE, Running, is_reference, require_program,
+    PATIENCE, Running, ServerOptions, is_reference, require_program,
     wire::{everything, keys, put},
     within,
 };
@@ -65,7 +65,10 @@ async fn attack(chromium: &Path, flags: &[&str]) -> (String, String) {
         .iter()
         .map(|flag| flag.replace("ORIGIN", &origin))
         .collect();
-    let (server, _) = start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    let (server, _) = start_with(
+        ServerOptions::etcd(),
+        &flags.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
     let raw = server.raw().await;
     raw.put(put("secret", "1")).await.unwrap();
     let (sender, mut reports) = mpsc::channel(1);

@@ -180,7 +180,7 @@ impl Pair {
 }
 
 async fn compare_with(etcd: &Path, seed: u64) {
-    let options = ServerOptions::new().flag("--bcrypt-cost=4");
+    let options = ServerOptions::etcd().flag("--bcrypt-cost=4");
     let servers = [options.clone(), options.binary(etcd.to_owned())].map(Server::start_with);
     let clients = servers
         .each_ref()

@@ -1,6 +1,7 @@
 //! How JSON spells each type of field, in requests and in answers.
 
-use super::{b64, client::Client, key, pair, start};
+use super::{b64, client::Client, key, pair, start, start_with};
+use holdfast_tests::ServerOptions;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -56,7 +57,7 @@ async fn bytes_are_base64_of_either_alphabet_with_or_without_padding() {
 
 #[tokio::test]
 async fn integers_are_strings_or_numbers_without_a_fraction() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::platform(), &[]);
     let query = |id: &str| format!(r#"{{"ID":{id}}}"#);
     for (spelled, canonical) in [
         ("60", "60"),
@@ -180,7 +181,7 @@ async fn a_oneof_has_one_member_and_zero_counts_as_set() {
 
 #[tokio::test]
 async fn strings_survive_with_every_escape() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     let add = r#"{"name":"\"\\\/<é\u00e9\ud83d\ude00😀\u2028"}"#;
     client.ok("auth/role/add", add).await;
     let roles = client.ok("auth/role/list", "").await["roles"].take();
@@ -197,7 +198,7 @@ fn names(object: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn answers_have_the_names_and_types_of_the_proto_files() {
-    let (server, client) = start(&[]);
+    let (server, client) = start_with(ServerOptions::platform(), &[]);
     let members = client.ok("cluster/member/list", "").await;
     let header = &members["header"];
     assert_eq!(names(header), ["cluster_id", "member_id", "raft_term"]);

@@ -60,8 +60,12 @@ fn watch(name: &str) -> String {
 
 /// Starts a plaintext server with these flags.
 fn start(flags: &[&str]) -> (Server, Client) {
+    start_with(ServerOptions::new(), flags)
+}
+
+fn start_with(options: ServerOptions, flags: &[&str]) -> (Server, Client) {
     let add = |options: ServerOptions, flag: &&str| options.flag(*flag);
-    let server = Server::start_with(flags.iter().fold(ServerOptions::new(), add));
+    let server = Server::start_with(flags.iter().fold(options, add));
     let client = Client::plain(server.port());
     (server, client)
 }

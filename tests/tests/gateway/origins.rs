@@ -4,9 +4,9 @@ use super::{
     client::{Client, Transport},
     key, pair,
     paths::rows,
-    start, watch,
+    start_with, watch,
 };
-use holdfast_tests::{HttpAnswer, holdfast_only, security::Site};
+use holdfast_tests::{HttpAnswer, ServerOptions, holdfast_only, security::Site};
 
 /// Profile `strict` on a plaintext port without authentication, so that only the checks of
 /// `Origin` and `Host` protect it.
@@ -38,7 +38,7 @@ async fn preflight(client: &Client) -> HttpAnswer {
 
 #[tokio::test]
 async fn profile_etcd_permits_every_origin_by_default() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::etcd(), &[]);
     for client in [
         client.versions(),
         client.header("Origin", FOREIGN[0]).versions(),
@@ -63,7 +63,7 @@ async fn profile_etcd_permits_every_origin_by_default() {
 
 #[tokio::test]
 async fn profile_etcd_executes_the_requests_of_origins_that_are_not_listed() {
-    let (_server, client) = start(&[&format!("--cors={GOOD}")]);
+    let (_server, client) = start_with(ServerOptions::etcd(), &[&format!("--cors={GOOD}")]);
     let answer = client
         .header("Origin", GOOD)
         .post("kv/range", &key("a"))
@@ -79,7 +79,7 @@ async fn profile_etcd_executes_the_requests_of_origins_that_are_not_listed() {
 
 #[tokio::test]
 async fn profile_etcd_answers_only_the_hosts_of_its_whitelist() {
-    let (server, client) = start(&["--host-whitelist=good.example"]);
+    let (server, client) = start_with(ServerOptions::etcd(), &["--host-whitelist=good.example"]);
     for client in client.streaming() {
         for host in ["evil.example", "127.0.0.1", "good.example.evil.example"] {
             let answer = client.host(host).head("kv/put", &pair("a", "1")).await;
@@ -108,7 +108,7 @@ async fn all_get(status: u16, client: &Client) {
 #[tokio::test]
 async fn cve_2018_1098_profile_strict_executes_nothing_for_a_web_page() {
     holdfast_only!();
-    let (server, client) = start(&OPEN_STRICT);
+    let (server, client) = start_with(ServerOptions::etcd(), &OPEN_STRICT);
     assert!(!has_cors(&client.post("kv/range", &key("a")).await));
     all_get(403, &client.header("Origin", FOREIGN[0])).await;
     for origin in FOREIGN.into_iter().chain(["", "*", &server.endpoint()]) {
@@ -135,7 +135,10 @@ async fn cve_2018_1098_profile_strict_executes_nothing_for_a_web_page() {
 #[tokio::test]
 async fn profile_strict_serves_exactly_the_listed_origins() {
     holdfast_only!();
-    let (server, client) = start(&[&OPEN_STRICT[..], &[&format!("--cors={GOOD}")]].concat());
+    let (server, client) = start_with(
+        ServerOptions::etcd(),
+        &[&OPEN_STRICT[..], &[&format!("--cors={GOOD}")]].concat(),
+    );
     let good = client.header("Origin", GOOD);
     let mut pages: Vec<_> = FOREIGN.map(|origin| client.header("Origin", origin)).into();
     pages.push(good.header("Origin", FOREIGN[0]));
@@ -193,7 +196,10 @@ async fn with_all_origins_permitted_a_page_cannot_use_the_browsers_certificate()
 async fn cve_2018_1099_profile_strict_answers_only_its_own_host_names_in_plaintext() {
     holdfast_only!();
     let advertised = "--advertise-client-urls=http://store.example:2379";
-    let (server, client) = start(&[&OPEN_STRICT[..], &[advertised]].concat());
+    let (server, client) = start_with(
+        ServerOptions::etcd(),
+        &[&OPEN_STRICT[..], &[advertised]].concat(),
+    );
     all_get(421, &client.host("evil.example:2379")).await;
     for host in [
         "127.0.0.1.evil.example",
@@ -225,8 +231,10 @@ async fn cve_2018_1099_profile_strict_answers_only_its_own_host_names_in_plainte
         }
     }
 
-    let (_server, client) =
-        start(&[&OPEN_STRICT[..], &["--host-whitelist=proxy.example"]].concat());
+    let (_server, client) = start_with(
+        ServerOptions::etcd(),
+        &[&OPEN_STRICT[..], &["--host-whitelist=proxy.example"]].concat(),
+    );
     client
         .host("proxy.example:80")
         .ok("kv/range", &key("a"))

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_proto::{etcdserverpb as pb, v3lockpb::LockRequest};
 use holdfast_tests::{
     Kind::Readwrite,
-    PATIENCE, holdfast_only, http_get,
+    PATIENCE, ServerOptions, holdfast_only, http_get,
     security::{audit::Audited, holds},
     watch_key,
     wire::{IntoOp, always, b, del, get, put},
@@ -74,7 +74,7 @@ fn requests() -> Vec<(&'static str, String, Vec<u8>)> {
 
 /// Sends all requests for three callers to a new server; over gRPC if there is no transport.
 async fn serve_all(transport: Option<Transport>) -> Audited {
-    let audited = Audited::start(RULES, &[]).await;
+    let audited = Audited::start_with(ServerOptions::etcd(), RULES, &[]).await;
     let guarded = &audited.guarded;
     guarded.add_user("u", &[(Readwrite, "a", "m")]).await;
     let token = token_of(guarded, "u").await;

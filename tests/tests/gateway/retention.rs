@@ -6,12 +6,12 @@ use super::{
     elections::Observer,
     floods::MemoryWatch,
     locks::{grant, lock, until_exists},
-    start,
+    start, start_with,
     streams::gauge_becomes,
     watch,
 };
 use holdfast_tests::{
-    cpu_time, holdfast_only, soon,
+    ServerOptions, cpu_time, holdfast_only, soon,
     wire::{del_range, put, put_leased},
 };
 use serde_json::json;
@@ -40,7 +40,7 @@ async fn an_idle_observer_does_not_keep_the_last_value() {
 #[tokio::test]
 async fn a_waiter_does_not_keep_the_value_of_its_key() {
     holdfast_only!();
-    let (server, client) = start(&[]);
+    let (server, client) = start_with(ServerOptions::etcd(), &[]);
     let raw = server.raw().await;
     grant(&raw, [1]).await;
     raw.put(put("m/holder", "")).await.unwrap();

@@ -3,10 +3,10 @@
 use super::{
     MIB, b64, bytes_of,
     client::{Client, Transport, json_of},
-    key, pair, start, watch,
+    key, pair, start, start_with, watch,
 };
 use holdfast_tests::{
-    PATIENCE,
+    PATIENCE, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, is_reference, refused,
     security::sample,
@@ -143,7 +143,7 @@ async fn a_watch_outlives_its_body_and_ends_with_its_connection() {
 
 #[tokio::test]
 async fn the_gauge_of_watchers_follows_those_of_the_gateway() {
-    let (_server, client) = start(&[]);
+    let (_server, client) = start_with(ServerOptions::platform(), &[]);
     let stream = client.watching("a").await;
     gauge_becomes(&client, "etcd_debugging_mvcc_watcher_total", 1.0).await;
     drop(stream);

@@ -345,7 +345,7 @@ async fn a_client_that_reads_nothing_is_not_read_either() {
 async fn a_slow_preface_ends_at_the_handshake_timeout() {
     const DRIP_INTERVAL: Duration = Duration::from_millis(100);
     holdfast_only!();
-    let target = Target::start_with(ServerOptions::new().flag("--tls-handshake-timeout=2s")).await;
+    let target = Target::start_with(ServerOptions::etcd().flag("--tls-handshake-timeout=2s")).await;
     // Unknown settings, for which a byte at each interval needs ten minutes.
     let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[0xee; 6_000])].concat();
     // The library `h2` has no time limit after the preface's 24 bytes.

@@ -8,7 +8,7 @@ use std::process::Command;
 const PATH: &str = "/v2/keys/h2spec";
 
 fn options() -> ServerOptions {
-    ServerOptions::new()
+    ServerOptions::etcd()
         .flag("--enable-v2")
         // h2spec opens one stream more than this, which with the default would take long.
         .flag("--max-concurrent-streams=100")

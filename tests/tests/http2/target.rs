@@ -53,7 +53,8 @@ impl Target {
 
     /// Starts a server whose key `large` has a value of 1 MiB.
     pub(crate) async fn start_with(options: ServerOptions) -> Self {
-        let server = Server::start_with(options);
+        // The CPU time of the server must be that of the attack.
+        let server = Server::start_with(options.idle_neighbour());
         let other = server.raw().await;
         let large = put("large", &"v".repeat(MIB as usize));
         other.put(large).await.unwrap();

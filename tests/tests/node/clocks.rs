@@ -94,7 +94,7 @@ async fn a_token_from_a_clock_that_was_ahead_ends_when_it_is_set_right() {
     clock.set(24 * HOUR);
     let environment = clock.environment();
     let environment = environment.iter();
-    let options = environment.fold(ServerOptions::new(), |options, (name, value)| {
+    let options = environment.fold(ServerOptions::etcd(), |options, (name, value)| {
         options.env(name, value)
     });
     let guarded = Guarded::start_with(options).await;

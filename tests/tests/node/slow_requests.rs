@@ -110,7 +110,7 @@ async fn keys_are_shown_as_the_audit_rules_say() {
     let alice = guarded.user("alice", &[(Readwrite, "/", "0")]).await;
     // Each step has its own user, because one user gets only two lines in a second.
     alice.range(range("/open/", "/open0")).await.unwrap();
-    let found = line(log, &[("user", "alice"), ("tenant", "default")]).await;
+    let found = line(log, &[("user", "alice"), ("tenant", "inside")]).await;
     assert_eq!(found["keys"], r#"[["/open/","/open0"]]"#);
     assert_eq!(found["keys_examined"], 2);
     assert_eq!(found["keys_returned"], 2);

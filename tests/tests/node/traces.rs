@@ -38,7 +38,8 @@ impl Collector {
                 }
             }
         });
-        let options = ServerOptions::new()
+        let options = ServerOptions::platform()
+            .idle_neighbour()
             .flag("--enable-distributed-tracing")
             .flag(format!("--distributed-tracing-address={address}"));
         (collector, options)

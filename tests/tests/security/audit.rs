@@ -14,7 +14,7 @@ use holdfast_tests::security::{
 };
 use holdfast_tests::{
     Kind::Readwrite,
-    RawWatch, denied, holdfast_only, password_of, unidentified, watch_key,
+    RawWatch, ServerOptions, denied, holdfast_only, password_of, unidentified, watch_key,
     wire::{IntoOp, always, b, get, put, put_leased, range},
 };
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 #[tokio::test]
 async fn every_call_is_told_with_who_from_where_and_what_came_of_it() {
     holdfast_only!();
-    let audited = Audited::start("", &[]).await;
+    let audited = Audited::start_with(ServerOptions::etcd(), "", &[]).await;
     let guarded = &audited.guarded;
     let file = &audited.file;
     let user = guarded.user("alice", &[(Readwrite, "a", "")]).await;
@@ -266,7 +266,7 @@ async fn refused_changes_of_users_and_roles_name_their_target() {
 #[tokio::test]
 async fn no_byte_of_a_client_breaks_a_line() {
     holdfast_only!();
-    let audited = Audited::start("rules:\n- level: keys\n", &[]).await;
+    let audited = Audited::start("rules:\n- level: keys\n", &["--max-key-bytes=0"]).await;
     let (guarded, file) = (&audited.guarded, &audited.file);
     let forged = "x\"}\n{\"type\":\"rpc\",\"principal\":\"root\",\"forged\":true}\n";
     let rows: [&[u8]; 7] = [

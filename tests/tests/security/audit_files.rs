@@ -44,7 +44,7 @@ async fn value_of(root: &Raw, key: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strict_a_file_that_fails_refuses_what_it_would_not_tell() {
     holdfast_only!();
-    let audited = Audited::start(STRICT_PUTS, &[DEADLINE_FLAG]).await;
+    let audited = Audited::start_with(ServerOptions::etcd(), STRICT_PUTS, &[DEADLINE_FLAG]).await;
     let (root, file) = (&audited.guarded.root, &audited.file);
     root.put(put("a", "seen")).await.unwrap();
     // The record of the request's start is written before the response.
@@ -143,7 +143,8 @@ async fn strict_one_good_sink_is_enough() {
     let file = AuditFile::beside(folder.path());
     let rules = folder.path().join("rules.yaml");
     fs::write(&rules, STRICT_PUTS).unwrap();
-    let options = ServerOptions::new()
+    let options = ServerOptions::platform()
+        .idle_neighbour()
         .flag(format!("{},syslog:{}", file.flag(), socket.display()))
         .flag(format!("--audit-rules-file={}", rules.display()))
         .flag(format!("--audit-deadline={}s", HANGS_FOR.as_secs()))

@@ -220,7 +220,7 @@ async fn nothing_else_answers() {
 fn plaintext(flags: &[&str]) -> (Server, Dial) {
     let options = flags
         .iter()
-        .fold(ServerOptions::new(), |options, flag| options.flag(*flag));
+        .fold(ServerOptions::etcd(), |options, flag| options.flag(*flag));
     let server = Server::start_with(options);
     let dial = Dial::plain(server.port());
     (server, dial)
@@ -437,7 +437,7 @@ async fn no_page_tells_keys_values_or_names() {
 #[tokio::test]
 async fn bytes_that_are_no_text_reach_no_metric() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     let raw = guarded.anonymous();
     for text in ["a\"} 1", "x\\", "{le=\"1\"}", &"v".repeat(5_000)] {
         let _ = raw

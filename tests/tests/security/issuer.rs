@@ -39,7 +39,7 @@ impl External {
         let key = TokenKey::generate();
         let file = folder.path().join("keys.json");
         let external = Self::write(&file, &[key.jwk("ext-1")]);
-        let options = ServerOptions::new()
+        let options = ServerOptions::platform()
             .flag(external)
             .flag("--auth-jwt-issuer=https://issuer.example")
             .flag("--auth-jwt-audience=the store")

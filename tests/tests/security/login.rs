@@ -49,7 +49,7 @@ async fn unknown_users_and_wrong_passwords_get_the_same_answer_in_the_same_time(
     holdfast_only!();
     const ROUNDS: u8 = 5;
     const IN_A_ROW: u8 = 5;
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::start_with(ServerOptions::new().idle_neighbour()).await;
     let server = &guarded.server;
     guarded.add_user("known", &[]).await;
     guarded
@@ -296,7 +296,7 @@ async fn hashed(server: &Server) -> f64 {
 #[tokio::test]
 async fn a_password_of_10_mib_is_refused_early() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::etcd().await;
     guarded.add_user("u", &[]).await;
     let raw = guarded.anonymous();
     let before = hashed(&guarded.server).await;

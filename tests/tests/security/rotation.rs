@@ -42,7 +42,7 @@ async fn rotate(by: &Raw, overlap_seconds: i64) -> Result<(), Status> {
 #[tokio::test]
 async fn more_rotations_than_are_remembered_leave_a_node_that_starts() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
+    let mut guarded = Guarded::platform().await;
     let raw = guarded.anonymous();
     let mut by = guarded.root.clone();
     let mut refusals = Vec::new();
@@ -111,7 +111,7 @@ async fn lasting_login(raw: &Raw, what: &str) -> (Raw, String) {
 #[tokio::test]
 async fn a_rotation_that_its_client_gives_up_leaves_logins_working() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
+    let mut guarded = Guarded::platform().await;
     let raw = guarded.anonymous();
     let begun = Instant::now();
     for _ in 0..4 {
@@ -154,7 +154,7 @@ async fn a_rotation_that_its_client_gives_up_leaves_logins_working() {
 #[tokio::test]
 async fn what_was_opened_with_a_key_ends_with_it() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::platform().await;
     guarded.add_user("alice", &[(Readwrite, "a", "")]).await;
     let alice = guarded.login("alice").await;
     let (mut watch, _) = RawWatch::on(&alice, watch_key("a")).await;
@@ -184,7 +184,7 @@ impl External {
         let file = folder.path().join("keys.json");
         let keys = json!({ "keys": [key.jwk("ext-1")] });
         fs::write(&file, keys.to_string()).unwrap();
-        let options = ServerOptions::new()
+        let options = ServerOptions::platform()
             .flag(format!("--auth-jwks-file={}", file.display()))
             .flag("--auth-jwt-issuer=https://issuer.example")
             .flag("--auth-jwt-audience=the store")

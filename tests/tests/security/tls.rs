@@ -551,7 +551,7 @@ async fn cve_2026_73500_clients_that_never_say_hello_cost_nobody() {
 async fn one_source_cannot_have_all_connections() {
     holdfast_only!();
     let flag = "--max-connections-per-source=5";
-    let server = Server::start_with(ServerOptions::new().flag(flag));
+    let server = Server::start_with(ServerOptions::etcd().flag(flag));
     let from = |host: u8| Dial::plain(server.port()).from([127, 0, 0, host]);
     let mut held: Vec<Raw> = Vec::new();
     for _ in 0..5 {

@@ -200,7 +200,7 @@ fn the_wrong_port_is_named() {
             let port = free_port();
             let url = format!("{scheme}://127.0.0.1:{port}");
             let file = |name: &str| site.path(name).display().to_string();
-            let options = ServerOptions::new()
+            let options = ServerOptions::etcd()
                 .flag(format!("--listen-peer-urls={url}"))
                 .flag(format!("--peer-cert-file={}", file("peer.crt")))
                 .flag(format!("--peer-key-file={}", file("peer.key")))

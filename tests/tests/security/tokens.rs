@@ -358,7 +358,7 @@ type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::Carrier>;
 #[tokio::test]
 async fn a_retired_key_is_refused_after_the_overlap_and_not_before() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
+    let mut guarded = Guarded::platform().await;
     let root = &guarded.root;
     guarded.add_user("u", &[(Readwrite, "a", "")]).await;
     let raw = guarded.anonymous();

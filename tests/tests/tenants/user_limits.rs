@@ -73,7 +73,7 @@ async fn compact(root: &Raw) {
 
 #[tokio::test]
 async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
-    let mut guarded = Guarded::start().await;
+    let mut guarded = Guarded::platform().await;
     let root = guarded.root.clone();
     let mut admin = AdminClient::new(root.carrier.clone());
     guarded.add_user("alice", KEYS).await;
@@ -133,7 +133,7 @@ async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
 #[tokio::test]
 async fn a_quota_stops_only_the_user_who_fills_it() {
     let mut guarded =
-        Guarded::start_with(ServerOptions::new().flag("--user-quota-bytes=100000")).await;
+        Guarded::start_with(ServerOptions::platform().flag("--user-quota-bytes=100000")).await;
     let alice = guarded.user("alice", KEYS).await;
     let bob = guarded.user("bob", KEYS).await;
     assert_eq!(flood(&alice, "k").await, 9);
@@ -167,7 +167,7 @@ async fn a_quota_stops_only_the_user_who_fills_it() {
 
 #[tokio::test]
 async fn commands_in_flight_count_for_quotas() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::platform().await;
     let (root, alice) = (&guarded.root, guarded.user("alice", KEYS).await);
     set(root, "alice", "quota-bytes", 100_000).await.unwrap();
     alice.put(put("k", "short")).await.unwrap();
@@ -272,7 +272,7 @@ async fn an_alarm_ends_after_a_restart_without_the_member_that_raised_it() {
 
 #[tokio::test]
 async fn the_total_size_of_users_and_roles_is_limited() {
-    let guarded = Guarded::start().await;
+    let guarded = Guarded::platform().await;
     let root = &guarded.root;
     let key = "k".repeat(1 << 20);
     for role in (0..16).map(|number| number.to_string()) {

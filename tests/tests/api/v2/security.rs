@@ -1,15 +1,17 @@
 //! Identities, permissions and limits of the v2 API.
 
-use super::client::{V2, options, start};
+use super::client::{V2, options};
 use super::what;
-use holdfast_tests::{Guarded, Kind, ROOT_PASSWORD, Server, holdfast_only, http_get, password_of};
+use holdfast_tests::{
+    Guarded, Kind, ROOT_PASSWORD, Server, ServerOptions, holdfast_only, http_get, password_of,
+};
 use serde_json::Value;
 
 const UNAUTHORIZED: (u16, u64) = (401, 110);
 
 /// A server with the user `app`, who may use `/app`. Also returns a client without identity.
-async fn with_user() -> (Guarded, V2, V2) {
-    let guarded = Guarded::start_with(options()).await;
+async fn with_user(options: ServerOptions) -> (Guarded, V2, V2) {
+    let guarded = Guarded::start_with(options).await;
     let permission = (Kind::Readwrite, "/v2/keys/app/", "/v2/keys/app0");
     guarded.add_user("app", &[permission]).await;
     let anonymous = V2::of(&guarded.server);
@@ -20,7 +22,7 @@ async fn with_user() -> (Guarded, V2, V2) {
 #[tokio::test]
 async fn a_user_reaches_only_the_nodes_of_its_permissions() {
     holdfast_only!();
-    let (guarded, anonymous, app) = with_user().await;
+    let (guarded, anonymous, app) = with_user(options()).await;
     let root = anonymous.user("root", ROOT_PASSWORD);
     assert_eq!(root.put("/apple", "value=secret").await.status, 201);
     assert_eq!(app.put("/app/a/b", "value=1&ttl=1000").await.status, 201);
@@ -80,8 +82,9 @@ async fn logins(server: &Server) -> u64 {
 #[tokio::test]
 async fn a_connection_logs_in_once_and_each_request_needs_the_current_password() {
     holdfast_only!();
-    // A tenant's metrics do not count logins.
-    let (guarded, anonymous, app) = with_user().await;
+    // In this profile, the metrics need no credentials.
+    let options = ServerOptions::etcd().flag("--enable-v2");
+    let (guarded, anonymous, app) = with_user(options).await;
     let before = logins(&guarded.server).await;
     let mut connection = app.open("PUT", "/v2/keys/app", "value=1").await;
     connection.answer().await;
@@ -112,7 +115,7 @@ async fn a_connection_logs_in_once_and_each_request_needs_the_current_password()
 #[tokio::test]
 async fn guessed_passwords_are_delayed() {
     holdfast_only!();
-    let (_guarded, anonymous, _) = with_user().await;
+    let (_guarded, anonymous, _) = with_user(options()).await;
     for guess in 0..20 {
         match anonymous
             .user("app", &guess.to_string())
@@ -155,11 +158,10 @@ async fn web_pages_of_other_origins_and_hosts_cannot_write() {
         "--allow-plaintext",
         "--cors=http://ours.example:80",
     ];
-    let server = Server::start_with(
-        flags
-            .into_iter()
-            .fold(options(), |options, flag| options.flag(flag)),
-    );
+    let server = Server::start_with(flags.into_iter().fold(
+        ServerOptions::etcd().flag("--enable-v2"),
+        |options, flag| options.flag(flag),
+    ));
     let v2 = V2::of(&server);
     assert_eq!(
         v2.with("Host", "evil.example").put("/a", "").await.status,
@@ -181,7 +183,8 @@ async fn web_pages_of_other_origins_and_hosts_cannot_write() {
 #[tokio::test]
 async fn oversized_requests_are_refused() {
     holdfast_only!();
-    let (server, v2) = start();
+    let server = Server::start_with(options().without_users());
+    let v2 = V2::of(&server);
     assert_eq!(v2.put(&"/a".repeat(32), "ttl=1000").await.status, 201);
     assert_eq!(v2.put(&"/b".repeat(33), "").await.error(), (400, 209));
     assert_eq!(

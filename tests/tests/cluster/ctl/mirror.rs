@@ -56,7 +56,8 @@ async fn check_copies(programs: Programs) {
 
 #[tokio::test]
 async fn a_mirror_logs_in_starts_at_a_revision_and_continues_after_restarts() {
-    let (mut from, mut to) = (Server::start(), Guarded::start().await);
+    // Behind a proxy, a write to a stopped server has an unknown outcome, which ends the mirror.
+    let (mut from, mut to) = (Server::start(), Guarded::etcd().await);
     to.add_user("bob", &[(Kind::Readwrite, "k", "l")]).await;
     let (source, destination) = (
         Ctl::ours(&from.endpoint()),

@@ -41,7 +41,7 @@ async fn a_bundle_has_diagnostics_and_no_secret() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     let (s3_secret, s3_id, value) = ("s3/Secret+0f-the-test", "id-0f-the-test", "v4lue-0f-a-key");
-    let options = ServerOptions::new()
+    let options = ServerOptions::platform()
         .flag("--log-level=debug")
         .flag("--max-txn-ops=4321")
         .env("AWS_SECRET_ACCESS_KEY", s3_secret)
