@@ -175,3 +175,25 @@ fn permissions(role: authpb::Role) -> Option<Vec<Permission>> {
     }
     Some(by_range.into_values().collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use PermissionKind::{Read, ReadWrite, Write};
+
+    /// Holdfast restores its own records, so only etcd would notice a difference.
+    #[test]
+    fn etcds_record_of_a_role_grants_the_same_permissions() {
+        for kind in [Read, Write, ReadWrite] {
+            for end in ["", "b", "\0"] {
+                let keys = KeyRange::from_pair("a".into(), end.into());
+                let permission = Permission { keys, kind };
+                let role = authpb::Role {
+                    name: "role".into(),
+                    key_permission: vec![to_message(&permission)],
+                };
+                assert_eq!(permissions(role), Some(vec![permission]));
+            }
+        }
+    }
+}

@@ -164,3 +164,28 @@ impl Reads {
         tickets
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A write may be acknowledged between the beginning of the round and the read.
+    #[test]
+    fn a_read_is_not_served_by_a_round_that_began_before_it() {
+        let [early, late] = [1, 2].map(|slot| Ticket {
+            mailbox: 0,
+            slot,
+            turn: 0,
+        });
+        let mut reads = Reads::new(1, 1);
+        reads.add(vec![early], 0);
+        let first = reads.begin(1, 1, 0, 0).unwrap();
+        reads.add(vec![late], 0);
+        reads.confirm(&first, 5);
+        assert_eq!(reads.readable(5), [early]);
+        let second = reads.begin(1, 1, 0, 0).unwrap();
+        reads.confirm(&second, 6);
+        assert_eq!(reads.readable(5), []);
+        assert_eq!(reads.readable(6), [late]);
+    }
+}

@@ -285,3 +285,16 @@ fn an_account_whose_backlog_overflows_gets_each_event_once() {
     drop(world);
     thread.join().unwrap();
 }
+
+#[test]
+fn a_catch_up_that_is_split_for_a_small_account_has_every_event() {
+    let mut world = World::new(1_000);
+    let tenant = TenantAccount::new(Ledger::new(|_| 2_000, Duration::default));
+    let account = Account::new(tenant, Class::User, "carol".into());
+    let sink = world.open(1, &account, vec![key("x")], 1);
+    for _ in 0..1_000 {
+        world.step();
+    }
+    let all = (1..=1_000).map(|main| encode(&row(main, b"x"), None));
+    assert_eq!(sink.0.lock()[&0], all.collect::<Vec<_>>());
+}
