@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncWriteExt, copy_bidirectional},
+    io::{AsyncWriteExt, copy, copy_bidirectional},
     net::{TcpListener, TcpStream},
     runtime::{Builder, Runtime},
     sync::oneshot,
@@ -32,6 +32,8 @@ use tonic::{Code, Status};
 
 /// Between two rounds of the neighbour, so that it costs the tests little time.
 const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(100);
+/// How long the proxy offers the bytes of a closed connection to a client that does not read.
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All servers have the same CAs for their tenants, so that one can start with another's data.
 pub(crate) static TENANT_CA: LazyLock<TestCa> =
@@ -246,5 +248,7 @@ async fn forward_one(mut client: TcpStream, ways: &[Dial; 2]) -> Option<()> {
     let mut server = way.clone().from(source.octets()).open().await.ok()?;
     let ended = copy_bidirectional(&mut client, &mut server).await;
     let _ = server.shutdown().await;
+    // A server that has refused a long request has answered before it closed the connection.
+    let _ = tokio::time::timeout(LAST_ANSWER_TIMEOUT, copy(&mut server, &mut client)).await;
     ended.ok().map(drop)
 }
