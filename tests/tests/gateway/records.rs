@@ -154,7 +154,8 @@ async fn audit_records_and_metrics_equal_those_of_grpc() {
 async fn cve_2021_28235_no_password_token_or_value_is_recorded() {
     holdfast_only!();
     const SECRET: &str = "zanzibar-zanzibar";
-    let mut audited = Audited::start(RULES, &["--log-level=debug"]).await;
+    let mut audited =
+        Audited::start_with(ServerOptions::etcd(), RULES, &["--log-level=debug"]).await;
     let token = token_of(&audited.guarded, "root").await;
     let client = Client::plain(audited.guarded.server.port());
     let good = json!({ "name": "u", "password": SECRET }).to_string();
@@ -191,6 +192,7 @@ async fn cve_2021_28235_no_password_token_or_value_is_recorded() {
         client.call("kv/range", &key("a")).await.unwrap_err();
     }
     let page = client.request("GET", "/metrics", "").await.body;
+    assert!(page.contains("grpc_server_"), "{page}");
     let log = audited.guarded.server.terminate().log.join("\n");
     assert!(
         audited
