@@ -245,6 +245,16 @@ pub(crate) const SUITES: &[Suite] = &[
         variable: FULL_SIZE,
     },
     Suite {
+        name: "full-size",
+        about: "crashes, damaged files, races and limits with more rounds",
+        tools: &[],
+        action: Repeat(blackbox(
+            "api::limits:: auth::races:: auth::revocation:: auth::txn:: node::crash:: \
+             node::mutilation:: tenants::scale::",
+        )),
+        variable: FULL_SIZE,
+    },
+    Suite {
         name: "console",
         about: "the console with a million keys",
         tools: &[&[ETCD]],
