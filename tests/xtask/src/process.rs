@@ -27,13 +27,14 @@ pub(crate) fn command(line: &str) -> Command {
     let mut command = Command::new(words.next().unwrap_or_default());
     command.args(words).current_dir(root()).stdin(Stdio::null());
 
-    let mut path = env::var_os("PATH").unwrap_or_default();
+    let mut path = std::ffi::OsString::new();
+    for folder in ["bin", "conda/bin"] {
+        path.push(tools_dir().join(folder));
+        path.push(":");
+    }
+    path.push(env::var_os("PATH").unwrap_or_default());
     // Go's official archive is usually unpacked in /usr/local.
     path.push(":/usr/sbin:/sbin:/usr/local/go/bin");
-    for folder in ["bin", "conda/bin"] {
-        path.push(":");
-        path.push(tools_dir().join(folder));
-    }
     command.env("PATH", path);
 
     // `cargo run` has set these. Build scripts watch them, so cargo would rebuild their crates.

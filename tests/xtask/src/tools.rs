@@ -61,7 +61,11 @@ pub(crate) const BBOLT: Tool = Tool {
 };
 /// Also with `ETCD_BIN`, because Debian's etcd still has the v2 API.
 pub(crate) const ETCD: Tool = debian("etcd-server etcd-client", "hash etcd etcdctl");
-pub(crate) const GO: Tool = debian("golang-go", "hash go");
+/// From version 1.21, Go fetches the toolchain that a module asks for. Debian 12 has 1.19.
+pub(crate) const GO: Tool = Tool {
+    check: "go env GOTOOLCHAIN | grep .",
+    source: Source::CondaForge("go-nocgo=1.26", None),
+};
 pub(crate) const CHROMIUM: Tool = debian("chromium", "hash chromium");
 pub(crate) const JAVA: Tool = debian("default-jdk-headless maven", "hash javac mvn");
 pub(crate) const NPM: Tool = debian("npm", "hash npm");
