@@ -221,7 +221,7 @@ async fn a_waiter_and_an_observer_are_told_at_once_when_their_permission_ends() 
     holdfast_only!();
     let guarded = Guarded::start().await;
     let root = &guarded.root;
-    for loss in ["permission", "role", "user", "password"] {
+    for loss in ["permission", "role", "password", "user"] {
         eprintln!("{loss}");
         let user = guarded.user(loss, &[(Readwrite, "a", "c")]).await;
         let mut queued = Queued::behind(root, &user).await;
@@ -245,8 +245,10 @@ async fn a_waiter_and_an_observer_are_told_at_once_when_their_permission_ends() 
             let texts = [DENIED, "etcdserver: invalid auth token"];
             assert!(texts.contains(&status.message()), "{status:?}");
         }
-        for lease in [1, 2] {
-            root.revoke(lease).await.unwrap();
+        root.revoke(1).await.unwrap();
+        // The lease of a deleted user expires by itself.
+        if loss != "user" {
+            root.revoke(2).await.unwrap();
         }
     }
 }
