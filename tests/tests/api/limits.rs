@@ -347,7 +347,8 @@ async fn a_hundred_watchers_of_one_prefix_all_get_everything() {
 async fn puts_that_keep_a_large_value_are_limited_by_what_they_write() {
     const PUTS: usize = 2_000;
     holdfast_only!();
-    let server = Server::start();
+    // A request times out after two election timeouts and 5 s. The disk's speed must not matter.
+    let server = Server::start_with(ServerOptions::new().flag("--election-timeout=30000"));
     let raw = server.raw().await;
     raw.put(put("k", &"v".repeat(1_400_000))).await.unwrap();
     let before = rss_bytes(server.pid());
