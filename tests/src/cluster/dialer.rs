@@ -25,8 +25,9 @@ fn inode(source: u16, listener: u16) -> Option<String> {
         .iter()
         .find_map(|table| {
             let table = fs::read_to_string(table).ok()?;
-            table.lines().skip(1).find_map(|line| {
-                let mut fields = line.split_ascii_whitespace().skip(1);
+            // Other tests leave tens of thousands of closed sockets, too many to parse each.
+            memchr::memmem::find_iter(table.as_bytes(), &local).find_map(|at| {
+                let mut fields = table[at..].split_ascii_whitespace();
                 let matches = fields.next()?.ends_with(&local) && fields.next()?.ends_with(&remote);
                 // Skip state, queues, timer, retransmissions, user and timeout. The inode is 0
                 // after the socket was closed.

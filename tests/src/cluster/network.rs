@@ -215,7 +215,9 @@ async fn serve(
 async fn who(shared: &Shared, source: u16, port: u16) -> Option<usize> {
     for _ in 0..20 {
         let processes = shared.processes.lock().expect("no panic with it").clone();
-        if let Some(found) = dialer::of(source, port, &processes) {
+        // The search must not delay the other connections.
+        let search = tokio::task::spawn_blocking(move || dialer::of(source, port, &processes));
+        if let Some(found) = search.await.ok()? {
             return Some(found);
         }
         sleep(Duration::from_millis(10)).await;
