@@ -202,16 +202,6 @@ impl Crls {
         }
     }
 
-    pub(crate) fn has_list_of(
-        &self,
-        ca: &AnchorFacts,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> bool {
-        self.lists
-            .iter()
-            .any(|list| list.is_named(&ca.subject_der) && list.is_signed_by(&ca.spki, algorithms))
-    }
-
     /// The first time after `after` at which a list expires and no longer covers its certificates.
     pub(crate) fn next_end(&self, policy: CrlPolicy, after: SystemTime) -> Option<SystemTime> {
         let ends = self.lists.iter();

@@ -59,6 +59,8 @@ pub enum Obstacle {
     ClientOutOfDate,
     /// The client's certificate is revoked.
     ClientRevoked,
+    /// The client's certificate lacks the extended key usage clientAuth.
+    ClientWrongPurpose,
     /// The server refuses the client's certificate without saying why.
     ClientRefused,
 }
@@ -163,9 +165,9 @@ fn of_alert(alert: Alert, has_certificate: bool) -> Option<Obstacle> {
         Alert::UnknownCA => Obstacle::ClientCaUnknown,
         Alert::CertificateExpired => Obstacle::ClientOutOfDate,
         Alert::CertificateRevoked => Obstacle::ClientRevoked,
+        Alert::UnsupportedCertificate => Obstacle::ClientWrongPurpose,
         Alert::BadCertificate
         | Alert::CertificateUnknown
-        | Alert::UnsupportedCertificate
         | Alert::AccessDenied
         | Alert::DecryptError => Obstacle::ClientRefused,
         _ => return None,

@@ -330,13 +330,13 @@ impl fmt::Display for Warning {
 #[non_exhaustive]
 pub enum Invalid {
     /// The certificate, one of its issuers or its CA has expired.
-    #[error("certificate expired on {}", utc(*not_after))]
+    #[error("certificate or one of its CAs expired on {}", utc(*not_after))]
     Expired {
         /// The end of its validity.
         not_after: SystemTime,
     },
     /// The certificate, one of its issuers or its CA is not valid yet.
-    #[error("certificate is not valid before {}", utc(*not_before))]
+    #[error("certificate or one of its CAs is not valid before {}", utc(*not_before))]
     NotYetValid {
         /// The start of its validity.
         not_before: SystemTime,
@@ -369,11 +369,20 @@ pub enum Invalid {
     /// authentication.
     #[error("certificate is not for server authentication (extended key usage)")]
     NotForServers,
+    /// The intermediate CA with this subject lacks the key usage for signing certificates.
+    #[error(
+        "the intermediate CA {0:?} lacks the key usage keyCertSign: issue it again with that usage"
+    )]
+    IssuerMayNotSign(String),
     /// A CA certificate was presented as the holder's own.
-    #[error("a CA certificate was presented as client certificate")]
+    #[error(
+        "a CA certificate was presented as client certificate: issue one with CA:FALSE and the extended key usage clientAuth"
+    )]
     CaAsLeaf,
     /// The certificate is of X.509 version 1 or 2, which cannot state its purpose.
-    #[error("certificate is of an old X.509 version, without extensions")]
+    #[error(
+        "certificate is of X.509 version 1 or 2: issue it again with extensions, for a client with `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth)`"
+    )]
     OldVersion,
     /// The certificate of a member that we connected to is for other hosts.
     #[error("certificate is not valid for {0:?}")]
@@ -419,6 +428,7 @@ impl Invalid {
             Self::CrlNotTrusted => "crl_not_trusted",
             Self::WrongPurpose => "wrong_purpose",
             Self::NotForServers => "not_for_servers",
+            Self::IssuerMayNotSign(_) => "issuer_may_not_sign",
             Self::CaAsLeaf => "ca_as_leaf",
             Self::OldVersion => "old_version",
             Self::WrongHost(_) => "wrong_host",

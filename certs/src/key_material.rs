@@ -4,10 +4,10 @@ use std::{path::Path, sync::Arc, time::SystemTime};
 
 use rustls::{InconsistentKeys, pki_types::pem::PemObject, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem};
-use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate, X509Version};
 
 use crate::{
-    error::{TlsError, Warning},
+    error::{Invalid, TlsError, Warning},
     provider::provider,
     source_file::SourceFile,
 };
@@ -48,6 +48,13 @@ pub(crate) fn may_sign(der: &[u8]) -> Option<bool> {
         Ok(usage) => usage.map(|usage| usage.value.key_cert_sign()),
         Err(_) => Some(false),
     }
+}
+
+/// Whether a key made the signature of a certificate, by whatever algorithm. This is a reason to
+/// refuse a certificate, never to accept one.
+pub(crate) fn is_signed_by(cert: &X509Certificate<'_>, spki: &[u8]) -> bool {
+    let key = SubjectPublicKeyInfo::from_der(spki);
+    key.is_ok_and(|(_, key)| cert.verify_signature(Some(&key)).is_ok())
 }
 
 /// Combines a chain and a key.
@@ -231,6 +238,13 @@ fn inspect_chain(
             wanted: "PEM certificate",
         });
     };
+    if leaf.version() != X509Version::V3 {
+        return Err(TlsError::BadCertificate {
+            path: path.to_owned(),
+            number: 1,
+            reason: Invalid::OldVersion.to_string(),
+        });
+    }
     if leaf.is_ca() {
         warnings.push(Warning::CaAsLeaf {
             path: path.to_owned(),

@@ -52,7 +52,6 @@ mod owned_cas;
 mod peer_connector;
 mod peer_settings;
 mod peer_tls;
-mod plain_leaf;
 mod provider;
 mod server;
 mod settings;
@@ -90,8 +89,8 @@ pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;
 pub use server::{Polled, Reloaded, ServerTls};
 pub use settings::{
-    CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, LeafPolicy,
-    ServerTlsSettings, TlsVersion,
+    CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, ServerTlsSettings,
+    TlsVersion,
 };
 pub use summary::CertificateSummary;
 pub use target::{Target, TargetError};

@@ -79,17 +79,6 @@ pub enum EkuPolicy {
     IfPresent,
 }
 
-/// The accepted forms of client certificates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum LeafPolicy {
-    /// Version 3 only, and not a CA.
-    #[default]
-    Strict,
-    /// Also the results of the shortest openssl recipes (etcd's behaviour): version 1, signed
-    /// directly by a trusted CA, or a trusted self-signed CA.
-    Plain,
-}
-
 /// The TLS settings of one listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerTlsSettings {
@@ -107,8 +96,6 @@ pub struct ServerTlsSettings {
     pub crl_unknown: CrlUnknown,
     /// See [`EkuPolicy`].
     pub client_eku: EkuPolicy,
-    /// See [`LeafPolicy`].
-    pub client_leaf: LeafPolicy,
     /// Oldest version that is negotiated.
     pub min_version: TlsVersion,
     /// Newest version that is negotiated.
@@ -136,7 +123,6 @@ impl ServerTlsSettings {
             crl_expiry: CrlExpiry::default(),
             crl_unknown: CrlUnknown::default(),
             client_eku: EkuPolicy::default(),
-            client_leaf: LeafPolicy::default(),
             min_version: TlsVersion::Tls13,
             max_version: TlsVersion::Tls13,
             cipher_suites: Vec::new(),

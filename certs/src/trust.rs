@@ -2,15 +2,15 @@
 //! connections are checked again.
 
 use std::{
+    cell::Cell,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use arc_swap::ArcSwapOption;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, RootCertStore,
-    client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    CertificateError, DistinguishedName, OtherError, RootCertStore,
+    crypto::WebPkiSupportedAlgorithms,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
@@ -21,12 +21,11 @@ use crate::{
     crl::{CrlPolicy, Crls, ListSigner},
     error::{Invalid, TlsError, Warning},
     identity::{CertificateIdentity, Issuers, LeafNames},
-    key_material::{may_sign, parse, system_time},
+    key_material::{is_signed_by, may_sign, parse, printable, system_time},
     member::MemberRules,
     owned_cas::OwnedCas,
-    plain_leaf,
     provider::provider,
-    settings::{EkuPolicy, LeafPolicy, ServerTlsSettings},
+    settings::{EkuPolicy, ServerTlsSettings},
 };
 
 /// Maximum certificates that a client may present. Path building may have to try many orders; few
@@ -50,9 +49,7 @@ pub(crate) enum Role<'a> {
 
 /// The certificates of a client or member.
 struct Presented<'a> {
-    leaf_der: &'a CertificateDer<'a>,
-    /// The reason if path building cannot read it.
-    leaf: Result<EndEntityCert<'a>, Invalid>,
+    leaf: EndEntityCert<'a>,
     intermediates: &'a [CertificateDer<'a>],
 }
 
@@ -68,7 +65,6 @@ pub(crate) struct Trust {
     held_back: ArcSwapOption<Trust>,
     crl_policy: CrlPolicy,
     eku: EkuPolicy,
-    leaf: LeafPolicy,
     allowed_common_names: Vec<String>,
     allowed_hostnames: Vec<ServerName<'static>>,
     /// For certificates of other members; `None` for those of clients.
@@ -118,7 +114,6 @@ impl Trust {
                 unknown: settings.crl_unknown,
             },
             eku: settings.client_eku,
-            leaf: settings.client_leaf,
             allowed_common_names: settings.allowed_common_names.clone(),
             allowed_hostnames,
             members,
@@ -155,8 +150,8 @@ impl Trust {
             )));
         }
         let presented = Presented {
-            leaf_der,
-            leaf: EndEntityCert::try_from(leaf_der).map_err(|error| Invalid::from_webpki(&error)),
+            leaf: EndEntityCert::try_from(leaf_der)
+                .map_err(|error| Invalid::from_webpki(&error))?,
             intermediates,
         };
         let issuers = self.find_issuers(chain, &presented, role, now)?;
@@ -174,8 +169,10 @@ impl Trust {
             return Err(Invalid::SeveralUris);
         }
         let is_for = |host: &ServerName<'_>| {
-            let leaf = presented.leaf.as_ref();
-            leaf.is_ok_and(|leaf| leaf.verify_is_valid_for_subject_name(host).is_ok())
+            presented
+                .leaf
+                .verify_is_valid_for_subject_name(host)
+                .is_ok()
         };
         if let Role::Server(host) = role
             && !is_for(host)
@@ -206,34 +203,18 @@ impl Trust {
         let refusal = if owned.anchors.is_empty() {
             Invalid::UnknownIssuer
         } else {
-            match self.find_among(&owned, presented, role, now) {
+            match self.find_path(&owned, presented, role, now) {
                 Ok(issuers) => return Ok(issuers),
                 Err(invalid) => invalid,
             }
         };
-        let found = self.find_among(&self.cas, presented, role, now);
+        let found = self.find_path(&self.cas, presented, role, now);
         found.map_err(|invalid| match invalid {
             Invalid::UnknownIssuer | Invalid::BadSignature if refusal != Invalid::UnknownIssuer => {
                 refusal
             }
             other => other,
         })
-    }
-
-    fn find_among(
-        &self,
-        cas: &Anchors,
-        presented: &Presented<'_>,
-        role: Role<'_>,
-        now: UnixTime,
-    ) -> Result<Issuers, Invalid> {
-        let takes_plain = self.leaf == LeafPolicy::Plain && matches!(role, Role::Client);
-        match self.find_path(cas, presented, role, now) {
-            Err(Invalid::CaAsLeaf | Invalid::OldVersion) if takes_plain => {
-                self.check_plain(cas, presented, now)
-            }
-            found => found,
-        }
     }
 
     fn find_path(
@@ -243,8 +224,17 @@ impl Trust {
         role: Role<'_>,
         now: UnixTime,
     ) -> Result<Issuers, Invalid> {
-        let leaf = presented.leaf.as_ref().map_err(Invalid::clone)?;
-        let path = leaf
+        // Path building has no error for this reason.
+        let unfit_issuer = Cell::new(None);
+        let check = |path: &VerifiedPath<'_>| {
+            if let Some(invalid) = self.unfit_issuer(path) {
+                unfit_issuer.set(Some(invalid));
+                return Err(webpki::Error::UnknownIssuer);
+            }
+            self.check_path(cas, path, now)
+        };
+        let path = presented
+            .leaf
             .verify_for_usage(
                 self.algorithms.all,
                 &cas.anchors,
@@ -252,9 +242,12 @@ impl Trust {
                 now,
                 role.key_usage(),
                 None,
-                Some(&|path: &VerifiedPath<'_>| self.check_path(cas, path, now)),
+                Some(&check),
             )
-            .map_err(|error| role.refusal(Invalid::from_webpki(&error)))?;
+            .map_err(|error| {
+                let other = || role.refusal(Invalid::from_webpki(&error));
+                unfit_issuer.take().unwrap_or_else(other)
+            })?;
         let ca = facts_of(cas, &path).ok_or(Invalid::UnknownIssuer)?;
         let mut not_after = ca.not_after;
         for cert in path.intermediate_certificates() {
@@ -269,37 +262,14 @@ impl Trust {
         })
     }
 
-    /// Like [`Trust::find_path`] and [`Trust::check_path`], for certificates that these refuse only
-    /// because of their form.
-    fn check_plain(
-        &self,
-        cas: &Anchors,
-        presented: &Presented<'_>,
-        now: UnixTime,
-    ) -> Result<Issuers, Invalid> {
-        let ca = plain_leaf::issuer(presented.leaf_der, cas, from_unix_time(now))?;
-        let issuers = Issuers {
-            not_after: ca.not_after,
-            keys: vec![ca.key_sha256],
-            owner: ca.owner,
-        };
-        if !self.is_of_owner(ca, &issuers.keys) {
-            return Err(Invalid::UnknownIssuer);
-        }
-        if self.crls.is_empty() {
-            return Ok(issuers);
-        }
-        match &presented.leaf {
-            Ok(leaf) => self
-                .check_revocation(leaf, true, &ListSigner::anchor(ca), now)
-                .map_err(|error| Invalid::from_webpki(&error))?,
-            // A certificate that the library cannot read cannot be looked up in a list.
-            Err(_) if ca.owner.is_none() || self.crls.has_list_of(ca, &self.algorithms) => {
-                return Err(Invalid::RevocationUnknown);
-            }
-            Err(_) => {}
-        }
-        Ok(issuers)
+    /// The refusal for an intermediate CA whose key usage does not permit signing certificates.
+    fn unfit_issuer(&self, path: &VerifiedPath<'_>) -> Option<Invalid> {
+        // Profile strict requires the key usage, as RFC 5280 does for each CA (4.2.1.3).
+        let unsaid = self.eku != EkuPolicy::Required;
+        let mut issuers = path.intermediate_certificates().map(|cert| cert.der());
+        let unfit = issuers.find(|der| !may_sign(der).unwrap_or(unsaid))?;
+        let subject = parse(&unfit).map(|cert| printable(&cert.subject().to_string()));
+        Some(Invalid::IssuerMayNotSign(subject.unwrap_or_default()))
     }
 
     /// Whether the certificates that a CA issued through these keys have the rights of its owner,
@@ -325,7 +295,7 @@ impl Trust {
                     || (max_above > 0 && self.is_below_owned(above, max_above - 1)))
         });
         let mut above = owned.facts.iter().chain(above);
-        above.any(|above| plain_leaf::is_signed_by(&cert, &above.spki))
+        above.any(|above| is_signed_by(&cert, &above.spki))
     }
 
     /// Verifies an identity again at a later time.
@@ -380,7 +350,7 @@ impl Trust {
         let spki = candidate.public_key().raw;
         self.cas.facts.iter().any(|own| {
             let cert = own.subordinate.as_ref().and_then(|der| parse(der).ok());
-            own.spki == spki || cert.is_some_and(|cert| plain_leaf::is_signed_by(&cert, spki))
+            own.spki == spki || cert.is_some_and(|cert| is_signed_by(&cert, spki))
         })
     }
 
@@ -417,13 +387,6 @@ impl Trust {
                 not_after: unix_time(ca.not_after),
             });
         }
-        for cert in path.intermediate_certificates() {
-            // Profile strict requires the key usage, as RFC 5280 does for each CA (4.2.1.3).
-            let unsaid = self.eku != EkuPolicy::Required;
-            if !may_sign(&cert.der()).unwrap_or(unsaid) {
-                return Err(webpki::Error::UnknownIssuer);
-            }
-        }
         if self.crls.is_empty() {
             return Ok(());
         }
@@ -443,26 +406,6 @@ impl Trust {
             &self.hints
         } else {
             &[]
-        }
-    }
-
-    /// Whether the holder of a client's certificate has signed a message of the handshake.
-    pub(crate) fn check_handshake(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-        is_tls13: bool,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.algorithms;
-        if self.leaf == LeafPolicy::Plain && plain_leaf::is_old(cert) {
-            plain_leaf::verify_handshake(message, cert, signature, algorithms, is_tls13)?;
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        if is_tls13 {
-            verify_tls13_signature(message, cert, signature, algorithms)
-        } else {
-            verify_tls12_signature(message, cert, signature, algorithms)
         }
     }
 

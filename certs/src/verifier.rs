@@ -59,7 +59,7 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.check_handshake(message, cert, signature, false)
+        verify_tls12_signature(message, cert, signature, &self.0.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -68,7 +68,7 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.check_handshake(message, cert, signature, true)
+        verify_tls13_signature(message, cert, signature, &self.0.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

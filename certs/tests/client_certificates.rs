@@ -9,8 +9,8 @@ use crate::support::{
     refusal, valid_between,
 };
 use holdfast_certs::{
-    ClientAuth, ClientTls, ClientTlsSettings, EkuPolicy, HandshakeError, Invalid, LeafPolicy,
-    ServerTls, ServerTlsSettings, TlsError, TlsVersion, Warning, accept,
+    ClientAuth, ClientTls, ClientTlsSettings, EkuPolicy, HandshakeError, Invalid, ServerTls,
+    ServerTlsSettings, TlsError, TlsVersion, Warning, accept,
 };
 use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose as Eku, KeyPair, KeyUsagePurpose, SanType,
@@ -205,7 +205,7 @@ async fn a_ca_certificate_is_no_client() {
 
 #[tokio::test]
 #[ignore = "needs openssl"]
-async fn the_shortest_recipes_make_clients_where_that_is_asked_for() {
+async fn the_shortest_openssl_recipes_are_refused_with_their_reason() {
     let pki = Pki::new();
     std::fs::write(pki.path("ca.key"), pki.client_ca.key.serialize_pem()).unwrap();
     std::fs::write(pki.path("ca.crt"), &pki.client_ca.pem).unwrap();
@@ -223,14 +223,11 @@ async fn the_shortest_recipes_make_clients_where_that_is_asked_for() {
         &dir,
         "x509 -req -in old.csr -CA ca.crt -CAkey ca.key -set_serial 7 -out old.crt -days 2",
     );
-    // With the same name as the trusted one, but from another CA.
+    // As the error advises.
+    pki.write("usage", "extendedKeyUsage=clientAuth");
     openssl(
         &dir,
-        &format!("req -x509 {curve} -keyout other.key -out other.crt -subj /CN=self -days 2"),
-    );
-    openssl(
-        &dir,
-        "x509 -req -in old.csr -CA other.crt -CAkey other.key -set_serial 7 -out foreign.crt",
+        "x509 -req -in old.csr -CA ca.crt -CAkey ca.key -set_serial 8 -out new.crt -extfile usage",
     );
 
     let mut settings = pki.settings();
@@ -239,30 +236,15 @@ async fn the_shortest_recipes_make_clients_where_that_is_asked_for() {
     };
     settings.client_eku = EkuPolicy::IfPresent;
     settings.min_version = TlsVersion::Tls12;
-    let strict = ServerTls::load(settings.clone()).unwrap();
-    settings.client_leaf = LeafPolicy::Plain;
-    let plain = ServerTls::load(settings).unwrap();
+    let tls = ServerTls::load(settings).unwrap();
     for version in ["-tls1_2", "-tls1_3"] {
         for (name, refused) in [("self", Invalid::CaAsLeaf), ("old", Invalid::OldVersion)] {
             let files = format!("-cert {name}.crt -key {name}.key {version}");
-            let answer = openssl_client(&strict, &dir, &files).await;
+            let answer = openssl_client(&tls, &dir, &files).await;
             assert!(matches!(answer, Err(HandshakeError::Certificate(why)) if why == refused));
-            let identity = openssl_client(&plain, &dir, &files).await.unwrap().unwrap();
-            assert_eq!(identity.common_name.as_deref(), Some(name));
-            let now = SystemTime::now();
-            assert_eq!(plain.still_valid(&identity, now), Ok(()));
-            assert!(plain.still_valid(&identity, now + 72 * HOUR).is_err());
         }
-        for files in [
-            "-cert other.crt -key other.key",
-            "-cert foreign.crt -key old.key",
-        ] {
-            let answer = openssl_client(&plain, &dir, &format!("{files} {version}")).await;
-            assert!(matches!(
-                answer,
-                Err(HandshakeError::Certificate(Invalid::UnknownIssuer))
-            ));
-        }
+        let files = format!("-cert new.crt -key old.key {version}");
+        openssl_client(&tls, &dir, &files).await.unwrap();
     }
 }
 
@@ -273,7 +255,6 @@ async fn who_may_not_sign_certificates_makes_no_clients_and_no_servers() {
     let pki = Pki::new();
     let mut lenient = pki.settings();
     lenient.client_eku = EkuPolicy::IfPresent;
-    lenient.client_leaf = LeafPolicy::Plain;
     let lenient = ServerTls::load(lenient).unwrap();
     let strict = pki.server();
     let signed_by = |usages: Vec<KeyUsagePurpose>, ca: &Ca, leaf: &CertificateParams| {
@@ -288,13 +269,14 @@ async fn who_may_not_sign_certificates_makes_no_clients_and_no_servers() {
         leaf
     };
     let root = leaf_params("root", &[Eku::ClientAuth]);
+    let unfit = Invalid::IssuerMayNotSign("CN=alice".to_owned());
     let to_sign = || vec![KeyUsagePurpose::DigitalSignature];
     let forged = pki.client_with(&signed_by(to_sign(), &pki.client_ca, &root));
-    assert_eq!(refusal(&strict, &forged).await, Invalid::UnknownIssuer);
-    assert_eq!(refusal(&lenient, &forged).await, Invalid::UnknownIssuer);
+    assert_eq!(refusal(&strict, &forged).await, unfit);
+    assert_eq!(refusal(&lenient, &forged).await, unfit);
     // RFC 5280 requires this key usage for each CA; Go, and so etcd, does not.
     let unsaid = pki.client_with(&signed_by(Vec::new(), &pki.client_ca, &root));
-    assert_eq!(refusal(&strict, &unsaid).await, Invalid::UnknownIssuer);
+    assert_eq!(refusal(&strict, &unsaid).await, unfit);
     identity_of(&lenient, &unsaid).await;
 
     let mut server = leaf_params("server", &[Eku::ServerAuth]);

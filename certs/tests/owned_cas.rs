@@ -7,13 +7,12 @@ use std::{
 };
 
 use crate::support::{
-    Ca, Leaf, Pki, identity_of, leaf_params,
-    openssl::{openssl, openssl_client},
-    raw_client, raw_handshake, refusal, thread_time, valid_between,
+    Ca, Leaf, Pki, identity_of, leaf_params, openssl::openssl, raw_client, raw_handshake, refusal,
+    thread_time, valid_between,
 };
 use holdfast_certs::{
-    CaCertificate, CaError, CertificateIdentity, CrlUnknown, EkuPolicy, Invalid, LeafPolicy,
-    OwnedCas, ServerTls, ServerTlsSettings,
+    CaCertificate, CaError, CertificateIdentity, CrlUnknown, Invalid, OwnedCas, ServerTls,
+    ServerTlsSettings,
 };
 use parking_lot::Mutex;
 use rcgen::{ExtendedKeyUsagePurpose as Eku, KeyIdMethod, KeyPair, KeyUsagePurpose};
@@ -351,7 +350,10 @@ async fn certificates_of_owners_pass_the_same_checks() {
     user.params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     user.pem = cross_signed(&user, &ca);
     let leaf = chain(user.client("alice"), &[&user.pem]);
-    assert_eq!(site.refusal(&leaf).await, Invalid::UnknownIssuer);
+    assert_eq!(
+        site.refusal(&leaf).await,
+        Invalid::IssuerMayNotSign("CN=user".to_owned())
+    );
     let padding = ca.intermediate("padding", 8).pem;
     let long = chain(ca.client("alice"), &[padding.as_str(); 8]);
     assert!(matches!(site.refusal(&long).await, Invalid::Path(_)));
@@ -380,51 +382,6 @@ async fn revocation_lists_are_optional_for_owners() {
         site.identity(&leaf).await;
     }
     assert_eq!(site.refusal(&bad).await, Invalid::Revoked);
-}
-
-#[tokio::test]
-#[ignore = "needs openssl"]
-async fn plain_certificates_of_owners_are_accepted_where_those_of_files_are() {
-    let pki = Pki::new();
-    let ca = Ca::new("one CA");
-    pki.write("ca.key", ca.key.serialize_pem());
-    pki.write("ca.crt", &ca.pem);
-    pki.write("crl", pki.client_ca.crl(&[]).pem().unwrap());
-    let dir = pki.path("");
-    let curve = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-    for args in [
-        &format!("req {curve} -keyout old.key -out old.csr -subj /CN=old"),
-        "x509 -req -in old.csr -CA ca.crt -CAkey ca.key -set_serial 7 -out old.crt -days 2",
-        &format!("req -x509 {curve} -keyout self.key -out self.crt -subj /CN=self -days 2"),
-    ] {
-        openssl(&dir, args);
-    }
-    let myself = std::fs::read(pki.path("self.crt")).unwrap();
-    let myself = CaCertificate::parse_all(&myself, SystemTime::now()).unwrap();
-    for crl_file in [None, Some(pki.path("crl"))] {
-        let owned = Arc::new(OwnedCas::default());
-        let mut settings = pki.settings();
-        settings.client_eku = EkuPolicy::IfPresent;
-        settings.client_leaf = LeafPolicy::Plain;
-        settings.crl_file = crl_file;
-        let tls = ServerTls::load_with_owned_cas(settings, owned.clone()).unwrap();
-        assert_eq!(owned.set(1, [ca.der()]), []);
-        assert_eq!(owned.set(2, myself.iter().map(|ca| &ca.der)), []);
-        for (name, owner) in [("old", 1), ("self", 2)] {
-            let files = format!("-cert {name}.crt -key {name}.key");
-            let peer = openssl_client(&tls, &dir, &files).await.unwrap().unwrap();
-            assert_eq!(peer.ca_owner, Some(owner));
-        }
-    }
-    // The same certificates with the owner's CAs in the file.
-    pki.write("client-ca.crt", format!("{}{}", pki.client_ca.pem, ca.pem));
-    let site = Site::with(pki, &[(1, &ca)], |settings| {
-        settings.client_eku = EkuPolicy::IfPresent;
-        settings.client_leaf = LeafPolicy::Plain;
-    });
-    let files = "-cert old.crt -key old.key";
-    let peer = openssl_client(&site.tls, &dir, files).await.unwrap();
-    assert_eq!(peer.unwrap().ca_owner, Some(1));
 }
 
 /// Presents a certificate, and notes the names of CAs that the server sends.

@@ -112,9 +112,14 @@ fn about(
                 "by the server's clock, {cert} or its CA has expired or is not valid yet: compare the clocks, or get a new certificate"
             )
         }),
+        Obstacle::ClientWrongPurpose => own_defect(cert, tls).unwrap_or_else(|| {
+            format!(
+                "{cert} or an intermediate CA in it lacks the extended key usage clientAuth: issue it again with that usage"
+            )
+        }),
         Obstacle::ClientRefused => own_defect(cert, tls).unwrap_or_else(|| {
             format!(
-                "the server refuses the client certificate {cert}: it must be from a CA in the server's --trusted-ca-file, and have a permitted name. The server's log has the reason"
+                "the server refuses the client certificate {cert}: the server's log has the reason"
             )
         }),
     }

@@ -2,9 +2,9 @@
 //! longer valid.
 
 use holdfast_certs::{
-    CRL_GRACE, ClientAuth, CrlExpiry, CrlUnknown, EkuPolicy, IssueError, LeafPolicy, OwnedCas,
-    PeerPolicy, PeerTls, PeerTlsSettings, Polled, Reloaded, ServerTls, ServerTlsSettings, TlsError,
-    TlsVersion, utc,
+    CRL_GRACE, ClientAuth, CrlExpiry, CrlUnknown, EkuPolicy, IssueError, OwnedCas, PeerPolicy,
+    PeerTls, PeerTlsSettings, Polled, Reloaded, ServerTls, ServerTlsSettings, TlsError, TlsVersion,
+    utc,
 };
 use holdfast_config::{CertificateFiles, Config, Host, Profile, TransportSecurity};
 use holdfast_metrics::Metrics;
@@ -81,7 +81,6 @@ impl ListenerTls {
         if profile == Profile::Etcd {
             // As lenient as etcd, to accept certificates made for it.
             settings.client_eku = EkuPolicy::IfPresent;
-            settings.client_leaf = LeafPolicy::Plain;
             settings.crl_unknown = CrlUnknown::Accept;
             settings.crl_expiry = CrlExpiry::Ignore;
         } else {

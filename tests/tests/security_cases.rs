@@ -110,6 +110,7 @@ const CASES: &[&str] = &[
     "Peer: commands that cannot be applied",
     "Peer: calls without bounds",
     "Peer: replayed and forged snapshots",
+    "Certificates that only a second verifier would accept",
     "Tenants: equal names, keys, leases and revisions",
     "Tenants: long compactions and deletions",
     "Tenants: floods of the audit log",

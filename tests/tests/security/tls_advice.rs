@@ -118,6 +118,13 @@ fn a_refused_client_certificate_is_explained() {
             "c.crt is not a client certificate",
         ),
         (
+            site.issue(&TestLeaf {
+                client_auth: false,
+                ..root()
+            }),
+            "lacks the extended key usage clientAuth",
+        ),
+        (
             site.client("mallory"),
             "the server refuses the client certificate c.crt",
         ),
