@@ -73,6 +73,16 @@ pub enum DataDirError {
         /// The newest format this program knows.
         supported: u32,
     },
+    /// The directory was written by a build from before the first release.
+    #[error("data directory {} has format {found}, this program reads only format {supported}; save a snapshot of each tenant with the program that wrote it, and restore them into a new cluster", path.display())]
+    OlderFormat {
+        /// The directory.
+        path: PathBuf,
+        /// The format found.
+        found: u32,
+        /// The format this program knows.
+        supported: u32,
+    },
     /// The format file is damaged.
     #[error("data directory: {} is damaged; restore it or use another directory", path.display())]
     BadFormat {

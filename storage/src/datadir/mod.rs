@@ -34,8 +34,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The version of the directory's layout. A directory of a newer version is refused unchanged.
-pub const FORMAT_VERSION: u32 = 1;
+/// The version of the directory's layout. A directory of another version is refused unchanged.
+pub const FORMAT_VERSION: u32 = 2;
 
 const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_WORD: &str = "holdfast-data";
@@ -335,7 +335,12 @@ fn read_format(root: &Path) -> Result<Option<u32>, DataDirError> {
             found,
             supported: FORMAT_VERSION,
         }),
-        Some(found) if found > 0 => Ok(Some(found)),
+        Some(FORMAT_VERSION) => Ok(found),
+        Some(found) if found > 0 => Err(DataDirError::OlderFormat {
+            path: root.to_owned(),
+            found,
+            supported: FORMAT_VERSION,
+        }),
         _ => Err(DataDirError::BadFormat { path }),
     }
 }
