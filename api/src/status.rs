@@ -82,13 +82,17 @@ pub fn failed(failure: Failure) -> Status {
 /// The code for a refused change of users or roles (docs/etcd-behaviour.md §2).
 fn tenant_code(error: TenantError) -> Code {
     match error {
-        TenantError::InvalidName | TenantError::TooManyClientCas => Code::InvalidArgument,
+        TenantError::InvalidName
+        | TenantError::TooManyClientCas
+        | TenantError::DuplicateClientCa
+        | TenantError::NoClientCa => Code::InvalidArgument,
         TenantError::Exists => Code::AlreadyExists,
         TenantError::NotFound => Code::NotFound,
         TenantError::NotEmpty
         | TenantError::Deleted
         | TenantError::NotDeleted
         | TenantError::Default
+        | TenantError::StaleRegistration
         | TenantError::ClientCaInUse => Code::FailedPrecondition,
         TenantError::TooMany | TenantError::TooManyUsers | TenantError::TooManyRoles => {
             Code::ResourceExhausted

@@ -146,7 +146,15 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::PlatformAdmin,
     ),
     (
+        "/holdfast.admin.v1.Tenants/TenantGetOwn",
+        Policy::TenantAdmin,
+    ),
+    (
         "/holdfast.admin.v1.Tenants/TenantList",
+        Policy::PlatformAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
         Policy::PlatformAdmin,
     ),
     (

@@ -7,6 +7,7 @@ mod identity;
 mod key_in_use;
 pub mod login;
 pub mod seed_file;
+pub mod tenant_identity;
 mod token_uses;
 mod tokens;
 

@@ -1,9 +1,11 @@
-//! A token is valid only in the tenant that it names.
+//! Tokens and certificates are valid only in their own tenant.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
     reason = "a helper that fails fails its test"
 )]
+
+mod identity;
 
 use bytes::Bytes;
 use holdfast_auth::token::Claims;
@@ -15,7 +17,7 @@ use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
 use holdfast_tenant::{
-    Command, Machine, MachineOptions, Member, Tenant, TenantChange, TenantLimits,
+    Command, Machine, MachineOptions, Member, Tenant, TenantChange, TenantLimits, TenantUid,
 };
 use http::{HeaderMap, HeaderValue};
 use std::io;
@@ -29,6 +31,24 @@ fn config(data_dir: &Path) -> Config {
         Outcome::Serve(config) => *config,
         _ => panic!("no configuration"),
     }
+}
+
+fn machine() -> Machine {
+    let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
+    let options = MachineOptions {
+        quota_bytes: None,
+        index_bytes_max: u64::MAX,
+        lease_checkpoint_interval: Millis(10_000),
+        lease_ownership: false,
+        founding: vec![Member {
+            id: 1,
+            name: "m1".to_owned(),
+            peer_urls: vec!["http://m1:1".to_owned()],
+            ..Member::default()
+        }],
+    };
+    let applied = LogPosition::default();
+    Machine::restore(Arc::new(store), applied, options, Millis(0)).unwrap()
 }
 
 fn apply(machine: &mut Machine, index: u64, commands: &[Command]) {
@@ -47,21 +67,7 @@ fn apply(machine: &mut Machine, index: u64, commands: &[Command]) {
 #[test]
 fn a_token_is_refused_by_another_tenant() {
     let data_dir = tempfile::tempdir().unwrap();
-    let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
-    let options = MachineOptions {
-        quota_bytes: None,
-        index_bytes_max: u64::MAX,
-        lease_checkpoint_interval: Millis(10_000),
-        lease_ownership: false,
-        founding: vec![Member {
-            id: 1,
-            name: "m1".to_owned(),
-            peer_urls: vec!["http://m1:1".to_owned()],
-            ..Member::default()
-        }],
-    };
-    let applied = LogPosition::default();
-    let mut machine = Machine::restore(Arc::new(store), applied, options, Millis(0)).unwrap();
+    let mut machine = machine();
     let tenants = machine.tenants().clone();
     let scope = TokenScope {
         cluster: 7,
@@ -89,7 +95,8 @@ fn a_token_is_refused_by_another_tenant() {
     commands.push(Command::Tenant(TenantChange::Create {
         name: "acme".to_owned(),
         limits: TenantLimits::new(),
-        client_cas: Vec::new(),
+        uid: TenantUid(1),
+        accepts_platform_ca: true,
         now: 1,
     }));
     apply(&mut machine, 2, &commands);

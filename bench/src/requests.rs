@@ -28,6 +28,7 @@ pub(crate) const ROLE_ADD: &str = "/etcdserverpb.Auth/RoleAdd";
 pub(crate) const GRANT_PERMISSION: &str = "/etcdserverpb.Auth/RoleGrantPermission";
 pub(crate) const AUTH_ENABLE: &str = "/etcdserverpb.Auth/AuthEnable";
 pub(crate) const TENANT_CREATE: &str = "/holdfast.admin.v1.Tenants/TenantCreate";
+pub(crate) const TENANT_REGISTER: &str = "/holdfast.admin.v1.Tenants/TenantRegisterClientCas";
 
 /// Time after which a request counts as failed.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

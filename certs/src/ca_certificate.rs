@@ -5,7 +5,6 @@ use std::time::SystemTime;
 use rustls_pki_types::{CertificateDer, TrustAnchor, pem::PemObject};
 use x509_parser::{
     asn1_rs::Any,
-    extensions::ParsedExtension,
     prelude::{FromDer, X509Certificate, X509Version},
     public_key::PublicKey,
     x509::SubjectPublicKeyInfo,
@@ -23,7 +22,7 @@ pub(crate) const MAX_CAS: usize = 4;
 /// Maximum size of a certificate. One with the largest supported RSA key has some 3 KiB.
 const MAX_CA_BYTES: usize = 8 << 10;
 /// Maximum size of the PEM text, which may have comments between the certificates.
-const MAX_INPUT_BYTES: usize = 64 << 10;
+pub(crate) const MAX_INPUT_BYTES: usize = 64 << 10;
 /// The RSA keys that the TLS library supports.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
@@ -35,9 +34,8 @@ pub struct CaCertificate {
     pub subject: String,
     /// SHA-256 of its public key (SubjectPublicKeyInfo).
     pub key_sha256: [u8; 32],
-    /// SHA-256 of how certificates refer to it: its name and its key identifier. Of its key if it has
-    /// no identifier.
-    pub issuer_sha256: [u8; 32],
+    /// SHA-256 of its subject in DER.
+    pub subject_sha256: [u8; 32],
     /// End of its validity.
     pub not_after: SystemTime,
     /// The certificate in DER, for [`crate::OwnedCas::set`].
@@ -141,30 +139,10 @@ impl CaCertificate {
         Ok(Self {
             subject,
             key_sha256: key_hash(cert.public_key().raw),
-            issuer_sha256: match subject_key_id(&cert) {
-                Some(id) => key_hash(&[cert.subject().as_raw(), id].concat()),
-                None => key_hash(cert.public_key().raw),
-            },
+            subject_sha256: key_hash(cert.subject().as_raw()),
             not_after,
             der: der.to_vec(),
         })
-    }
-}
-
-impl CaCertificate {
-    /// Whether the holder of its key made it for this organization: it is self-signed, and the subject
-    /// has this organization (O) and no other. Certificates of CAs are public, so without such a sign
-    /// anybody could present them as his own.
-    pub fn is_made_for(&self, organization: &str) -> bool {
-        let der = CertificateDer::from(self.der.as_slice());
-        let Ok(cert) = parse(&der) else {
-            return false;
-        };
-        let mut names = cert.subject().iter_organization();
-        let is_named = names
-            .next()
-            .is_some_and(|name| name.as_str() == Ok(organization));
-        is_named && names.next().is_none() && cert.verify_signature(None).is_ok()
     }
 }
 
@@ -217,12 +195,4 @@ fn is_supported(key: &SubjectPublicKeyInfo<'_>) -> bool {
             Ok(_) => true,
             Err(_) => false,
         }
-}
-
-pub(crate) fn subject_key_id<'a>(cert: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    let mut extensions = cert.extensions().iter();
-    extensions.find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
-        _ => None,
-    })
 }

@@ -406,6 +406,16 @@ pub enum Invalid {
     /// complex).
     #[error("certificate path refused: {0}")]
     Path(String),
+    /// A CA above the certificate's own, with this subject, was trusted for another owner before.
+    #[error(
+        "certificate fits two tenants, because its CA is below {0:?} of another tenant or of the platform: use an independent CA"
+    )]
+    SeveralOwners(String),
+    /// Not all CAs with the name of the certificate's issuer were tried.
+    #[error(
+        "many CAs have the name of the certificate's issuer, and it identifies the key of none: if its CA is registered, append the CA's certificate to the client's"
+    )]
+    AmbiguousIssuer,
     /// The CA of a live connection has got, lost or changed its owner.
     #[error("the CA of the certificate has another owner now")]
     OwnerChanged,
@@ -438,6 +448,8 @@ impl Invalid {
             Self::SeveralUris => "several_uris",
             Self::Malformed(_) => "malformed",
             Self::Path(_) => "path",
+            Self::SeveralOwners(_) => "several_owners",
+            Self::AmbiguousIssuer => "ambiguous_issuer",
             Self::OwnerChanged => "owner_changed",
             Self::NoClientAuth => "no_client_auth",
         }

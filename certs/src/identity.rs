@@ -66,13 +66,6 @@ pub struct CertificateIdentity {
     pub(crate) dialled: Option<ServerName<'static>>,
 }
 
-impl CertificateIdentity {
-    /// Whether this CA is on the verified path, given the SHA-256 of its key.
-    pub fn is_below(&self, key_sha256: &[u8; 32]) -> bool {
-        self.issuer_keys.contains(key_sha256)
-    }
-}
-
 /// The CAs on the verified path above a leaf.
 pub(crate) struct Issuers {
     /// The first expiry among them.

@@ -7,6 +7,7 @@ use std::{
     time::SystemTime,
 };
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use parking_lot::RwLock;
 use rustls_pki_types::{CertificateDer, TrustAnchor};
 use x509_parser::{
@@ -17,13 +18,16 @@ use x509_parser::{
 
 use crate::{
     anchors::{AnchorFacts, Anchors, KeyHash, key_hash},
-    ca_certificate::{self, CaError, MAX_CAS, subject_key_id},
+    ca_certificate::{self, CaError, MAX_CAS},
     key_material::{parse, system_time},
 };
 
 /// Maximum CAs that are tried as the issuer of one certificate. More would only be tried if so many
 /// had the same name, and the certificate did not say which of their keys signed it.
 const MAX_CANDIDATES: usize = 8;
+
+/// The compared part of a key identifier (RFC 5280, 4.2.1.2; RFC 7093, section 2).
+const KEY_ID_BYTES: usize = 20;
 
 /// The values of [`IssuerEntry::position`].
 const POSITIONS: std::ops::Range<u8> = 0..MAX_CAS as u8;
@@ -36,7 +40,8 @@ const ANY_KEY: u64 = 0;
 /// Share it in an `Arc` with [`crate::ServerTls::load_with_owned_cas`] of every client listener. A
 /// certificate whose path ends at one of these CAs has [`crate::CertificateIdentity::ca_owner`].
 ///
-/// * If several owners are on the path, the nearest to the certificate counts.
+/// * If several owners are on the path, the nearest to the certificate counts. But if a CA of the
+///   files, or an earlier CA of another owner, is above it, the certificate is refused.
 /// * A CA of the listener's files counts only if its key has no owner, and no owned CA issued it.
 ///   So a file with all CAs does not give the owners' certificates more rights. But remove the
 ///   owner's CAs from it: they count again when the owner gives them up.
@@ -44,8 +49,9 @@ const ANY_KEY: u64 = 0;
 ///   the listener's revocation lists include one that the CA signed, it applies, too. Without one,
 ///   certificates are accepted, whatever [`crate::CrlUnknown`] says.
 ///
-/// A certificate finds its CA by the name of its issuer and the authority key identifier. Without
-/// that identifier, only 8 CAs of that name are tried, those with the lowest owner numbers.
+/// A certificate finds its CA by the name of its issuer and the authority key identifier, or by the
+/// CA's certificate behind it. The index computes identifiers from the keys, because a CA can claim
+/// any. Without such a match, only the 8 earliest CAs of that name are tried.
 ///
 /// The number of an owner must not be used for another one later: live connections would belong to
 /// the new owner. The CA of the listener's files, and any CA above it, should not get an owner: the
@@ -60,7 +66,7 @@ pub struct OwnedCas {
 #[derive(Default)]
 struct Index {
     owners: HashMap<u32, Box<[OwnedCa]>>,
-    /// One entry for each CA, and a second one if it has a key identifier.
+    /// For each CA, one entry with [`ANY_KEY`] and one for each of its key identifiers.
     by_issuer: BTreeSet<IssuerEntry>,
     by_key: HashMap<KeyHash, u32>,
     generation: u64,
@@ -73,6 +79,7 @@ struct IssuerEntry {
     name: u64,
     /// Hash of its key identifier, or [`ANY_KEY`].
     key_id: u64,
+    sequence: u64,
     owner: u32,
     /// Which CA of the owner it is.
     position: u8,
@@ -83,7 +90,8 @@ struct IssuerEntry {
 struct OwnedCa {
     /// See [`IssuerEntry`].
     name: u64,
-    key_id: u64,
+    key_ids: [u64; 4],
+    sequence: u64,
     subject: Box<[u8]>,
     spki: Box<[u8]>,
     /// Without its tag.
@@ -94,7 +102,8 @@ struct OwnedCa {
 
 impl OwnedCas {
     /// Replaces the CAs of an owner by these certificates in DER. This takes the same time however
-    /// many owners there are.
+    /// many owners there are. Each has a sequence number, which orders the CAs of all owners by the
+    /// time of their registration.
     ///
     /// Returns the reasons for which some are not used. The others are used, and the previous CAs
     /// are not: a CA that its owner has given up must not stay because its successor is unusable.
@@ -103,7 +112,11 @@ impl OwnedCas {
     ///
     /// Call this, [`Self::remove`] and [`Self::replace_all`] from one thread at a time.
     #[must_use = "the owner's clients are refused if its CA is not used"]
-    pub fn set(&self, owner: u32, cas: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<CaError> {
+    pub fn set(
+        &self,
+        owner: u32,
+        cas: impl IntoIterator<Item = (u64, impl AsRef<[u8]>)>,
+    ) -> Vec<CaError> {
         let (cas, mut errors) = self.read(cas);
         self.index.write().set(owner, cas, &mut errors);
         errors
@@ -119,9 +132,10 @@ impl OwnedCas {
     ///
     /// Returns the owners with unusable CAs, as [`Self::set`] does.
     #[must_use = "an owner's clients are refused if its CA is not used"]
-    pub fn replace_all<C>(&self, all: impl IntoIterator<Item = (u32, C)>) -> Vec<(u32, CaError)>
+    pub fn replace_all<C, D>(&self, all: impl IntoIterator<Item = (u32, C)>) -> Vec<(u32, CaError)>
     where
-        C: IntoIterator<Item: AsRef<[u8]>>,
+        C: IntoIterator<Item = (u64, D)>,
+        D: AsRef<[u8]>,
     {
         let mut index = Index::default();
         let mut refused = Vec::new();
@@ -164,28 +178,35 @@ impl OwnedCas {
             && !between.iter().any(|key| index.by_key.contains_key(key))
     }
 
-    /// The CAs that may have issued one of these certificates.
-    pub(crate) fn issuers(&self, chain: &[CertificateDer<'_>]) -> Anchors {
+    /// The CAs that may have issued one of these certificates, and whether there are more of them.
+    pub(crate) fn issuers(&self, chain: &[CertificateDer<'_>]) -> (Anchors, bool) {
         let mut found = Anchors::default();
         if self.is_empty() {
-            return found;
+            return (found, false);
         }
-        let wanted: Vec<_> = chain
-            .iter()
-            .filter_map(|der| {
-                let cert = parse(der).ok()?;
-                let name = self.hasher.hash_one(cert.issuer().as_raw());
-                Some((name, self.hash_key_id(authority_key_id(&cert))))
-            })
-            .collect();
+        let (mut presented, mut named) = (Vec::new(), Vec::new());
+        for cert in chain.iter().filter_map(|der| parse(der).ok()) {
+            if cert.is_ca() {
+                let [key_id, ..] = self.key_ids(&cert);
+                presented.push((self.hasher.hash_one(cert.subject().as_raw()), key_id));
+            }
+            let key_id = authority_key_id(&cert).map_or(ANY_KEY, |id| self.hash_key_id(id));
+            named.push((self.hasher.hash_one(cert.issuer().as_raw()), key_id));
+        }
         let index = self.index.read();
-        let mut entries = Vec::new();
-        for (name, key_id) in wanted {
-            for entry in index.candidates(name, key_id) {
+        let named = named.into_iter().map(|(name, key_id)| {
+            let is_known = index.candidates(name, key_id).next().is_some();
+            (name, if is_known { key_id } else { ANY_KEY })
+        });
+        let (mut entries, mut has_more) = (Vec::new(), false);
+        for (name, key_id) in presented.into_iter().chain(named) {
+            let mut candidates = index.candidates(name, key_id);
+            for entry in candidates.by_ref().take(MAX_CANDIDATES) {
                 if !entries.contains(&entry) {
                     entries.push(entry);
                 }
             }
+            has_more |= candidates.next().is_some();
         }
         for (owner, position) in entries {
             let cas = index.owners.get(&owner);
@@ -194,16 +215,16 @@ impl OwnedCas {
                 found.facts.push(ca.facts(owner));
             }
         }
-        found
+        (found, has_more)
     }
 
     fn read(
         &self,
-        cas: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        cas: impl IntoIterator<Item = (u64, impl AsRef<[u8]>)>,
     ) -> (Vec<OwnedCa>, Vec<CaError>) {
         let (mut usable, mut errors) = (Vec::new(), Vec::new());
-        for der in cas {
-            match self.read_one(&CertificateDer::from(der.as_ref())) {
+        for (sequence, der) in cas {
+            match self.read_one(sequence, &CertificateDer::from(der.as_ref())) {
                 Ok(ca) => usable.push(ca),
                 Err(error) => errors.push(error),
             }
@@ -211,11 +232,12 @@ impl OwnedCas {
         (usable, errors)
     }
 
-    fn read_one(&self, der: &CertificateDer<'_>) -> Result<OwnedCa, CaError> {
+    fn read_one(&self, sequence: u64, der: &CertificateDer<'_>) -> Result<OwnedCa, CaError> {
         let (cert, anchor) = ca_certificate::check(der)?;
         Ok(OwnedCa {
             name: self.hasher.hash_one(cert.subject().as_raw()),
-            key_id: self.hash_key_id(subject_key_id(&cert)),
+            key_ids: self.key_ids(&cert),
+            sequence,
             subject: cert.subject().as_raw().into(),
             spki: cert.public_key().raw.into(),
             name_constraints: anchor.name_constraints.map(|der| der.as_ref().into()),
@@ -224,8 +246,23 @@ impl OwnedCas {
         })
     }
 
-    fn hash_key_id(&self, key_id: Option<&[u8]>) -> u64 {
-        key_id.map_or(ANY_KEY, |id| self.hasher.hash_one(id).max(ANY_KEY + 1))
+    /// The identifiers that the usual tools give to the key of a CA. They only select candidates,
+    /// so SHA-1 is harmless.
+    fn key_ids(&self, ca: &X509Certificate<'_>) -> [u64; 4] {
+        let key = ca.public_key();
+        let (bits, sha1) = (&*key.subject_public_key.data, &SHA1_FOR_LEGACY_USE_ONLY);
+        [
+            (&SHA256, key.raw),
+            (&SHA256, bits),
+            (sha1, key.raw),
+            (sha1, bits),
+        ]
+        .map(|(algorithm, input)| self.hash_key_id(digest(algorithm, input).as_ref()))
+    }
+
+    fn hash_key_id(&self, key_id: &[u8]) -> u64 {
+        let compared = key_id.get(..KEY_ID_BYTES).unwrap_or(key_id);
+        self.hasher.hash_one(compared).max(ANY_KEY + 1)
     }
 }
 
@@ -276,40 +313,33 @@ impl Index {
         }
     }
 
-    /// The CAs with this name and key identifier; if there are none, those with this name. Each is
-    /// an owner and a position.
-    fn candidates(&self, name: u64, key_id: u64) -> Vec<(u32, u8)> {
-        let with = |key_id| {
-            let entry = |owner, position| IssuerEntry {
-                name,
-                key_id,
-                owner,
-                position,
-            };
-            self.by_issuer
-                .range(entry(0, 0)..=entry(u32::MAX, u8::MAX))
-                .take(MAX_CANDIDATES)
-                .map(|entry| (entry.owner, entry.position))
-                .collect::<Vec<_>>()
+    /// The CAs with this name and key identifier, the earliest first. Each is an owner and a
+    /// position.
+    fn candidates(&self, name: u64, key_id: u64) -> impl Iterator<Item = (u32, u8)> {
+        let first = IssuerEntry {
+            name,
+            key_id,
+            sequence: 0,
+            owner: 0,
+            position: 0,
         };
-        let found = with(key_id);
-        if found.is_empty() && key_id != ANY_KEY {
-            return with(ANY_KEY);
-        }
-        found
+        self.by_issuer
+            .range(first..)
+            .take_while(move |entry| (entry.name, entry.key_id) == (name, key_id))
+            .map(|entry| (entry.owner, entry.position))
     }
 }
 
 impl OwnedCa {
     fn entries(&self, owner: u32, position: u8) -> impl Iterator<Item = IssuerEntry> {
-        let entry = |key_id| IssuerEntry {
+        let key_ids = self.key_ids.into_iter().chain([ANY_KEY]);
+        key_ids.map(move |key_id| IssuerEntry {
             name: self.name,
             key_id,
+            sequence: self.sequence,
             owner,
             position,
-        };
-        let with_key = (self.key_id != ANY_KEY).then(|| entry(self.key_id));
-        [entry(ANY_KEY)].into_iter().chain(with_key)
+        })
     }
 
     fn anchor(&self) -> TrustAnchor<'static> {
@@ -331,6 +361,7 @@ impl OwnedCa {
             only: None,
             subordinate: None,
             owner: Some(owner),
+            sequence: self.sequence,
         }
     }
 }
@@ -370,26 +401,27 @@ mod tests {
             let mut found = CaCertificate::parse_all(pem.as_bytes(), SystemTime::now()).unwrap();
             found.remove(0).der
         };
-        let [a, b, c, d] = ["a", "a", "c", "d"].map(der);
+        let all = ["a", "a", "c", "d"].map(der);
+        let [a, b, c, d] = all.each_ref().map(|der| (1, der));
         let cas = OwnedCas::default();
-        assert_eq!(cas.set(1, [&a, &b, &c]), []);
-        assert_eq!(cas.set(2, [&d]), []);
+        assert_eq!(cas.set(1, [a, b, c]), []);
+        assert_eq!(cas.set(2, [d]), []);
         let before = contents(&cas);
         let generation = cas.generation();
         // The same again is no change.
-        assert_eq!(cas.set(1, [&a, &b, &c]), []);
+        assert_eq!(cas.set(1, [a, b, c]), []);
         assert_eq!(cas.generation(), generation);
-        assert_eq!(cas.set(1, [&c]), []);
-        assert_eq!(cas.set(3, [&a, &b]), []);
+        assert_eq!(cas.set(1, [c]), []);
+        assert_eq!(cas.set(3, [a, b]), []);
         cas.remove(3);
-        assert_eq!(cas.set(1, [&a, &b, &c]), []);
+        assert_eq!(cas.set(1, [a, b, c]), []);
         assert_eq!(contents(&cas), before);
         assert_eq!(cas.generation(), generation + 4);
-        let all = [(1, vec![&a, &b, &c]), (2, vec![&d])];
+        let all = [(1, vec![a, b, c]), (2, vec![d])];
         assert_eq!(cas.replace_all(all), []);
         assert_eq!(contents(&cas), before);
         assert_eq!(
-            cas.set(1, [&a, &b, &c, &a, &b]),
+            cas.set(1, [a, b, c, a, b]),
             [CaError::TooMany { limit: MAX_CAS }]
         );
         for owner in 1..=2 {

@@ -320,12 +320,13 @@ impl ServerTls {
         }
     }
 
-    /// Whether a CA must not get an owner, because it is one of the files' or has issued one of them.
-    /// The operators' own certificates would then belong to that owner.
-    pub fn rests_on(&self, ca: &CaCertificate) -> bool {
+    /// Whether the certificates of a CA would also fit others than `owner` (`None`: a new one).
+    /// That is so for a CA of the files, its issuer, and a CA that it or another owner's CA has
+    /// issued.
+    pub fn overlaps(&self, ca: &CaCertificate, owner: Option<u32>) -> bool {
         let loaded = self.loaded.load();
         let clients = loaded.clients.as_ref();
-        clients.is_some_and(|clients| clients.rests_on(ca))
+        clients.is_some_and(|clients| clients.overlaps(ca, owner))
     }
 
     /// The CAs with an owner whose client certificates this listener accepts.

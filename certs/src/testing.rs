@@ -31,8 +31,10 @@ use crate::{
 };
 
 mod peers;
+mod registration;
 
 pub use peers::TestPeers;
+pub use registration::verdict_of;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -70,6 +72,8 @@ pub struct TestLeaf {
     pub not_after: SystemTime,
     /// Mark it as a CA.
     pub is_ca: bool,
+    /// Whether it has an authority key identifier.
+    pub has_key_id: bool,
     /// Private key in PEM (PKCS #8) to use instead of a new one, such as [`Issued::key_pem`] of
     /// another certificate.
     pub key_pem: Option<String>,
@@ -91,6 +95,7 @@ impl TestLeaf {
             not_before: earlier(now, HOUR),
             not_after: later(now, DAY),
             is_ca: false,
+            has_key_id: true,
             key_pem: None,
         }
     }
@@ -344,7 +349,7 @@ impl TestCa {
     pub fn issue(&self, leaf: &TestLeaf) -> Result<Issued, IssueError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.use_authority_key_identifier_extension = true;
+        params.use_authority_key_identifier_extension = leaf.has_key_id;
         params.not_before = date(leaf.not_before)?;
         params.not_after = date(leaf.not_after)?;
         params.is_ca = match leaf.is_ca {

@@ -190,8 +190,7 @@ impl Trust {
         Ok(identity)
     }
 
-    /// Finds the path from a leaf to a trusted CA. Owned CAs come first, so that a certificate has
-    /// the fewest rights if it has several paths.
+    /// Finds the path from a leaf to the nearest trusted CA. See [`OwnedCas`] for the rules.
     fn find_issuers(
         &self,
         chain: &[CertificateDer<'_>],
@@ -199,31 +198,66 @@ impl Trust {
         role: Role<'_>,
         now: UnixTime,
     ) -> Result<Issuers, Invalid> {
-        let owned = self.owned.issuers(chain);
-        let refusal = if owned.anchors.is_empty() {
-            Invalid::UnknownIssuer
-        } else {
-            match self.find_path(&owned, presented, role, now) {
-                Ok(issuers) => return Ok(issuers),
-                Err(invalid) => invalid,
-            }
+        let by_files = match self.find_path(&self.cas, presented, role, now) {
+            Ok((issuers, _)) => return Ok(issuers),
+            Err(invalid) => invalid,
         };
-        let found = self.find_path(&self.cas, presented, role, now);
-        found.map_err(|invalid| match invalid {
-            Invalid::UnknownIssuer | Invalid::BadSignature if refusal != Invalid::UnknownIssuer => {
-                refusal
+        let (owned, has_more) = self.owned.issuers(chain);
+        let (issuers, nearest) = match (self.find_path(&owned, presented, role, now), &by_files) {
+            (Ok(found), _) => found,
+            (Err(by_owned), Invalid::UnknownIssuer | Invalid::BadSignature) => {
+                return Err(match by_owned {
+                    Invalid::UnknownIssuer => by_files,
+                    Invalid::BadSignature if has_more => Invalid::AmbiguousIssuer,
+                    other => other,
+                });
             }
-            other => other,
-        })
+            (Err(_), _) => return Err(by_files),
+        };
+        let mut sets = [&self.cas, &owned].into_iter();
+        match sets.find_map(|cas| self.earlier_ca(cas, nearest, presented, now)) {
+            Some(earlier) => Err(Invalid::SeveralOwners(earlier.subject())),
+            None => Ok(issuers),
+        }
     }
 
-    fn find_path(
+    /// A CA that also verifies the certificate, and gave it to another owner before `nearest` was
+    /// registered. Its expiry and its revocation lists do not matter: neither hands a client over.
+    fn earlier_ca<'a>(
         &self,
-        cas: &Anchors,
+        cas: &'a Anchors,
+        nearest: &AnchorFacts,
+        presented: &Presented<'_>,
+        now: UnixTime,
+    ) -> Option<&'a AnchorFacts> {
+        let is_earlier =
+            |ca: &AnchorFacts| ca.owner != nearest.owner && ca.sequence <= nearest.sequence;
+        if !cas.facts.iter().any(is_earlier) {
+            return None;
+        }
+        let check = |path: &VerifiedPath<'_>| match facts_of(cas, path) {
+            Some(ca) if is_earlier(ca) && self.is_of_owner(ca, &[ca.key_sha256]) => Ok(()),
+            _ => Err(webpki::Error::UnknownIssuer),
+        };
+        let path = presented.leaf.verify_for_usage(
+            self.algorithms.all,
+            &cas.anchors,
+            presented.intermediates,
+            now,
+            KeyUsage::client_auth(),
+            None,
+            Some(&check),
+        );
+        facts_of(cas, &path.ok()?)
+    }
+
+    fn find_path<'a>(
+        &self,
+        cas: &'a Anchors,
         presented: &Presented<'_>,
         role: Role<'_>,
         now: UnixTime,
-    ) -> Result<Issuers, Invalid> {
+    ) -> Result<(Issuers, &'a AnchorFacts), Invalid> {
         // Path building has no error for this reason.
         let unfit_issuer = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
@@ -255,11 +289,12 @@ impl Trust {
             let parsed = parse(&der).map_err(Invalid::Malformed)?;
             not_after = not_after.min(system_time(parsed.validity().not_after));
         }
-        Ok(Issuers {
+        let issuers = Issuers {
             not_after,
             keys: issuer_keys(&path, ca),
             owner: ca.owner,
-        })
+        };
+        Ok((issuers, ca))
     }
 
     /// The refusal for an intermediate CA whose key usage does not permit signing certificates.
@@ -288,7 +323,7 @@ impl Trust {
         let Ok(cert) = parse(der) else {
             return false;
         };
-        let owned = self.owned.issuers(&[CertificateDer::from(der.as_slice())]);
+        let (owned, _) = self.owned.issuers(&[CertificateDer::from(der.as_slice())]);
         let above = self.cas.facts.iter().filter(|above| {
             above.subject_der == cert.issuer().as_raw()
                 && (self.owned.owner_of(&above.key_sha256).is_some()
@@ -342,16 +377,28 @@ impl Trust {
             .collect()
     }
 
-    /// Whether a CA is one of the files', or has issued one of them.
-    pub(crate) fn rests_on(&self, ca: &CaCertificate) -> bool {
+    /// See [`crate::ServerTls::overlaps`].
+    pub(crate) fn overlaps(&self, ca: &CaCertificate, owner: Option<u32>) -> bool {
         let Ok(candidate) = parse(&ca.der) else {
             return false;
         };
         let spki = candidate.public_key().raw;
-        self.cas.facts.iter().any(|own| {
+        let is_above_files = self.cas.facts.iter().any(|own| {
             let cert = own.subordinate.as_ref().and_then(|der| parse(der).ok());
             own.spki == spki || cert.is_some_and(|cert| is_signed_by(&cert, spki))
-        })
+        });
+        let (owned, _) = self.owned.issuers(&[ca.der.as_slice().into()]);
+        // The caller's registry decides about equal keys.
+        let others = owned
+            .facts
+            .iter()
+            .filter(|other| other.owner != owner && other.spki != spki);
+        let mut issuers = others.chain(&self.cas.facts);
+        is_above_files
+            || issuers.any(|issuer| {
+                issuer.subject_der == candidate.issuer().as_raw()
+                    && is_signed_by(&candidate, &issuer.spki)
+            })
     }
 
     /// Checks what path building ignores. It treats trust anchors as always valid, and as CAs
@@ -510,7 +557,7 @@ fn from_unix_time(at: UnixTime) -> SystemTime {
 }
 
 impl Invalid {
-    fn from_webpki(error: &webpki::Error) -> Self {
+    pub(crate) fn from_webpki(error: &webpki::Error) -> Self {
         use webpki::Error as E;
         match error {
             E::CertExpired { not_after, .. } => Self::Expired {

@@ -10,6 +10,7 @@ use crate::support::{
     Ca, Leaf, Pki, identity_of, leaf_params, openssl::openssl, raw_client, raw_handshake, refusal,
     thread_time, valid_between,
 };
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use holdfast_certs::{
     CaCertificate, CaError, CertificateIdentity, CrlUnknown, Invalid, OwnedCas, ServerTls,
     ServerTlsSettings,
@@ -40,7 +41,7 @@ impl Site {
     fn with(pki: Pki, cas: &[(u32, &Ca)], change: impl FnOnce(&mut ServerTlsSettings)) -> Self {
         let owned = Arc::new(OwnedCas::default());
         for (owner, ca) in cas {
-            assert_eq!(owned.set(*owner, [ca.der()]), []);
+            assert_eq!(register(&owned, *owner, [ca.der()]), []);
         }
         let mut settings = pki.settings();
         change(&mut settings);
@@ -67,6 +68,19 @@ impl Site {
         assert_eq!(self.tls.still_owned(peer, now), full);
         full
     }
+}
+
+/// Owners with lower numbers have registered their CAs earlier.
+fn in_sequence<D>(owner: u32, cas: impl IntoIterator<Item = D>) -> impl Iterator<Item = (u64, D)> {
+    cas.into_iter().map(move |der| (u64::from(owner), der))
+}
+
+fn register(
+    owned: &OwnedCas,
+    owner: u32,
+    cas: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> Vec<CaError> {
+    owned.set(owner, in_sequence(owner, cas))
 }
 
 /// The leaf with these certificates behind it.
@@ -120,12 +134,12 @@ async fn live_connections_end_when_their_ca_is_removed_or_moved() {
     let generation = site.owned.generation();
     // A second CA, as before a rotation.
     let next = Ca::new("one CA");
-    assert_eq!(site.owned.set(1, [one.der(), next.der()]), []);
+    assert_eq!(register(&site.owned, 1, [one.der(), next.der()]), []);
     assert_ne!(site.owned.generation(), generation);
     assert_eq!(site.still(&live), Ok(()));
     site.identity(&next.client("alice")).await;
 
-    assert_eq!(site.owned.set(1, [next.der()]), []);
+    assert_eq!(register(&site.owned, 1, [next.der()]), []);
     assert_eq!(site.still(&live), Err(Invalid::BadSignature));
     site.owned.remove(1);
     assert_eq!(site.still(&live), Err(Invalid::UnknownIssuer));
@@ -133,13 +147,13 @@ async fn live_connections_end_when_their_ca_is_removed_or_moved() {
         site.refusal(&one.client("alice")).await,
         Invalid::UnknownIssuer
     );
-    assert_eq!(site.owned.set(3, [one.der()]), []);
+    assert_eq!(register(&site.owned, 3, [one.der()]), []);
     assert_eq!(site.still(&live), Err(Invalid::OwnerChanged));
     assert_eq!(site.owner(&one.client("alice")).await, Some(3));
 
     // The CA of the files gets an owner.
     assert_eq!(site.still(&of_files), Ok(()));
-    assert_eq!(site.owned.set(4, [site.pki.client_ca.der()]), []);
+    assert_eq!(register(&site.owned, 4, [site.pki.client_ca.der()]), []);
     assert_eq!(site.still(&of_files), Err(Invalid::OwnerChanged));
     assert_eq!(site.still(&of_two), Ok(()));
 }
@@ -158,7 +172,7 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     assert_eq!(live.ca_owner, None);
     assert_eq!(site.tls.file_cas_with_owner(), []);
 
-    assert_eq!(site.owned.set(1, [root.der()]), []);
+    assert_eq!(register(&site.owned, 1, [root.der()]), []);
     let expected = [("CN=root of one".to_owned(), 1)];
     assert_eq!(site.tls.file_cas_with_owner(), expected);
     assert_eq!(site.owner(&leaf(&root)).await, Some(1));
@@ -171,7 +185,7 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     assert_eq!(site.still(&live), Err(Invalid::UnknownIssuer));
     assert_eq!(site.owner(&leaf(&site.pki.client_ca)).await, None);
     let next = Ca::new("root of one");
-    assert_eq!(site.owned.set(1, [root.der(), next.der()]), []);
+    assert_eq!(register(&site.owned, 1, [root.der(), next.der()]), []);
     assert_eq!(site.owner(&leaf(&root)).await, Some(1));
 }
 
@@ -186,7 +200,7 @@ async fn an_expired_ca_of_an_owner_leads_to_no_other_rights() {
     for (owner, ca) in [(1, &one), (2, &below)] {
         let params = valid_between(ca.params.clone(), -7200, -3600);
         let expired = params.self_signed(&ca.key).unwrap();
-        assert_eq!(site.owned.set(owner, [expired.der()]), []);
+        assert_eq!(register(&site.owned, owner, [expired.der()]), []);
         for behind in [&ca.pem, &cross_signed(ca, &evil)] {
             let leaf = chain(ca.client("root"), &[behind]);
             assert!(matches!(site.refusal(&leaf).await, Invalid::Expired { .. }));
@@ -248,15 +262,35 @@ async fn the_holder_of_a_ca_key_cannot_leave_his_own_rights() {
         let leaf = chain(sub.client("root"), &[&sub.pem, &target.pem, &cross]);
         assert_eq!(site.refusal(&leaf).await, Invalid::BadSignature);
     }
-    // He can vouch for the key of another owner, but its certificates stay with that owner.
+    // He can vouch for the key of another owner, but does not get its certificates.
     let cross = cross_signed(&victim, &evil);
     let leaf = chain(victim.client("alice"), &[&cross, &evil.pem]);
-    assert_eq!(site.owner(&leaf).await, Some(2));
-    // So do those of an intermediate CA that has an owner itself.
-    let below = evil.intermediate("below evil", 7);
-    assert_eq!(site.owned.set(3, [below.der()]), []);
-    let leaf = chain(below.client("alice"), &[&below.pem]);
-    assert_eq!(site.owner(&leaf).await, Some(3));
+    assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
+    assert_eq!(site.owner(&victim.client("alice")).await, Some(2));
+}
+
+#[tokio::test]
+async fn a_certificate_that_fits_two_owners_never_goes_to_the_later_one() {
+    let root = Ca::new("root");
+    let site = Site::new(&[(5, &root)]);
+    for (above, owner) in [(&root, Some(5)), (&site.pki.client_ca, None)] {
+        let below = above.intermediate("below", 7);
+        let parsed = CaCertificate::parse_all(below.pem.as_bytes(), SystemTime::now()).unwrap();
+        assert!(site.tls.overlaps(&parsed[0], Some(6)));
+        assert_eq!(site.tls.overlaps(&parsed[0], Some(5)), owner.is_none());
+        let leaf = chain(with_key_id(&below), &[&below.pem]);
+        let live = site.identity(&leaf).await;
+        assert_eq!(live.ca_owner, owner);
+        assert_eq!(register(&site.owned, 6, [below.der()]), []);
+        assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
+        assert!(site.still(&live).is_err());
+        assert_eq!(site.owner(&above.client("alice")).await, owner);
+    }
+    // A later CA above an owner's does not lock that owner out.
+    let below = root.intermediate("earlier", 8);
+    assert_eq!(register(&site.owned, 4, [below.der()]), []);
+    let leaf = chain(with_key_id(&below), &[&below.pem]);
+    assert_eq!(site.owner(&leaf).await, Some(4));
 }
 
 #[tokio::test]
@@ -272,8 +306,9 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
         if *owner <= 8 {
             assert_eq!(site.owner(&leaf).await, Some(*owner));
         } else {
-            assert_eq!(site.refusal(&leaf).await, Invalid::BadSignature);
+            assert_eq!(site.refusal(&leaf).await, Invalid::AmbiguousIssuer);
         }
+        assert_eq!(site.owner(&chain(leaf, &[&ca.pem])).await, Some(*owner));
     }
     let copied = |ca: &Ca| {
         let mut params = ca.params.clone();
@@ -282,9 +317,19 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
         Ca::from_params(params)
     };
     let copy = copied(&cas[19]);
-    assert_eq!(site.owned.set(5, [copy.der()]), []);
+    assert_eq!(register(&site.owned, 5, [copy.der()]), []);
     assert_eq!(site.owner(&with_key_id(&cas[19])).await, Some(20));
-    assert_eq!(site.owner(&with_key_id(&copy)).await, Some(5));
+    // Its certificates point to the other key, so they need their CA behind them.
+    assert_eq!(
+        site.owner(&chain(with_key_id(&copy), &[&copy.pem])).await,
+        Some(5)
+    );
+    // The identifier that OpenSSL, Vault and older releases of Go compute.
+    let mut last = Ca::new("etcd-ca");
+    let sha1 = digest(&SHA1_FOR_LEGACY_USE_ONLY, last.key.public_key_raw());
+    last.params.key_identifier_method = KeyIdMethod::PreSpecified(sha1.as_ref().to_vec());
+    assert_eq!(register(&site.owned, 21, [last.der()]), []);
+    assert_eq!(site.owner(&with_key_id(&last)).await, Some(21));
 }
 
 #[tokio::test]
@@ -296,7 +341,7 @@ async fn a_key_has_one_owner() {
         support::ca_params("renamed"),
         KeyPair::from_pem(&one.key.serialize_pem()).unwrap(),
     );
-    let refused = site.owned.set(2, [renamed.der(), other.der()]);
+    let refused = register(&site.owned, 2, [renamed.der(), other.der()]);
     let has_owner = |owner| CaError::HasOwner {
         subject: "CN=renamed".to_owned(),
         owner,
@@ -305,10 +350,11 @@ async fn a_key_has_one_owner() {
     assert_eq!(site.owner(&one.client("alice")).await, Some(1));
     assert_eq!(site.owner(&other.client("alice")).await, Some(2));
     // An owner may replace a certificate by one with the same key.
-    assert_eq!(site.owned.set(1, [renamed.der()]), []);
+    assert_eq!(register(&site.owned, 1, [renamed.der()]), []);
     assert_eq!(site.owner(&renamed.client("alice")).await, Some(1));
 
     let all = [(7, vec![one.der()]), (8, vec![renamed.der()]), (9, vec![])];
+    let all = all.map(|(owner, cas)| (owner, in_sequence(owner, cas)));
     let refused = site.owned.replace_all(all);
     assert_eq!(refused, [(8, has_owner(7))]);
     assert_eq!(site.owner(&one.client("alice")).await, Some(7));
@@ -331,7 +377,7 @@ async fn certificates_of_owners_pass_the_same_checks() {
         settings.allowed_common_names = vec!["alice".to_owned()];
     });
     let der = expired.params.self_signed(&expired.key).unwrap();
-    assert_eq!(site.owned.set(3, [der.der()]), []);
+    assert_eq!(register(&site.owned, 3, [der.der()]), []);
     let leaf = |ca: &Ca, name, usage| ca.sign(&leaf_params(name, &[usage]));
 
     let peer = site.identity(&short.client("alice")).await;
@@ -422,7 +468,7 @@ async fn no_ca_is_named_as_long_as_one_has_an_owner() {
         config.client_auth_cert_resolver = hints.clone();
         let config = Arc::new(config);
         for cas in [NONE.to_vec(), vec![ca.der()], NONE.to_vec()] {
-            assert_eq!(site.owned.set(1, cas), []);
+            assert_eq!(register(&site.owned, 1, cas), []);
             raw_handshake(&site.tls, config.clone()).await.1.unwrap();
         }
         assert_eq!(*hints.names.lock(), [1, 0, 1]);
@@ -526,6 +572,7 @@ async fn many_cas_do_not_slow_down_a_verification() {
     let load = |count: usize| {
         let owners = (1..).zip(copies[..count].chunks(4));
         let all = owners.chain([(1_000_000, &own[..])]);
+        let all = all.map(|(owner, cas)| (owner, in_sequence(owner, cas)));
         cpu_time(|| assert_eq!(many.owned.replace_all(all), []))
     };
     // A linear cost grows by a factor of 100, a quadratic one by 10,000.

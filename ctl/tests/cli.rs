@@ -261,7 +261,7 @@ fn bad_command_lines() {
             "Error: --overlap takes whole seconds",
         ),
         (
-            &["tenant", "get"],
+            &["tenant", "get", "a", "b"],
             128,
             "Error: tenant get command requires a tenant name as its argument",
         ),

@@ -441,6 +441,10 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
         purged_at_unix: 0,
         limits: limits.map(|(name, value)| (name.to_owned(), value)).into(),
         client_ca_pem: ca.repeat(2),
+        uid: format!("{:032x}", 0xacce),
+        challenge: format!("acme/{:032x}/{:016x}/1", 0xacce, 7),
+        accepts_platform_ca: true,
+        client_ca_expires_at_unix: 2_082_758_400,
         usage: Some(TenantUsage {
             connections: 3,
             requests: 4_567,

@@ -25,7 +25,7 @@ pub use process::fd_limit;
 pub use render::Gauges;
 pub use rpc::{Kind as RpcKind, Rpc};
 pub use security::SecurityGauges;
-pub use tenants::{OwnGauges, TenantCounts, TenantGauges, render_own};
+pub use tenants::{ClientCaExpiry, OwnGauges, TenantCounts, TenantGauges, render_own};
 pub use traces::TraceMetrics;
 
 use applies::Applies;

@@ -2,7 +2,7 @@
 
 use super::process::Process;
 use super::security::{Security, SecurityGauges};
-use super::tenants::{OtherTenants, TenantGauges};
+use super::tenants::{ClientCaExpiry, OtherTenants, TenantGauges, expiry_families};
 use holdfast_telemetry::Registrar;
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
@@ -77,6 +77,8 @@ pub struct Gauges {
     pub snapshots_installed: u64,
     /// The tenants that had a client; empty if the reader may not see them.
     pub tenants: Vec<TenantGauges>,
+    /// The client CAs of tenants that expire first.
+    pub client_cas: Vec<ClientCaExpiry>,
     /// Users, logins and the audit log.
     pub security: SecurityGauges,
     /// What the accounts of clients hold and do.
@@ -296,6 +298,7 @@ impl ScrapeGauges {
         self.set_process(process);
         let mut families = registry.gather();
         families.extend(now.accounts.families());
+        families.extend(expiry_families(&now.client_cas));
         if !now.tenants.is_empty() {
             families.extend(self.other_tenants.families(now.tenants.clone()));
         }

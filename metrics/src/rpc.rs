@@ -148,6 +148,8 @@ mod table {
         TenantSetMode = Unary "holdfast.admin.v1.Tenants" "TenantSetMode";
         TenantDelete = Unary "holdfast.admin.v1.Tenants" "TenantDelete";
         TenantUndelete = Unary "holdfast.admin.v1.Tenants" "TenantUndelete";
+        TenantRegisterClientCas = Unary "holdfast.admin.v1.Tenants" "TenantRegisterClientCas";
+        TenantGetOwn = Unary "holdfast.admin.v1.Tenants" "TenantGetOwn";
         TenantSetClientCas = Unary "holdfast.admin.v1.Tenants" "TenantSetClientCas";
         TenantAudit = ServerStream "holdfast.admin.v1.Tenants" "TenantAudit";
         ImportBegin = Unary "holdfast.admin.v1.Import" "ImportBegin";

@@ -138,6 +138,40 @@ pub(crate) fn families(tenants: &[TenantGauges]) -> Vec<MetricFamily> {
     registry.gather()
 }
 
+/// When the first client CA of a tenant expires.
+#[derive(Clone, Debug, Default)]
+pub struct ClientCaExpiry {
+    /// The tenant; `None` for all that are not named.
+    pub tenant: Option<String>,
+    /// The time in seconds since 1970.
+    pub not_after: u64,
+}
+
+impl ClientCaExpiry {
+    /// The value of the label `tenant`.
+    pub fn label(&self) -> &str {
+        self.tenant.as_deref().unwrap_or(OTHER)
+    }
+}
+
+/// The series of these expiries. Idle tenants have them, too.
+pub(crate) fn expiry_families(expiries: &[ClientCaExpiry]) -> Vec<MetricFamily> {
+    let registry = Registry::new();
+    let r = Registrar {
+        registry: &registry,
+    };
+    let gauges = r.gauges(
+        "holdfast_client_ca_not_after_seconds",
+        "First expiry among the tenant's client CAs, in seconds since 1970. At most the 100 earliest tenants are named.",
+        &["tenant"],
+    );
+    for expiry in expiries {
+        let value = i64::try_from(expiry.not_after).unwrap_or(i64::MAX);
+        gauges.with_label_values(&[expiry.label()]).set(value);
+    }
+    registry.gather()
+}
+
 /// What a tenant's own users may know beside [`TenantGauges`].
 #[derive(Clone, Debug, Default)]
 pub struct OwnGauges {
@@ -149,6 +183,8 @@ pub struct OwnGauges {
     pub revision: i64,
     /// The revision of the tenant's last compaction.
     pub compacted: i64,
+    /// `None` if the tenant has no CA.
+    pub client_ca: Option<ClientCaExpiry>,
 }
 
 /// The page of one tenant: its series, and those of etcd's that are about its data.
@@ -205,6 +241,7 @@ pub fn render_own(own: &OwnGauges) -> String {
     }
     let mut all = registry.gather();
     all.extend(families(std::slice::from_ref(&own.tenant)));
+    all.extend(expiry_families(own.client_ca.as_slice()));
     render::text(all)
 }
 

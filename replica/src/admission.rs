@@ -135,8 +135,9 @@ pub fn security_change(command: &Command) -> Option<String> {
         Command::MemberUpdate { id, .. } => format!("change the URLs of member {id:x}"),
         Command::Tenant(change) => match change {
             TenantChange::Create { name, .. } => format!("create tenant {name:?}"),
+            TenantChange::Register { uid, .. } => format!("register client CAs of tenant {uid}"),
             TenantChange::Limit { name, .. } => format!("change the limits of tenant {name:?}"),
-            TenantChange::Rename { name, new_name, .. } => {
+            TenantChange::Rename { name, new_name } => {
                 format!("rename tenant {name:?} to {new_name:?}")
             }
             TenantChange::SetMode { name, .. } => format!("change the mode of tenant {name:?}"),

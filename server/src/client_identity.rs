@@ -5,6 +5,7 @@ use crate::tenant_domain::tenant_label;
 use holdfast_accounts::Account;
 use holdfast_auth::Caller;
 use holdfast_authn::ConnectionIdentity;
+use holdfast_authn::tenant_identity::certified_tenant;
 use holdfast_certs::CertificateIdentity;
 use holdfast_config::Profile;
 use holdfast_node::Node;
@@ -12,13 +13,14 @@ use holdfast_storage::TenantId;
 use holdfast_tenant::Tenant;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 /// Whose connection it is.
 pub(crate) struct ClientIdentity {
     pub(crate) tenant: Arc<Tenant>,
     /// The tenant's name at that time, which may have decided the tenant.
     pub(crate) tenant_name: Arc<str>,
+    /// Whether a certificate of the platform's CA has named the tenant.
+    pub(crate) is_by_platform_ca: bool,
     user: CertifiedUser,
     /// What the certificate is called in accounts; `None` without one.
     certificate: Option<String>,
@@ -38,6 +40,7 @@ impl ClientIdentity {
         ClientIdentity {
             tenant: node.default_tenant.clone(),
             tenant_name: node.default_tenant.name(),
+            is_by_platform_ca: false,
             user: CertifiedUser::OfTenant(Some(user)),
             certificate: None,
         }
@@ -67,6 +70,8 @@ impl ClientIdentity {
                 host.name, certified.name
             ));
         }
+        let is_by_platform_ca =
+            by_certificate.is_some() && certificate.is_some_and(|shown| shown.ca_owner.is_none());
         let certificate = certificate.map(|certificate| {
             let name = user.as_deref().or(certificate.common_name.as_deref());
             let fingerprint = || format!("{:.16}", certificate.fingerprint_sha256);
@@ -85,6 +90,7 @@ impl ClientIdentity {
         Ok(ClientIdentity {
             tenant: found.tenant,
             tenant_name: found.name,
+            is_by_platform_ca,
             user,
             certificate,
         })
@@ -161,7 +167,6 @@ fn named_by_certificate(
     node: &Node,
     certificate: &CertificateIdentity,
 ) -> Result<(Option<NamedTenant>, Option<Arc<str>>), String> {
-    let owner = certificate.ca_owner.map(TenantId);
     // As in etcd, a certificate names a user only with `--client-cert-auth`. Otherwise it only
     // permits the connection, and a token names the user.
     let names_user = node.config.client_tls.client_cert_auth;
@@ -171,38 +176,17 @@ fn named_by_certificate(
         Err(error) if names_user => return Err(error.to_string()),
         Err(_) => None,
     };
-    let (name, user) = match named {
+    let (in_uri, user) = match named {
         Some(named) => (named.tenant, names_user.then(|| named.user.into())),
         None => (None, None),
     };
-    let Some(name) = name else {
-        let owner = owner.map(|owner| tenant(node, owner)).transpose()?;
-        return Ok((owner.map(NamedTenant::now), user));
-    };
-    let id = {
-        let registry = node.tenants.registry();
-        let (id, record) = registry
-            .named(&name)
-            .ok_or_else(|| format!("the certificate names unknown tenant {name:?}"))?;
-        if owner.is_none() && unix_seconds(certificate.not_before) < record.named_at {
-            return Err(format!(
-                "the certificate is of an earlier tenant {name:?}: it was issued before the present one got the name"
-            ));
-        }
-        id
-    };
-    if let Some(owner) = owner
-        && owner != id
-    {
-        return Err(format!(
-            "the certificate names tenant {name:?}, but another tenant (number {owner}) has its CA"
-        ));
-    }
-    let named = NamedTenant {
-        tenant: tenant(node, id)?,
-        name: name.into(),
-    };
-    Ok((Some(named), user))
+    let id = certified_tenant(
+        &node.tenants.registry(),
+        certificate.ca_owner,
+        in_uri.as_deref(),
+    )?;
+    let found = id.map(|id| tenant(node, id)).transpose()?;
+    Ok((found.map(NamedTenant::now), user))
 }
 
 /// The tenant whose host name is `host`, if it is one below `--tenant-domain`.
@@ -221,9 +205,4 @@ fn named_by_host(node: &Node, host: Option<&str>) -> Result<Option<NamedTenant>,
         tenant: tenant(node, id)?,
         name: name.into(),
     }))
-}
-
-fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
 }

@@ -8,6 +8,7 @@ mod auto_compaction;
 mod background_tasks;
 mod backup;
 mod boot;
+mod client_ca_expiry;
 mod client_identity;
 mod client_listeners;
 mod clock_watch;

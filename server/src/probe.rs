@@ -1,5 +1,6 @@
 //! Connects the HTTP endpoints to the node.
 
+use crate::client_ca_expiry::{self, NAMED_MAX};
 use crate::http::{Probe, RaftState, Versions};
 use crate::startup::waits_for;
 use futures::future::BoxFuture;
@@ -51,6 +52,19 @@ impl NodeProbe {
 }
 
 impl TenantProbe {
+    /// The metrics for another tenant than `default`.
+    fn own_metrics_text(&self) -> String {
+        let node = &self.probe.node;
+        let traffic = node.traffic.of(self.tenant.id);
+        render_own(&OwnGauges {
+            tenant: gauges_of(&self.tenant, &traffic),
+            has_leader: node.status.leader() != 0,
+            revision: self.tenant.revision(),
+            compacted: self.tenant.compacted(),
+            client_ca: client_ca_expiry::of_tenant(node, self.tenant.id),
+        })
+    }
+
     /// Reads the key `health`, as etcd does.
     fn read(&self) -> Result<(), String> {
         if !self.tenant.is_index_loaded() {
@@ -156,16 +170,11 @@ impl Probe for TenantProbe {
     fn metrics_text(&self) -> String {
         let node = &self.probe.node;
         if self.tenant.id != TenantId::DEFAULT {
-            let traffic = node.traffic.of(self.tenant.id);
-            return render_own(&OwnGauges {
-                tenant: gauges_of(&self.tenant, &traffic),
-                has_leader: node.status.leader() != 0,
-                revision: self.tenant.revision(),
-                compacted: self.tenant.compacted(),
-            });
+            return self.own_metrics_text();
         }
         let tenant = &node.default_tenant;
         let watches = node.tenants.inbox().load();
+        let named = if self.sees_tenants { NAMED_MAX } else { 0 };
         self.probe.node.metrics.render(&Gauges {
             server_version: version::COMPATIBLE.to_owned(),
             cluster_version: cluster_version(&self.probe.node)
@@ -214,6 +223,7 @@ impl Probe for TenantProbe {
                 true => tenant_gauges(node),
                 false => Vec::new(),
             },
+            client_cas: client_ca_expiry::earliest(node, named),
             accounts: node.accounts.gauges(),
             security: SecurityGauges {
                 auth_revision: tenant.auth().revision(),

@@ -23,7 +23,6 @@ use holdfast_node::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::worker::Worker;
 use holdfast_node::{Node, request_timeout};
 use holdfast_storage::TenantId;
-use holdfast_tenant::Tenant;
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
@@ -222,7 +221,7 @@ async fn connection(
         v2_login: Arc::default(),
     };
     let ended = ended(listener.tls.clone(), identity);
-    let tenant_ended = tenant_ended(&shared, client.tenant, client.tenant_name);
+    let tenant_ended = tenant_ended(&shared, client);
     tokio::select! {
         () = protocols::serve(node, stream, router, &shared.refusals) => {}
         // Close without draining: no request may outlive the client's certificate.
@@ -344,7 +343,8 @@ async fn closed(listener: &Listener) {
 }
 
 /// Waits until the connection must end because its tenant has changed.
-async fn tenant_ended(shared: &Shared, tenant: Arc<Tenant>, name: Arc<str>) -> &'static str {
+async fn tenant_ended(shared: &Shared, client: ClientIdentity) -> &'static str {
+    let tenant = &client.tenant;
     if tenant.id == TenantId::DEFAULT {
         return std::future::pending().await;
     }
@@ -356,7 +356,7 @@ async fn tenant_ended(shared: &Shared, tenant: Arc<Tenant>, name: Arc<str>) -> &
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }
-        if let Some(reason) = tenants::end_of(&shared.node, &tenant, &name, was_frozen) {
+        if let Some(reason) = tenants::end_of(&shared.node, &client, was_frozen) {
             return reason;
         }
         was_frozen = tenant.is_frozen();

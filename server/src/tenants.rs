@@ -1,10 +1,12 @@
 //! Applies changes of tenants to connections: which CAs sign their client certificates, and which
 //! connections must end.
 
+use crate::client_identity::ClientIdentity;
+use holdfast_authn::tenant_identity::owned_ca;
 use holdfast_certs::{CaError, OwnedCas};
 use holdfast_node::Node;
 use holdfast_storage::TenantId;
-use holdfast_tenant::{ClientCa, Tenant, TenantRecord};
+use holdfast_tenant::{ClientCa, TenantRecord};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -91,8 +93,8 @@ impl TenantConnections {
     }
 }
 
-fn certificates(cas: &[ClientCa]) -> impl Iterator<Item = &[u8]> {
-    cas.iter().map(|ca| ca.certificate.as_ref())
+fn certificates(cas: &[ClientCa]) -> impl Iterator<Item = (u64, &[u8])> {
+    cas.iter().map(owned_ca)
 }
 
 /// A tenant that was created, changed or removed.
@@ -103,8 +105,8 @@ struct Change {
 }
 
 impl Change {
-    /// The CAs that the tenant had and still has.
-    fn kept_cas(&self) -> impl Iterator<Item = &[u8]> {
+    /// The CAs whose keys the tenant had before. A renewed CA must not be missing for a moment.
+    fn kept_cas(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let cas = |record: &Option<Arc<TenantRecord>>| {
             let cas = record.as_ref().map(|record| record.client_cas.clone());
             cas.unwrap_or_default()
@@ -112,8 +114,8 @@ impl Change {
         let before = cas(&self.before);
         let after = self.after.iter().flat_map(|record| &record.client_cas);
         after
-            .filter(move |ca| before.contains(ca))
-            .map(|ca| ca.certificate.as_ref())
+            .filter(move |ca| before.iter().any(|old| old.key_sha256 == ca.key_sha256))
+            .map(owned_ca)
     }
 }
 
@@ -148,21 +150,28 @@ fn changed(known: &mut Known, seen: u64, node: &Node) -> (Vec<Change>, u64) {
     (changes.collect(), now)
 }
 
-/// Why the connections of a tenant must end; `None` if they can continue. `name` is the tenant's
-/// name when the connection was accepted, which may have decided its tenant. Clients may connect to
-/// a suspended tenant, to learn from their requests that it is: `was_frozen`.
+/// Why a connection must end; `None` if it can continue. Clients may connect to a suspended tenant,
+/// to learn from their requests that it is: `was_frozen`.
 pub(crate) fn end_of(
     node: &Node,
-    tenant: &Tenant,
-    name: &str,
+    client: &ClientIdentity,
     was_frozen: bool,
 ) -> Option<&'static str> {
+    let tenant = &client.tenant;
+    let accepts_platform_ca = || {
+        let registry = node.tenants.registry();
+        registry
+            .get(tenant.id)
+            .is_some_and(|record| record.accepts_platform_ca)
+    };
     if node.tenants.get(tenant.id).is_none() {
         Some("its tenant was removed")
     } else if tenant.is_frozen() && !was_frozen {
         Some("its tenant was suspended")
-    } else if *tenant.name() != *name {
+    } else if tenant.name() != client.tenant_name {
         Some("its tenant was renamed")
+    } else if client.is_by_platform_ca && !accepts_platform_ca() {
+        Some("its tenant no longer accepts the platform's CA")
     } else {
         None
     }

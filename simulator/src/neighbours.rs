@@ -8,7 +8,7 @@ use crate::world::{Event, World};
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_storage::TenantId;
 use holdfast_tenant::request::DeleteRange;
-use holdfast_tenant::{Command, TenantChange, TenantError, TenantLimits, TenantMode};
+use holdfast_tenant::{Command, TenantChange, TenantError, TenantLimits, TenantMode, TenantUid};
 use std::collections::BTreeMap;
 
 /// All of them have this name, one after the other.
@@ -150,7 +150,8 @@ impl World {
             0..=4 => TenantChange::Create {
                 name,
                 limits: TenantLimits::new(),
-                client_cas: Vec::new(),
+                uid: TenantUid(u128::from(newest.0) + 1),
+                accepts_platform_ca: true,
                 now: 1,
             },
             5 | 6 => TenantChange::Delete {

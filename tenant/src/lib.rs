@@ -55,13 +55,13 @@ pub use membership::{
     IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL,
     MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
     MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault,
-    TENANTS_LEVEL, USER_LIMITS_LEVEL,
+    TENANT_UIDS_LEVEL, TENANTS_LEVEL, USER_LIMITS_LEVEL,
 };
 pub use own_puts::OwnPuts;
 pub use registry::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registry, TENANT_NAME_BYTES_MAX,
-    TENANTS_MAX, TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord,
-    registry_record_tenant,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registration, Registry,
+    TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError, TenantLimit, TenantLimits,
+    TenantMode, TenantRecord, TenantUid, registry_record_tenant,
 };
 pub use request_limits::KeyReservation;
 pub use space::{RowBytes, SpaceRefusal, SpaceReservation};

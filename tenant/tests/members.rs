@@ -18,9 +18,19 @@ fn revision_record(tenant: TenantId) -> Change {
     Change::PutMeta(key.into(), Bytes::copy_from_slice(&1i64.to_le_bytes()))
 }
 
-/// A tenant without users: format, mode, three times, name, and neither limits nor CAs.
+/// A tenant without users, limits and CAs (`docs/formats.md`, "State records").
 fn tenant_record(tenant: TenantId) -> Change {
-    let value = [&[1, 0][..], &[0; 24], &[5, 0], b"other", &[0; 4]].concat();
+    let uid = u128::from(tenant.0).to_be_bytes();
+    let value = [
+        &[2, 0][..],
+        &[0; 8],
+        &uid,
+        &[0; 17],
+        &[5, 0],
+        b"other",
+        &[0; 4],
+    ]
+    .concat();
     record(b't', &tenant.0.to_be_bytes(), &value)
 }
 

@@ -8,14 +8,19 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use holdfast_tenant::request::{Order, Put, Range, RevisionFilter};
 use holdfast_tenant::{
-    Answer, Command, Refusal, TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode,
+    Answer, Command, Refusal, Registration, TenantChange, TenantError, TenantLimit, TenantLimits,
+    TenantMode, TenantUid,
 };
 
 fn create(name: &str) -> Command {
     Command::Tenant(TenantChange::Create {
         name: name.to_owned(),
         limits: TenantLimits::new(),
-        client_cas: Vec::new(),
+        uid: TenantUid(
+            name.bytes()
+                .fold(1, |uid, byte| (uid << 8) | u128::from(byte)),
+        ),
+        accepts_platform_ca: true,
         now: 1,
     })
 }
@@ -214,7 +219,11 @@ fn each_tenant_has_its_own_quota() {
 fn only_a_tenants_root_replaces_its_client_cas() {
     let mut group = Group::found(&[founder(1)]);
     let a = made(&mut group, "a");
-    let command = Command::SetClientCas(Vec::new());
+    let command = Command::SetClientCas(Registration {
+        generation: 1,
+        client_cas: Vec::new(),
+        accepts_platform_ca: true,
+    });
     let refused = group.apply_by(TenantId::DEFAULT, &Caller::Server, &command);
     assert_eq!(refused, Err(Refusal::Tenant(TenantError::Default)));
     let root = root(&mut group, a);

@@ -64,6 +64,7 @@ pub use raw::{Carrier, Metadata, Raw};
 pub use running::{Running, on_path, outcome, require_program};
 pub use screen::{SCREEN_WIDTHS, Screen};
 pub use server::Server;
+pub use tenancy::register_ca;
 pub use unread::unread_answer;
 pub use users::{Guarded, Kind, Permission, ROOT_PASSWORD, password_of};
 pub use watching::{RawWatch, event_text, watch_key, watch_prefix};

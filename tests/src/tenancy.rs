@@ -12,7 +12,10 @@ use crate::{
 };
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::{
-    admin::{TenantCreateRequest, tenants_client::TenantsClient},
+    admin::{
+        Tenant, TenantCreateRequest, TenantListRequest, TenantRegisterClientCasRequest,
+        tenants_client::TenantsClient,
+    },
     etcdserverpb::{AlarmRequest, AlarmType, LeaseGrantRequest, alarm_request::AlarmAction},
 };
 use std::{
@@ -166,8 +169,31 @@ pub(crate) async fn create_tenants(admin: &Raw) -> Result<bool, Status> {
             Err(status) if status.code() == Code::AlreadyExists => {}
             Err(status) => return Err(status),
         }
+        register_ca(admin, name, ca).await?;
     }
     Ok(has_created)
+}
+
+/// Registers the CA of a new tenant, unless the tenant has one already.
+pub async fn register_ca(admin: &Raw, name: &str, ca: &TestCa) -> Result<Tenant, Status> {
+    let mut tenants = TenantsClient::new(admin.carrier.clone());
+    let request = TenantListRequest {
+        name: name.to_owned(),
+        ..TenantListRequest::default()
+    };
+    let mut found = tenants.tenant_list(request).await?.into_inner();
+    let tenant = found.tenants.remove(0);
+    if !tenant.client_ca_pem.is_empty() {
+        return Ok(tenant);
+    }
+    let request = TenantRegisterClientCasRequest {
+        name: tenant.name,
+        client_ca_pem: ca.cert_pem().to_owned(),
+        accepts_platform_ca: false,
+        proof_pem: ca.proof(&tenant.challenge, ca.cert_pem(), false).unwrap(),
+    };
+    let registered = tenants.tenant_register_client_cas(request).await?;
+    Ok(registered.into_inner().tenant.unwrap())
 }
 
 /// Uses the neighbouring tenant as long as the tests run.

@@ -11,13 +11,13 @@ use crate::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_certs::ClientCa;
+use holdfast_certs::{CaCertificate, ClientCa, Consent, IssueError};
 use holdfast_proto::{admin, authpb, etcdserverpb as pb};
 use std::{
     path::{Path, PathBuf},
     process::Command,
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -123,7 +123,28 @@ impl Deployment {
             client_ca_pem: issued.cert_pem,
             ..Default::default()
         };
-        self.send(&platform.root, 1, [(TENANT_CREATE, frame(&request))])?;
+        let created: admin::TenantCreateResponse = self.runtime.block_on(async {
+            let mut connection = platform.root.connect().await?;
+            with_timeout(connection.unary(TENANT_CREATE, &request)).await
+        })?;
+        // Earlier builds, with which this one is compared, have no challenge and need no proof.
+        if let Ok(challenge) = created.tenant.unwrap_or_default().challenge.parse() {
+            let cas = CaCertificate::parse_all(request.client_ca_pem.as_bytes(), SystemTime::now());
+            let consent = Consent {
+                challenge,
+                cas: cas.map_err(|error| IssueError::Request(error.to_string()))?,
+                accepts_platform_ca: false,
+            };
+            let request = admin::TenantRegisterClientCasRequest {
+                name: request.name,
+                client_ca_pem: request.client_ca_pem,
+                accepts_platform_ca: false,
+                proof_pem: ca
+                    .issue(&consent.common_name(), CERTIFICATE_VALIDITY)?
+                    .cert_pem,
+            };
+            self.send(&platform.root, 1, [(TENANT_REGISTER, frame(&request))])?;
+        }
         self.await_replication(&platform.root)?;
         let root = self.issue(&ca, name, "root")?;
         self.await_replication(&root)?;

@@ -21,6 +21,7 @@ mod role;
 mod snapshot;
 mod support_bundle;
 mod tenant;
+mod tenant_cas;
 mod tenant_files;
 mod token_key;
 mod top;

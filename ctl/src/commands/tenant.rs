@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 
 use holdfast_proto::admin::{
-    Tenant, TenantAuditRequest, TenantCreateRequest, TenantDeleteRequest, TenantListRequest,
-    TenantMode, TenantRenameRequest, TenantSetClientCasRequest, TenantSetModeRequest,
+    Tenant, TenantAuditRequest, TenantCreateRequest, TenantDeleteRequest, TenantGetOwnRequest,
+    TenantListRequest, TenantMode, TenantRenameRequest, TenantSetModeRequest,
     TenantUndeleteRequest, TenantUpdateRequest,
 };
 use tonic::{Code, Response, Status};
 
 use super::{
     Context, bad_arguments, no_arguments,
-    tenant_files::{TenantFiles, certificates_pem},
+    tenant_cas::{self, GivenCas},
+    tenant_files::{CA_KEY, TenantFiles, certificates_pem},
     text,
 };
 use crate::{
@@ -20,6 +21,7 @@ use crate::{
     connect::{Link, Retry},
     go_syntax::quote,
     output::{self, Answer, utc_text},
+    shell,
 };
 
 /// Tenants in one response, the maximum of the API.
@@ -41,7 +43,9 @@ pub(super) async fn run(context: &Context<'_>, action: TenantAction) -> Result<(
             set_mode(context, name, TenantMode::Active, said).await
         }
         TenantAction::Delete => delete(context).await,
-        TenantAction::SetClientCa => set_client_ca(context).await,
+        TenantAction::SetClientCa => tenant_cas::set(context).await,
+        TenantAction::RegisterClientCa => tenant_cas::register(context).await,
+        TenantAction::Consent => tenant_cas::consent(context.line),
         TenantAction::Undelete => undelete(context).await,
     }
 }
@@ -51,6 +55,9 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
     let name = only_name(context, "create")?;
     if line.is_given("out") && line.is_given("client-ca") {
         return bad_arguments("--out creates a new client CA, so --client-ca cannot be given, too");
+    }
+    if line.is_given("ca-key") && !line.is_given("client-ca") {
+        return bad_arguments("--ca-key needs --client-ca");
     }
     let mut request = TenantCreateRequest {
         limits: limits(line)?,
@@ -70,15 +77,10 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
         let request = request.clone();
         async move { link.tenants().tenant_create(request).await }
     });
-    let mut said = format!("Tenant {name} created\n");
     match sent.await {
         Ok(response) => {
-            if let Some(files) = files {
-                let (files_said, notes) = files.keep();
-                said.push_str(&files_said);
-                output::write_stderr(notes.as_bytes());
-            }
-            show(context, response.tenant, &said)
+            let cas = GivenCas::new(line, request.client_ca_pem);
+            finish_creation(context, response.tenant.unwrap_or_default(), cas, files).await
         }
         // The files are removed here.
         Err(status) if is_refusal(&status) => Err(Failure::rpc(Exit::Error, &status)),
@@ -88,13 +90,43 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
             );
             if let Some(files) = files {
                 hint.push_str(&format!(
-                    "\nIts files are in {}. Remove them if there is no such tenant.",
+                    "\nIts files are in {}. Remove them if there is no such tenant; otherwise run `holdfastctl tenant register-client-ca`.",
                     files.dir()
                 ));
                 files.keep();
             }
             Err(Failure::rpc(Exit::Error, &status).wrapped(|text| format!("{text}\n{hint}")))
         }
+    }
+}
+
+/// Registers the CAs of a new tenant if their keys are here, and says how to continue.
+async fn finish_creation(
+    context: &Context<'_>,
+    tenant: Tenant,
+    mut cas: GivenCas,
+    files: Option<TenantFiles>,
+) -> Result<(), Failure> {
+    let name = only_name(context, "create")?;
+    let mut said = format!("Tenant {name} created\n");
+    if let Some(files) = files {
+        cas.key_files.push(format!("{}/{CA_KEY}", files.dir()));
+        let (files_said, notes) = files.keep();
+        said.push_str(&files_said);
+        output::write_stderr(notes.as_bytes());
+    }
+    if cas.key_files.is_empty() {
+        if !cas.pem.is_empty() {
+            said += &cas.next_steps(&tenant, &shell::word(context.line.text("client-ca")))?;
+        }
+        return show(context, Some(tenant), &said);
+    }
+    let hint = format!(
+        "The tenant was created. If `holdfastctl tenant get {name}` shows no client CA, run `holdfastctl tenant register-client-ca`."
+    );
+    match cas.register(context, &tenant).await {
+        Ok(tenant) => show(context, tenant, &said),
+        Err(failure) => Err(failure.wrapped(|text| format!("{text}\n{hint}"))),
     }
 }
 
@@ -146,9 +178,12 @@ async fn list(context: &Context<'_>) -> Result<(), Failure> {
 }
 
 async fn get(context: &Context<'_>) -> Result<(), Failure> {
-    let name = only_name(context, "get")?;
+    let tenant = match context.line.positional() {
+        [] => own(context).await?,
+        _ => one(context, &only_name(context, "get")?).await?,
+    };
     context.show(Answer::Tenant {
-        tenant: &one(context, &name).await?,
+        tenant: &tenant,
         said: None,
     })
 }
@@ -162,7 +197,14 @@ async fn usage(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::TenantUsage(&tenants))
 }
 
-async fn one(context: &Context<'_>, name: &str) -> Result<Tenant, Failure> {
+pub(super) async fn own(context: &Context<'_>) -> Result<Tenant, Failure> {
+    let response = context.client.call(Retry::Safe, |link| async move {
+        link.tenants().tenant_get_own(TenantGetOwnRequest {}).await
+    });
+    Ok(response.await?.tenant.unwrap_or_default())
+}
+
+pub(super) async fn one(context: &Context<'_>, name: &str) -> Result<Tenant, Failure> {
     let (tenants, _) = page(context, name, "").await?;
     let found = tenants.into_iter().find(|tenant| tenant.name == name);
     found.ok_or_else(|| {
@@ -358,22 +400,6 @@ fn grace_seconds(line: &Read) -> Result<Option<i64>, Failure> {
     Ok(seconds)
 }
 
-async fn set_client_ca(context: &Context<'_>) -> Result<(), Failure> {
-    let [file] = context.line.positional() else {
-        return bad_arguments("tenant set-client-ca command requires a PEM file as its argument");
-    };
-    let client_ca_pem = certificates_pem(&text(file, "file name")?)?;
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let client_ca_pem = client_ca_pem.clone();
-            let request = TenantSetClientCasRequest { client_ca_pem };
-            async move { link.tenants().tenant_set_client_cas(request).await }
-        })
-        .await?;
-    show(context, response.tenant, "Client CAs replaced\n")
-}
-
 async fn undelete(context: &Context<'_>) -> Result<(), Failure> {
     let name = only_name(context, "undelete")?;
     let response = context
@@ -390,7 +416,11 @@ async fn undelete(context: &Context<'_>) -> Result<(), Failure> {
     )
 }
 
-fn show(context: &Context<'_>, tenant: Option<Tenant>, said: &str) -> Result<(), Failure> {
+pub(super) fn show(
+    context: &Context<'_>,
+    tenant: Option<Tenant>,
+    said: &str,
+) -> Result<(), Failure> {
     context.show(Answer::Tenant {
         tenant: &tenant.unwrap_or_default(),
         said: Some(said),

@@ -294,6 +294,7 @@ impl Lines<'_> {
         let usage = tenant.usage.unwrap_or_default();
         self.text("Name", &tenant.name)?;
         self.plain("ID", tenant.id)?;
+        self.text("UID", &tenant.uid)?;
         self.text("Mode", &tenant::mode(tenant))?;
         self.plain("CreatedAt", tenant.created_at_unix)?;
         self.plain("PurgedAt", tenant.purged_at_unix)?;
@@ -301,6 +302,9 @@ impl Lines<'_> {
             self.plain("Limit", format_args!("{name}={value}"))?;
         }
         self.text("ClientCA", &tenant.client_ca_pem)?;
+        self.plain("ClientCAExpiresAt", tenant.client_ca_expires_at_unix)?;
+        self.plain("AcceptsPlatformCA", tenant.accepts_platform_ca)?;
+        self.text("Challenge", &tenant.challenge)?;
         self.plain("Keys", usage.keys)?;
         self.plain("Bytes", usage.bytes)?;
         self.plain("Revision", usage.revision)?;

@@ -97,12 +97,22 @@ pub(super) fn usage_row(tenant: &Tenant) -> Vec<String> {
     ]
 }
 
-/// Prints one tenant in the format `simple`: a line for each column of both tables.
+/// Prints one tenant in the format `simple`: a line for each column of both tables, and its
+/// identity.
 pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
-    let usage = usage_row(tenant);
-    let columns = COLUMNS.iter().chain(&USAGE_COLUMNS[1..]);
-    let values = row(tenant).into_iter().chain(usage.into_iter().skip(1));
-    for (column, value) in columns.zip(values) {
+    let identity = [
+        ("first CA expires", time(tenant.client_ca_expires_at_unix)),
+        (
+            "accepts platform CA",
+            tenant.accepts_platform_ca.to_string(),
+        ),
+        ("UID", tenant.uid.clone()),
+        ("challenge", tenant.challenge.clone()),
+    ];
+    let identity = identity.into_iter().filter(|_| !tenant.uid.is_empty());
+    let usage = USAGE_COLUMNS.iter().copied().zip(usage_row(tenant)).skip(1);
+    let general = COLUMNS.iter().copied().zip(row(tenant));
+    for (column, value) in general.chain(identity).chain(usage) {
         writeln!(out, "{column}: {}", printable(&value))?;
     }
     Ok(())
@@ -112,6 +122,7 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
     let usage = tenant.usage.unwrap_or_default();
     o.text("name", &tenant.name);
     o.number("id", tenant.id);
+    o.text_unless_empty("uid", &tenant.uid);
     o.text("mode", &mode(tenant));
     o.number("created_at_unix", tenant.created_at_unix);
     o.number_unless_zero("purged_at_unix", tenant.purged_at_unix);
@@ -121,6 +132,12 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
         }
     });
     o.text_unless_empty("client_ca_pem", &tenant.client_ca_pem);
+    o.number_unless_zero(
+        "client_ca_expires_at_unix",
+        tenant.client_ca_expires_at_unix,
+    );
+    o.bool_if_true("accepts_platform_ca", tenant.accepts_platform_ca);
+    o.text_unless_empty("challenge", &tenant.challenge);
     o.object("usage", |o| {
         o.number("keys", usage.keys);
         o.number("bytes", usage.bytes);

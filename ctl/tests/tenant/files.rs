@@ -89,10 +89,13 @@ fn the_files_of_a_new_tenant_can_be_used_at_once() {
         .mode();
     assert_eq!(mode & 0o777, 0o700);
 
-    let [Seen::Create(request)] = &setup.server.changes()[..] else {
+    let [Seen::Create(_), Seen::Register(request)] = &setup.server.changes()[..] else {
         panic!("{:?}", setup.server.changes());
     };
     assert_eq!(request.client_ca_pem, read(&dir.join("client-ca.crt")));
+    assert!(
+        request.proof_pem.contains("CERTIFICATE") && !request.proof_pem.contains("PRIVATE KEY")
+    );
     assert_eq!(
         read(&dir.join("server-ca.crt")),
         read(&setup.ca.ca_cert).replace("\r\n", "\n")
@@ -213,7 +216,7 @@ fn check_files_are_kept(rule: Rule, timeout: &str, error: &str) {
     assert!(said.starts_with(error), "{said}");
     let hint = format!(
         "\nIt is not known whether the tenant was created: `holdfastctl tenant get acme` tells.\n\
-         Its files are in {}. Remove them if there is no such tenant.\n",
+         Its files are in {}. Remove them if there is no such tenant; otherwise run `holdfastctl tenant register-client-ca`.\n",
         setup.dir().display()
     );
     assert!(said.ends_with(&hint), "{said}");

@@ -38,6 +38,7 @@ pub(crate) struct Server {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Seen {
     Create(TenantCreateRequest),
+    Register(TenantRegisterClientCasRequest),
     List(TenantListRequest),
     Update(TenantUpdateRequest),
     Rename(TenantRenameRequest),
@@ -82,6 +83,7 @@ fn tenant(name: &str) -> Tenant {
     Tenant {
         name: name.to_owned(),
         id: 7,
+        challenge: format!("{name}/1/2/0"),
         mode: TenantMode::Active.into(),
         ..Tenant::default()
     }
@@ -151,6 +153,7 @@ impl Calls {
                 })
                 .await
             }
+            "RegisterClientCas" => unary(request, |request| self.register(request)).await,
             other => panic!("no test calls {other}"),
         };
         let is_change = method != Some("List");
@@ -162,6 +165,14 @@ impl Calls {
             }
             _ => Ok(answer),
         }
+    }
+
+    fn register(
+        &self,
+        request: TenantRegisterClientCasRequest,
+    ) -> Result<TenantRegisterClientCasResponse, Status> {
+        let tenant = self.change(&request.name, Seen::Register(request.clone()))?;
+        Ok(TenantRegisterClientCasResponse { tenant })
     }
 
     fn change(&self, name: &str, request: Seen) -> Result<Option<Tenant>, Status> {

@@ -133,6 +133,7 @@ impl Entry {
             Rpc::UserList
             | Rpc::RoleList
             | Rpc::TenantList
+            | Rpc::TenantGetOwn
             | Rpc::ListTokenKeys
             | Rpc::Hash
             | Rpc::HashKv

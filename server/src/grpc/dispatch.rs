@@ -183,6 +183,8 @@ impl Connection {
             Rpc::TenantSetMode => unary!(tenant_set_mode),
             Rpc::TenantDelete => unary!(tenant_delete),
             Rpc::TenantUndelete => unary!(tenant_undelete),
+            Rpc::TenantRegisterClientCas => unary!(tenant_register_client_cas),
+            Rpc::TenantGetOwn => unary!(tenant_get_own),
             Rpc::TenantSetClientCas => unary!(tenant_set_client_cas),
             Rpc::ImportBegin => unary!(import_begin),
             Rpc::ImportFinish => unary!(import_finish),

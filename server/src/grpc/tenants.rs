@@ -5,15 +5,17 @@ use super::call::Call;
 use super::kv::unexpected;
 use holdfast_api::status;
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_authn::tenant_identity::{
+    Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge,
+};
 use holdfast_authn::unix_now;
-use holdfast_certs::CaCertificate;
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
 use holdfast_storage::TenantId;
 use holdfast_tenant::{
-    Answer, ClientCa, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit,
-    TenantLimits, TenantMode, TenantRecord,
+    Answer, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit, TenantLimits,
+    TenantMode, TenantRecord, TenantUid,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,12 +29,12 @@ const GRACE_SECS: u64 = 86_400;
 /// The longest grace period: ten years. A longer one is probably a wrong unit.
 const GRACE_SECS_MAX: u64 = 10 * 366 * 86_400;
 
-/// Access to the list of tenants.
-struct LookAtTenants;
+/// Access to the records of tenants, for this role.
+struct LookAtTenants(RequiredRole<'static>);
 
 impl RequiredAccess for LookAtTenants {
     fn required_role(&self) -> RequiredRole<'_> {
-        RequiredRole::PlatformAdmin
+        self.0
     }
 
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
@@ -48,10 +50,16 @@ impl Connection {
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
+            let accepts_platform_ca = wire.client_ca_pem.is_empty();
+            if !accepts_platform_ca {
+                self.check_future_cas(&wire).await?;
+            }
             let change = TenantChange::Create {
                 name: wire.name,
                 limits: limits(&wire.limits)?,
-                client_cas: self.client_cas(&wire.client_ca_pem)?,
+                // Never the choice of the caller: an old UID would revive old proofs and URIs.
+                uid: TenantUid(rand::random()),
+                accepts_platform_ca,
                 now: unix_now(),
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
@@ -69,7 +77,8 @@ impl Connection {
         call.entry().object(&wire.name);
         call.run(async {
             self.linearizable().await?;
-            call.authorize(LookAtTenants).await?;
+            call.authorize(LookAtTenants(RequiredRole::PlatformAdmin))
+                .await?;
             let registry = self.node().tenants.registry();
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
@@ -134,7 +143,6 @@ impl Connection {
             let change = TenantChange::Rename {
                 name: wire.name,
                 new_name: wire.new_name,
-                now: unix_now(),
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
             Ok(pb::TenantRenameResponse { tenant })
@@ -216,6 +224,58 @@ impl Connection {
         .map(Reply::new)
     }
 
+    pub(super) async fn tenant_register_client_cas(
+        self: &Arc<Self>,
+        request: Request<pb::TenantRegisterClientCasRequest>,
+    ) -> Result<Reply<pb::TenantRegisterClientCasResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantRegisterClientCas, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            self.linearizable().await?;
+            let (id, record) = {
+                let registry = self.node().tenants.registry();
+                let (id, record) = registry
+                    .named(&wire.name)
+                    .ok_or_else(|| refused(TenantError::NotFound))?;
+                (id, record.clone())
+            };
+            let request = RegistrationRequest {
+                applicant: Applicant::Platform,
+                client_ca_pem: &wire.client_ca_pem,
+                accepts_platform_ca: wire.accepts_platform_ca,
+                proof_pem: &wire.proof_pem,
+            };
+            let verified = self.registration_check().verify(id, &record, request);
+            let change = TenantChange::Register {
+                uid: record.uid,
+                registration: verified.map_err(refused)?,
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantRegisterClientCasResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(super) async fn tenant_get_own(
+        self: &Arc<Self>,
+        request: Request<pb::TenantGetOwnRequest>,
+    ) -> Result<Reply<pb::TenantGetOwnResponse>, Status> {
+        let (call, _) = self.begin(Rpc::TenantGetOwn, request).await;
+        call.run(async {
+            self.linearizable().await?;
+            // A client can then rely on this member accepting the CAs in the response.
+            self.node().until_tenants_known().await;
+            call.authorize(LookAtTenants(RequiredRole::Admin)).await?;
+            let record = self.own_record()?;
+            let tenant = Some(self.shown(self.tenant.id, &record));
+            Ok(pb::TenantGetOwnResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
     pub(super) async fn tenant_set_client_cas(
         self: &Arc<Self>,
         request: Request<pb::TenantSetClientCasRequest>,
@@ -223,7 +283,18 @@ impl Connection {
         let (call, wire) = self.begin(Rpc::TenantSetClientCas, request).await;
         call.run(async {
             call.check_policy().await?;
-            let command = Command::SetClientCas(self.client_cas(&wire.client_ca_pem)?);
+            self.linearizable().await?;
+            let record = self.own_record()?;
+            let request = RegistrationRequest {
+                applicant: Applicant::Tenant,
+                client_ca_pem: &wire.client_ca_pem,
+                accepts_platform_ca: wire.accepts_platform_ca,
+                proof_pem: &wire.proof_pem,
+            };
+            let verified = self
+                .registration_check()
+                .verify(self.tenant.id, &record, request);
+            let command = Command::SetClientCas(verified.map_err(refused)?);
             let tenant = Some(self.change_tenant(&call, command).await?);
             Ok(pb::TenantSetClientCasResponse { tenant })
         })
@@ -246,54 +317,34 @@ impl Connection {
         }
     }
 
-    /// Checks the client CAs of a tenant.
-    fn client_cas(&self, pem: &str) -> Result<Vec<ClientCa>, Status> {
-        if pem.is_empty() {
-            return Ok(Vec::new());
-        }
-        let cas = CaCertificate::parse_all(pem.as_bytes(), SystemTime::now())
-            .map_err(|error| Status::invalid_argument(format!("etcdserver: {error}")))?;
-        // Otherwise the certificates of the platform's administrators would belong to the tenant.
-        let is_of_platform = |ca: &CaCertificate| {
-            let (tls, own) = (self.tls.as_ref(), self.certificate.as_ref());
-            let is_callers = own.is_some_and(|own| own.is_below(&ca.key_sha256));
-            tls.is_some_and(|tls| tls.tls.rests_on(ca))
-                || is_callers && self.tenant.id == TenantId::DEFAULT
-        };
-        if let Some(ca) = cas.iter().find(|ca| is_of_platform(ca)) {
-            return Err(Status::failed_precondition(format!(
-                "etcdserver: the CA {:?} is one of --trusted-ca-file, above one of them, or above your certificate: a tenant needs a CA of its own",
-                ca.subject
-            )));
-        }
-        if self.tenant.id != TenantId::DEFAULT {
-            self.check_own_cas(&cas)?;
-        }
-        let cas = cas.into_iter().map(|ca| ClientCa {
-            key_sha256: ca.key_sha256,
-            issuer_sha256: ca.issuer_sha256,
-            certificate: ca.der.into(),
-        });
-        Ok(cas.collect())
+    fn own_record(&self) -> Result<Arc<TenantRecord>, Status> {
+        let record = self.node().tenants.registry().get(self.tenant.id).cloned();
+        record.ok_or_else(|| refused(TenantError::NotFound))
     }
 
-    /// Checks that a tenant adds only CAs that were made for it. Certificates are public, and the
-    /// holder of a CA's key may be another tenant.
-    fn check_own_cas(&self, cas: &[CaCertificate]) -> Result<(), Status> {
-        let registry = self.node().tenants.registry();
-        let record = registry.get(self.tenant.id);
-        let known = record.map_or(&[][..], |record| &record.client_cas);
-        let name = self.tenant.name();
-        let is_own = |ca: &&CaCertificate| {
-            known.iter().any(|own| own.key_sha256 == ca.key_sha256) || ca.is_made_for(&name)
-        };
-        match cas.iter().find(|ca| !is_own(ca)) {
-            None => Ok(()),
-            Some(ca) => Err(Status::failed_precondition(format!(
-                "etcdserver: the CA {:?} must be self-signed and have the organization (O) {name:?}, as proof that it was made for this tenant",
-                ca.subject
-            ))),
+    fn registration_check(&self) -> RegistrationCheck<'_> {
+        RegistrationCheck {
+            cluster: self.node().identity.cluster,
+            tls: self.tls.as_ref().map(|tls| &tls.tls),
+            now: SystemTime::now(),
         }
+    }
+
+    /// Avoids creating a tenant whose CAs cannot be registered afterwards.
+    async fn check_future_cas(
+        self: &Arc<Self>,
+        wire: &pb::TenantCreateRequest,
+    ) -> Result<(), Status> {
+        self.linearizable().await?;
+        let cas = self
+            .registration_check()
+            .preview(&wire.client_ca_pem)
+            .map_err(refused)?;
+        let registry = self.node().tenants.registry();
+        if registry.named(&wire.name).is_some() {
+            return Err(refused(TenantError::Exists));
+        }
+        registry.check_cas(None, &cas).map_err(refused)
     }
 
     /// A tenant as administrators see it.
@@ -323,6 +374,13 @@ impl Connection {
             units: self.node().accounts.units_of(id) as i64,
         });
         let pems = record.client_cas.iter();
+        let (uid, challenge) = match record.uid {
+            TenantUid(0) => Default::default(),
+            uid => (
+                uid.to_string(),
+                challenge(self.node().identity.cluster, record).to_string(),
+            ),
+        };
         pb::Tenant {
             name: record.name.clone(),
             id: id.0,
@@ -339,7 +397,19 @@ impl Connection {
                 .map(|ca| holdfast_certs::certificate_pem(&ca.certificate))
                 .collect(),
             usage,
+            uid,
+            challenge,
+            accepts_platform_ca: record.accepts_platform_ca,
+            client_ca_expires_at_unix: record.first_ca_expiry().map_or(0, seconds),
         }
+    }
+}
+
+fn refused(error: impl Into<RegistrationError>) -> Status {
+    match error.into() {
+        RegistrationError::Tenant(error) => status::refused(&error.into()),
+        error @ RegistrationError::Ca(_) => Status::invalid_argument(error.to_string()),
+        error => Status::failed_precondition(error.to_string()),
     }
 }
 

@@ -149,9 +149,10 @@ impl Supervisor<'_> {
         *known = now;
     }
 
-    /// Warns about expiring revocation lists and renews the quick start's certificates, which the
-    /// next reload then loads.
+    /// Warns about expiring CAs of tenants and revocation lists. Renews the quick start's
+    /// certificates, which the next reload then loads.
     fn renew(&self) {
+        crate::client_ca_expiry::warn(self.node);
         if let Some(tls) = self.tls {
             tls::warn_of_lists("clients", &tls.tls.report());
         }

@@ -73,7 +73,7 @@ fn open_connections_hear_of_changed_owners_once() {
     let ca = TestCa::new("CA").expect("a CA");
     let ca = CaCertificate::parse_all(ca.cert_pem().as_bytes(), SystemTime::now());
     let ca = &ca.expect("a certificate")[0];
-    assert_eq!(owned.set(1, [&ca.der]), []);
+    assert_eq!(owned.set(1, [(1, &ca.der)]), []);
     assert!(is_told());
     assert!(!is_told());
     owned.remove(1);

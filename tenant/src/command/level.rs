@@ -4,9 +4,8 @@ use super::Command;
 use crate::answer::Refusal;
 use crate::membership::{
     IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_KEYS_LEVEL, Membership,
-    TENANTS_LEVEL, USER_LIMITS_LEVEL,
+    TENANT_UIDS_LEVEL, TENANTS_LEVEL, USER_LIMITS_LEVEL,
 };
-use crate::registry::{TenantChange, TenantLimit};
 use holdfast_auth::{AuthChange, PLATFORM_ADMIN};
 
 /// The level of the first release that ran in clusters.
@@ -29,11 +28,7 @@ impl Command {
                 | AuthChange::RoleSetLimits { .. }
                 | AuthChange::RecordWriters,
             ) => USER_LIMITS_LEVEL,
-            Command::Tenant(TenantChange::Create { limits, .. }) => level_of(limits.keys()),
-            Command::Tenant(TenantChange::Limit { set, reset, .. }) => {
-                level_of(set.keys().chain(reset))
-            }
-            Command::Tenant(_) | Command::SetClientCas(_) => TENANTS_LEVEL,
+            Command::Tenant(_) | Command::SetClientCas(_) => TENANT_UIDS_LEVEL,
             // Older members would not let the user administer the platform.
             Command::Auth(AuthChange::UserGrantRole { role, .. }) if role == PLATFORM_ADMIN => {
                 TENANTS_LEVEL
@@ -57,14 +52,6 @@ impl Command {
             | Command::MemberUpdate { .. }
             | Command::MemberPublish { .. } => FIRST_LEVEL,
         }
-    }
-}
-
-/// The level of a change of tenants that names these limits.
-fn level_of<'a>(mut limits: impl Iterator<Item = &'a TenantLimit>) -> u32 {
-    match limits.any(|limit| *limit >= TenantLimit::Weight) {
-        true => USER_LIMITS_LEVEL,
-        false => TENANTS_LEVEL,
     }
 }
 
@@ -101,7 +88,7 @@ impl Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::MemberVersion;
+    use crate::{MemberVersion, TenantChange, TenantLimit};
 
     #[test]
     fn nothing_is_proposed_that_a_member_cannot_read() {
@@ -143,16 +130,11 @@ mod tests {
             name: "a".to_owned(),
             changes: [].into(),
         });
-        for command in [
-            of_user,
-            reset(TenantLimit::Weight),
-            reset(TenantLimit::UserQuotaBytes),
-        ] {
-            let refused = members(&[8, 7]).check_readable(&command);
+        for (command, level) in [(of_user, 8), (reset(TenantLimit::Weight), 10)] {
+            let refused = members(&[level, level - 1]).check_readable(&command);
             assert_eq!(refused, Err(Refusal::OlderMembers("m2".to_owned())));
-            assert_eq!(members(&[8, 8]).check_readable(&command), Ok(()));
+            assert_eq!(members(&[level, level]).check_readable(&command), Ok(()));
         }
-        assert_eq!(reset(TenantLimit::RequestsPerSecond).level(), TENANTS_LEVEL);
         let mixed = members(&[3, 2, 3, 2]);
         let refused = mixed.check_readable(&Command::EnableLeaseOwnership);
         assert_eq!(refused, Err(Refusal::OlderMembers("m2, m4".to_owned())));

@@ -19,7 +19,7 @@ pub(crate) use import::{decode_import, decode_rows, encode_import, encode_rows};
 use crate::answer::{Alarm, AlarmKind};
 use crate::import::ImportStep;
 use crate::membership::MemberVersion;
-use crate::registry::{ClientCa, TenantChange};
+use crate::registry::{Registration, TenantChange};
 use crate::request::{DeleteRange, Put, Txn};
 use crate::token_key::TokenKeyRecord;
 use bytes::{BufMut, Bytes};
@@ -37,7 +37,7 @@ use members::{
     encode_urls,
 };
 use std::collections::BTreeSet;
-use tenants::{decode_cas, decode_tenant, encode_cas, encode_tenant};
+use tenants::{decode_registration, decode_tenant, encode_registration, encode_tenant};
 
 /// Deeper nesting is refused in requests and when decoding, because each level takes stack space.
 pub const MAX_TXN_DEPTH: usize = 64;
@@ -150,7 +150,7 @@ pub enum Command {
     Tenant(TenantChange),
     /// Replace the CAs that sign this tenant's client certificates. Only its own administrators may
     /// do this, not those of the platform: whoever chooses the CA can act as any user.
-    SetClientCas(Vec<ClientCa>),
+    SetClientCas(Registration),
     /// A step of filling the tenant with the keys of another etcd.
     Import(ImportStep),
 }
@@ -281,7 +281,7 @@ const MEMBER_PUBLISH: u8 = 16;
 const MEMBER_KEY: u8 = 17;
 /// Since [`crate::LEASE_OWNERSHIP_LEVEL`].
 const ENABLE_LEASE_OWNERSHIP: u8 = 18;
-/// Since [`crate::TENANTS_LEVEL`], like the next one.
+/// Since [`crate::TENANT_UIDS_LEVEL`], like the next one.
 const TENANT: u8 = 19;
 const SET_CLIENT_CAS: u8 = 20;
 /// Since [`crate::IMPORT_LEVEL`].
@@ -365,7 +365,7 @@ impl Command {
                 out.put_slice(key);
             }
             Command::Tenant(change) => encode_tenant(change, out),
-            Command::SetClientCas(cas) => encode_cas(cas, out),
+            Command::SetClientCas(cas) => encode_registration(cas, out),
             Command::Import(step) => encode_import(step, out),
         }
         // Requests are limited far below 4 GiB on arrival (`max-request-bytes`), so the length
@@ -509,7 +509,7 @@ impl Command {
             MEMBER_KEY => decode_key(body_ref)?,
             ENABLE_LEASE_OWNERSHIP => Command::EnableLeaseOwnership,
             TENANT => Command::Tenant(decode_tenant(body_ref)?),
-            SET_CLIENT_CAS => Command::SetClientCas(decode_cas(body_ref)?),
+            SET_CLIENT_CAS => Command::SetClientCas(decode_registration(body_ref)?),
             IMPORT => Command::Import(decode_import(body_ref)?),
             _ => return Err(DecodeError::Unknown("command kind")),
         };

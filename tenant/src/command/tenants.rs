@@ -3,7 +3,9 @@
 use super::callers::take_text;
 use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned};
 use super::{DecodeError, RESERVE};
-use crate::registry::{ClientCa, TenantChange, TenantLimit, TenantLimits, TenantMode};
+use crate::registry::{
+    ClientCa, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode, TenantUid,
+};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::TenantId;
 
@@ -14,20 +16,28 @@ const SET_MODE: u8 = 4;
 const DELETE: u8 = 5;
 const UNDELETE: u8 = 6;
 const PURGE: u8 = 7;
+const REGISTER: u8 = 8;
 
 pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
     match change {
         TenantChange::Create {
             name,
             limits,
-            client_cas,
+            uid,
+            accepts_platform_ca,
             now,
         } => {
             out.put_u8(CREATE);
             blob(name.as_bytes(), out);
             encode_limits(limits, out);
-            encode_cas(client_cas, out);
+            out.put_u128(uid.0);
+            out.put_u8(u8::from(*accepts_platform_ca));
             unsigned(*now, out);
+        }
+        TenantChange::Register { uid, registration } => {
+            out.put_u8(REGISTER);
+            out.put_u128(uid.0);
+            encode_registration(registration, out);
         }
         TenantChange::Limit { name, set, reset } => {
             out.put_u8(LIMIT);
@@ -38,15 +48,10 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
                 unsigned(u64::from(limit.code()), out);
             }
         }
-        TenantChange::Rename {
-            name,
-            new_name,
-            now,
-        } => {
+        TenantChange::Rename { name, new_name } => {
             out.put_u8(RENAME);
             blob(name.as_bytes(), out);
             blob(new_name.as_bytes(), out);
-            unsigned(*now, out);
         }
         TenantChange::SetMode { name, mode } => {
             out.put_u8(SET_MODE);
@@ -80,8 +85,13 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         CREATE => TenantChange::Create {
             name: take_text(body)?,
             limits: decode_limits(body)?,
-            client_cas: decode_cas(body)?,
+            uid: take_uid(body)?,
+            accepts_platform_ca: take_flag(body)?,
             now: take_unsigned(body)?,
+        },
+        REGISTER => TenantChange::Register {
+            uid: take_uid(body)?,
+            registration: decode_registration(body)?,
         },
         LIMIT => {
             let (name, set) = (take_text(body)?, decode_limits(body)?);
@@ -95,7 +105,6 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         RENAME => TenantChange::Rename {
             name: take_text(body)?,
             new_name: take_text(body)?,
-            now: take_unsigned(body)?,
         },
         SET_MODE => TenantChange::SetMode {
             name: take_text(body)?,
@@ -103,11 +112,7 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         },
         DELETE => TenantChange::Delete {
             name: take_text(body)?,
-            force: match take_u8(body)? {
-                0 => false,
-                1 => true,
-                _ => return Err(DecodeError::Unknown("flag")),
-            },
+            force: take_flag(body)?,
             purged_at: take_unsigned(body)?,
         },
         UNDELETE => TenantChange::Undelete {
@@ -155,17 +160,34 @@ fn take_tenant(body: &mut Bytes) -> Result<TenantId, DecodeError> {
         .map_err(|_| DecodeError::Unknown("number"))
 }
 
-pub(super) fn encode_cas(cas: &[ClientCa], out: &mut Vec<u8>) {
-    unsigned(cas.len() as u64, out);
-    for ca in cas {
+fn take_uid(body: &mut Bytes) -> Result<TenantUid, DecodeError> {
+    let uid = body.try_get_u128().map_err(|_| DecodeError::Truncated)?;
+    Ok(TenantUid(uid))
+}
+
+fn take_flag(body: &mut Bytes) -> Result<bool, DecodeError> {
+    match take_u8(body)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(DecodeError::Unknown("flag")),
+    }
+}
+
+pub(super) fn encode_registration(registration: &Registration, out: &mut Vec<u8>) {
+    unsigned(registration.generation, out);
+    out.put_u8(u8::from(registration.accepts_platform_ca));
+    unsigned(registration.client_cas.len() as u64, out);
+    for ca in &registration.client_cas {
         out.put_slice(&ca.key_sha256);
-        out.put_slice(&ca.issuer_sha256);
+        out.put_slice(&ca.subject_sha256);
+        unsigned(ca.not_after, out);
         blob(&ca.certificate, out);
     }
 }
 
 /// Decodes all CAs. The state refuses too many, with an answer.
-pub(super) fn decode_cas(body: &mut Bytes) -> Result<Vec<ClientCa>, DecodeError> {
+pub(super) fn decode_registration(body: &mut Bytes) -> Result<Registration, DecodeError> {
+    let (generation, accepts_platform_ca) = (take_unsigned(body)?, take_flag(body)?);
     let count = take_count(body)?;
     let mut cas = Vec::with_capacity(count.min(RESERVE));
     for _ in 0..count {
@@ -174,12 +196,18 @@ pub(super) fn decode_cas(body: &mut Bytes) -> Result<Vec<ClientCa>, DecodeError>
             body.try_copy_to_slice(hash)
                 .map_err(|_| DecodeError::Truncated)?;
         }
-        let [key_sha256, issuer_sha256] = hashes;
+        let [key_sha256, subject_sha256] = hashes;
         cas.push(ClientCa {
             key_sha256,
-            issuer_sha256,
+            subject_sha256,
+            not_after: take_unsigned(body)?,
+            sequence: 0,
             certificate: take_blob(body)?,
         });
     }
-    Ok(cas)
+    Ok(Registration {
+        generation,
+        client_cas: cas,
+        accepts_platform_ca,
+    })
 }

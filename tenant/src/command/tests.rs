@@ -3,6 +3,7 @@
 use super::*;
 use crate::registry::{TenantLimit, TenantMode};
 use crate::request::{Compare, Op, Operand, Order, Range, Relation, RevisionFilter, SortTarget};
+use crate::{ClientCa, TenantUid};
 use holdfast_auth::{
     LimitChanges, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId, UserLimit,
 };
@@ -251,13 +252,22 @@ fn of_members() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn client_cas() -> impl Strategy<Value = Vec<ClientCa>> {
-    let ca = (any::<[[u8; 32]; 2]>(), bytes()).prop_map(|(hashes, certificate)| ClientCa {
+fn registration() -> impl Strategy<Value = Registration> {
+    let ca = (any::<([[u8; 32]; 2], u64)>(), bytes());
+    let ca = ca.prop_map(|((hashes, not_after), certificate)| ClientCa {
         key_sha256: hashes[0],
-        issuer_sha256: hashes[1],
+        subject_sha256: hashes[1],
+        not_after,
+        sequence: 0,
         certificate,
     });
-    proptest::collection::vec(ca, 0..3)
+    (proptest::collection::vec(ca, 0..3), any::<(u64, bool)>()).prop_map(
+        |(client_cas, (generation, accepts_platform_ca))| Registration {
+            generation,
+            client_cas,
+            accepts_platform_ca,
+        },
+    )
 }
 
 fn of_tenants() -> impl Strategy<Value = TenantChange> {
@@ -280,11 +290,12 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
         Just(TenantMode::Frozen),
     ];
     prop_oneof![
-        (text(), limits(), client_cas(), any::<u64>()).prop_map(
-            |(name, limits, client_cas, now)| TenantChange::Create {
+        (text(), limits(), any::<(u128, bool, u64)>()).prop_map(
+            |(name, limits, (uid, accepts_platform_ca, now))| TenantChange::Create {
                 name,
                 limits,
-                client_cas,
+                uid: TenantUid(uid),
+                accepts_platform_ca,
                 now,
             }
         ),
@@ -297,10 +308,10 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
                 Vec::new()
             },
         }),
-        (text(), text(), any::<u64>()).prop_map(|(name, new_name, now)| TenantChange::Rename {
-            name,
-            new_name,
-            now,
+        (text(), text()).prop_map(|(name, new_name)| TenantChange::Rename { name, new_name }),
+        (any::<u128>(), registration()).prop_map(|(uid, registration)| TenantChange::Register {
+            uid: TenantUid(uid),
+            registration
         }),
         (text(), mode).prop_map(|(name, mode)| TenantChange::SetMode { name, mode }),
         (text(), any::<bool>(), any::<u64>()).prop_map(|(name, force, purged_at)| {
@@ -344,7 +355,7 @@ fn command() -> impl Strategy<Value = Command> {
         token_key(),
         of_members(),
         of_tenants().prop_map(Command::Tenant),
-        client_cas().prop_map(Command::SetClientCas),
+        registration().prop_map(Command::SetClientCas),
         import_step().prop_map(Command::Import),
     ]
 }

@@ -11,7 +11,7 @@ use super::tenant_records::decode_alarm;
 use super::{Machine, MachineOptions};
 use crate::index::{Index, Indexes, build_index};
 use crate::membership::{Membership, MembershipFault};
-use crate::registry::{FORMER_NAME, LAST_TENANT, LIMITS, Registry, TENANT};
+use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 
 use crate::state::{Tenant, TenantState};
 use crate::tenants::Tenants;
@@ -246,7 +246,7 @@ fn restore_registry(
     let mut with_data: BTreeSet<TenantId> = store.tenants()?.into_iter().collect();
     for (key, value) in records {
         match key.first() {
-            Some(&(TENANT | LAST_TENANT | FORMER_NAME | LIMITS)) => registry
+            Some(&(TENANT | LAST_TENANT | LIMITS)) => registry
                 .restore(key, value)
                 .map_err(|error| damaged(key, error))?,
             _ => with_data.extend(record_tenant(key)?),

@@ -3,7 +3,7 @@
 use super::records::{OF_TENANT, auth_key, record_key};
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
-use crate::registry::{ClientCa, TenantChange, TenantEffect, TenantLimits, TenantRecord};
+use crate::registry::{Registration, TenantChange, TenantEffect, TenantLimits, TenantRecord};
 use crate::state::{Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::watch::{AuthNotice, Message, Rights};
@@ -34,10 +34,14 @@ impl Machine {
         Ok(Answer::Tenant(id, record))
     }
 
-    pub(super) fn set_client_cas(&mut self, tenant: &Tenant, client_cas: &[ClientCa]) -> Outcome {
+    pub(super) fn set_client_cas(
+        &mut self,
+        tenant: &Tenant,
+        registration: &Registration,
+    ) -> Outcome {
         let applied = {
             let mut registry = self.tenants.registry.write();
-            registry.set_client_cas(tenant.id, client_cas)?
+            registry.set_client_cas(tenant.id, registration)?
         };
         self.changes.extend(applied.changes);
         Ok(Answer::Tenant(tenant.id, applied.record))

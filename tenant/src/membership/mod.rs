@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// are limited per member, and a transaction keeps few bytes of values. 5: learners that become
 /// voters automatically ([`Member::wants_vote`]). 6: the commands of an entry together keep few
 /// bytes of values. 7: tenants ([`crate::Command::Tenant`]). 8: see [`USER_LIMITS_LEVEL`].
-/// 9: imports ([`crate::Command::Import`]).
-pub const MEMBER_LEVEL: u32 = 9;
+/// 9: imports ([`crate::Command::Import`]). 10: see [`TENANT_UIDS_LEVEL`].
+pub const MEMBER_LEVEL: u32 = 10;
 /// From this level on every member has a key.
 pub const MEMBER_KEYS_LEVEL: u32 = 2;
 /// From this level on members know [`crate::Command::EnableLeaseOwnership`].
@@ -33,6 +33,9 @@ pub const TENANTS_LEVEL: u32 = 7;
 pub const USER_LIMITS_LEVEL: u32 = 8;
 /// From this level on members know [`crate::Command::Import`].
 pub const IMPORT_LEVEL: u32 = 9;
+/// From this level on tenants have a [`crate::TenantUid`] and a [`crate::Registration`]. All
+/// records of the registry have a new format.
+pub const TENANT_UIDS_LEVEL: u32 = 10;
 
 /// From this level on each member has its own limit of token keys.
 const TOKEN_KEYS_LEVEL: u32 = 4;

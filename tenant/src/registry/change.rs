@@ -1,9 +1,9 @@
 //! Changes of the registry. Every member gets the same result.
 
 use super::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, FORMER_NAMES_MAX, Registry,
-    TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord, check_name,
-    record,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registration, Registry,
+    TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
+    check_name, record,
 };
 use crate::state::DEFAULT_TENANT;
 use holdfast_storage::{Change, TenantId};
@@ -18,10 +18,20 @@ pub enum TenantChange {
         name: String,
         /// Its own limits.
         limits: TenantLimits,
-        /// The CAs that sign its client certificates.
-        client_cas: Vec<ClientCa>,
+        /// Its identity, which the proposing member has chosen at random.
+        uid: TenantUid,
+        /// Whether it accepts the platform's CA. If not, it accepts no client until
+        /// [`TenantChange::Register`].
+        accepts_platform_ca: bool,
         /// The current time, in seconds since the epoch.
         now: u64,
+    },
+    /// Register the first CAs of a tenant, or renew expired ones.
+    Register {
+        /// The tenant. Its name may have gone to another one since the proofs were verified.
+        uid: TenantUid,
+        /// The CAs.
+        registration: Registration,
     },
     /// Change limits.
     Limit {
@@ -38,8 +48,6 @@ pub enum TenantChange {
         name: String,
         /// Its new name.
         new_name: String,
-        /// The current time, in seconds since the epoch.
-        now: u64,
     },
     /// Suspend a tenant, or resume it.
     SetMode {
@@ -107,9 +115,14 @@ impl Registry {
             TenantChange::Create {
                 name,
                 limits,
-                client_cas,
+                uid,
+                accepts_platform_ca,
                 now,
-            } => self.create(name, limits, client_cas, *now),
+            } => self.create(name, limits, *uid, *accepts_platform_ca, *now),
+            TenantChange::Register { uid, registration } => {
+                let (id, _) = self.with_uid(*uid).ok_or(TenantError::NotFound)?;
+                self.set_client_cas(id, registration)
+            }
             TenantChange::Limit { name, set, reset } if name == DEFAULT_LIMITS => {
                 Ok(self.change_default_limits(set, reset))
             }
@@ -124,11 +137,7 @@ impl Registry {
                 record.limits.extend(set);
                 Ok(())
             }),
-            TenantChange::Rename {
-                name,
-                new_name,
-                now,
-            } => self.rename(name, new_name, *now),
+            TenantChange::Rename { name, new_name } => self.rename(name, new_name),
             TenantChange::SetMode { name, mode } => {
                 let (id, _) = self.find_other(name)?;
                 self.change(id, |record| {
@@ -168,17 +177,30 @@ impl Registry {
     pub(crate) fn set_client_cas(
         &mut self,
         id: TenantId,
-        client_cas: &[ClientCa],
+        registration: &Registration,
     ) -> Result<AppliedChange, TenantError> {
         if id == TenantId::DEFAULT {
             // Its CAs are those of the listeners.
             return Err(TenantError::Default);
         }
-        self.check_cas(id, client_cas)?;
-        self.change(id, |record| {
-            record.client_cas = client_cas.to_vec();
-            Ok(())
-        })
+        let mut record = TenantRecord::clone(self.get(id).ok_or(TenantError::NotFound)?);
+        if registration.generation != record.generation {
+            return Err(TenantError::StaleRegistration);
+        }
+        if registration.client_cas.is_empty() && !registration.accepts_platform_ca {
+            return Err(TenantError::NoClientCa);
+        }
+        self.check_cas(Some(id), &registration.client_cas)?;
+        self.last_sequence = self.last_sequence.saturating_add(1);
+        let before = std::mem::replace(&mut record.client_cas, registration.client_cas.clone());
+        for ca in &mut record.client_cas {
+            let renewed = before.iter().find(|old| old.is_same_issuer(ca));
+            ca.sequence = renewed.map_or(self.last_sequence, |old| old.sequence);
+        }
+        record.accepts_platform_ca = registration.accepts_platform_ca;
+        record.generation = record.generation.saturating_add(1);
+        let changes = vec![record::put_last(self.last, self.last_sequence)];
+        Ok(self.put(id, record, TenantEffect::None, changes))
     }
 
     fn change_default_limits(
@@ -211,11 +233,12 @@ impl Registry {
         &mut self,
         name: &str,
         limits: &TenantLimits,
-        client_cas: &[ClientCa],
+        uid: TenantUid,
+        accepts_platform_ca: bool,
         now: u64,
     ) -> Result<AppliedChange, TenantError> {
         check_name(name)?;
-        if self.by_name.contains_key(name) {
+        if self.by_name.contains_key(name) || self.by_uid.contains_key(&uid) {
             return Err(TenantError::Exists);
         }
         let number = self.last.0.checked_add(1);
@@ -223,37 +246,29 @@ impl Registry {
             return Err(TenantError::TooMany);
         };
         let id = TenantId(number);
-        self.check_cas(id, client_cas)?;
         self.last = id;
-        let mut changes = vec![record::put_last(id)];
+        let changes = vec![record::put_last(id, self.last_sequence)];
         let record = TenantRecord {
             name: name.to_owned(),
             created_at: now,
-            named_at: self.take_name(name, now, &mut changes),
+            uid,
             limits: limits.clone(),
-            client_cas: client_cas.to_vec(),
+            accepts_platform_ca,
+            generation: u64::from(accepts_platform_ca),
             ..TenantRecord::default()
         };
         Ok(self.put(id, record, TenantEffect::Created, changes))
     }
 
-    fn rename(
-        &mut self,
-        name: &str,
-        new_name: &str,
-        now: u64,
-    ) -> Result<AppliedChange, TenantError> {
+    fn rename(&mut self, name: &str, new_name: &str) -> Result<AppliedChange, TenantError> {
         let (id, record) = self.find_other(name)?;
         check_name(new_name)?;
         if self.by_name.contains_key(new_name) {
             return Err(TenantError::Exists);
         }
         let mut record = TenantRecord::clone(record);
-        let mut changes = Vec::new();
-        self.give_up_name(name, now, &mut changes);
-        record.named_at = self.take_name(new_name, now, &mut changes);
         new_name.clone_into(&mut record.name);
-        Ok(self.put(id, record, TenantEffect::None, changes))
+        Ok(self.put(id, record, TenantEffect::None, Vec::new()))
     }
 
     fn purge(&mut self, id: TenantId, now: u64) -> Result<AppliedChange, TenantError> {
@@ -262,9 +277,8 @@ impl Registry {
         if record.purged_at.is_none_or(|at| at > now) {
             return Err(TenantError::NotDeleted);
         }
-        let mut changes = vec![record::drop_tenant(id)];
+        let changes = vec![record::drop_tenant(id)];
         self.unlink(id);
-        self.give_up_name(&record.name, now, &mut changes);
         self.count_change(id);
         Ok(AppliedChange {
             id,
@@ -330,48 +344,32 @@ impl Registry {
         }
     }
 
-    fn check_cas(&self, id: TenantId, client_cas: &[ClientCa]) -> Result<(), TenantError> {
+    /// Checks that a tenant (`None`: a new one) can have these CAs.
+    ///
+    /// # Errors
+    /// [`TenantError`].
+    pub fn check_cas(
+        &self,
+        id: Option<TenantId>,
+        client_cas: &[ClientCa],
+    ) -> Result<(), TenantError> {
         let is_too_long = |ca: &ClientCa| ca.certificate.len() > CLIENT_CA_BYTES_MAX;
         if client_cas.len() > CLIENT_CAS_MAX || client_cas.iter().any(is_too_long) {
             return Err(TenantError::TooManyClientCas);
         }
-        let mut hashes = client_cas
-            .iter()
-            .flat_map(|ca| [&ca.key_sha256, &ca.issuer_sha256]);
-        if hashes.any(|hash| self.by_ca.get(hash).is_some_and(|owner| *owner != id)) {
-            return Err(TenantError::ClientCaInUse);
+        for (position, ca) in client_cas.iter().enumerate() {
+            let owner = self.by_ca.get(&ca.key_sha256).copied();
+            if owner.is_some() && owner != id {
+                return Err(TenantError::ClientCaInUse);
+            }
+            // Copies would share an early sequence number, and displace later CAs of that subject.
+            if client_cas[..position]
+                .iter()
+                .any(|other| other.is_same_issuer(ca))
+            {
+                return Err(TenantError::DuplicateClientCa);
+            }
         }
         Ok(())
-    }
-
-    /// Removes a name from the former ones. Returns [`TenantRecord::named_at`] for its new tenant.
-    fn take_name(&mut self, name: &str, now: u64, changes: &mut Vec<Change>) -> u64 {
-        match self.forget_name(name, changes) {
-            // The clocks of the members may differ.
-            Some(given_up) => now.max(given_up),
-            None => 0,
-        }
-    }
-
-    fn give_up_name(&mut self, name: &str, now: u64, changes: &mut Vec<Change>) {
-        if self.former_names.len() >= FORMER_NAMES_MAX
-            && let Some((_, oldest)) = self.former_by_age.first().cloned()
-        {
-            self.forget_name(&oldest, changes);
-        }
-        self.add_former_name(name.to_owned(), now);
-        changes.push(record::put_former_name(name, now));
-    }
-
-    fn forget_name(&mut self, name: &str, changes: &mut Vec<Change>) -> Option<u64> {
-        let given_up = self.former_names.remove(name)?;
-        self.former_by_age.remove(&(given_up, name.to_owned()));
-        changes.push(record::drop_former_name(name));
-        Some(given_up)
-    }
-
-    pub(super) fn add_former_name(&mut self, name: String, given_up: u64) {
-        self.former_by_age.insert((given_up, name.clone()));
-        self.former_names.insert(name, given_up);
     }
 }

@@ -12,12 +12,13 @@ pub(crate) use change::TenantEffect;
 pub(crate) use limit::LimitsInUse;
 pub use limit::{DEFAULT_LIMITS, TenantLimit, TenantLimits};
 pub use record::registry_record_tenant;
-pub(crate) use record::{FORMER_NAME, LAST_TENANT, LIMITS, TENANT};
+pub(crate) use record::{LAST_TENANT, LIMITS, TENANT};
 
 use crate::state::DEFAULT_TENANT;
 use bytes::Bytes;
 use holdfast_storage::TenantId;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::fmt;
 use std::sync::Arc;
 
 /// Maximum tenants of a group, deleted ones included until their data is removed.
@@ -28,8 +29,6 @@ pub const TENANT_NAME_BYTES_MAX: usize = 63;
 pub const CLIENT_CAS_MAX: usize = 4;
 /// Maximum length of a client CA's certificate in bytes.
 pub const CLIENT_CA_BYTES_MAX: usize = 8 << 10;
-/// Maximum former names that are remembered. Above that, the oldest are forgotten.
-const FORMER_NAMES_MAX: usize = 100_000;
 /// Changes that are remembered for those who follow them.
 const RECENT_CHANGES: usize = 1_024;
 
@@ -45,21 +44,65 @@ pub enum TenantMode {
     Frozen,
 }
 
+/// The identity of a tenant: a random number that survives renames and restores. Names are labels,
+/// and a [`TenantId`] is valid in one cluster only. That of `default` is 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TenantUid(pub u128);
+
+impl TenantUid {
+    /// Reads its only spelling: 32 lower-case hexadecimal digits.
+    pub fn parse(text: &str) -> Option<TenantUid> {
+        let uid = TenantUid(u128::from_str_radix(text, 16).ok()?);
+        (uid.to_string() == text).then_some(uid)
+    }
+}
+
+impl fmt::Display for TenantUid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
 /// A CA that signs client certificates of one tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCa {
     /// SHA-256 of its public key (SubjectPublicKeyInfo). No other tenant may have the same.
     pub key_sha256: [u8; 32],
-    /// SHA-256 of how client certificates refer to it. No other tenant may have the same, because it
-    /// decides whose CAs are tried.
-    pub issuer_sha256: [u8; 32],
+    /// SHA-256 of its subject.
+    pub subject_sha256: [u8; 32],
+    /// The end of its validity, in seconds since the epoch.
+    pub not_after: u64,
+    /// Orders the CAs of all tenants by their registration; a renewal keeps it. The registry
+    /// assigns it, so it is 0 in commands.
+    pub sequence: u64,
     /// The certificate in DER. The members that propose it check that it is one.
     pub certificate: Bytes,
+}
+
+impl ClientCa {
+    /// Whether both verify the same certificates: they have the same key and subject.
+    pub fn is_same_issuer(&self, other: &ClientCa) -> bool {
+        (self.key_sha256, self.subject_sha256) == (other.key_sha256, other.subject_sha256)
+    }
+}
+
+/// Replaces all CAs that a tenant accepts. The member that proposes it has verified the proofs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Registration {
+    /// The [`TenantRecord::generation`] that the proofs cover. With any other, the registration is
+    /// refused, so that a proof is used only once.
+    pub generation: u64,
+    /// See [`TenantRecord::client_cas`].
+    pub client_cas: Vec<ClientCa>,
+    /// See [`TenantRecord::accepts_platform_ca`].
+    pub accepts_platform_ca: bool,
 }
 
 /// What the group knows of a tenant, beside its contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantRecord {
+    /// Its identity.
+    pub uid: TenantUid,
     /// Its name: a DNS label that no other tenant has.
     pub name: String,
     /// Which requests are served.
@@ -67,9 +110,6 @@ pub struct TenantRecord {
     /// When it was created, in seconds since the epoch. Like all times here, by the clock of the
     /// member that proposed the change.
     pub created_at: u64,
-    /// Certificates that name the tenant and were issued before this time are of another tenant,
-    /// which had the name before. In seconds since the epoch; 0 if there was none.
-    pub named_at: u64,
     /// When the data of a deleted tenant is removed, in seconds since the epoch. `None` if it is
     /// not deleted.
     pub purged_at: Option<u64>,
@@ -77,9 +117,18 @@ pub struct TenantRecord {
     pub limits: TenantLimits,
     /// The CAs whose client certificates belong to this tenant.
     pub client_cas: Vec<ClientCa>,
+    /// Whether certificates of the listeners' CAs can name its users.
+    pub accepts_platform_ca: bool,
+    /// How often the two fields above were set. With 0, no client has ever had access.
+    pub generation: u64,
 }
 
 impl TenantRecord {
+    /// When the first of its CAs expires, in seconds since the epoch.
+    pub fn first_ca_expiry(&self) -> Option<u64> {
+        self.client_cas.iter().map(|ca| ca.not_after).min()
+    }
+
     /// Whether it is deleted, and can still be restored.
     pub fn is_deleted(&self) -> bool {
         self.purged_at.is_some()
@@ -91,14 +140,13 @@ impl TenantRecord {
 pub struct Registry {
     records: BTreeMap<TenantId, Arc<TenantRecord>>,
     by_name: BTreeMap<String, TenantId>,
-    /// By both hashes of each [`ClientCa`].
+    by_uid: HashMap<TenantUid, TenantId>,
+    /// By [`ClientCa::key_sha256`].
     by_ca: HashMap<[u8; 32], TenantId>,
     /// The highest number that a tenant ever had.
     last: TenantId,
-    /// When the names of earlier tenants were given up, in seconds since the epoch.
-    former_names: BTreeMap<String, u64>,
-    /// The same, oldest first.
-    former_by_age: BTreeSet<(u64, String)>,
+    /// The highest [`ClientCa::sequence`] so far.
+    last_sequence: u64,
     default_limits: TenantLimits,
     changes: u64,
     /// The tenants of the last changes, oldest first.
@@ -110,10 +158,10 @@ impl Default for Registry {
         let mut registry = Registry {
             records: BTreeMap::new(),
             by_name: BTreeMap::new(),
+            by_uid: HashMap::new(),
             by_ca: HashMap::new(),
             last: TenantId::DEFAULT,
-            former_names: BTreeMap::new(),
-            former_by_age: BTreeSet::new(),
+            last_sequence: 0,
             default_limits: TenantLimits::new(),
             changes: 0,
             recent: VecDeque::new(),
@@ -126,6 +174,7 @@ impl Default for Registry {
 fn default_record() -> TenantRecord {
     TenantRecord {
         name: DEFAULT_TENANT.to_owned(),
+        accepts_platform_ca: true,
         ..TenantRecord::default()
     }
 }
@@ -139,6 +188,12 @@ impl Registry {
     /// The tenant with this name.
     pub fn named(&self, name: &str) -> Option<(TenantId, &Arc<TenantRecord>)> {
         let id = *self.by_name.get(name)?;
+        Some((id, self.records.get(&id)?))
+    }
+
+    /// The tenant with this UID.
+    pub fn with_uid(&self, uid: TenantUid) -> Option<(TenantId, &Arc<TenantRecord>)> {
+        let id = *self.by_uid.get(&uid)?;
         Some((id, self.records.get(&id)?))
     }
 
@@ -185,6 +240,9 @@ impl Registry {
         if !self.records.keys().all(|id| numbers.contains(id)) {
             return Some("a tenant has a number that was never assigned");
         }
+        if self.by_uid.len() != self.records.len() {
+            return Some("two tenants have the same UID");
+        }
         let has_default = self.by_name.get(DEFAULT_TENANT) == Some(&TenantId::DEFAULT);
         (!has_default || self.by_name.len() != self.records.len())
             .then_some("two tenants have the same name, or `default` has another")
@@ -206,9 +264,9 @@ impl Registry {
     fn set(&mut self, id: TenantId, record: TenantRecord) {
         self.unlink(id);
         self.by_name.insert(record.name.clone(), id);
+        self.by_uid.insert(record.uid, id);
         for ca in &record.client_cas {
             self.by_ca.insert(ca.key_sha256, id);
-            self.by_ca.insert(ca.issuer_sha256, id);
         }
         self.records.insert(id, Arc::new(record));
     }
@@ -218,9 +276,9 @@ impl Registry {
             return;
         };
         self.by_name.remove(&before.name);
+        self.by_uid.remove(&before.uid);
         for ca in &before.client_cas {
             self.by_ca.remove(&ca.key_sha256);
-            self.by_ca.remove(&ca.issuer_sha256);
         }
     }
 }
@@ -277,9 +335,20 @@ pub enum TenantError {
         "etcdserver: a tenant can have {CLIENT_CAS_MAX} client CAs of at most {CLIENT_CA_BYTES_MAX} bytes"
     )]
     TooManyClientCas,
-    /// A CA, or one of the same name and key identifier, belongs to another tenant.
+    /// The key of a CA belongs to another tenant.
     #[error("etcdserver: another tenant has this client CA")]
     ClientCaInUse,
+    /// Two CAs have the same key and subject.
+    #[error("etcdserver: two client CAs have the same key and subject: give only the renewed one")]
+    DuplicateClientCa,
+    /// No certificate could name a user of the tenant.
+    #[error("etcdserver: a tenant needs a client CA, or must accept the platform's CA")]
+    NoClientCa,
+    /// Another registration came first.
+    #[error(
+        "etcdserver: the tenant's client CAs have changed meanwhile: try again with its new challenge"
+    )]
+    StaleRegistration,
     /// The tenant has the maximum number of users.
     #[error("etcdserver: too many users")]
     TooManyUsers,

@@ -2,20 +2,19 @@
 
 use super::{
     CLIENT_CAS_MAX, ClientCa, Registry, TenantLimit, TenantLimits, TenantMode, TenantRecord,
+    TenantUid,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_storage::{Change, TenantId};
 
 /// A tenant, with its number.
 pub(crate) const TENANT: u8 = b't';
-/// The highest number that a tenant ever had.
+/// The highest number that a tenant ever had, and the highest sequence number of a CA.
 pub(crate) const LAST_TENANT: u8 = b'i';
-/// A name that a tenant had once, until another one gets it.
-pub(crate) const FORMER_NAME: u8 = b'n';
 /// The limits of all tenants that have none of their own.
 pub(crate) const LIMITS: u8 = b'q';
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// Why bytes are not a record of the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,9 +37,10 @@ pub(super) fn drop_tenant(id: TenantId) -> Change {
     Change::DropMeta(tenant_key(id))
 }
 
-pub(super) fn put_last(id: TenantId) -> Change {
+pub(super) fn put_last(id: TenantId, sequence: u64) -> Change {
     let mut value = vec![FORMAT];
     value.put_u32_le(id.0);
+    value.put_u64_le(sequence);
     Change::PutMeta(Bytes::from_static(&[LAST_TENANT]), value.into())
 }
 
@@ -50,25 +50,11 @@ pub(super) fn put_default_limits(limits: &TenantLimits) -> Change {
     Change::PutMeta(Bytes::from_static(&[LIMITS]), value.into())
 }
 
-pub(super) fn put_former_name(name: &str, given_up: u64) -> Change {
-    let mut value = vec![FORMAT];
-    value.put_u64_le(given_up);
-    Change::PutMeta(former_name_key(name), value.into())
-}
-
-pub(super) fn drop_former_name(name: &str) -> Change {
-    Change::DropMeta(former_name_key(name))
-}
-
 fn tenant_key(id: TenantId) -> Bytes {
     let mut key = BytesMut::with_capacity(5);
     key.put_u8(TENANT);
     key.put_u32(id.0);
     key.freeze()
-}
-
-fn former_name_key(name: &str) -> Bytes {
-    [&[FORMER_NAME], name.as_bytes()].concat().into()
 }
 
 /// The tenant that a record of the registry describes, if it is of one.
@@ -81,23 +67,15 @@ impl Registry {
     /// Its state records, with their keys.
     pub fn to_records(&self) -> Vec<(Bytes, Bytes)> {
         let tenants = self.iter().map(|(id, record)| put_tenant(id, record));
-        let names = self
-            .former_names
-            .iter()
-            .map(|(name, at)| put_former_name(name, *at));
         let single = [
-            put_last(self.last),
+            put_last(self.last, self.last_sequence),
             put_default_limits(&self.default_limits),
         ];
         let record = |change| match change {
             Change::PutMeta(key, value) => Some((key, value)),
             _ => None,
         };
-        tenants
-            .chain(names)
-            .chain(single)
-            .filter_map(record)
-            .collect()
+        tenants.chain(single).filter_map(record).collect()
     }
 
     /// Adds a stored record. Its key has one of the kinds above.
@@ -112,13 +90,11 @@ impl Registry {
                 let record = TenantRecord::decode(&mut value)?;
                 self.set(TenantId(u32::from_be_bytes(id)), record);
             }
-            [LAST_TENANT] => self.last = TenantId(take(&mut value, Buf::try_get_u32_le)?),
-            [LIMITS] => self.default_limits = decode_limits(&mut value)?,
-            [FORMER_NAME, name @ ..] => {
-                let name = std::str::from_utf8(name).map_err(|_| RecordError::Invalid("name"))?;
-                let given_up = take(&mut value, Buf::try_get_u64_le)?;
-                self.add_former_name(name.to_owned(), given_up);
+            [LAST_TENANT] => {
+                self.last = TenantId(take(&mut value, Buf::try_get_u32_le)?);
+                self.last_sequence = take(&mut value, Buf::try_get_u64_le)?;
             }
+            [LIMITS] => self.default_limits = decode_limits(&mut value)?,
             _ => return Err(RecordError::Invalid("key")),
         }
         if value.is_empty() {
@@ -134,7 +110,9 @@ impl TenantRecord {
         let mut out = vec![FORMAT];
         out.put_u8(self.mode.code());
         out.put_u64_le(self.created_at);
-        out.put_u64_le(self.named_at);
+        out.put_u128(self.uid.0);
+        out.put_u64_le(self.generation);
+        out.put_u8(u8::from(self.accepts_platform_ca));
         // Nothing can be removed at 0, because no member has that time.
         out.put_u64_le(self.purged_at.unwrap_or(0));
         // Names, limits and CAs were limited when they arrived, far below 64 Ki.
@@ -144,7 +122,9 @@ impl TenantRecord {
         out.put_u16_le(self.client_cas.len() as u16);
         for ca in &self.client_cas {
             out.put_slice(&ca.key_sha256);
-            out.put_slice(&ca.issuer_sha256);
+            out.put_slice(&ca.subject_sha256);
+            out.put_u64_le(ca.not_after);
+            out.put_u64_le(ca.sequence);
             out.put_u16_le(ca.certificate.len() as u16);
             out.put_slice(&ca.certificate);
         }
@@ -156,7 +136,13 @@ impl TenantRecord {
         let mode = TenantMode::from_code(take(value, Buf::try_get_u8)?)
             .ok_or(RecordError::Invalid("mode"))?;
         let created_at = take(value, Buf::try_get_u64_le)?;
-        let named_at = take(value, Buf::try_get_u64_le)?;
+        let uid = TenantUid(take(value, Buf::try_get_u128)?);
+        let generation = take(value, Buf::try_get_u64_le)?;
+        let accepts_platform_ca = match take(value, Buf::try_get_u8)? {
+            0 => false,
+            1 => true,
+            _ => return Err(RecordError::Invalid("flag")),
+        };
         let purged_at = Some(take(value, Buf::try_get_u64_le)?).filter(|at| *at > 0);
         let name = take_bytes(value)?;
         let name = std::str::from_utf8(&name).map_err(|_| RecordError::Invalid("name"))?;
@@ -173,10 +159,12 @@ impl TenantRecord {
                     .try_copy_to_slice(hash)
                     .map_err(|_| RecordError::Truncated)?;
             }
-            let [key_sha256, issuer_sha256] = hashes;
+            let [key_sha256, subject_sha256] = hashes;
             client_cas.push(ClientCa {
                 key_sha256,
-                issuer_sha256,
+                subject_sha256,
+                not_after: take(value, Buf::try_get_u64_le)?,
+                sequence: take(value, Buf::try_get_u64_le)?,
                 certificate: take_bytes(value)?,
             });
         }
@@ -184,7 +172,9 @@ impl TenantRecord {
             name: name.to_owned(),
             mode,
             created_at,
-            named_at,
+            uid,
+            generation,
+            accepts_platform_ca,
             purged_at,
             limits,
             client_cas,

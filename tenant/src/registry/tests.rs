@@ -7,15 +7,36 @@ fn create(name: &str) -> TenantChange {
     TenantChange::Create {
         name: name.to_owned(),
         limits: TenantLimits::new(),
-        client_cas: Vec::new(),
+        uid: uid(name),
+        accepts_platform_ca: false,
         now: NOW,
+    }
+}
+
+fn uid(name: &str) -> TenantUid {
+    TenantUid(
+        name.bytes()
+            .fold(1, |uid, byte| (uid << 8) | u128::from(byte)),
+    )
+}
+
+fn register(name: &str, generation: u64, client_cas: Vec<ClientCa>) -> TenantChange {
+    TenantChange::Register {
+        uid: uid(name),
+        registration: Registration {
+            generation,
+            client_cas,
+            accepts_platform_ca: false,
+        },
     }
 }
 
 fn ca(key: u8) -> ClientCa {
     ClientCa {
         key_sha256: [key; 32],
-        issuer_sha256: [key | 0x80; 32],
+        subject_sha256: [0; 32],
+        not_after: NOW,
+        sequence: 0,
         certificate: Bytes::from_static(b"a certificate"),
     }
 }
@@ -127,26 +148,30 @@ fn a_number_is_never_used_again() {
     }
 }
 
-/// Certificates that name the former tenant must not be valid for the new one.
 #[test]
-fn a_name_that_was_given_up_is_remembered() {
+fn a_registration_follows_the_uid_and_is_applied_once() {
     let mut stored = Stored::default();
-    stored.apply(&create("a")).unwrap();
-    assert_eq!(stored.record("a").named_at, 0);
-    let rename = |name: &str, new_name: &str, now| TenantChange::Rename {
-        name: name.to_owned(),
-        new_name: new_name.to_owned(),
-        now,
+    let a = stored.apply(&create("a")).unwrap();
+    let rename = TenantChange::Rename {
+        name: "a".to_owned(),
+        new_name: "b".to_owned(),
     };
-    stored.apply(&rename("a", "b", NOW + 50)).unwrap();
-    // The clock of this member is behind.
-    stored.apply(&create("a")).unwrap();
-    assert_eq!(stored.record("a").named_at, NOW + 50);
-    stored.apply(&rename("b", "c", NOW + 60)).unwrap();
-    stored.apply(&rename("c", "b", NOW + 70)).unwrap();
-    assert_eq!(stored.record("b").named_at, NOW + 70);
-    let refused = stored.apply(&rename("b", "a", NOW));
-    assert_eq!(refused, Err(TenantError::Exists));
+    stored.apply(&rename).unwrap();
+    // The name is free, but the UID is not.
+    assert_eq!(stored.apply(&create("a")), Err(TenantError::Exists));
+    assert_eq!(stored.apply(&rename), Err(TenantError::NotFound));
+    let first = register("a", 0, vec![ca(1)]);
+    assert_eq!(stored.apply(&first), Ok(a));
+    assert_eq!(stored.apply(&first), Err(TenantError::StaleRegistration));
+    stored.apply(&register("a", 1, vec![ca(2), ca(1)])).unwrap();
+    let cas = stored.record("b").client_cas.iter();
+    assert_eq!(cas.map(|ca| ca.sequence).collect::<Vec<_>>(), [2, 1]);
+    stored.apply(&create("c")).unwrap();
+    let onto_other = TenantChange::Rename {
+        name: "c".to_owned(),
+        new_name: "b".to_owned(),
+    };
+    assert_eq!(stored.apply(&onto_other), Err(TenantError::Exists));
 }
 
 #[test]
@@ -186,7 +211,6 @@ fn the_default_tenant_stays() {
         TenantChange::Rename {
             name: name(),
             new_name: "other".to_owned(),
-            now: NOW,
         },
     ] {
         assert_eq!(stored.apply(&change), Err(TenantError::Default));
@@ -198,34 +222,30 @@ fn the_default_tenant_stays() {
     };
     stored.apply(&limit).unwrap();
     assert_eq!(stored.record(DEFAULT_TENANT).limits[&TenantLimit::Bytes], 5);
-    let refused = stored.registry.set_client_cas(TenantId::DEFAULT, &[ca(1)]);
+    let refused = stored
+        .registry
+        .set_client_cas(TenantId::DEFAULT, &Registration::default());
     assert_eq!(refused.err(), Some(TenantError::Default));
 }
 
 #[test]
 fn a_client_ca_belongs_to_one_tenant() {
     let mut stored = Stored::default();
-    let with_cas = |name: &str, client_cas: Vec<ClientCa>| TenantChange::Create {
-        name: name.to_owned(),
-        limits: TenantLimits::new(),
-        client_cas,
-        now: NOW,
-    };
-    let a = stored.apply(&with_cas("a", vec![ca(1), ca(2)])).unwrap();
-    let refused = stored.apply(&with_cas("b", vec![ca(3), ca(2)]));
-    assert_eq!(refused, Err(TenantError::ClientCaInUse));
-    // Its certificates would look like those of the other tenant.
-    let mut namesake = ca(3);
-    namesake.issuer_sha256 = ca(2).issuer_sha256;
-    let refused = stored.apply(&with_cas("b", vec![namesake]));
-    assert_eq!(refused, Err(TenantError::ClientCaInUse));
+    stored.apply(&create("a")).unwrap();
+    stored.apply(&create("b")).unwrap();
+    stored.apply(&register("a", 0, vec![ca(1), ca(2)])).unwrap();
     let many = (0..=CLIENT_CAS_MAX).map(|key| ca(10 + key as u8)).collect();
-    let refused = stored.apply(&with_cas("b", many));
-    assert_eq!(refused, Err(TenantError::TooManyClientCas));
-    let applied = stored.registry.set_client_cas(a, &[ca(2), ca(3)]).unwrap();
-    stored.write(applied.changes);
+    for (cas, error) in [
+        (vec![ca(3), ca(2)], TenantError::ClientCaInUse),
+        (vec![ca(3), ca(3)], TenantError::DuplicateClientCa),
+        (Vec::new(), TenantError::NoClientCa),
+        (many, TenantError::TooManyClientCas),
+    ] {
+        assert_eq!(stored.apply(&register("b", 0, cas)), Err(error));
+    }
+    stored.apply(&register("a", 1, vec![ca(2), ca(3)])).unwrap();
     // The first one is free again.
-    stored.apply(&with_cas("b", vec![ca(1)])).unwrap();
+    stored.apply(&register("b", 0, vec![ca(1)])).unwrap();
 }
 
 #[test]
@@ -234,10 +254,12 @@ fn damaged_records_are_refused() {
     let change = TenantChange::Create {
         name: "a".to_owned(),
         limits: [(TenantLimit::Bytes, 5)].into(),
-        client_cas: vec![ca(1)],
+        uid: uid("a"),
+        accepts_platform_ca: false,
         now: NOW,
     };
     stored.apply(&change).unwrap();
+    stored.apply(&register("a", 0, vec![ca(1)])).unwrap();
     for (key, value) in &stored.records {
         for cut in 0..value.len() {
             let restored = Registry::default().restore(key, &value.slice(..cut));
@@ -259,12 +281,20 @@ fn records_of_a_backup_that_contradict_each_other_are_refused() {
         let name = name.to_owned();
         let record = TenantRecord {
             name,
+            uid: uid("unique"),
             ..TenantRecord::default()
         };
         record::put_tenant(id, &record)
     };
     for change in [
-        record::put_last(a),
+        record::put_last(a, 0),
+        record::put_tenant(
+            b,
+            &TenantRecord {
+                uid: uid("a"),
+                ..stored.record("b").clone()
+            },
+        ),
         named(TenantId(0), "zero"),
         named(b, "a"),
         named(b, "default"),

@@ -159,11 +159,20 @@ impl Node {
     }
 }
 
-/// The record of a tenant without users: format, mode, three times, name, and neither limits nor
-/// CAs.
+/// The record of a tenant without users, limits and CAs (`docs/formats.md`, "State records").
 pub(crate) fn tenant_record(id: TenantId) -> Change {
     let key = [&[b't'][..], &id.0.to_be_bytes()].concat();
-    let value = [&[1, 0][..], &[0; 24], &[5, 0], b"other", &[0; 4]].concat();
+    let uid = u128::from(id.0).to_be_bytes();
+    let value = [
+        &[2, 0][..],
+        &[0; 8],
+        &uid,
+        &[0; 17],
+        &[5, 0],
+        b"other",
+        &[0; 4],
+    ]
+    .concat();
     Change::PutMeta(key.into(), value.into())
 }
 

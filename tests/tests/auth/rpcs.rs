@@ -471,6 +471,16 @@ fn rows() -> Vec<Row> {
         admin::TenantUndeleteRequest { name: name() },
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
+        Root,
+        admin::TenantRegisterClientCasRequest::default(),
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Tenants/TenantGetOwn",
+        Root,
+        admin::TenantGetOwnRequest::default(),
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Tenants/TenantSetClientCas",
         Root,
         admin::TenantSetClientCasRequest::default(),

@@ -170,6 +170,11 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
     }
     let tenants = ["default", "acme", "umbrella"];
     let before = tenants.map(|tenant| observe(&site, &server, tenant));
+    let uid = |server: &Secured<'_>, tenant| {
+        let said = run(&site, server, tenant, "tenant get -w json");
+        serde_json::from_str::<serde_json::Value>(&said).unwrap()["uid"].take()
+    };
+    let uid_before = uid(&server, "acme");
     server.server.kill();
     let data = server.server.data_dir();
     std::fs::remove_dir_all(&data).unwrap();
@@ -206,6 +211,8 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
         "earlier",
         "snapshot restore acme.db --to-tenant=earlier",
     );
+    assert_eq!(uid(&server, "acme"), uid_before);
+    assert_ne!(uid(&server, "earlier"), uid_before);
     assert_eq!(
         run(&site, &server, "earlier", "get a z"),
         "a\n2\nleased\nacme\n"

@@ -42,6 +42,9 @@ impl Tenant {
             ..Default::default()
         };
         service.tenant_create(request).await.unwrap();
+        holdfast_tests::register_ca(&server.root().await, name, &ca)
+            .await
+            .unwrap();
         let root = ca.issue(&TestLeaf::client("root")).unwrap();
         let raw = eventually(PATIENCE, "the tenant's CA", async || {
             let raw = server.try_raw(Some(&root)).await.ok()?;

@@ -1,6 +1,6 @@
 //! Tenants that are chosen by the host name to which a client connects (`--tenant-domain`).
 
-use super::{Owner, create, tenants};
+use super::{Owner, create, own, set_cas, tenants, uri};
 use holdfast_certs::{Issued, testing::TestLeaf};
 use holdfast_proto::admin as pb;
 use holdfast_tests::{
@@ -163,7 +163,8 @@ async fn certificate_and_host_name_must_agree() {
     for (root, name) in [(&a_root, "a"), (&b_root, "b"), (&admin, "default")] {
         root.put(put("tenant", name)).await.unwrap();
     }
-    let uri = |name: &str| TestLeaf::client_uri(&format!("spiffe://td/tenant/{name}/user/root"));
+    let (a_uid, b_uid) = (own(&a_root).await.uid, own(&b_root).await.uid);
+    set_cas(&b_root, &[&b.ca], None, true).await.unwrap();
     let hosts = [
         host("a"),
         host("b"),
@@ -179,11 +180,11 @@ async fn certificate_and_host_name_must_agree() {
             [Some("a"), none, none, none, Some("a"), Some("a")],
         ),
         (
-            a.ca.issue(&uri("a")).unwrap(),
+            a.ca.issue(&uri(&a_uid)).unwrap(),
             [Some("a"), none, none, none, Some("a"), Some("a")],
         ),
         (
-            site.issue(&uri("b")),
+            site.issue(&uri(&b_uid)),
             [none, Some("b"), none, none, Some("b"), Some("b")],
         ),
         (

@@ -1,6 +1,6 @@
 //! What one tenant does is not seen in another one.
 
-use super::{create, tenants};
+use super::{create, look, set_cas, tenants, uri};
 use holdfast_certs::testing::TestLeaf;
 use holdfast_proto::{admin, etcdserverpb as pb};
 use holdfast_tests::{
@@ -119,6 +119,7 @@ async fn a_tenants_root_is_root_only_there() {
     // The platform's administrator cannot become a tenant's user.
     let cas = admin::TenantSetClientCasRequest {
         client_ca_pem: a.ca.cert_pem().to_owned(),
+        ..Default::default()
     };
     let refused = tenants(&admin)
         .tenant_set_client_cas(cas)
@@ -163,13 +164,18 @@ async fn a_certificate_that_names_two_tenants_is_refused() {
     let server = site.strict(&[]);
     let admin = server.root().await;
     let (a, _b) = (create(&admin, "a").await, create(&admin, "b").await);
-    let uri =
-        |tenant: &str| TestLeaf::client_uri(&format!("spiffe://td/tenant/{tenant}/user/root"));
+    let (a_uid, b_uid) = (
+        look(&admin, "a").await.unwrap().uid,
+        look(&admin, "b").await.unwrap().uid,
+    );
+    set_cas(&a.raw(&server, "root").await, &[&a.ca], None, true)
+        .await
+        .unwrap();
     for (issued, revision) in [
-        (a.ca.issue(&uri("a")).unwrap(), Some(2)),
-        (a.ca.issue(&uri("b")).unwrap(), None),
+        (a.ca.issue(&uri(&a_uid)).unwrap(), Some(2)),
+        (a.ca.issue(&uri(&b_uid)).unwrap(), None),
         (a.ca.issue(&uri("default")).unwrap(), None),
-        (site.issue(&uri("a")), Some(3)),
+        (site.issue(&uri(&a_uid)), Some(3)),
         (site.issue(&uri("default")), Some(2)),
         (site.issue(&uri("c")), None),
     ] {

@@ -1,7 +1,6 @@
 //! Tenants are created, limited, suspended, renamed, deleted and restored while they are used.
 
-use super::{Owner, create, creation, look, tenants};
-use holdfast_certs::ClientCa;
+use super::{Owner, create, create_with, creation, is_served, look, set_cas, tenants, uri};
 use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, denied, eventually, refused,
@@ -192,8 +191,7 @@ async fn a_deleted_tenant_can_be_restored_until_its_data_is_removed() {
     })
     .await;
     // A new tenant with the name and the CA begins empty.
-    let created = tenants(&admin).tenant_create(creation("a", &a.ca)).await;
-    assert_eq!(created.unwrap().into_inner().tenant.unwrap().id, 3);
+    assert_eq!(create_with(&admin, "a", &a.ca).await.unwrap().id, 3);
     let raw = a.raw(&server, "root").await;
     assert_eq!(raw.range(get("k")).await.unwrap().count, 0);
 }
@@ -213,25 +211,27 @@ async fn a_reused_name_does_not_revive_old_certificates() {
     let site = Site::new();
     let server = site.strict(&[]);
     let admin = server.root().await;
-    create(&admin, "a").await;
-    let uri = holdfast_certs::testing::TestLeaf::client_uri("spiffe://td/tenant/a/user/root");
-    let old = site.issue(&uri);
+    let without_ca = pb::TenantCreateRequest {
+        name: "a".to_owned(),
+        ..Default::default()
+    };
+    tenants(&admin)
+        .tenant_create(without_ca.clone())
+        .await
+        .unwrap();
+    let old = site.issue(&uri(&look(&admin, "a").await.unwrap().uid));
     server.raw(&old).await.put(put("k", "v")).await.unwrap();
     let rename = pb::TenantRenameRequest {
         name: "a".to_owned(),
         new_name: "b".to_owned(),
     };
     tenants(&admin).tenant_rename(rename).await.unwrap();
-    create(&admin, "a").await;
-    let answer = match server.try_raw(Some(&old)).await {
-        Ok(raw) => raw
-            .range(get("k"))
-            .await
-            .map(drop)
-            .map_err(|status| status.to_string()),
-        Err(error) => Err(error),
-    };
-    answer.unwrap_err();
+    tenants(&admin).tenant_create(without_ca).await.unwrap();
+    assert_eq!(
+        server.raw(&old).await.range(get("k")).await.unwrap().count,
+        1
+    );
+    assert!(!is_served(&server, &site.issue(&uri("a"))).await);
 }
 
 /// The tenant's root replaces the CA; connections with the old one end.
@@ -243,35 +243,25 @@ async fn a_tenant_replaces_its_own_ca() {
     let (a, b) = (create(&admin, "a").await, create(&admin, "b").await);
     let raw = a.raw(&server, "root").await;
     raw.user_add_without_password("u").await.unwrap();
-    let (next, next_files) = ClientCa::create("a").unwrap();
-    let set = async |by: &Raw, cas: &[&str]| {
-        let client_ca_pem = cas.concat();
-        let request = pb::TenantSetClientCasRequest { client_ca_pem };
-        tenants(by).tenant_set_client_cas(request).await.map(drop)
-    };
-    let (old, new) = (a.ca.cert_pem(), &next_files.cert_pem);
-    denied(set(&a.raw(&server, "u").await, &[new]).await);
-    // CAs whose keys others have: of the platform, of another tenant, and one made for another one.
-    let below = site.ca.intermediate("operators").unwrap();
-    let (_, others) = ClientCa::create("b").unwrap();
-    for ca in [
-        site.ca.cert_pem(),
-        below.cert_pem(),
-        b.ca.cert_pem(),
-        &others.cert_pem,
-    ] {
-        let refused = set(&raw, &[old, ca]).await.unwrap_err();
+    let next = Owner::new();
+    let (old, new) = (&a.ca, &next.ca);
+    denied(set_cas(&a.raw(&server, "u").await, &[new], None, false).await);
+    // Even a proof does not give it the CA of the platform or of another tenant, or one below them.
+    let below = [&site.ca, &b.ca].map(|ca| ca.intermediate("operators").unwrap());
+    let taken = [&site.ca, &b.ca, &below[0], &below[1]].map(|ca| (ca, Some(ca)));
+    for (ca, prover) in taken.into_iter().chain([(new, None)]) {
+        let refused = set_cas(&raw, &[old, ca], prover, false).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
-    set(&raw, &[old, new]).await.unwrap();
-    let root = next.issue("root", Duration::from_secs(600)).unwrap();
+    set_cas(&raw, &[old, new], Some(new), false).await.unwrap();
+    let root = next.client("root");
     let by_next = eventually(PATIENCE, "the new CA", async || {
         let by_next = server.try_raw(Some(&root)).await.ok()?;
         by_next.range(get("k")).await.ok().map(|_| by_next)
     })
     .await;
     raw.range(get("k")).await.unwrap();
-    set(&by_next, &[new]).await.unwrap();
+    set_cas(&by_next, &[new], None, false).await.unwrap();
     eventually(PATIENCE, "the end of the old CA", async || {
         a.is_unknown(&server).await
     })
@@ -291,10 +281,7 @@ async fn a_ca_that_was_given_up_is_free_for_others() {
     let admin = server.root().await;
     let owner = Owner::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
-        let created = tenants(&admin)
-            .tenant_create(creation(name, &owner.ca))
-            .await;
-        created.unwrap();
+        create_with(&admin, name, &owner.ca).await.unwrap();
         let raw = eventually(PATIENCE, "the CA in its new tenant", async || {
             let raw = server.try_raw(Some(&owner.client("root"))).await.ok()?;
             raw.put(put("k", name)).await.ok().map(|_| raw)

@@ -109,8 +109,7 @@ async fn a_tenants_root_reads_its_own_audit_records() {
     tenants(&admin).tenant_delete(delete).await.unwrap();
     let again = eventually(PATIENCE, "the name", async || {
         let owner = super::Owner::new();
-        let creation = super::creation("a", &owner.ca);
-        let created = tenants(&admin).tenant_create(creation).await;
+        let created = super::create_with(&admin, "a", &owner.ca).await;
         created.ok().map(|_| owner)
     })
     .await;

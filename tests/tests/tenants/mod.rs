@@ -4,6 +4,7 @@
 mod administrators;
 mod admission;
 mod audit_floods;
+mod client_cas;
 mod compaction;
 mod fair_shares;
 mod hostnames;
@@ -21,7 +22,7 @@ mod user_limits;
 use holdfast_certs::Issued;
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::admin::{self as pb, tenants_client::TenantsClient};
-use holdfast_tests::{Carrier, Raw, security::Secured, wire::get};
+use holdfast_tests::{Carrier, Raw, register_ca, security::Secured, wire::get};
 use tonic::Status;
 
 /// Clients of the service for tenants.
@@ -67,13 +68,60 @@ fn creation(name: &str, ca: &TestCa) -> pb::TenantCreateRequest {
     }
 }
 
+async fn create_with(admin: &Raw, name: &str, ca: &TestCa) -> Result<pb::Tenant, Status> {
+    tenants(admin).tenant_create(creation(name, ca)).await?;
+    register_ca(admin, name, ca).await
+}
+
+/// Replaces the CAs of the caller's tenant, with a proof from `prover`.
+async fn set_cas(
+    root: &Raw,
+    cas: &[&TestCa],
+    prover: Option<&TestCa>,
+    accepts_platform_ca: bool,
+) -> Result<(), Status> {
+    let client_ca_pem: String = cas.iter().map(|ca| ca.cert_pem()).collect();
+    let proof_pem = match prover {
+        Some(ca) => ca
+            .proof(
+                &own(root).await.challenge,
+                &client_ca_pem,
+                accepts_platform_ca,
+            )
+            .unwrap(),
+        None => String::new(),
+    };
+    let request = pb::TenantSetClientCasRequest {
+        client_ca_pem,
+        accepts_platform_ca,
+        proof_pem,
+    };
+    tenants(root).tenant_set_client_cas(request).await.map(drop)
+}
+
+async fn own(root: &Raw) -> pb::Tenant {
+    let found = tenants(root)
+        .tenant_get_own(pb::TenantGetOwnRequest {})
+        .await;
+    found.unwrap().into_inner().tenant.unwrap()
+}
+
+/// The certificate of `root` of the tenant with this UID.
+fn uri(tenant: &str) -> TestLeaf {
+    TestLeaf::client_uri(&format!("spiffe://td/tenant/{tenant}/user/root"))
+}
+
+async fn is_served(server: &Secured<'_>, shown: &Issued) -> bool {
+    match server.try_raw(Some(shown)).await {
+        Ok(raw) => raw.range(get("k")).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
 /// Creates a tenant with a CA of its own.
 async fn create(admin: &Raw, name: &str) -> Owner {
     let owner = Owner::new();
-    let created = tenants(admin)
-        .tenant_create(creation(name, &owner.ca))
-        .await;
-    let tenant = created.unwrap().into_inner().tenant.unwrap();
+    let tenant = create_with(admin, name, &owner.ca).await.unwrap();
     assert_eq!(tenant.name, name);
     assert_eq!(tenant.client_ca_pem.trim(), owner.ca.cert_pem().trim());
     owner

@@ -152,6 +152,8 @@ pub(crate) enum TenantAction {
     Suspend,
     Resume,
     Delete,
+    Consent,
+    RegisterClientCa,
     SetClientCa,
     Undelete,
 }

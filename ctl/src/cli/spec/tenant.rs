@@ -11,6 +11,23 @@ const LIMIT: Flag = flag(
      connections, users, roles, requests-per-second, units-per-second, weight, user-quota-bytes. Can be repeated",
 );
 
+const ACCEPT_PLATFORM_CA: Flag = switch(
+    "accept-platform-ca",
+    "let the server's --trusted-ca-file name users of the tenant, too",
+);
+const CA_KEY: Flag = flag(
+    "ca-key",
+    Kind::List,
+    "",
+    "key file of a CA, to issue its proof here. The key is not sent. Can be repeated",
+);
+const PROOF: Flag = flag(
+    "proof",
+    Kind::List,
+    "",
+    "PEM file with the proof of a CA: see `tenant consent`. Can be repeated",
+);
+
 pub(super) const TENANT: Command = group(
     "tenant",
     "Manage tenants, each with its own keys, users and limits (Holdfast only).",
@@ -24,6 +41,15 @@ pub(super) const TENANT: Command = group(
             &[OUTCOME, PRINCIPAL, RPC, SINCE, UNTIL],
         ),
         leaf(
+            "consent",
+            "<challenge> <PEM file>",
+            Action::Tenant(TenantAction::Consent),
+            "Show what the owner of a CA consents to if the CAs in the file are registered. This needs no server.\n\
+             `tenant get` shows the challenge. The proof of consent is a client certificate of the CA with the shown common name.\n\
+             With --ca-key, the output ends with that certificate, and can be given to --proof.",
+            &[ACCEPT_PLATFORM_CA, CA_KEY],
+        ),
+        leaf(
             "create",
             "<tenant name>",
             Action::Tenant(TenantAction::Create),
@@ -34,8 +60,11 @@ pub(super) const TENANT: Command = group(
              server-ca.crt                 the CAs of --cacert\n  \
              etcdctl.env                   variables for etcdctl and holdfastctl, to be read by a shell\n  \
              kube-apiserver.flags          flags for a Kubernetes API server\n\
-             Without --out and --client-ca, the tenant has no CA of its own, and its clients need another way to log in.",
+             With --client-ca but no --ca-key, the tenant accepts no client until `tenant register-client-ca`.\n\
+             Without --out and --client-ca, the tenant accepts certificates of the platform's CA that have its UID in their URI.",
             &[
+                ACCEPT_PLATFORM_CA,
+                CA_KEY,
                 flag(
                     "client-ca",
                     Kind::Text,
@@ -68,9 +97,9 @@ pub(super) const TENANT: Command = group(
         ),
         leaf(
             "get",
-            "<tenant name>",
+            "[tenant name]",
             Action::Tenant(TenantAction::Get),
-            "Show a tenant: its state, limits, CAs and usage. -w json has the CAs in PEM.",
+            "Show a tenant, by default your own: its UID, state, limits, CAs and usage. -w json has the CAs in PEM.",
             &[],
         ),
         leaf(
@@ -81,6 +110,14 @@ pub(super) const TENANT: Command = group(
              With -w simple: name and state, with a space between them, for `while read -r name state`.\n\
              The state is active, read-only, frozen or deleted.",
             &[],
+        ),
+        leaf(
+            "register-client-ca",
+            "<tenant name> <PEM file>",
+            Action::Tenant(TenantAction::RegisterClientCa),
+            "Register the first client CAs of a new tenant, or renew CAs that have all expired.\n\
+             This is for administrators of the platform. Each CA needs --ca-key or --proof. A renewed CA must keep its key and subject.",
+            &[ACCEPT_PLATFORM_CA, CA_KEY, PROOF],
         ),
         leaf(
             "rename",
@@ -113,8 +150,9 @@ pub(super) const TENANT: Command = group(
             "<PEM file>",
             Action::Tenant(TenantAction::SetClientCa),
             "Replace the client CAs of your own tenant. Only its administrators can do this, not those of the platform:\n\
-             whoever chooses the CA can act as any user. To change a CA without a pause, first give both in one file.",
-            &[],
+             whoever chooses the CA can act as any user. To change a CA without a pause, first give both in one file.\n\
+             Each CA with a new key or subject needs --ca-key or --proof.",
+            &[ACCEPT_PLATFORM_CA, CA_KEY, PROOF],
         ),
         leaf(
             "undelete",

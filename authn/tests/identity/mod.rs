@@ -1,0 +1,289 @@
+//! Real certificates, the real registry and the real lookup, without a network.
+
+mod model;
+
+use holdfast_auth::Caller;
+use holdfast_authn::tenant_identity::{
+    Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, certified_tenant,
+    challenge, owned_ca,
+};
+use holdfast_certs::testing::{TestCa, TestLeaf, verdict_of};
+use holdfast_certs::{ProofError, ServerTls, ServerTlsSettings};
+use holdfast_storage::{LogPosition, TenantId, lease::Millis};
+use holdfast_tenant::{
+    Answer, Command, Machine, Refusal, TenantChange, TenantError, TenantLimits, TenantRecord,
+    TenantUid,
+};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// The subject of all CAs that kubeadm creates.
+const SUBJECT: &str = "etcd-ca";
+
+/// One member, with a clock that the test sets.
+struct Platform {
+    machine: Machine,
+    tls: ServerTls,
+    ca: TestCa,
+    cluster: u64,
+    now: SystemTime,
+}
+
+/// The fields of a request for a registration.
+#[derive(Clone, Default)]
+struct Offer {
+    cas: String,
+    accepts_platform_ca: bool,
+    proofs: String,
+}
+
+impl Platform {
+    fn new() -> Platform {
+        let (folder, ca) = (tempfile::tempdir().unwrap(), new_ca());
+        let dir = folder.path();
+        let server = ca.issue(&TestLeaf::server(&["localhost"])).unwrap();
+        server.write(dir, "server").unwrap();
+        let settings = ServerTlsSettings::new(dir.join("server.crt"), dir.join("server.key"))
+            .with_client_ca(ca.write_cert(dir, "ca").unwrap());
+        Platform {
+            machine: crate::machine(),
+            tls: ServerTls::load(settings).unwrap(),
+            ca,
+            cluster: 1,
+            now: SystemTime::now(),
+        }
+    }
+
+    fn record(&self, id: TenantId) -> Option<Arc<TenantRecord>> {
+        self.machine.tenants().registry().get(id).cloned()
+    }
+
+    fn apply(&mut self, tenant: TenantId, command: &Command) -> Result<TenantId, TenantError> {
+        let (mut entry, mut outcomes) = (Vec::new(), Vec::new());
+        command.encode(tenant, &Caller::Server, &mut entry);
+        let position = LogPosition {
+            index: self.machine.position().index + 1,
+            term: 1,
+        };
+        self.machine
+            .apply(position, entry.into(), Millis(0), &mut outcomes)
+            .unwrap();
+        let id = match outcomes.remove(0) {
+            Ok(Answer::Tenant(id, _)) => id,
+            Err(Refusal::Tenant(error)) => return Err(error),
+            other => panic!("{other:?}"),
+        };
+        let record = self.record(id).unwrap_or_default();
+        assert_eq!(
+            self.tls
+                .owned_cas()
+                .set(id.0, record.client_cas.iter().map(owned_ca)),
+            []
+        );
+        Ok(id)
+    }
+
+    fn change(&mut self, change: TenantChange) -> Result<TenantId, TenantError> {
+        self.apply(TenantId::DEFAULT, &Command::Tenant(change))
+    }
+
+    fn create(&mut self, name: &str, accepts_platform_ca: bool) -> Result<TenantId, TenantError> {
+        self.change(TenantChange::Create {
+            name: name.to_owned(),
+            limits: TenantLimits::new(),
+            uid: TenantUid(rand::random()),
+            accepts_platform_ca,
+            now: 1,
+        })
+    }
+
+    /// A registration of `cas` with proofs from `provers`.
+    fn offer(
+        &self,
+        id: TenantId,
+        cas: &str,
+        accepts_platform_ca: bool,
+        provers: &[&TestCa],
+    ) -> Offer {
+        let challenge = challenge(self.cluster, &self.record(id).unwrap()).to_string();
+        let proof = |ca: &&TestCa| ca.proof(&challenge, cas, accepts_platform_ca).unwrap();
+        Offer {
+            cas: cas.to_owned(),
+            accepts_platform_ca,
+            proofs: provers.iter().map(proof).collect(),
+        }
+    }
+
+    fn register(
+        &mut self,
+        id: TenantId,
+        applicant: Applicant,
+        offer: &Offer,
+    ) -> Result<TenantId, RegistrationError> {
+        let record = self.record(id).unwrap();
+        let check = RegistrationCheck {
+            cluster: self.cluster,
+            tls: Some(&self.tls),
+            now: self.now,
+        };
+        let request = RegistrationRequest {
+            applicant,
+            client_ca_pem: &offer.cas,
+            accepts_platform_ca: offer.accepts_platform_ca,
+            proof_pem: &offer.proofs,
+        };
+        let registration = check.verify(id, &record, request)?;
+        Ok(match applicant {
+            Applicant::Tenant => self.apply(id, &Command::SetClientCas(registration))?,
+            Applicant::Platform => self.change(TenantChange::Register {
+                uid: record.uid,
+                registration,
+            })?,
+        })
+    }
+
+    fn create_with(&mut self, name: &str, ca: &TestCa) -> TenantId {
+        let id = self.create(name, false).unwrap();
+        let offer = self.offer(id, ca.cert_pem(), false, &[ca]);
+        self.register(id, Applicant::Platform, &offer).unwrap()
+    }
+
+    /// The tenant of a client with these certificates; `None` if it is refused.
+    fn tenant_of(&self, pem: &str) -> Option<TenantId> {
+        let identity = verdict_of(&self.tls, pem, self.now).ok()?;
+        let in_uri = identity.named_user(None).ok()??.tenant;
+        let registry = self.machine.tenants().registry();
+        let found = certified_tenant(&registry, identity.ca_owner, in_uri.as_deref());
+        Some(found.ok()?.unwrap_or(TenantId::DEFAULT))
+    }
+
+    #[track_caller]
+    fn lacks_proof(&mut self, id: TenantId, applicant: Applicant, offer: &Offer) {
+        let result = self.register(id, applicant, offer);
+        assert!(
+            matches!(
+                result,
+                Err(RegistrationError::Proof(ProofError::Missing { .. }))
+            ),
+            "{result:?}"
+        );
+    }
+}
+
+fn new_ca() -> TestCa {
+    TestCa::new(SUBJECT).unwrap()
+}
+
+fn root_of(ca: &TestCa, has_key_id: bool) -> String {
+    let leaf = TestLeaf {
+        has_key_id,
+        ..TestLeaf::client("root")
+    };
+    ca.issue(&leaf).unwrap().cert_pem
+}
+
+#[test]
+fn a_key_that_was_computed_from_a_signature_has_no_proof() {
+    let mut platform = Platform::new();
+    let id = platform.create("thief", false).unwrap();
+    // Not even the signature of a true proof for this tenant helps.
+    let owner = new_ca();
+    let mut offer = platform.offer(id, owner.cert_pem(), false, &[&owner]);
+    offer.cas = owner.with_key_computed_from(&offer.proofs).unwrap();
+    platform.lacks_proof(id, Applicant::Platform, &offer);
+    for has_key_id in [true, false] {
+        let root = root_of(&platform.ca, has_key_id);
+        offer.cas = platform.ca.with_key_computed_from(&root).unwrap();
+        offer.proofs.clone_from(&root);
+        platform.lacks_proof(id, Applicant::Platform, &offer);
+        assert_eq!(platform.tenant_of(&root), Some(TenantId::DEFAULT));
+    }
+}
+
+#[test]
+fn a_proof_is_for_one_registration_of_one_tenant() {
+    let (mut platform, owner, thief) = (Platform::new(), new_ca(), new_ca());
+    let id = platform.create("a", false).unwrap();
+    let offer = platform.offer(id, owner.cert_pem(), false, &[&owner]);
+    let both = [owner.cert_pem(), thief.cert_pem()].concat();
+    let mut beside = platform.offer(id, &both, false, &[&thief]);
+    beside.proofs += &offer.proofs;
+    let with_platform = Offer {
+        accepts_platform_ca: true,
+        ..offer.clone()
+    };
+    let from_below = platform.offer(
+        id,
+        &offer.cas,
+        false,
+        &[&owner.intermediate("below").unwrap()],
+    );
+    for altered in [beside, with_platform, from_below] {
+        platform.lacks_proof(id, Applicant::Platform, &altered);
+    }
+    platform.cluster += 1;
+    platform.lacks_proof(id, Applicant::Platform, &offer);
+    platform.cluster -= 1;
+    platform.register(id, Applicant::Platform, &offer).unwrap();
+
+    let next = platform.offer(id, thief.cert_pem(), false, &[&thief]);
+    platform.register(id, Applicant::Tenant, &next).unwrap();
+    platform.lacks_proof(id, Applicant::Tenant, &offer);
+    platform
+        .change(TenantChange::Delete {
+            name: "a".to_owned(),
+            force: true,
+            purged_at: 1,
+        })
+        .unwrap();
+    platform.change(TenantChange::Purge { id, now: 1 }).unwrap();
+    let again = platform.create("a", false).unwrap();
+    platform.lacks_proof(again, Applicant::Platform, &offer);
+}
+
+#[test]
+fn the_platform_renews_only_what_has_expired_and_only_with_proof() {
+    let (mut platform, renewed, thief) = (Platform::new(), new_ca(), new_ca());
+    let short = renewed.with_same_key(SUBJECT, platform.now + HOUR).unwrap();
+    let (id, root) = (platform.create_with("a", &short), root_of(&short, true));
+    let offer = platform.offer(id, renewed.cert_pem(), false, &[&renewed]);
+    assert_eq!(
+        platform.register(id, Applicant::Platform, &offer),
+        Err(RegistrationError::NotExpired)
+    );
+    platform.now += 2 * HOUR;
+    assert_eq!(platform.tenant_of(&root), None);
+    for (ca, accepts_platform_ca) in [(&thief, false), (&renewed, true)] {
+        let more = platform.offer(id, ca.cert_pem(), accepts_platform_ca, &[ca]);
+        assert_eq!(
+            platform.register(id, Applicant::Platform, &more),
+            Err(RegistrationError::NotARenewal)
+        );
+    }
+    let unproven = platform.offer(id, renewed.cert_pem(), false, &[]);
+    platform.lacks_proof(id, Applicant::Platform, &unproven);
+    platform.register(id, Applicant::Platform, &offer).unwrap();
+    assert_eq!(platform.tenant_of(&root), Some(id));
+    platform.register(id, Applicant::Tenant, &unproven).unwrap();
+}
+
+#[test]
+fn older_tenants_cannot_displace_a_ca_by_taking_its_subject() {
+    let mut platform = Platform::new();
+    let older: Vec<_> = (0..9)
+        .map(|n| {
+            let ca = TestCa::new("another name").unwrap();
+            (platform.create_with(&format!("t{n}"), &ca), ca)
+        })
+        .collect();
+    let ca = new_ca();
+    let victim = platform.create_with("victim", &ca);
+    for (id, own) in older {
+        let namesake = own.with_same_key(SUBJECT, platform.now + HOUR).unwrap();
+        let offer = platform.offer(id, namesake.cert_pem(), false, &[&namesake]);
+        platform.register(id, Applicant::Tenant, &offer).unwrap();
+        assert_eq!(platform.tenant_of(&root_of(&namesake, true)), Some(id));
+    }
+    assert_eq!(platform.tenant_of(&root_of(&ca, false)), Some(victim));
+}

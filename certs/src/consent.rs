@@ -1,0 +1,232 @@
+//! The proof that the owner of a client CA consents to its registration.
+//!
+//! A [`Consent`] is a short text that describes the whole registration. The proof is an ordinary
+//! client certificate of the CA, whose common name has the digest of that text. The text includes
+//! the CA's key, so a key that was computed from an existing signature cannot have a proof.
+
+use std::{
+    fmt,
+    path::Path,
+    str::FromStr,
+    time::{Duration, SystemTime},
+};
+
+use rcgen::{Issuer, KeyPair, PublicKeyData};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use webpki::{EndEntityCert, KeyUsage};
+
+use crate::{
+    anchors::key_hash,
+    ca_certificate::{CaCertificate, MAX_CAS, MAX_INPUT_BYTES},
+    dev_authority::read_key,
+    error::{Invalid, IssueError},
+    identity::LeafNames,
+    issue::{LeafRequest, generate, issue_leaf},
+    provider::{hex, provider, sha256},
+    trust::unix_time,
+};
+
+/// With the prefix, the common name has 63 characters. It fits X.520's limit, and is a DNS label
+/// for issuers that require one.
+const DIGEST_BYTES: usize = 24;
+/// Long enough to hand a proof to an administrator.
+const PROOF_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Identifies one change of one tenant's CAs. Its text is `<name>/<uid>/<cluster>/<generation>`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Challenge {
+    /// The tenant's name.
+    pub name: String,
+    /// The tenant's UID, which the server has chosen at random.
+    pub uid: u128,
+    /// The cluster's id.
+    pub cluster: u64,
+    /// How many registrations the tenant has had. With 0, no client has ever had access.
+    pub generation: u64,
+}
+
+impl fmt::Display for Challenge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}/{:032x}/{:016x}/{}",
+            self.name, self.uid, self.cluster, self.generation
+        )
+    }
+}
+
+impl FromStr for Challenge {
+    type Err = ProofError;
+
+    fn from_str(text: &str) -> Result<Self, ProofError> {
+        let parsed = || {
+            let [name, uid, cluster, generation] = text.split('/').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let is_label = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+            Some(Self {
+                name: is_label.then(|| name.to_owned())?,
+                uid: u128::from_str_radix(uid, 16).ok()?,
+                cluster: u64::from_str_radix(cluster, 16).ok()?,
+                generation: generation.parse().ok()?,
+            })
+        };
+        parsed().ok_or_else(|| ProofError::Challenge(text.to_owned()))
+    }
+}
+
+/// Why a CA has no valid proof.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProofError {
+    /// The text is not a [`Challenge`].
+    #[error("{0:?} is not a challenge: `holdfastctl tenant get` shows it")]
+    Challenge(String),
+    /// The proofs are damaged or too large.
+    #[error("the proofs must be certificates in PEM, of at most {MAX_INPUT_BYTES} bytes together")]
+    Unreadable,
+    /// The CA has issued none of the proofs for this registration.
+    #[error(
+        "the CA {subject:?} needs a proof of its owner's consent: a client certificate that it has issued for the common name {common_name}"
+    )]
+    Missing {
+        /// Subject of the CA.
+        subject: String,
+        /// See [`Consent::common_name`].
+        common_name: String,
+    },
+    /// A proof has the right name, but is not valid.
+    #[error("a proof is refused: {0}")]
+    Refused(Invalid),
+}
+
+/// Everything that the owner of a CA consents to.
+#[derive(Debug, Clone)]
+pub struct Consent {
+    /// The tenant, and which change of its CAs this is.
+    pub challenge: Challenge,
+    /// All CAs that the tenant has afterwards.
+    pub cas: Vec<CaCertificate>,
+    /// Whether the platform's CA can name users of the tenant afterwards.
+    pub accepts_platform_ca: bool,
+}
+
+impl Consent {
+    /// The common name of the proofs. `docs/tenant-cas.md` specifies it for other programs.
+    pub fn common_name(&self) -> String {
+        let mut lines = vec![
+            "holdfast client CA registration 1".to_owned(),
+            self.challenge.to_string(),
+            format!("accepts-platform-ca={}", self.accepts_platform_ca),
+        ];
+        lines.extend(self.cas.iter().map(fingerprint));
+        let digest = sha256((lines.join("\n") + "\n").as_bytes());
+        format!("holdfast-proof-{}", hex(&digest.as_ref()[..DIGEST_BYTES]))
+    }
+
+    /// Issues the proofs of the CAs that have the key in this PEM file. Returns them in PEM.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read, or its key is that of none of the CAs.
+    pub fn prove(&self, key_file: &Path) -> Result<String, IssueError> {
+        let refused = |reason| IssueError::Request(format!("{} {reason}", key_file.display()));
+        let key = read_key(key_file)?.ok_or_else(|| refused("does not exist"))?;
+        let own = key_hash(&key.subject_public_key_info());
+        let cas = self.cas.iter().filter(|ca| ca.key_sha256 == own);
+        let proofs = cas
+            .map(|ca| self.issue(ca, &key))
+            .collect::<Result<String, _>>()?;
+        if proofs.is_empty() {
+            return Err(refused("is not the key of one of the given CAs"));
+        }
+        Ok(proofs)
+    }
+
+    fn issue(&self, ca: &CaCertificate, key: &KeyPair) -> Result<String, IssueError> {
+        let der = CertificateDer::from(ca.der.as_slice());
+        let issuer = Issuer::from_ca_cert_der(&der, key).map_err(generate)?;
+        let request = LeafRequest {
+            validity: PROOF_VALIDITY,
+            ..LeafRequest::client(self.common_name())
+        };
+        Ok(issue_leaf(&request, &issuer, ca.not_after)?.cert_pem)
+    }
+
+    /// Checks that `ca` itself has issued one of the proofs. A CA below it cannot consent for it.
+    /// Certificates with other names are ignored, such as the chain that an issuer appends.
+    ///
+    /// # Errors
+    ///
+    /// [`ProofError`].
+    pub fn verify(
+        &self,
+        ca: &CaCertificate,
+        proof_pem: &str,
+        now: SystemTime,
+    ) -> Result<(), ProofError> {
+        if proof_pem.len() > MAX_INPUT_BYTES {
+            return Err(ProofError::Unreadable);
+        }
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(proof_pem.as_bytes()).collect();
+        let all = all.map_err(|_| ProofError::Unreadable)?;
+        let common_name = self.common_name();
+        let proofs = all.iter().filter(|der| {
+            LeafNames::parse(der)
+                .is_ok_and(|names| names.common_name.as_ref() == Some(&common_name))
+        });
+        let mut refusal = None;
+        for proof in proofs.take(MAX_CAS) {
+            match check_issuer(proof, ca, now).map_err(|error| Invalid::from_webpki(&error)) {
+                Ok(()) => return Ok(()),
+                Err(Invalid::UnknownIssuer | Invalid::BadSignature) => {}
+                Err(invalid) => refusal = Some(ProofError::Refused(invalid)),
+            }
+        }
+        Err(refusal.unwrap_or_else(|| ProofError::Missing {
+            subject: ca.subject.clone(),
+            common_name,
+        }))
+    }
+}
+
+/// What the owner of a CA reads before issuing a proof.
+impl fmt::Display for Consent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let challenge = &self.challenge;
+        writeln!(f, "tenant: {}", challenge.name)?;
+        writeln!(f, "UID: {:032x}", challenge.uid)?;
+        writeln!(f, "cluster: {:x}", challenge.cluster)?;
+        f.write_str(match challenge.generation {
+            0 => "state: new; no client has had access yet\n",
+            _ => "state: in use; its present users and passwords keep their access\n",
+        })?;
+        for ca in &self.cas {
+            writeln!(
+                f,
+                "client CA: SHA-256 {}, {:?}",
+                fingerprint(ca),
+                ca.subject
+            )?;
+        }
+        writeln!(f, "accepts platform CA: {}", self.accepts_platform_ca)?;
+        writeln!(f, "common name of the proof: {}", self.common_name())
+    }
+}
+
+fn fingerprint(ca: &CaCertificate) -> String {
+    hex(sha256(&ca.der).as_ref())
+}
+
+fn check_issuer(
+    proof: &CertificateDer<'_>,
+    ca: &CaCertificate,
+    now: SystemTime,
+) -> Result<(), webpki::Error> {
+    let der = CertificateDer::from(ca.der.as_slice());
+    let anchors = [webpki::anchor_from_trusted_cert(&der)?];
+    let algorithms = provider().signature_verification_algorithms.all;
+    let (now, usage) = (unix_time(now), KeyUsage::client_auth());
+    EndEntityCert::try_from(proof)?
+        .verify_for_usage(algorithms, &anchors, &[], now, usage, None, None)
+        .map(drop)
+}

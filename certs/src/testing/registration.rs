@@ -1,0 +1,116 @@
+//! What tests of the registration of client CAs need: proofs, renewals and forgeries.
+
+use std::{error::Error, time::SystemTime};
+
+use aws_lc_rs::{
+    agreement::{ECDH_P256, PrivateKey},
+    encoding::{AsBigEndian, EcPrivateKeyBin},
+};
+use rcgen::KeyPair;
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use x509_parser::{asn1_rs::Any, num_bigint::BigUint, prelude::FromDer};
+
+use super::{TestCa, TestLeaf, ca_params, date};
+use crate::{
+    CaCertificate, CertificateIdentity, Consent, Invalid, ServerTls, certificate_pem,
+    key_material::{is_signed_by, parse},
+    provider::sha256,
+    trust::{Role, unix_time},
+};
+
+/// The order of the group of P-256.
+const ORDER: &[u8] = b"ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551";
+
+/// The result of a handshake with this listener, for these certificates in PEM.
+///
+/// # Errors
+///
+/// The handshake would be refused.
+pub fn verdict_of(
+    tls: &ServerTls,
+    pem: &str,
+    now: SystemTime,
+) -> Result<CertificateIdentity, Invalid> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .flatten()
+        .collect();
+    let trust = tls.loaded().clients.clone().ok_or(Invalid::NoClientAuth)?;
+    trust.verify(&chain, Role::Client, unix_time(now))
+}
+
+impl TestCa {
+    /// This CA's proof in PEM for a registration of the CAs in `ca_pem`.
+    ///
+    /// # Errors
+    ///
+    /// The challenge or the CAs cannot be read.
+    pub fn proof(
+        &self,
+        challenge: &str,
+        ca_pem: &str,
+        accepts_platform_ca: bool,
+    ) -> Result<String, Box<dyn Error>> {
+        let consent = Consent {
+            challenge: challenge.parse()?,
+            cas: CaCertificate::parse_all(ca_pem.as_bytes(), SystemTime::UNIX_EPOCH)?,
+            accepts_platform_ca,
+        };
+        Ok(self
+            .issue(&TestLeaf::client(&consent.common_name()))?
+            .cert_pem)
+    }
+
+    /// A self-signed CA with the key of this one.
+    ///
+    /// # Errors
+    ///
+    /// The library cannot make it.
+    pub fn with_same_key(
+        &self,
+        common_name: &str,
+        not_after: SystemTime,
+    ) -> Result<Self, Box<dyn Error>> {
+        let params = ca_params(common_name, self.params.not_before, date(not_after)?)?;
+        let key = KeyPair::from_pem(&self.key.serialize_pem())?;
+        Ok(Self {
+            cert_pem: params.self_signed(&key)?.pem(),
+            key,
+            params,
+            chain_pem: String::new(),
+        })
+    }
+
+    /// This CA's certificate in PEM, but with the second key that verifies `leaf_pem`.
+    ///
+    /// For the signature (r, s) of the digest z by the key Q, that is -Q - (2z/r)G, which needs no
+    /// secret. This function uses the private key only to avoid arithmetic on the curve.
+    ///
+    /// # Errors
+    ///
+    /// This CA has not issued the certificate.
+    pub fn with_key_computed_from(&self, leaf_pem: &str) -> Result<String, Box<dyn Error>> {
+        let leaf = pem::parse(leaf_pem)?;
+        let leaf = parse(leaf.contents())?;
+        let (_, signature) = Any::from_der(&leaf.signature_value.data)?;
+        let r = BigUint::from_bytes_be(Any::from_der(signature.data)?.1.data);
+        let z = BigUint::from_bytes_be(sha256(leaf.tbs_certificate.as_ref()).as_ref());
+        let n = BigUint::parse_bytes(ORDER, 16).ok_or("the order is no number")?;
+        let own = PrivateKey::from_private_key_der(&ECDH_P256, self.key.serialized_der())?;
+        let own: EcPrivateKeyBin<'_> = own.as_be_bytes()?;
+        let sum = BigUint::from_bytes_be(own.as_ref()) + z * 2u8 * r.modpow(&(&n - 2u8), &n);
+        let mut second = (&n - sum % &n).to_bytes_le();
+        second.resize(32, 0);
+        second.reverse();
+        let second = PrivateKey::from_private_key(&ECDH_P256, &second)?.compute_public_key()?;
+        let (mut der, first) = (
+            pem::parse(&self.cert_pem)?.into_contents(),
+            self.key.public_key_raw(),
+        );
+        let at = der.windows(first.len()).position(|part| part == first);
+        der[at.ok_or("the CA lacks its key")?..][..first.len()].copy_from_slice(second.as_ref());
+        if !is_signed_by(&leaf, parse(&der)?.public_key().raw) {
+            return Err("the CA has not issued the certificate".into());
+        }
+        Ok(certificate_pem(&der))
+    }
+}
