@@ -142,6 +142,8 @@ tests:
           holdfast_peer_certificate_not_after_seconds{job="holdfast", instance="n1",
           certificate="ca"}
         values: '315360000x300'
+      - series: 'holdfast_client_ca_not_after_seconds{job="holdfast", instance="n1", tenant="a"}'
+        values: '2678400x300'
       - series: 'holdfast_certificates_ending{job="holdfast", instance="n1"}'
         values: '0x300'
       - series: >-
@@ -839,6 +841,8 @@ tests:
     input_series:
       - series: 'holdfast_certificate_not_after_seconds{job="holdfast", instance="n1"}'
         values: '260000x70'
+      - series: 'holdfast_client_ca_not_after_seconds{job="holdfast", instance="n1", tenant="a"}'
+        values: '2592000x70'
       - series: >-
           holdfast_peer_certificate_not_after_seconds{job="holdfast", instance="n1",
           certificate="ca"}
@@ -859,6 +863,16 @@ tests:
                 Clients refuse a member with an expired certificate. Replace the file, which the
                 member loads without a restart.
               runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificateends
+      - alertname: HoldfastTenantCaEnds
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast, tenant: a}
+            exp_annotations:
+              summary: A client CA of tenant a expires in 30 days.
+              description: >-
+                Its clients cannot connect after the expiry. The tenant's administrator must renew,
+                replace or remove the CA.
+              runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcaends
       - alertname: HoldfastPeerCertificateEnds
         eval_time: 1h
         exp_alerts:

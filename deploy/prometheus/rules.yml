@@ -466,6 +466,21 @@ groups:
             Members or clients are refused because of them, now or soon. The command "holdfastctl
             endpoint status --cluster -w json" names them.
           runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificateofmemberends
+      - alert: HoldfastTenantCaEnds
+        expr: |
+          (min by (job, tenant) (holdfast_client_ca_not_after_seconds{job="holdfast"}) - time())
+            / 86400 < 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A client CA of tenant {{ $labels.tenant }}
+            {{ if gt $value 0.0 }}expires in {{ $value | printf "%.0f" }} days{{ else }}has
+            expired{{ end }}.
+          description: >-
+            Its clients cannot connect after the expiry. The tenant's administrator must renew,
+            replace or remove the CA.
+          runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcaends
       - alert: HoldfastRevocationListEnds
         expr: (holdfast_revocation_list_next_update_seconds{job="holdfast"} - time()) / 3600 < 24
         for: 30m
