@@ -171,7 +171,7 @@ impl Node {
     ) -> Option<PasswordChange<'_>> {
         let change = (tenant, caller.owner(), user.to_owned());
         let is_first = self.changing_passwords.lock().insert(change.clone());
-        is_first.then_some(PasswordChange { node: self, change })
+        is_first.then(|| PasswordChange { node: self, change })
     }
 
     /// Whether the store's disk is full and the limit of rows waiting in memory is reached.

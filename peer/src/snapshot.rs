@@ -141,7 +141,7 @@ struct Turn<'a>(&'a AtomicBool);
 impl Turn<'_> {
     fn take(link: &Link) -> Option<Turn<'_>> {
         let taken = link.snapshotting.swap(true, Ordering::AcqRel);
-        (!taken).then_some(Turn(&link.snapshotting))
+        (!taken).then(|| Turn(&link.snapshotting))
     }
 }
 

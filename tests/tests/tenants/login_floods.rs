@@ -59,3 +59,36 @@ async fn root_and_other_tenants_log_in_ahead_of_floods() {
     );
     assert!(meanwhile < 30.0, "{meanwhile}");
 }
+
+/// A refused change must not end the turn of the one that is in progress.
+#[tokio::test]
+async fn a_caller_changes_a_password_only_once_at_a_time() {
+    use crate::http2::client::{Client, stream_id};
+    use crate::http2::frames::{DATA, unary};
+    let server = holdfast_tests::Server::start();
+    server.raw().await.user_add("bob", PASSWORD).await.unwrap();
+    let change = holdfast_proto::etcdserverpb::AuthUserChangePasswordRequest {
+        name: "bob".to_owned(),
+        password: "another long password".to_owned(),
+        ..Default::default()
+    };
+    // They arrive together, so each begins before the first can continue after its hashing.
+    let call = |number| {
+        unary(
+            stream_id(number),
+            "/etcdserverpb.Auth/UserChangePassword",
+            &change,
+        )
+    };
+    let mut client = Client::connect(server.port(), &[]).await;
+    client
+        .send(&(0..8).flat_map(call).collect::<Vec<_>>())
+        .await;
+    let (mut ended, mut passed) = (0, 0);
+    while ended < 8 {
+        let frame = client.next().await;
+        ended += u32::from(frame.ends_stream());
+        passed += u32::from(frame.kind == DATA);
+    }
+    assert_eq!(passed, 1);
+}

@@ -3,6 +3,7 @@
 //!
 //! Reads only the manifests and the tracked files; runs no server.
 
+mod guards;
 mod imports;
 mod pages;
 mod references;
