@@ -12,7 +12,7 @@ use quick_cache::{
     OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -36,7 +36,7 @@ const SHRINK_READS: u64 = 30_000;
 /// The generation is part of the key, so that a slow reader cannot replace a row of an installed
 /// snapshot by an old one. The low half of the generation suffices: it rises by one with each
 /// snapshot.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq)]
 struct Key {
     generation: u32,
     tenant: TenantId,
@@ -53,40 +53,36 @@ impl Key {
     }
 }
 
-/// A fixed hash function. The server assigns the numbers in a key, so clients cannot cause
-/// collisions. A simulated run must evict the same rows each time.
-#[derive(Default)]
-struct KeyHasher(u64);
-
-impl Hasher for KeyHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        for &byte in bytes {
-            self.write_u64(u64::from(byte));
-        }
-    }
-
-    fn write_u32(&mut self, n: u32) {
-        self.write_u64(u64::from(n));
-    }
-
-    fn write_i64(&mut self, n: i64) {
-        self.write_u64(n as u64);
-    }
-
-    fn write_u64(&mut self, n: u64) {
-        // The odd constant nearest to 2^64 / golden ratio.
-        self.0 = (self.0.rotate_left(23) ^ n).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    /// The cache uses the low bits for the shard and the others for the slot. The high bits, which
-    /// depend on the whole key, are therefore folded into all bits.
-    fn finish(&self) -> u64 {
-        let folded = (self.0 ^ (self.0 >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        folded ^ (folded >> 29)
+impl Hash for Key {
+    /// One write is fastest. It omits the generation, because nearly all keys have the same.
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Revision { main, sub } = self.revision;
+        let low = (u64::from(self.tenant.0) << 32) | u64::from(sub);
+        hasher.write_u128((u128::from(main.cast_unsigned()) << 64) | u128::from(low));
     }
 }
 
-type Records = Cache<Key, Bytes, RecordBytes, BuildHasherDefault<KeyHasher>>;
+/// SipHash with a secret, because an import lets a client choose revisions. A simulated run has no
+/// secret: it must evict the same rows each time.
+#[derive(Clone)]
+struct KeyHasher(Option<RandomState>);
+
+impl KeyHasher {
+    fn new(is_deterministic: bool) -> KeyHasher {
+        KeyHasher((!is_deterministic).then(RandomState::new))
+    }
+}
+
+impl BuildHasher for KeyHasher {
+    type Hasher = DefaultHasher;
+
+    fn build_hasher(&self) -> DefaultHasher {
+        let secret = self.0.as_ref();
+        secret.map_or_else(DefaultHasher::new, RandomState::build_hasher)
+    }
+}
+
+type Records = Cache<Key, Bytes, RecordBytes, KeyHasher>;
 
 #[derive(Clone)]
 struct RecordBytes;
@@ -97,14 +93,14 @@ impl Weighter<Key, Bytes> for RecordBytes {
     }
 }
 
-fn records(bytes: u64, one_shard: bool) -> Option<Arc<Records>> {
+fn records(bytes: u64, is_deterministic: bool) -> Option<Arc<Records>> {
     // A guess for typical rows; the table grows if they are smaller.
     let items = usize::try_from(bytes / 512).unwrap_or(usize::MAX);
     let mut options = OptionsBuilder::new();
     options
         .estimated_items_capacity(items)
         .weight_capacity(bytes);
-    let most = if one_shard {
+    let most = if is_deterministic {
         1
     } else {
         4 * std::thread::available_parallelism().map_or(1, usize::from)
@@ -116,7 +112,7 @@ fn records(bytes: u64, one_shard: bool) -> Option<Arc<Records>> {
     Some(Arc::new(Cache::with_options(
         options,
         RecordBytes,
-        BuildHasherDefault::default(),
+        KeyHasher::new(is_deterministic),
         DefaultLifecycle::default(),
     )))
 }
@@ -131,7 +127,7 @@ pub(super) struct RowCache {
     records: ArcSwapOption<Records>,
     bytes: u64,
     grown_bytes: u64,
-    one_shard: bool,
+    is_deterministic: bool,
     is_grown: AtomicBool,
     /// Reads of single rows in this period: those that missed, or all while the cache is grown.
     reads: AtomicU64,
@@ -139,14 +135,14 @@ pub(super) struct RowCache {
 }
 
 impl RowCache {
-    /// 0 `bytes` switches the cache off. `one_shard` makes it the same on every machine. Otherwise
-    /// the number of shards grows with cores and bytes.
-    pub(super) fn new(bytes: u64, grown_bytes: u64, one_shard: bool) -> RowCache {
+    /// 0 `bytes` switches the cache off. `is_deterministic` makes it the same in every run.
+    /// Otherwise the number of shards grows with cores and bytes.
+    pub(super) fn new(bytes: u64, grown_bytes: u64, is_deterministic: bool) -> RowCache {
         RowCache {
-            records: records(bytes, one_shard).into(),
+            records: records(bytes, is_deterministic).into(),
             bytes,
             grown_bytes,
-            one_shard,
+            is_deterministic,
             is_grown: AtomicBool::new(false),
             reads: AtomicU64::new(0),
             period_begun: Mutex::default(),
@@ -226,7 +222,7 @@ impl RowCache {
             _ => return,
         };
         self.is_grown.store(is_grown, Relaxed);
-        self.records.store(records(bytes, self.one_shard));
+        self.records.store(records(bytes, self.is_deterministic));
     }
 
     #[cfg(test)]
@@ -277,5 +273,13 @@ mod tests {
         assert_eq!(kept_after(0, 20), 4);
         assert_eq!(kept_after(40_000, 40), 4);
         assert_eq!(kept_after(20_000, 80), 1);
+    }
+
+    #[test]
+    fn a_client_cannot_predict_the_hash_of_a_revision() {
+        let key = Key::new(0, TENANT, Revision::first(7));
+        let hash = |is_deterministic| KeyHasher::new(is_deterministic).hash_one(&key);
+        assert_ne!(hash(false), hash(false));
+        assert_eq!(hash(true), hash(true));
     }
 }
