@@ -30,7 +30,7 @@ impl Leases<'_> {
         }
     }
 
-    pub(crate) fn attach(&mut self, id: i64, key: &[u8]) {
+    fn attach(&mut self, id: i64, key: &[u8]) {
         match self {
             Leases::Held(leases) => leases.attach(id, key),
             Leases::Shared(leases) => leases.lock().attach(id, key),
@@ -267,12 +267,13 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Adds a row of another store, which [`holdfast_storage::mvcc::ImportCheck`] has accepted. Its
-    /// key is attached to its lease when the import ends.
+    /// Adds a row of another store, which [`holdfast_storage::mvcc::ImportCheck`] has accepted.
     pub(crate) fn import(&mut self, row: &Row) {
         let previous = self.txn.import(row.into());
-        if let Some(previous) = previous.filter(|previous| previous.lease != 0) {
-            self.leases.detach(previous.lease, &row.key);
+        let from = previous.map_or(0, |previous| previous.lease);
+        match &mut self.leases {
+            Leases::Held(leases) => leases.import_key(&row.key, from, row.lease),
+            Leases::Shared(leases) => leases.lock().import_key(&row.key, from, row.lease),
         }
         // The key would keep the whole entry in memory.
         let key = Bytes::copy_from_slice(&row.key);

@@ -2,6 +2,7 @@
 
 use super::Millis;
 use super::attached::Attached;
+use super::imported::Imported;
 use super::owners::{OwnerId, Owners};
 use super::queue::{NEVER, Queue};
 use super::record::{LeaseRecord, Owner, RecordError, TTL_MAX_SECS};
@@ -25,6 +26,7 @@ pub struct LeaseTable {
     /// leases.
     leases: BTreeMap<i64, Lease>,
     owners: Owners,
+    imported: Imported,
     /// Owners whose leases all count as expired. Empty unless this member is primary.
     deleted_owners: BTreeSet<OwnerId>,
     expiry: Queue,
@@ -113,6 +115,7 @@ impl LeaseTable {
         LeaseTable {
             leases: BTreeMap::new(),
             owners: Owners::default(),
+            imported: Imported::default(),
             deleted_owners: BTreeSet::new(),
             expiry: Queue::default(),
             checkpoints: Queue::default(),
@@ -158,7 +161,7 @@ impl LeaseTable {
             deadline: now,
             expiry_at: now,
             checkpoint_at: NEVER,
-            keys: Attached::None,
+            keys: self.imported.without_lease.remove(&id).unwrap_or_default(),
             owner: self.owners.add(record.owner, id),
         };
         lease.count_from(now, Millis(0), self.checkpoint_every);
@@ -204,6 +207,34 @@ impl LeaseTable {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.remove(key);
         }
+    }
+
+    /// Moves an imported key between two leases, which need not exist yet. 0 means no lease.
+    pub fn import_key(&mut self, key: &[u8], from: i64, to: i64) {
+        if from != 0 {
+            let keys = self.leases.get_mut(&from).map(|lease| &mut lease.keys);
+            self.imported.change(from, keys, |keys| keys.remove(key));
+        }
+        if to != 0 {
+            let keys = self.leases.get_mut(&to).map(|lease| &mut lease.keys);
+            self.imported.change(to, keys, |keys| keys.insert(key));
+        }
+    }
+
+    /// The lowest id of a lease that has imported keys, and does not exist.
+    pub fn missing_lease(&self) -> Option<i64> {
+        self.imported.without_lease.keys().next().copied()
+    }
+
+    /// Whether a lease has more than `limit` imported keys. One key is always permitted.
+    pub fn has_more_imported_keys(&self, limit: u64) -> bool {
+        let largest = self.imported.by_key_count.last();
+        largest.is_some_and(|(count, _)| *count as u64 > limit)
+    }
+
+    /// Frees what only an import needs.
+    pub fn end_import(&mut self) {
+        self.imported = Imported::default();
     }
 
     /// Restarts a lease's time. Returns `None` if the lease is unknown, or has expired and will be

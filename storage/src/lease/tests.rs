@@ -589,3 +589,22 @@ fn how_long_a_hundred_thousand_leases_take() {
     println!("all end: {looks} looks, the longest {longest:?}");
     time("demote", &mut || table.demote());
 }
+
+#[test]
+fn imported_keys_find_their_leases_in_any_order() {
+    let mut table = LeaseTable::new(Millis(1_000));
+    table.import_key(b"a", 0, 7);
+    table.import_key(b"b", 0, 5);
+    assert_eq!(table.missing_lease(), Some(5));
+    table.import_key(b"b", 5, 7);
+    assert_eq!(table.missing_lease(), Some(7));
+    table.grant(7, 60, None, Millis(0)).unwrap();
+    assert_eq!(table.missing_lease(), None);
+    table.import_key(b"c", 0, 7);
+    table.import_key(b"c", 7, 7);
+    assert!(table.has_more_imported_keys(2));
+    table.import_key(b"a", 7, 0);
+    assert!(!table.has_more_imported_keys(2));
+    table.end_import();
+    assert_eq!(table.keys(7).collect::<Vec<_>>(), [b"b", b"c"]);
+}

@@ -13,7 +13,7 @@ use crate::watch::Transaction;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::lease::{LeaseRecord, Millis};
-use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, KeySpan, RowHeader};
+use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, RowHeader};
 use holdfast_storage::{Change, Revision, Row, TenantId};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -264,23 +264,16 @@ impl Machine {
         }
         // Keys come before their leases. A key without its lease would be attached to a later lease
         // of that id, but only by members that restart.
-        self.write(tenant, |execution| {
-            let mut counts = HashMap::<i64, u64>::new();
-            let keys = execution.txn.view().range_at(KeySpan::ALL, i64::MAX);
-            for (key, version) in keys.filter(|(_, version)| version.lease != 0) {
-                let count = counts.entry(version.lease).or_default();
-                *count += 1;
-                if *count > lease_keys_max {
-                    let limit = lease_keys_max;
-                    return Err(Refusal::TooManyLeaseKeys { limit });
-                }
-                if !execution.leases.contains(version.lease) {
-                    return Err(ImportError::LeaseMissing(version.lease).into());
-                }
-                execution.leases.attach(version.lease, key);
-            }
-            Ok(nothing())
-        })?;
+        let mut leases = tenant.leases.lock();
+        if let Some(id) = leases.missing_lease() {
+            return Err(ImportError::LeaseMissing(id).into());
+        }
+        if leases.has_more_imported_keys(lease_keys_max) {
+            let limit = lease_keys_max;
+            return Err(Refusal::TooManyLeaseKeys { limit });
+        }
+        leases.end_import();
+        drop(leases);
         if tenant.counts_leases() {
             tenant.leases.lock().promote(now, Millis(0));
         }

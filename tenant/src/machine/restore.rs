@@ -287,10 +287,13 @@ fn restore_tenant(
             .decode(lease, value, now)
             .map_err(|error| damaged(key, error))?;
     }
-    if !leases.is_empty() {
+    let import = restore_import(records, id)?;
+    if !leases.is_empty() || import.is_some() {
         let view = mvcc.view();
         for (key, version) in view.range_at(holdfast_storage::mvcc::KeySpan::ALL, revision) {
-            if version.lease != 0 {
+            if import.is_some() {
+                leases.import_key(key, 0, version.lease);
+            } else if version.lease != 0 {
                 leases.attach(version.lease, key);
             }
         }
@@ -306,7 +309,7 @@ fn restore_tenant(
     let owned_leases = !store.meta(&record_key(OWNED_LEASES, id, &[]))?.is_empty();
     Ok(TenantState {
         owned_leases,
-        import: restore_import(records, id)?,
+        import,
         mvcc,
         leases,
         auth: Arc::new(auth),

@@ -6,7 +6,7 @@ use holdfast_proto::{
     etcdserverpb::LeaseGrantRequest,
 };
 use holdfast_tests::{
-    Carrier, PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only,
+    Carrier, PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually, holdfast_only,
     watch_prefix,
     wire::{get, put},
 };
@@ -258,4 +258,105 @@ async fn leases_begin_to_expire_when_the_import_ends() {
     import.finish().await.unwrap();
     let expired = || async { all_keys(&raw).await.is_empty().then_some(()) };
     eventually(PATIENCE, "the lease ends after its remaining time", expired).await;
+}
+
+#[tokio::test]
+async fn a_refused_end_of_an_import_visits_no_keys() {
+    holdfast_only!();
+    let mut server = Server::start_with(
+        ServerOptions::new()
+            .idle_neighbour()
+            .flag("--unsafe-no-fsync"),
+    );
+    let mut import = Importer::begin(&server.raw().await).await.unwrap();
+    let leases = |ids: Vec<i64>| pb::ImportLeasesRequest {
+        ttl_seconds: vec![900; ids.len()],
+        remaining_seconds: vec![900; ids.len()],
+        ids,
+    };
+    let at_start = cpu_time(server.pid());
+    for lease in 2..=31 {
+        let leased = |sub| ImportRow {
+            lease,
+            ..row(&format!("{lease:02}/{sub}"), (lease, sub), lease, 1)
+        };
+        let rows: Vec<_> = (0..4_000).map(leased).collect();
+        import.rows(lease - 1, &rows, lease).await.unwrap();
+    }
+    import.follow(0).await;
+    import
+        .0
+        .import_leases(leases((2..31).collect()))
+        .await
+        .unwrap();
+    let of_import = cpu_time(server.pid()) - at_start;
+    // The keys without a lease must be found again, and the store has no work left afterwards.
+    server.terminate();
+    server.restart();
+    let raw = server.raw().await;
+    let mut import = Importer::begin(&raw).await.unwrap();
+    let at_start = cpu_time(server.pid());
+    for _ in 0..50 {
+        assert!(import.finish().await.unwrap_err().contains("lease 1f"));
+    }
+    let of_refusals = cpu_time(server.pid()) - at_start;
+    assert!(
+        of_refusals < 2 * of_import,
+        "{of_refusals:?}, {of_import:?}"
+    );
+    import.0.import_leases(leases(vec![31])).await.unwrap();
+    import.finish().await.unwrap();
+    for lease in [2, 31] {
+        raw.revoke(lease).await.unwrap();
+        assert_eq!(
+            raw.range(get(&format!("{lease:02}/0")))
+                .await
+                .unwrap()
+                .count,
+            0
+        );
+    }
+}
+
+/// Nothing may count up to a revision, or keep one in fewer bits.
+#[tokio::test]
+async fn revisions_that_are_far_apart_work_like_others() {
+    holdfast_only!();
+    let mut server = Server::start();
+    let raw = server.raw().await;
+    let mut import = Importer::begin(&raw).await.unwrap();
+    let version = |number: i64| {
+        row(
+            "k",
+            (number << 52, u32::MAX - 1),
+            1 << 52,
+            (1 << 58) + number,
+        )
+    };
+    let rows: Vec<_> = (2..=65).map(version).collect();
+    import.rows(1, &rows, 65 << 52).await.unwrap();
+    import.follow(0).await;
+    import.finish().await.unwrap();
+    raw.put(put("k", "v")).await.unwrap();
+    let mut history = watch_prefix("k");
+    history.start_revision = 1;
+    assert_eq!(
+        RawWatch::on(&raw, history).await.0.events(65).await.len(),
+        65
+    );
+    let compaction = holdfast_proto::etcdserverpb::CompactionRequest {
+        revision: 60 << 52,
+        physical: true,
+    };
+    raw.compaction(compaction).await.unwrap();
+    let snapshot = raw.call_anything("/etcdserverpb.Maintenance/Snapshot", bytes::Bytes::new());
+    snapshot.await.unwrap();
+    let before = (all_keys(&raw).await, raw.hash_kv(0).await.unwrap().hash);
+    server.terminate();
+    server.restart();
+    let raw = server.raw().await;
+    assert_eq!(
+        (all_keys(&raw).await, raw.hash_kv(0).await.unwrap().hash),
+        before
+    );
 }
