@@ -24,11 +24,7 @@ mod signals;
 mod terminal;
 pub mod txn;
 
-use std::{
-    io::{self, Write},
-    os::unix::ffi::OsStringExt,
-    process::ExitCode,
-};
+use std::{os::unix::ffi::OsStringExt, process::ExitCode};
 
 use holdfast_terminal::shell;
 
@@ -59,7 +55,7 @@ pub fn main() -> ExitCode {
         Err(failure) => {
             if let Some(text) = failure.text() {
                 // If stderr is closed, the exit code still reports the error.
-                let _ = writeln!(io::stderr(), "Error: {text}");
+                output::write_stderr(format!("Error: {text}\n").as_bytes());
             }
             ExitCode::from(failure.code())
         }

@@ -42,6 +42,7 @@ mod v2;
 
 use holdfast_config::Outcome;
 use holdfast_node::version;
+use holdfast_terminal::escape_controls;
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -64,7 +65,7 @@ fn main() -> ExitCode {
     };
     let width = holdfast_terminal::width_of(std::io::stdout());
     match subcommand::run(program.as_ref(), &args, width) {
-        Some(Ok(text)) => return say(&text),
+        Some(Ok(text)) => return say(&escape_controls(text.as_bytes())),
         Some(Err(error)) => {
             complain(&error);
             return ExitCode::FAILURE;
@@ -97,6 +98,8 @@ fn say(text: &str) -> ExitCode {
 
 /// Prints an error to stderr, before the log is set up.
 fn complain(text: &str) {
+    // It may quote names from a backup.
+    let text = escape_controls(text.as_bytes());
     // Ignore a closed stderr.
     let _ = writeln!(std::io::stderr(), "holdfast: {text}");
 }

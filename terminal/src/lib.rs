@@ -3,6 +3,7 @@
 //!
 //! This crate must not know what the texts say, and prints nothing.
 
+mod escape;
 mod hangup;
 mod layout;
 pub mod markdown;
@@ -10,6 +11,7 @@ pub mod shell;
 mod spelling;
 mod table;
 
+pub use escape::escape_controls;
 pub use hangup::ignores_hangup;
 pub use layout::{DEFAULT_WIDTH, definitions, hanging, width_of, wrap};
 pub use spelling::nearest;

@@ -106,7 +106,8 @@ async fn show_progress(start: Instant, duration: Duration) {
     loop {
         if io::stderr().is_terminal() {
             let (done, all) = (start.elapsed().as_secs(), duration.as_secs());
-            output::write_stderr(format!("\rWriting: {} / {all} s", done.min(all)).as_bytes());
+            output::write_control(io::stderr(), b"\r");
+            output::write_stderr(format!("Writing: {} / {all} s", done.min(all)).as_bytes());
         }
         sleep(Duration::from_millis(250)).await;
     }

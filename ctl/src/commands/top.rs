@@ -43,7 +43,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
         let call = |link: crate::connect::Link| async move { link.admin().top(request).await };
         let top = context.client.call(Retry::Safe, call).await?;
         if refreshes {
-            output::write_stdout(CLEAR_SCREEN)?;
+            output::write_control(io::stdout(), CLEAR_SCREEN);
         }
         output::write_stdout(&output::top::render(format, &top))?;
         if line.flag("once") {

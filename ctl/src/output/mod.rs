@@ -13,7 +13,7 @@ mod tenant;
 pub(crate) mod top;
 mod utc;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use holdfast_proto::{
     admin::{Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant},
@@ -311,15 +311,27 @@ pub(crate) fn width() -> usize {
 
 /// Writes to standard output and flushes it, so that each event of a watch appears at once.
 pub(crate) fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    out.flush()?;
-    Ok(())
+    Ok(write(io::stdout().lock(), bytes)?)
 }
 
 /// Writes to standard error. Errors are ignored, because there is nowhere to report them.
 pub(crate) fn write_stderr(bytes: &[u8]) {
-    let _ = io::stderr().lock().write_all(bytes);
+    let _ = write(io::stderr().lock(), bytes);
+}
+
+/// All output passes here, so that no key, value or name can control a terminal. Pipes and files get
+/// the same bytes as from etcdctl.
+fn write(mut out: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
+    match !bytes.is_empty() && out.is_terminal() {
+        true => out.write_all(holdfast_terminal::escape_controls(bytes).as_bytes())?,
+        false => out.write_all(bytes)?,
+    }
+    out.flush()
+}
+
+/// Writes a control sequence of this program. The text that follows reports errors.
+pub(crate) fn write_control(mut terminal: impl Write, sequence: &'static [u8]) {
+    let _ = terminal.write_all(sequence);
 }
 
 /// Escapes control characters, so that text from a server or a file cannot control the terminal.

@@ -10,6 +10,7 @@ mod races;
 mod rotation;
 mod secrets;
 mod state;
+mod terminal;
 mod tls;
 mod tls_advice;
 mod tokens;
