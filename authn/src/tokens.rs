@@ -9,8 +9,8 @@ use crate::key_in_use::{KeyInUse, KeysInUse};
 use crate::seed_file::{self, SeedFileError};
 use crate::token_uses::{LIFE_SECONDS_MAX, TokenUse, TokenUses};
 use holdfast_auth::token::{
-    Claims, ExternalIssuer, FlagError, KeyError, PublicKey, Signer, TokenError, TokenOptions,
-    Verified, Verifier, jwks, parse_auth_token_flag,
+    CLOCK_LEEWAY_SECONDS, Claims, ExternalIssuer, FlagError, KeyError, PublicKey, Signer,
+    TokenError, TokenOptions, Verified, Verifier, jwks, parse_auth_token_flag,
 };
 use holdfast_config::{Config, ExternalIssuerConfig, Profile, parse_duration};
 use holdfast_peer::MemberClocks;
@@ -465,6 +465,17 @@ impl Tokens {
             None => {}
         }
         Ok(self.record(&signer, now))
+    }
+
+    /// Whether this member's last rotation lies in the future, and a key that it replaced is still
+    /// accepted. The clock was set back since, which extends the life of that key by as much.
+    pub fn was_rotated_after(&self, now: u64) -> bool {
+        let keys = self.tenants.token_keys();
+        let own = || keys.iter().filter(|key| key.member == self.member);
+        let latest = now.saturating_add(CLOCK_LEEWAY_SECONDS);
+        matches!(self.signing, Signing::Own(_))
+            && own().any(|key| key.retires_at.is_none() && key.made_at > latest)
+            && own().any(|key| key.retires_at.is_some_and(|at| at > now))
     }
 
     /// Waits for other rotations to end, and locks them out.

@@ -7,13 +7,18 @@ use holdfast_authn::TokensError;
 use holdfast_authn::unix_now;
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
+use holdfast_node::errors::unanswered;
+use holdfast_node::worker::Worker;
 use holdfast_proto::admin as pb;
 use holdfast_tenant::Command;
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::{Request, Status};
 
 /// Maximum overlap of token keys: one year, in seconds.
 const OVERLAP_MAX_SECS: i64 = 31_536_000;
+/// How often the time of the last rotation is compared with the clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Access to the keys that sign tokens.
 struct TokenKeys;
@@ -125,39 +130,56 @@ impl Connection {
     /// retired key would continue to sign tokens.
     async fn rotate(self: &Arc<Self>, retire_at: u64) -> Result<String, Status> {
         let connection = self.clone();
-        tokio::spawn(async move { connection.rotate_whole(retire_at).await })
+        tokio::spawn(async move { rotate_whole(&connection.worker, retire_at).await })
             .await
             .map_err(|_| Status::internal("etcdserver: token key rotation failed"))?
     }
+}
 
-    async fn rotate_whole(self: &Arc<Self>, retire_at: u64) -> Result<String, Status> {
-        fn failed(error: TokensError) -> Status {
-            tracing::error!(%error, "cannot rotate the token key");
-            Status::internal("etcdserver: cannot create a new token key, see the server's log")
+/// Repeats a rotation, without an overlap, if the clock was ahead at that time. Never returns.
+pub(crate) async fn correct_rotations(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let is_due = || node.readiness.is_ready() && node.tokens.was_rotated_after(unix_now());
+    loop {
+        tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
+        // An earlier attempt may have reached the log after its timeout.
+        if is_due() && node.linearizable().await.is_ok() && is_due() {
+            tracing::warn!(
+                "the clock was set back behind the last rotation of the token key: rotating it again"
+            );
+            // A failure is tried again.
+            let _ = rotate_whole(&worker, unix_now()).await;
         }
-        let _turn = self.node().tokens.rotation().await;
-        let connection = self.clone();
-        // Off the runtime, because it writes files.
-        let made = off_runtime(move || connection.node().tokens.make_next(unix_now())).await?;
-        let Some(key) = made.map_err(failed)? else {
-            return Err(Status::failed_precondition(
-                "etcdserver: cannot rotate the token key, because --auth-token sets it",
-            ));
-        };
-        let kid = key.kid.clone();
-        let publish = Command::PublishTokenKey {
-            key,
-            retire_older_at: Some(retire_at),
-        };
-        self.worker
-            .propose_internal(&self.tenant, &publish)
-            .await
-            .map_err(|error| self.unanswered(error))?;
-        let connection = self.clone();
-        off_runtime(move || connection.node().tokens.take_next())
-            .await?
-            .map_err(failed)?;
-        tracing::info!(key = kid, retire_at, "rotated the token key");
-        Ok(kid)
     }
+}
+
+async fn rotate_whole(worker: &Arc<Worker>, retire_at: u64) -> Result<String, Status> {
+    fn failed(error: TokensError) -> Status {
+        tracing::error!(%error, "cannot rotate the token key");
+        Status::internal("etcdserver: cannot create a new token key, see the server's log")
+    }
+    let _turn = worker.node.tokens.rotation().await;
+    let node = worker.node.clone();
+    // Off the runtime, because it writes files.
+    let made = off_runtime(move || node.tokens.make_next(unix_now())).await?;
+    let Some(key) = made.map_err(failed)? else {
+        return Err(Status::failed_precondition(
+            "etcdserver: cannot rotate the token key, because --auth-token sets it",
+        ));
+    };
+    let kid = key.kid.clone();
+    let publish = Command::PublishTokenKey {
+        key,
+        retire_older_at: Some(retire_at),
+    };
+    worker
+        .propose_internal(&worker.node.default_tenant, &publish)
+        .await
+        .map_err(|error| unanswered(&worker.node, error))?;
+    let node = worker.node.clone();
+    off_runtime(move || node.tokens.take_next())
+        .await?
+        .map_err(failed)?;
+    tracing::info!(key = kid, retire_at, "rotated the token key");
+    Ok(kid)
 }

@@ -34,6 +34,7 @@ mod watch_sink;
 mod work;
 
 pub(crate) use account::Payer;
+pub(crate) use admin::correct_rotations;
 pub(crate) use auth::is_good_for;
 pub(crate) use call::policy_of;
 

@@ -106,3 +106,37 @@ async fn a_token_from_a_clock_that_was_ahead_ends_when_it_is_set_right() {
     });
     bad_token(end.await);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
+async fn a_key_that_was_rotated_with_a_clock_ahead_retires_when_it_is_set_right() {
+    use holdfast_proto::admin::{RotateTokenKeyRequest, admin_client::AdminClient};
+    holdfast_only!();
+    let (clock, site) = (FakeClock::new(), Site::new());
+    let secured = site.strict_by(&clock);
+    let root = secured.root().await;
+    root.change_password("root", ROOT_PASSWORD).await.unwrap();
+    let old = root.login("root", ROOT_PASSWORD).await.unwrap();
+    clock.set(HOUR / 2);
+    let is_refused = async || old.put(put("a", "1")).await.err();
+    eventually(PATIENCE, "the clock is ahead", is_refused).await;
+    let rotation = RotateTokenKeyRequest { overlap_seconds: 1 };
+    let mut admin = AdminClient::new(root.carrier.clone());
+    admin.rotate_token_key(rotation).await.unwrap();
+    clock.set(0);
+    eventually(PATIENCE, "only one key is left", async || {
+        let request = holdfast_proto::admin::ListTokenKeysRequest {};
+        let keys = admin.clone().list_token_keys(request).await.unwrap();
+        let now = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap()
+            .as_secs()
+            .cast_signed();
+        let mut keys = keys.get_ref().keys.iter();
+        keys.all(|key| key.retires_at_unix <= now).then_some(())
+    })
+    .await;
+    bad_token(old.put(put("a", "2")).await);
+    let new = root.login("root", ROOT_PASSWORD).await.unwrap();
+    new.put(put("a", "3")).await.unwrap();
+}
