@@ -13,6 +13,8 @@ pub enum Pool {
     Hashes,
     /// Concurrent snapshots for clients.
     Snapshots,
+    /// Concurrent searches in the audit files.
+    AuditSearches,
     /// Concurrent calls to the leader for clients of a follower.
     LeaderCalls,
     /// Concurrent renewals for which the permission on many keys is checked.
@@ -21,12 +23,13 @@ pub enum Pool {
 
 impl Pool {
     /// All pools, in the order of their numbers.
-    pub const ALL: [Pool; 7] = [
+    pub const ALL: [Pool; 8] = [
         Pool::Memory,
         Pool::Connections,
         Pool::ReadThreads,
         Pool::Hashes,
         Pool::Snapshots,
+        Pool::AuditSearches,
         Pool::LeaderCalls,
         Pool::LeaseChecks,
     ];
@@ -83,6 +86,7 @@ resources! {
     ReadThreads "read_threads" "threads for long reads" ReadThreads 1 8;
     Hashes "hashes" "hash computations" Hashes 1 8;
     Snapshots "snapshots" "snapshots" Snapshots 1 8;
+    AuditSearches "audit_searches" "searches in the audit files" AuditSearches 1 1;
     LeaderCalls "leader_calls" "calls to the leader" LeaderCalls 1 2;
     LeaseChecks "lease_checks" "renewals of leases with many keys" LeaseChecks 1 8;
 }

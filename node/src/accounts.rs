@@ -27,6 +27,10 @@ const THROTTLED_REVIEWS: u32 = 10;
 const THROTTLED_AGAIN_REVIEWS: u32 = 300;
 /// Concurrent snapshots. Each needs as much disk space as its tenant. One user gets two.
 const SNAPSHOTS: u64 = 4;
+/// Concurrent searches in the audit files. One user gets two.
+const AUDIT_SEARCHES: u64 = 16;
+/// The descriptors that all calls can hold. A search has two files and a directory.
+pub const CALL_DESCRIPTORS: u64 = SNAPSHOTS + 3 * AUDIT_SEARCHES;
 /// Concurrent hash computations. One user gets one.
 const HASHES: u64 = 3;
 /// Concurrent calls to the leader. A connection between members has 256 streams.
@@ -147,6 +151,7 @@ impl Accounts {
             Pool::ReadThreads => read_threads(workers),
             Pool::Hashes => HASHES,
             Pool::Snapshots => SNAPSHOTS,
+            Pool::AuditSearches => AUDIT_SEARCHES,
             Pool::LeaderCalls => LEADER_CALLS,
             Pool::LeaseChecks => LEASE_CHECKS,
         };

@@ -73,8 +73,6 @@ pub struct TenantTraffic {
     pub slow_lines: RateLimit,
     /// Limits its traces.
     pub traces: RateLimit,
-    /// See [`TenantTraffic::audit_reader`].
-    audit_readers: AtomicU64,
     /// See [`AUTH_WORK_BYTES`].
     auth_work: Arc<Semaphore>,
     /// The changes that wait for `auth_work`, by account.
@@ -94,7 +92,6 @@ impl Default for TenantTraffic {
             index_load: Arc::default(),
             slow_lines: RateLimit::default(),
             traces: RateLimit::default(),
-            audit_readers: AtomicU64::new(0),
             auth_work: Arc::new(Semaphore::new(AUTH_WORK_BYTES as usize)),
             auth_queues: Queues::default(),
             started: Instant::now(),
@@ -192,17 +189,6 @@ impl TenantTraffic {
     pub fn open_stream(self: &Arc<Self>) -> OpenStream {
         self.streams.fetch_add(1, Ordering::Relaxed);
         OpenStream(self.clone())
-    }
-
-    /// Makes a client the reader of the tenant's audit records, and returns its number.
-    pub fn read_audit(&self) -> u64 {
-        self.audit_readers.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// The number of the last client that began to read the tenant's audit records. Only that one
-    /// may continue, because each keeps a thread busy.
-    pub fn audit_reader(&self) -> u64 {
-        self.audit_readers.load(Ordering::Relaxed)
     }
 
     /// Checks the limit of open streams, for one that is already counted.

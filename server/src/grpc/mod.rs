@@ -10,6 +10,7 @@ mod cluster;
 mod commit;
 mod dispatch;
 mod election;
+mod file_stream;
 mod health;
 mod import;
 mod index_load;

@@ -4,9 +4,10 @@
 //! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
 //! so that no view of the store stays open for long.
 
-use super::{Connection, StreamGuard, off_runtime};
+use super::file_stream::{self, QUEUED_MESSAGES, Sender};
+use super::{AnswerStream, Connection, StreamGuard, off_runtime};
 use bytes::Bytes;
-use holdfast_accounts::{Charge, Pool, Resource};
+use holdfast_accounts::Resource;
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
@@ -18,12 +19,10 @@ use holdfast_threads::CpuYielder;
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::{Stream, StreamExt};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// Pieces of some 256 KiB that wait between the writing thread and the stream.
 const QUEUED_PIECES: usize = 16;
@@ -35,69 +34,28 @@ const WAIT_STEP: Duration = Duration::from_micros(500);
 const HASH_STEP_BYTES: usize = 2 << 10;
 /// Bytes in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;
-/// Number of messages read from the file at once and queued for the client.
-const QUEUED_CHUNKS: usize = 8;
-/// A client that reads no message for this long is disconnected, because its file uses disk space
-/// and other clients wait for their snapshots.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// While others wait for a snapshot, a client must read this fast on average, after a first period.
-const READ_BYTES_PER_SECOND: u64 = 1 << 20;
-const SLOW_START: Duration = Duration::from_secs(10);
-
-type Item = Result<pb::SnapshotResponse, Status>;
 
 /// Streams a snapshot. A blocking thread waits for the client for at most [`WAIT_MAX`].
 pub(super) fn stream(
     connection: Arc<Connection>,
     who: Arc<Identified>,
     guard: StreamGuard,
-) -> Pin<Box<dyn Stream<Item = Item> + Send>> {
-    let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
-    let (failed, failure) = oneshot::channel();
-    connection
-        .tasks
-        .clone()
-        .spawn(async move {
-            // Move the whole guard; otherwise the closure captures only the field that it uses.
-            let mut guard = guard;
-            match send(&connection, &who, &sender).await {
-                Ok(()) => guard.code = Code::Ok,
-                Err(Unsent::Gone) => {}
-                Err(Unsent::Failed(status)) => {
-                    guard.code = status.code();
-                    tracing::error!(error = status.message(), "cannot send a snapshot");
-                    // The client may have disconnected.
-                    let _ = failed.send(status);
-                }
-            }
-        })
-        .detach();
-    // A separate channel for the error, because the message queue may be full.
-    let end = futures::stream::once(failure).filter_map(|failure| failure.ok().map(Err));
-    Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver).chain(end))
+) -> AnswerStream<pb::SnapshotResponse> {
+    let handler = move |mut sender| async move {
+        let sent = send(&connection, &who, &mut sender).await;
+        if let Err(status) = &sent {
+            tracing::error!(error = status.message(), "cannot send a snapshot");
+        }
+        sent.map(|()| sender)
+    };
+    file_stream::start(guard, Resource::Snapshots, "snapshot", handler)
 }
 
-/// Why a snapshot was not sent completely.
-enum Unsent {
-    /// The client disconnected.
-    Gone,
-    Failed(Status),
-}
-
-impl From<Status> for Unsent {
-    fn from(status: Status) -> Unsent {
-        Unsent::Failed(status)
-    }
-}
-
-impl From<io::Error> for Unsent {
-    fn from(error: io::Error) -> Unsent {
-        let text = format!("etcdserver: snapshot: {error}");
-        Unsent::Failed(match is_disk_full(&error) {
-            true => Status::resource_exhausted(text),
-            false => Status::internal(text),
-        })
+fn unwritten(error: io::Error) -> Status {
+    let text = format!("etcdserver: snapshot: {error}");
+    match is_disk_full(&error) {
+        true => Status::resource_exhausted(text),
+        false => Status::internal(text),
     }
 }
 
@@ -117,42 +75,39 @@ pub(super) fn check(connection: &Connection, who: &Identified) -> Result<(), Sta
 async fn send(
     connection: &Arc<Connection>,
     who: &Identified,
-    sender: &mpsc::Sender<Item>,
-) -> Result<(), Unsent> {
+    sender: &mut Sender<pb::SnapshotResponse>,
+) -> Result<(), Status> {
     let begun = Instant::now();
     let node = connection.node();
-    let turn = tokio::select! {
-        turn = connection.memory.account().take(Resource::Snapshots, 1) => turn,
-        () = sender.closed() => return Err(Unsent::Gone),
-    };
-    let (turn, writer) = (Arc::new(turn), connection.clone());
+    let (place, writer) = (sender.place.clone(), connection.clone());
     let ((measured, layout), (pieces, mut received)) =
         (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
-    let held = turn.clone();
     let writing = tokio::task::spawn_blocking(move || {
         // Held to the end, even if the client cancels its call.
-        let _turn = held;
+        let _place = place;
         write(&writer, measured, pieces)
     });
     // Without these, the thread has failed, and returns the reason below.
     let (index, length) = layout.await.unwrap_or_default();
     let mut client = Client {
         sender,
-        turn: &turn,
-        length,
         remaining: length,
-        begun: Instant::now(),
     };
     while let Some(piece) = received.recv().await {
         check(connection, who)?;
         client.send(piece).await?;
     }
-    let (mut rest, hash) = writing.await.map_err(io::Error::other)??;
+    let written = writing.await.unwrap_or_else(|error| Err(error.into()));
+    let (mut rest, hash) = written.map_err(unwritten)?;
     while client.remaining > 0 {
         let mut piece =
-            vec![0; client.remaining.min((QUEUED_CHUNKS * CHUNK_BYTES) as u64) as usize];
-        let read = move || rest.read_exact(&mut piece).map(|()| (rest, piece));
-        (rest, piece) = off_runtime(read).await??;
+            vec![0; client.remaining.min((QUEUED_MESSAGES * CHUNK_BYTES) as u64) as usize];
+        let place = client.sender.place.clone();
+        let read = move || {
+            let _place = place;
+            rest.read_exact(&mut piece).map(|()| (rest, piece))
+        };
+        (rest, piece) = off_runtime(read).await?.map_err(unwritten)?;
         check(connection, who)?;
         client.send(piece.into()).await?;
     }
@@ -164,41 +119,23 @@ async fn send(
 
 /// The receiver of a snapshot.
 struct Client<'a> {
-    sender: &'a mpsc::Sender<Item>,
-    turn: &'a Charge,
-    length: u64,
+    sender: &'a mut Sender<pb::SnapshotResponse>,
     remaining: u64,
-    begun: Instant,
 }
 
 impl Client<'_> {
-    async fn send(&mut self, mut piece: Bytes) -> Result<(), Unsent> {
+    async fn send(&mut self, mut piece: Bytes) -> Result<(), Status> {
         while !piece.is_empty() {
             let blob = piece.split_to(piece.len().min(CHUNK_BYTES));
             // The hash is not counted.
             self.remaining = self.remaining.saturating_sub(blob.len() as u64);
-            let due = SLOW_START
-                + Duration::from_secs((self.length - self.remaining) / READ_BYTES_PER_SECOND);
-            if self.begun.elapsed() > due
-                && self.turn.account().ledger().is_awaited(Pool::Snapshots)
-            {
-                let text = "etcdserver: snapshot: the client reads too slowly while others wait";
-                return Err(Status::resource_exhausted(text).into());
-            }
             let message = pb::SnapshotResponse {
                 header: None,
                 remaining_bytes: self.remaining,
                 blob,
                 version: version::STORAGE.to_owned(),
             };
-            match tokio::time::timeout(PATIENCE, self.sender.send(Ok(message))).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Unsent::Gone),
-                Err(_) => {
-                    let text = "etcdserver: snapshot: the client stopped reading";
-                    return Err(Status::resource_exhausted(text).into());
-                }
-            }
+            self.sender.send(message).await?;
         }
         Ok(())
     }
