@@ -79,16 +79,14 @@ pub(crate) fn run(mut config: Config) -> ExitCode {
     } else {
         process_limits::forbid_core_files();
     }
-    let most = usize::try_from(process_limits::raise_files()).unwrap_or(usize::MAX);
-    if most < config.max_connections {
-        tracing::warn!(
-            max_connections = most,
-            "lowered --max-connections to what the limit of open files permits"
-        );
-        config.max_connections = most;
-    }
-    let result =
-        prepare_quick_start(&mut config).and_then(|quick_start| serve(config, quick_start));
+    let workers = config.workers.map_or_else(
+        || std::thread::available_parallelism().map_or(1, usize::from),
+        usize::from,
+    );
+    let result = process_limits::reserve_files(&mut config, workers)
+        .map_err(AnyError::from)
+        .and_then(|()| prepare_quick_start(&mut config))
+        .and_then(|quick_start| serve(config, workers, quick_start));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -159,15 +157,11 @@ const LEAVE_AFTER: Duration = Duration::from_secs(2);
 /// How long shutdown waits for the leadership transfer.
 const HAND_OVER_MAX: Duration = Duration::from_millis(500);
 
-fn serve(config: Config, quick_start: Option<QuickStart>) -> Result<(), AnyError> {
+fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Result<(), AnyError> {
     let config = Arc::new(config);
     let notifier = Notifier::from_environment();
     let metrics = Metrics::new(config.metrics == MetricsDetail::Extensive);
     metrics.features(&config.feature_gates);
-    let workers = config.workers.map_or_else(
-        || std::thread::available_parallelism().map_or(1, usize::from),
-        usize::from,
-    );
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
     let archive = crate::backup::open_archive(&config)?;
