@@ -263,7 +263,7 @@ impl AnswerBody {
             .map(|()| AnswerBody::new(Content::Nothing, memory, None, None))
     }
 
-    /// The body of an HTTP page. It fails if the client has too many unread small pages.
+    /// The body of an HTTP page. It fails if the client has too many unread responses.
     pub fn page(memory: Arc<ConnectionMemory>, page: Bytes) -> AnswerBody {
         let content = match page.len() {
             0 => Content::Nothing,
@@ -274,7 +274,8 @@ impl AnswerBody {
                     Err(_) => Content::Refused,
                 }
             }
-            _ => Content::Page(page),
+            length if memory.has_room_for(length) => Content::Page(page),
+            _ => Content::Refused,
         };
         AnswerBody::new(content, memory, None, None)
     }

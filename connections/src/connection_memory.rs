@@ -181,6 +181,11 @@ impl ConnectionMemory {
         }
     }
 
+    /// Whether the connection may keep a response that was built without waiting for room.
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        self.unsent.load(Ordering::Relaxed) + bytes <= INCLUDED_BYTES || !self.is_crowded()
+    }
+
     /// Waits until the connection may build another response of this kind.
     pub async fn room(&self, kind: Kind) {
         while !self.has_room(kind) {
@@ -487,6 +492,16 @@ impl CountedRequest {
     /// Another count on the same connection.
     pub(crate) fn sibling(&self) -> CountedRequest {
         CountedRequest::new(self.memory.clone())
+    }
+
+    /// Moves up to `bytes` of this count to a new one, which can outlive it.
+    pub fn split_off(&self, bytes: usize) -> CountedRequest {
+        let bytes = bytes.min(self.bytes.load(Ordering::Relaxed));
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        CountedRequest {
+            memory: self.memory.clone(),
+            bytes: AtomicUsize::new(bytes),
+        }
     }
 
     /// Counts for a small response from now on, until that is sent.

@@ -1,26 +1,25 @@
 //! Request bodies, counted in the memory accounting of their connection, and the messages in them.
 
 use crate::connection_memory::{CountedRequest, header_bytes};
-use crate::framing::{Messages, Unfinished};
+use crate::framing::{Messages, WireMessage};
 use crate::http2::StreamBody;
 use crate::unread::UnreadStream;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use http_body::{Body, Frame};
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message;
-use std::future::Future;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+use std::future::{Future, poll_fn};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Sleep;
-use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 /// The body of a request, as it arrives.
 pub enum RequestBody {
@@ -69,15 +68,15 @@ fn wrong_input() -> Status {
     Status::internal("etcdserver: the RPC takes another kind of input")
 }
 
-/// The compression of a request's messages.
+/// Whether a request's messages may be compressed.
 ///
 /// # Errors
 /// The server does not support this compression.
-fn encoding(metadata: &MetadataMap) -> Result<Option<CompressionEncoding>, Status> {
+fn is_gzip(metadata: &MetadataMap) -> Result<bool, Status> {
     static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
     match metadata.as_ref().get(&ENCODING).map(|name| name.as_bytes()) {
-        None | Some(b"identity") => Ok(None),
-        Some(b"gzip") => Ok(Some(CompressionEncoding::Gzip)),
+        None | Some(b"identity") => Ok(false),
+        Some(b"gzip") => Ok(true),
         Some(other) => {
             let mut status = Status::unimplemented(format!(
                 "grpc: Decompressor is not installed for grpc-encoding \"{}\"",
@@ -101,7 +100,7 @@ const DECODED_AT_ONCE_BYTES: usize = 32 << 10;
 /// The messages of a client's stream.
 pub struct Requests<M> {
     messages: BoxStream<'static, Result<Bytes, Status>>,
-    /// The decoder keeps buffers for the longest message so far, compressed and not.
+    /// For what the handler keeps of the longest message so far, encoded and not.
     buffer: CountedRequest,
     longest: usize,
     unyielded_bytes: usize,
@@ -134,8 +133,7 @@ fn invalid(error: prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Decodes a stream of requests. `max_bytes` limits each message after decompression;
-/// [`CountedBody`] limits the compressed size.
+/// Decodes a stream of requests. `max_bytes` limits each message, compressed and not.
 ///
 /// # Errors
 /// The server does not support the compression, or there is no memory for the headers.
@@ -146,9 +144,11 @@ pub fn read_stream<M: Message + Default + 'static>(
 ) -> Result<Request<Requests<M>>, Status> {
     let request = match input {
         Input::Grpc(request) => {
-            let encoding = encoding(request.metadata())?;
+            let is_gzip = is_gzip(request.metadata())?;
             request.map(|body| {
-                Streaming::new_request(Undecoded, body, encoding, Some(max_bytes)).boxed()
+                let mut reader = MessageReader::new(body, Bytes::new(), max_bytes);
+                let next = move |context: &mut Context<'_>| reader.poll_content(context, is_gzip);
+                futures::stream::poll_fn(next).boxed()
             })
         }
         Input::Many(request) => request,
@@ -176,15 +176,105 @@ pub fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M
     Ok(Request::from_parts(metadata, extensions, message))
 }
 
-/// Returns the bytes of each message.
-struct Undecoded;
+/// The memory of a decoded item of a list or map. In the request, it may have only two bytes.
+const FIELD_BYTES: usize = 64;
+/// The memory of every call includes the fields of a message of this length.
+const FEW_FIELDS_BYTES: usize = 128;
+/// It also includes this many fields of a longer one.
+const INCLUDED_FIELDS: usize = FEW_FIELDS_BYTES / 2;
 
-impl Decoder for Undecoded {
-    type Item = Bytes;
-    type Error = Status;
+/// Like [`decode`], after counting the memory of the message's lists and maps. Those in nested
+/// messages are not counted.
+///
+/// # Errors
+/// The message is invalid, or there is no memory for it.
+pub fn decode_counted<M: Message + Default>(
+    request: Request<Bytes>,
+    inbound: &CountedRequest,
+) -> Result<Request<M>, Status> {
+    count_fields(request.get_ref(), inbound)?;
+    decode(request)
+}
 
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(message.copy_to_bytes(message.remaining())))
+fn count_fields(mut message: &[u8], inbound: &CountedRequest) -> Result<(), Status> {
+    let mut fields = 0;
+    while message.len() > FEW_FIELDS_BYTES {
+        let rest = message.len();
+        let skipped = decode_key(&mut message)
+            .and_then(|(tag, kind)| skip_field(kind, tag, &mut message, DecodeContext::default()));
+        if skipped.is_err() {
+            // The decoder may get further, so assume the most that fit.
+            fields += rest / 2;
+            break;
+        }
+        fields += 1;
+    }
+    match fields {
+        ..=INCLUDED_FIELDS => Ok(()),
+        _ => inbound.add(fields * FIELD_BYTES),
+    }
+}
+
+/// Reads the gRPC messages of a body, and counts their memory.
+struct MessageReader<B = RequestBody> {
+    body: CountedBody<B>,
+    /// What is left of the body's last chunk.
+    chunk: Bytes,
+    messages: Messages,
+}
+
+impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
+    fn new(body: CountedBody<B>, chunk: Bytes, max_bytes: usize) -> MessageReader<B> {
+        let messages = Messages::new(max_bytes);
+        MessageReader {
+            body,
+            chunk,
+            messages,
+        }
+    }
+
+    fn poll_message(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<WireMessage, Status>>> {
+        loop {
+            let reserve = |bytes| self.body.reserve(bytes);
+            let message = self.messages.take(&mut self.chunk, reserve)?;
+            if self.chunk.is_empty() {
+                // This frees its memory.
+                self.chunk = Bytes::new();
+            }
+            if let Some(message) = message {
+                return Poll::Ready(Some(Ok(message)));
+            }
+            let is_in_message = self.messages.is_in_message();
+            self.body.is_begun |= is_in_message;
+            match ready!(self.body.poll_chunk(context)?) {
+                Some(chunk) => self.chunk = chunk,
+                None => {
+                    let cut = || Err(Status::internal("the request ends within a message"));
+                    return Poll::Ready(is_in_message.then(cut));
+                }
+            }
+        }
+    }
+
+    /// The next message of a stream, decompressed.
+    fn poll_content(
+        &mut self,
+        context: &mut Context<'_>,
+        is_gzip: bool,
+    ) -> Poll<Option<Result<Bytes, Status>>> {
+        let message = match ready!(self.poll_message(context)) {
+            // A client that cancels its stream has not failed.
+            Some(Err(status)) if status.code() == tonic::Code::Cancelled => None,
+            message => message,
+        };
+        Poll::Ready(message.map(|message| {
+            let reserve = |bytes| self.body.reserve(bytes);
+            let content = self.messages.decompress(message?, is_gzip, reserve)?;
+            self.body.restart(0).map(|()| content)
+        }))
     }
 }
 
@@ -198,41 +288,42 @@ pub async fn read_one(input: Input, max_bytes: usize) -> Result<Request<Bytes>, 
         Input::One(request) => return Ok(request),
         Input::Many(_) => return Err(wrong_input()),
     };
-    encoding(request.metadata())?;
+    let is_gzip = is_gzip(request.metadata())?;
     let body = request.get_mut();
-    body.peeked = body.frame().await.transpose()?;
-    // Most requests are one frame, and need no decoder with a buffer of 8 KiB.
-    if let Some(bytes) = body.peeked.as_ref().and_then(Frame::data_ref)
-        && let [0, a, b, c, d, message @ ..] = &bytes[..]
+    let first = poll_fn(|context| body.poll_chunk(context)).await;
+    let first = first.transpose()?.unwrap_or_default();
+    // Most requests are one chunk, and need no copy.
+    if let [0, a, b, c, d, message @ ..] = &first[..]
         && u32::from_be_bytes([*a, *b, *c, *d]) as usize == message.len()
+        && message.len() <= max_bytes
         && body.body.is_end_stream()
     {
+        body.inbound.add(first.len())?;
         let message = match body.body {
             // A small request must not keep the connection's whole buffer.
             RequestBody::Hyper(_) => Bytes::copy_from_slice(message),
-            RequestBody::Http2(_) => bytes.slice_ref(message),
+            RequestBody::Http2(_) => first.slice_ref(message),
         };
         return Ok(request.map(|_| message));
     }
-    Box::pin(read_one_in_parts(request, max_bytes)).await
+    let request = request.map(|body| MessageReader::new(body, first, max_bytes));
+    Box::pin(read_one_in_parts(request, is_gzip)).await
 }
 
-async fn read_one_in_parts(
-    request: Request<CountedBody>,
-    max_bytes: usize,
+async fn read_one_in_parts<B: Body<Data = Bytes, Error = Status> + Unpin>(
+    mut request: Request<MessageReader<B>>,
+    is_gzip: bool,
 ) -> Result<Request<Bytes>, Status> {
-    let (metadata, extensions, body) = request.into_parts();
-    let (encoding, inbound) = (encoding(&metadata)?, body.inbound.clone());
-    let mut messages = Streaming::new_request(Undecoded, body, encoding, Some(max_bytes));
-    let message = messages.message().await?;
-    let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
-    if encoding.is_some() {
-        // Only the compressed bytes were counted, which can be a thousandth.
-        inbound.add(message.len())?;
-    }
+    let reader = request.get_mut();
+    let message = poll_fn(|context| reader.poll_message(context)).await;
+    let message = message.ok_or_else(|| Status::internal("the request has no message"))??;
     // The request is complete when its body ends.
-    messages.trailers().await?;
-    Ok(Request::from_parts(metadata, extensions, message))
+    if let Some(second) = poll_fn(|context| reader.poll_message(context)).await {
+        return second.and(Err(Status::internal("the request has several messages")));
+    }
+    let reserve = |bytes| reader.body.reserve(bytes);
+    let content = reader.messages.decompress(message, is_gzip, reserve)?;
+    Ok(request.map(|_| content))
 }
 
 /// Time limit to complete a request, or a message of a stream, after it has begun.
@@ -246,11 +337,7 @@ pub fn incomplete() -> Status {
 /// A request's body.
 pub struct CountedBody<B = RequestBody> {
     body: B,
-    /// A frame that was counted, and is returned again.
-    peeked: Option<Frame<Bytes>>,
     inbound: Arc<CountedRequest>,
-    /// `None` if the body is not gRPC's.
-    messages: Option<Messages>,
     /// Set if the request is a stream of messages, each complete before the next begins.
     stream: Option<Box<UnreadStream>>,
     /// Whether an incomplete request or message is pending.
@@ -262,29 +349,13 @@ pub struct CountedBody<B = RequestBody> {
 }
 
 impl<B> CountedBody<B> {
-    /// Counts the bytes that the client sends and rejects messages of more than `max_bytes`.
-    /// `streams` marks a stream of requests.
-    pub fn new(
-        body: B,
-        inbound: Arc<CountedRequest>,
-        streams: bool,
-        max_bytes: usize,
-    ) -> CountedBody<B> {
-        CountedBody {
-            messages: Some(Messages::new(max_bytes)),
-            ..CountedBody::unframed(body, inbound, streams)
-        }
-    }
-
-    /// The same for a body of another format. Its reader limits the length of messages, and calls
+    /// `streams` marks a stream of requests. The reader limits the length of messages, and calls
     /// [`CountedBody::restart`] after each one of a stream.
-    pub fn unframed(body: B, inbound: Arc<CountedRequest>, streams: bool) -> CountedBody<B> {
+    pub fn new(body: B, inbound: Arc<CountedRequest>, streams: bool) -> CountedBody<B> {
         CountedBody {
             body,
-            peeked: None,
             stream: streams.then(|| Box::new(UnreadStream::new(inbound.unread().clone()))),
             inbound,
-            messages: None,
             is_begun: !streams,
             complete_max: COMPLETE_MAX,
             deadline: None,
@@ -302,24 +373,12 @@ impl<B> CountedBody<B> {
         self.inbound.add(received)
     }
 
-    /// Counts received bytes.
-    fn count(&mut self, bytes: &[u8]) -> Result<(), Status> {
-        if let Some(stream) = &self.stream {
-            stream.read(bytes.len());
+    /// Counts the memory of a gRPC message. Keep-alives must pass even if the account has none.
+    fn reserve(&self, bytes: usize) -> Result<(), Status> {
+        match self.stream.is_some() && bytes <= UNCOUNTED_MESSAGE_BYTES {
+            true => Ok(()),
+            false => self.inbound.add(bytes),
         }
-        let unfinished = match &mut self.messages {
-            Some(messages) => messages.follow(bytes),
-            None => Ok(Unfinished::Same(bytes.len())),
-        };
-        let unfinished =
-            unfinished.map_err(|error| Status::resource_exhausted(error.to_string()))?;
-        let counted = match unfinished {
-            _ if self.stream.is_none() => bytes.len(),
-            Unfinished::Same(counted) => counted,
-            Unfinished::Other(counted) => return self.restart(counted),
-        };
-        self.is_begun |= counted > 0;
-        self.inbound.add(counted)
     }
 
     /// Returns `Pending` until the deadline of an incomplete request has passed.
@@ -335,45 +394,39 @@ impl<B> CountedBody<B> {
     }
 }
 
-impl CountedBody {
+impl<B: Body<Data = Bytes, Error = Status> + Unpin> CountedBody<B> {
     /// The next bytes of the body; `None` at its end.
     ///
     /// # Errors
     /// The client has gone or is too slow, or there is no memory for the bytes.
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, Status> {
-        let frame = self.frame().await.transpose()?;
-        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
-    }
-}
-
-impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for CountedBody<B> {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
-        if let Some(frame) = this.peeked.take() {
-            return Poll::Ready(Some(Ok(frame)));
+        let chunk = poll_fn(|context| self.poll_chunk(context))
+            .await
+            .transpose()?;
+        if let Some(chunk) = &chunk {
+            self.is_begun |= !chunk.is_empty();
+            self.inbound.add(chunk.len())?;
         }
-        let body = Pin::new(&mut this.body);
-        let polled = match &this.stream {
+        Ok(chunk)
+    }
+
+    /// The next bytes of the body. The caller counts what it keeps of them.
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        let body = Pin::new(&mut self.body);
+        let polled = match &self.stream {
             Some(stream) => stream.poll(context, |context| body.poll_frame(context)),
             None => body.poll_frame(context),
         };
-        let frame = match polled {
-            Poll::Ready(Some(Ok(frame))) => frame,
-            Poll::Ready(end) => return Poll::Ready(end),
-            Poll::Pending => return this.poll_deadline(context).map(|late| Some(Err(late))),
-        };
-        let counted = frame.data_ref().map_or(Ok(()), |bytes| this.count(bytes));
-        Poll::Ready(Some(counted.map(|()| frame)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.peeked.is_none() && self.body.is_end_stream()
+        if polled.is_pending() {
+            return self.poll_deadline(context).map(|late| Some(Err(late)));
+        }
+        polled.map_ok(|frame| {
+            let chunk = frame.into_data().unwrap_or_default();
+            if let Some(stream) = &self.stream {
+                stream.read(chunk.len());
+            }
+            chunk
+        })
     }
 }
 
@@ -389,38 +442,55 @@ mod tests {
     fn unfinished(
         frames: &[&'static [u8]],
         streams: bool,
-    ) -> CountedBody<impl Body<Data = Bytes, Error = Status> + Unpin> {
+    ) -> MessageReader<impl Body<Data = Bytes, Error = Status> + Unpin> {
         let frames: Vec<_> = frames
             .iter()
             .map(|bytes| Ok(Frame::data(Bytes::from_static(bytes))))
             .collect();
         let body = StreamBody::new(futures::stream::iter(frames).chain(futures::stream::pending()));
         let inbound = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
-        let mut counted = CountedBody::new(body, Arc::new(inbound), streams, 1 << 10);
+        let mut counted = CountedBody::new(body, Arc::new(inbound), streams);
         counted.complete_max = SHORT;
-        counted
+        MessageReader::new(counted, Bytes::new(), 1 << 10)
+    }
+
+    async fn unary_error(frames: &[&'static [u8]]) -> tonic::Code {
+        let read = read_one_in_parts(Request::new(unfinished(frames, false)), true);
+        read.await.unwrap_err().code()
     }
 
     #[tokio::test]
     async fn a_request_has_to_be_complete_in_time() {
-        let late = unfinished(&[], false).frame().await;
-        let late = late.expect("an end").expect_err("late");
-        assert_eq!(late.code(), tonic::Code::DeadlineExceeded);
+        assert_eq!(unary_error(&[]).await, tonic::Code::DeadlineExceeded);
         // A complete message without the end of its stream is an incomplete request.
-        let mut endless = unfinished(&[&[0, 0, 0, 0, 1, 9]], false);
-        endless.frame().await.expect("a frame").expect("data");
-        endless.frame().await.expect("an end").expect_err("late");
+        let endless = unary_error(&[&[0, 0, 0, 0, 1, 9]]).await;
+        assert_eq!(endless, tonic::Code::DeadlineExceeded);
+    }
+
+    #[tokio::test]
+    async fn a_unary_call_has_only_one_message() {
+        assert_eq!(unary_error(&[&[0; 10]]).await, tonic::Code::Internal);
     }
 
     #[tokio::test]
     async fn a_stream_may_be_silent_between_messages_and_not_within_one() {
-        let mut silent = unfinished(&[&[0, 0, 0, 0, 1], &[9]], true);
-        silent.frame().await.expect("a frame").expect("data");
-        silent.frame().await.expect("a frame").expect("data");
-        let more = tokio::time::timeout(4 * SHORT, silent.frame()).await;
+        let stream = |frames| {
+            let mut reader = unfinished(frames, true);
+            futures::stream::poll_fn(move |context| reader.poll_content(context, false))
+        };
+        let mut silent = stream(&[&[0, 0, 0, 0, 1], &[9]]);
+        silent.next().await.expect("a message").expect("data");
+        let more = tokio::time::timeout(4 * SHORT, silent.next()).await;
         assert!(more.is_err(), "{more:?}");
-        let mut begun = unfinished(&[&[0, 0, 0, 0, 1, 9, 0]], true);
-        begun.frame().await.expect("a frame").expect("data");
-        begun.frame().await.expect("an end").expect_err("late");
+        let mut begun = stream(&[&[0, 0, 0, 0, 1, 9, 0]]);
+        begun.next().await.expect("a message").expect("data");
+        begun.next().await.expect("an end").expect_err("late");
+    }
+
+    #[test]
+    fn the_items_of_a_list_are_counted_before_they_are_decoded() {
+        let inbound = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
+        count_fields(&"x".repeat(100_000).encode_to_vec(), &inbound).unwrap();
+        count_fields(&[0x0a, 0].repeat(50_000), &inbound).unwrap_err();
     }
 }

@@ -12,8 +12,8 @@ use tonic::Status;
 /// A larger table of calls is freed when the connection has no stream.
 const KEPT_CALLS_MAX: usize = 256;
 
-/// Handlers get a body in chunks of at most this size. Their decoders keep buffers for the longest
-/// chunk, and only messages are counted.
+/// Handlers get a body in chunks of at most this size. They keep a chunk until they have read its
+/// last message, and only messages are counted.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
 
 /// Only the connection's worker takes the lock, so nobody ever waits for it.

@@ -1,34 +1,41 @@
-//! Message boundaries in a gRPC stream, which the server tracks to count buffered bytes per client.
+//! The messages in a gRPC stream.
 //!
 //! Input: the chunk sizes in which the stream arrives (u8 length), and the stream. For any chunk
-//! sizes, the count must be the number of bytes after the last complete message.
+//! sizes, the messages must be the same, and their memory must be reserved.
 
 use crate::input::Input;
-use holdfast_connections::framing::{Messages, Unfinished};
+use bytes::Bytes;
+use holdfast_connections::framing::Messages;
+use std::cell::Cell;
 
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let mut sizes = input.short().iter().cycle();
     let stream = input.rest();
-    let ends = ends(stream);
-    let mut messages = Messages::new(usize::MAX);
-    let (mut at, mut counted) = (0, 0);
-    while at < stream.len() {
-        let size = sizes
-            .next()
-            .map_or(stream.len(), |size| usize::from(*size).max(1));
-        let piece = &stream[at..stream.len().min(at + size)];
-        at += piece.len();
-        let before = counted;
-        counted = match messages.follow(piece) {
-            Ok(Unfinished::Same(bytes)) => before + bytes,
-            Ok(Unfinished::Other(bytes)) => bytes,
-            Err(error) => panic!("no message is too long here: {error}"),
-        };
-        let end = ends.iter().rev().find(|end| **end <= at).unwrap_or(&0);
-        assert_eq!(counted, at - end);
+    let mut messages = Messages::new(stream.len().max(1 << 16));
+    let (mut rest, mut piece) = (Bytes::copy_from_slice(stream), Bytes::new());
+    let (mut found, reserved) = (Vec::new(), Cell::new(0));
+    let reserve = |bytes| {
+        reserved.set(bytes);
+        Ok(())
+    };
+    while let Ok(message) = messages.take(&mut piece, reserve) {
+        if let Some(message) = message {
+            let end = stream.len() - rest.len() - piece.len();
+            assert_eq!(message.bytes, stream[end - reserved.get()..end]);
+            found.push(end);
+            if let Ok(content) = messages.decompress(message, true, reserve) {
+                assert_eq!(content.len(), reserved.get());
+            }
+        } else if rest.is_empty() {
+            break;
+        } else {
+            let size = sizes.next().map_or(rest.len(), |size| usize::from(*size));
+            piece = rest.split_to(size.clamp(1, rest.len()));
+        }
     }
-    !ends.is_empty()
+    assert_eq!(found, ends(stream));
+    !found.is_empty()
 }
 
 /// The end offsets of all complete messages.

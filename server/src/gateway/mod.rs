@@ -5,6 +5,7 @@
 
 mod answers;
 pub(crate) mod browsers;
+mod frame_lengths;
 mod requests;
 mod websocket;
 
@@ -187,7 +188,7 @@ impl Exchange {
     ) -> Result<Response<AnswerBody>, Status> {
         let (memory, route) = (self.connection.memory.clone(), self.route);
         let answers = async {
-            let body = CountedBody::unframed(body, self.inbound.clone(), route.streams_requests);
+            let body = CountedBody::new(body, self.inbound.clone(), route.streams_requests);
             if route.streams_requests {
                 let requests =
                     requests::stream(self.connection.clone(), body, route, self.bytes_max());

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::stream::BoxStream;
 use holdfast_accounts::Resource;
-use holdfast_connections::framing::MessageTooLong;
+use holdfast_connections::framing::check_length;
 use holdfast_connections::request_body::CountedBody;
 use holdfast_gateway::{InvalidJson, Route, Splitter, decode};
 use std::sync::Arc;
@@ -24,14 +24,6 @@ pub(super) fn text_bytes_max(message_bytes_max: usize) -> usize {
 
 fn invalid(error: InvalidJson) -> Status {
     Status::invalid_argument(error.to_string())
-}
-
-fn check_length(length: usize, max_bytes: usize) -> Result<(), Status> {
-    if length > max_bytes {
-        let error = MessageTooLong { length, max_bytes };
-        return Err(Status::resource_exhausted(error.to_string()));
-    }
-    Ok(())
 }
 
 /// The requests in a sequence of bytes.

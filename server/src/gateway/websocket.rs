@@ -2,6 +2,7 @@
 //! is a text message.
 
 use super::Exchange;
+use super::frame_lengths::FrameLengths;
 use super::requests::{Reader, text_bytes_max};
 use crate::grpc::Connection;
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -35,6 +37,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::io::InspectReader;
 use tonic::Status;
 
 /// Longer messages are sent in fragments, because the library keeps a buffer for the longest frame.
@@ -46,7 +49,8 @@ const BUFFER_BYTES: usize = READ_BYTES + FRAME_BYTES_MAX;
 /// How long the client may take to confirm the end.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 
-type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
+type Inspector = Box<dyn FnMut(&[u8]) + Send>;
+type Socket = WebSocketStream<InspectReader<TokioIo<hyper::upgrade::Upgraded>, Inspector>>;
 type Received = Result<Bytes, Status>;
 
 /// What a connection does after its upgrade. The task of the connection runs it, so that it ends
@@ -123,14 +127,15 @@ pub(super) fn accept(
 
 async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
     let Ok(stream) = upgrade.await else { return };
-    let text_bytes_max = Some(text_bytes_max(exchange.bytes_max()));
+    let text_bytes_max = text_bytes_max(exchange.bytes_max());
+    let stream = InspectReader::new(TokioIo::new(stream), buffers.inspector(text_bytes_max));
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
         .write_buffer_size(0)
         .max_write_buffer_size(4 * FRAME_BYTES_MAX)
-        .max_message_size(text_bytes_max)
-        .max_frame_size(text_bytes_max);
-    let socket = Socket::from_raw_socket(TokioIo::new(stream), Role::Server, Some(config)).await;
+        .max_message_size(Some(text_bytes_max))
+        .max_frame_size(Some(text_bytes_max));
+    let socket = Socket::from_raw_socket(stream, Role::Server, Some(config)).await;
     let (mut sink, mut messages) = socket.split();
     let reader = Reader::new(exchange.route, exchange.bytes_max());
     let connection = exchange.connection.clone();
@@ -158,6 +163,8 @@ struct Buffers {
     memory: Arc<ConnectionMemory>,
     charge: CountedRequest,
     longest: usize,
+    /// The longest payload that a frame has announced.
+    announced: Arc<AtomicUsize>,
     /// Bytes that the connection had received when the last message was complete.
     complete_at: u64,
     /// Set while a request is incomplete.
@@ -171,19 +178,32 @@ impl Buffers {
         Ok(Buffers {
             complete_at: memory.all_received(),
             longest: READ_BYTES,
+            announced: Arc::default(),
             deadline: None,
             memory,
             charge,
         })
     }
 
+    /// Must see all bytes from the client. The library refuses frames of more than `bytes_max`.
+    fn inspector(&self, bytes_max: usize) -> Inspector {
+        let (announced, mut lengths) = (self.announced.clone(), FrameLengths::default());
+        Box::new(move |bytes| {
+            let longest = lengths.longest_in(bytes);
+            if longest <= bytes_max {
+                announced.fetch_max(longest, Ordering::Relaxed);
+            }
+        })
+    }
+
     /// Charges for the incomplete message and for `buffered` bytes of earlier ones. Returns their sum.
     fn count(&mut self, buffered: usize) -> Result<usize, Status> {
         let length = buffered + (self.memory.all_received() - self.complete_at) as usize;
-        if length > self.longest {
+        let allocated = length.max(self.announced.load(Ordering::Relaxed));
+        if allocated > self.longest {
             // The library's buffer, the reader's, and two encoded requests.
-            self.charge.add(4 * (length - self.longest))?;
-            self.longest = length;
+            self.charge.add(4 * (allocated - self.longest))?;
+            self.longest = allocated;
         }
         Ok(length)
     }

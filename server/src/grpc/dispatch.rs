@@ -1,14 +1,15 @@
 //! Maps each RPC to its handler.
 
-use super::{Connection, MESSAGE_OVERHEAD_BYTES};
+use super::{AnswerStream, Connection, MESSAGE_OVERHEAD_BYTES};
 use crate::startup;
 use bytes::Bytes;
+use futures::StreamExt;
 use holdfast_connections::answer_body::{
     AnswerBody, PendingResponse, message_stream, message_stream_in_parts,
 };
 use holdfast_connections::connection_memory::{CountedRequest, Kind};
 use holdfast_connections::request_body::{
-    CountedBody, Input, RequestBody, decode, read_one, read_stream,
+    CountedBody, Input, RequestBody, decode_counted, read_one, read_stream,
 };
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
@@ -32,6 +33,13 @@ async fn receive(
     let request = during(Phase::Receive, message).await?;
     count(|counts| counts.request_bytes = Some(request.get_ref().len() as u64));
     Ok(request)
+}
+
+/// Counts a request until its stream ends. One key of it keeps the whole message in memory.
+fn with_request<T: 'static>(answers: AnswerStream<T>, request: CountedRequest) -> AnswerStream<T> {
+    Box::pin(answers.inspect(move |_| {
+        let _counted = &request;
+    }))
 }
 
 impl Connection {
@@ -75,7 +83,7 @@ impl Connection {
         let inbound = Arc::new(CountedRequest::new(self.memory.clone()));
         inbound.begin(&headers)?;
         let streams = rpc.kind() == RpcKind::BidiStream;
-        let body = CountedBody::new(body, inbound.clone(), streams, self.message_bytes_max(rpc));
+        let body = CountedBody::new(body, inbound.clone(), streams);
         let metadata = MetadataMap::from_headers(headers);
         let request = Request::from_parts(metadata, Extensions::new(), body);
         Ok(self.serve(rpc, Input::Grpc(request), inbound))
@@ -109,6 +117,7 @@ impl Connection {
             ($handler:ident) => {
                 Box::pin(self.timeline().scope(async move {
                     let request = receive(pin!(read_one(request, max_bytes))).await;
+                    let decode = |request| decode_counted(request, &inbound);
                     let answer = answer!(request.and_then(decode), $handler);
                     AnswerBody::unary(memory, inbound, answer)
                 }))
@@ -118,7 +127,10 @@ impl Connection {
             ($handler:ident) => {
                 Box::pin(async move {
                     let request = read_one(request, max_bytes).await;
+                    let length = request.as_ref().map_or(0, |it| it.get_ref().len());
+                    let decode = |request| decode_counted(request, &inbound);
                     let answers = answer!(request.and_then(decode), $handler);
+                    let answers = answers.map(|all| with_request(all, inbound.split_off(length)));
                     drop(inbound);
                     AnswerBody::stream(memory, answers.map(message_stream))
                 })

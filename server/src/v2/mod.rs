@@ -92,11 +92,7 @@ async fn translate(
         .config
         .max_request_bytes
         .saturating_mul(FORM_BYTES_PER_BYTE);
-    let form = read_form(
-        CountedBody::unframed(body, inbound.clone(), false),
-        bytes_max,
-    )
-    .await?;
+    let form = read_form(CountedBody::new(body, inbound.clone(), false), bytes_max).await?;
     // The decoded fields are two more copies.
     inbound.add(2 * form.len())?;
     let mut handlers = Handlers::new(connection.clone(), inbound);
