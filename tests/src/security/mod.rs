@@ -9,7 +9,7 @@ pub mod site;
 
 pub use crate::binary::holdfastctl;
 pub use audit::AuditFile;
-pub use dial::{Answer, Dial, ask, get, sample};
+pub use dial::{Answer, Dial, Io, ask, get, sample};
 pub use jwt::{TokenKey, dies};
 pub use search::{holds, snapshot};
 pub use site::{Secured, Site};

@@ -16,6 +16,7 @@ mod limits;
 mod login_floods;
 mod long_responses;
 mod metrics;
+mod resources;
 mod scale;
 mod user_limits;
 
