@@ -162,7 +162,8 @@ async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
 struct Buffers {
     memory: Arc<ConnectionMemory>,
     charge: CountedRequest,
-    longest: usize,
+    /// The most that the buffers for requests have needed.
+    peak_bytes: usize,
     /// The longest payload that a frame has announced.
     announced: Arc<AtomicUsize>,
     /// Bytes that the connection had received when the last message was complete.
@@ -177,7 +178,7 @@ impl Buffers {
         charge.add(BUFFER_BYTES)?;
         Ok(Buffers {
             complete_at: memory.all_received(),
-            longest: READ_BYTES,
+            peak_bytes: 4 * READ_BYTES,
             announced: Arc::default(),
             deadline: None,
             memory,
@@ -199,11 +200,11 @@ impl Buffers {
     /// Charges for the incomplete message and for `buffered` bytes of earlier ones. Returns their sum.
     fn count(&mut self, buffered: usize) -> Result<usize, Status> {
         let length = buffered + (self.memory.all_received() - self.complete_at) as usize;
-        let allocated = length.max(self.announced.load(Ordering::Relaxed));
-        if allocated > self.longest {
-            // The library's buffer, the reader's, and two encoded requests.
-            self.charge.add(4 * (allocated - self.longest))?;
-            self.longest = allocated;
+        // The library's buffer, the reader's, and two encoded requests.
+        let needed = length.max(self.announced.load(Ordering::Relaxed)) + 3 * length;
+        if needed > self.peak_bytes {
+            self.charge.add(needed - self.peak_bytes)?;
+            self.peak_bytes = needed;
         }
         Ok(length)
     }
