@@ -12,7 +12,8 @@ use super::{
 };
 use futures::future::join_all;
 use holdfast_tests::{
-    PATIENCE, Server, eventually, full_size, holdfast_only, peak_rss_bytes, rss_bytes,
+    PATIENCE, Server, ServerOptions, eventually, full_size, holdfast_only, peak_rss_bytes,
+    rss_bytes,
     security::Dial,
     wire::{get, put},
     within,
@@ -101,7 +102,11 @@ async fn unfinished_bodies_fill_no_memory_and_hold_up_nobody() {
     holdfast_only!();
     for transport in [Transport::Http1, Transport::Http2, Transport::WebSocket] {
         eprintln!("{transport:?}");
-        let (server, client) = start_with_budget();
+        // Without users, each address has its own account.
+        let options = ServerOptions::new().without_users();
+        let server =
+            Server::start_with(options.flag(format!("--memory-budget-bytes={BUDGET_BYTES}")));
+        let client = Client::plain(server.port());
         let memory = MemoryWatch::begin(&server);
         let mut streams = Vec::new();
         for _ in 0..10 {
