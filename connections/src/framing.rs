@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes};
 use flate2::bufread::GzDecoder;
-use std::io::Read;
+use std::io::{self, BufRead, Read};
 use tonic::Status;
 
 /// Collects the messages in a stream of bytes. The prefix of each message is a flag and a length of
@@ -86,18 +86,17 @@ impl Messages {
         Ok(Some(WireMessage { flag, bytes }))
     }
 
-    /// The content of a message. `reserve` gets the length of a compressed one's content.
+    /// The length of a compressed message's content; `None` if the message is not compressed.
     ///
     /// # Errors
-    /// The message is invalid or too long, or `reserve` has failed.
-    pub fn decompress(
+    /// The message is invalid or too long.
+    pub fn inflated_length(
         &self,
-        message: WireMessage,
+        message: &WireMessage,
         is_gzip: bool,
-        reserve: impl FnOnce(usize) -> Result<(), Status>,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Option<usize>, Status> {
         match message.flag {
-            0 => return Ok(message.bytes.into()),
+            0 => return Ok(None),
             1 if is_gzip => {}
             flag => {
                 return Err(Status::internal(format!(
@@ -105,17 +104,90 @@ impl Messages {
                 )));
             }
         }
-        let invalid = || Status::internal("grpc: failed to decompress the received message");
         // gzip ends with the length of its content (RFC 1952), so a refusal costs no work.
         let length = u32::from_le_bytes(*message.bytes.last_chunk().ok_or_else(invalid)?) as usize;
         check_length(length, self.max_bytes)?;
-        reserve(length)?;
-        let (mut content, mut decoder) = (vec![0; length], GzDecoder::new(&message.bytes[..]));
-        decoder.read_exact(&mut content).map_err(|_| invalid())?;
-        match decoder.read(&mut [0]) {
-            Ok(0) if decoder.get_ref().is_empty() => Ok(content.into()),
-            _ => Err(invalid()),
+        Ok(Some(length))
+    }
+}
+
+fn invalid() -> Status {
+    Status::internal("grpc: failed to decompress the received message")
+}
+
+/// Compressed bytes for one step. They can be 200 empty blocks, for each of which the decoder builds
+/// its tables, or have 260 KiB of content. Either takes less than a millisecond.
+const STEP_BYTES: usize = 256;
+
+/// Decompresses a message in short steps. The length of its content does not bound the work.
+pub struct Inflater {
+    decoder: GzDecoder<SlicedInput>,
+    /// One byte longer than announced, to detect a longer content.
+    content: Vec<u8>,
+    filled: usize,
+}
+
+impl Inflater {
+    /// `length` is the result of [`Messages::inflated_length`]. The caller has reserved it.
+    pub fn new(message: WireMessage, length: usize) -> Inflater {
+        let input = SlicedInput {
+            rest: message.bytes.into(),
+            allowed_bytes: 0,
+        };
+        Inflater {
+            decoder: GzDecoder::new(input),
+            content: vec![0; length + 1],
+            filled: 0,
         }
+    }
+
+    /// Decompresses the next bytes. The last step returns the content.
+    ///
+    /// # Errors
+    /// The message is invalid.
+    pub fn step(&mut self) -> Result<Option<Bytes>, Status> {
+        self.decoder.get_mut().allowed_bytes = STEP_BYTES;
+        while self.filled < self.content.len() {
+            match self.decoder.read(&mut self.content[self.filled..]) {
+                // The decoder has compared the length with the message's last bytes.
+                Ok(0) if self.decoder.get_ref().rest.is_empty() => {
+                    self.content.truncate(self.filled);
+                    return Ok(Some(std::mem::take(&mut self.content).into()));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+                Ok(0) | Err(_) => break,
+                Ok(bytes) => self.filled += bytes,
+            }
+        }
+        Err(invalid())
+    }
+}
+
+/// Input that interrupts its reader with `WouldBlock` after the allowed bytes.
+struct SlicedInput {
+    rest: Bytes,
+    allowed_bytes: usize,
+}
+
+impl BufRead for SlicedInput {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        match self.allowed_bytes {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            allowed => Ok(&self.rest[..allowed.min(self.rest.len())]),
+        }
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.rest.advance(bytes);
+        self.allowed_bytes -= bytes;
+    }
+}
+
+impl Read for SlicedInput {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.fill_buf()?.read(into)?;
+        self.consume(bytes);
+        Ok(bytes)
     }
 }
 
@@ -147,6 +219,22 @@ mod tests {
     }
 
     #[test]
+    fn a_step_can_end_anywhere_in_a_compressed_message() {
+        for length in (0..600u64).chain([300_000]) {
+            let content: Vec<u8> = (0..length).map(|n| (n * n * n % 65_521) as u8).collect();
+            let mut bytes = Vec::new();
+            let mut encoder = GzEncoder::new(&content[..], Compression::fast());
+            encoder.read_to_end(&mut bytes).unwrap();
+            let mut steps = 0..=bytes.len() / STEP_BYTES;
+            let mut inflater = Inflater::new(WireMessage { flag: 1, bytes }, content.len());
+            assert_eq!(
+                steps.find_map(|_| inflater.step().unwrap()).unwrap(),
+                content
+            );
+        }
+    }
+
+    #[test]
     fn a_compressed_message_gets_only_the_memory_that_is_reserved_for_it() {
         let claiming = |length: u32| {
             let mut bytes = Vec::new();
@@ -156,9 +244,13 @@ mod tests {
             WireMessage { flag: 1, bytes }
         };
         let messages = Messages::new(700);
-        let refused = messages.decompress(claiming(600), true, no_memory);
-        assert_eq!(refused.unwrap_err().message(), "600");
-        let content = |length, is_gzip| messages.decompress(claiming(length), is_gzip, |_| Ok(()));
+        let content = |length, is_gzip| {
+            let length_found = messages.inflated_length(&claiming(length), is_gzip)?;
+            assert_eq!(length_found, Some(length as usize));
+            Inflater::new(claiming(length), length as usize)
+                .step()
+                .map(Option::unwrap)
+        };
         assert_eq!(content(600, true).unwrap(), [9; 600][..]);
         content(600, false).unwrap_err();
         for length in [0, 599, 601, u32::MAX] {

@@ -1,10 +1,12 @@
 //! Request bodies, counted in the memory accounting of their connection, and the messages in them.
 
 use crate::connection_memory::{CountedRequest, header_bytes};
-use crate::framing::{Messages, WireMessage};
+use crate::framing::{Inflater, Messages, WireMessage};
 use crate::http2::StreamBody;
+use crate::scheduler::is_turn_over;
 use crate::unread::UnreadStream;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use http_body::{Body, Frame};
@@ -215,12 +217,61 @@ fn count_fields(mut message: &[u8], inbound: &CountedRequest) -> Result<(), Stat
     }
 }
 
+/// The memory of a gzip decoder: its window and its tables.
+const DECODER_BYTES: usize = 48 << 10;
+/// Steps of an [`Inflater`] after which the connection's other tasks run, even within its turn.
+const STEPS_AT_ONCE: usize = 16;
+
+/// Decompresses a message in the turns of its connection, whose account is charged for their time.
+async fn inflate(
+    message: WireMessage,
+    length: usize,
+    decoder: CountedRequest,
+) -> Result<Bytes, Status> {
+    // Many messages of one step each must not extend a turn either.
+    if is_turn_over() {
+        yield_task().await;
+    }
+    let mut inflater = Inflater::new(message, length);
+    let mut uncounted_bytes = DECODER_BYTES;
+    loop {
+        for _ in 0..STEPS_AT_ONCE {
+            if let Some(content) = inflater.step()? {
+                return Ok(content);
+            }
+            if is_turn_over() {
+                break;
+            }
+        }
+        // Only decoders that wait can be many.
+        decoder.add(std::mem::take(&mut uncounted_bytes))?;
+        yield_task().await;
+    }
+}
+
+/// Unlike Tokio's `yield_now`, this leaves the task ready, so that the scheduler decides.
+async fn yield_task() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+type Inflating = BoxFuture<'static, Result<Bytes, Status>>;
+
 /// Reads the gRPC messages of a body, and counts their memory.
 struct MessageReader<B = RequestBody> {
     body: CountedBody<B>,
     /// What is left of the body's last chunk.
     chunk: Bytes,
     messages: Messages,
+    /// The message of a stream that is being decompressed.
+    inflating: Option<Inflating>,
 }
 
 impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
@@ -230,6 +281,7 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
             body,
             chunk,
             messages,
+            inflating: None,
         }
     }
 
@@ -265,16 +317,35 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
         context: &mut Context<'_>,
         is_gzip: bool,
     ) -> Poll<Option<Result<Bytes, Status>>> {
-        let message = match ready!(self.poll_message(context)) {
-            // A client that cancels its stream has not failed.
-            Some(Err(status)) if status.code() == tonic::Code::Cancelled => None,
-            message => message,
+        let content = loop {
+            if let Some(inflating) = &mut self.inflating {
+                let content = ready!(inflating.as_mut().poll(context));
+                self.inflating = None;
+                break content?;
+            }
+            let message = match ready!(self.poll_message(context)) {
+                // A client that cancels its stream has not failed.
+                Some(Err(status)) if status.code() == tonic::Code::Cancelled => None,
+                message => message.transpose()?,
+            };
+            let Some(message) = message else {
+                return Poll::Ready(None);
+            };
+            match self.messages.inflated_length(&message, is_gzip)? {
+                Some(length) => self.inflating = Some(self.begin_inflating(message, length)?),
+                None => break message.bytes.into(),
+            }
         };
-        Poll::Ready(message.map(|message| {
-            let reserve = |bytes| self.body.reserve(bytes);
-            let content = self.messages.decompress(message?, is_gzip, reserve)?;
-            self.body.restart(0).map(|()| content)
-        }))
+        Poll::Ready(Some(self.body.restart(0).map(|()| content)))
+    }
+
+    fn begin_inflating(&self, message: WireMessage, length: usize) -> Result<Inflating, Status> {
+        self.body.reserve(length)?;
+        Ok(Box::pin(inflate(
+            message,
+            length,
+            self.body.inbound.sibling(),
+        )))
     }
 }
 
@@ -321,8 +392,10 @@ async fn read_one_in_parts<B: Body<Data = Bytes, Error = Status> + Unpin>(
     if let Some(second) = poll_fn(|context| reader.poll_message(context)).await {
         return second.and(Err(Status::internal("the request has several messages")));
     }
-    let reserve = |bytes| reader.body.reserve(bytes);
-    let content = reader.messages.decompress(message, is_gzip, reserve)?;
+    let content = match reader.messages.inflated_length(&message, is_gzip)? {
+        Some(length) => reader.begin_inflating(message, length)?.await?,
+        None => message.bytes.into(),
+    };
     Ok(request.map(|_| content))
 }
 
@@ -485,6 +558,33 @@ mod tests {
         let mut begun = stream(&[&[0, 0, 0, 0, 1, 9, 0]]);
         begun.next().await.expect("a message").expect("data");
         begun.next().await.expect("an end").expect_err("late");
+    }
+
+    #[test]
+    fn empty_gzip_blocks_are_decompressed_in_slices_with_counted_memory() {
+        let (header, four_blocks) = ([0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0], [2, 8, 0x20, 0x80, 0]);
+        let bytes = [&header[..], &four_blocks.repeat(8_192), &[3], &[0; 9]].concat();
+        let message = || WireMessage {
+            flag: 1,
+            bytes: bytes.clone(),
+        };
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        let mut reader = unfinished(&[], true);
+        assert!(reader.begin_inflating(message(), 1 << 20).is_err());
+        reader.inflating = reader.begin_inflating(message(), 0).ok();
+        let mut poll = || {
+            reader
+                .poll_content(&mut context, true)
+                .map(|next| next.unwrap().unwrap())
+        };
+        assert!((0..10).all(|_| poll().is_pending()));
+        assert_eq!(poll(), Poll::Ready(Bytes::new()));
+
+        let mut many: Vec<_> = (0..20)
+            .map(|_| reader.begin_inflating(message(), 0).unwrap())
+            .collect();
+        let mut polled = many.iter_mut().map(|each| each.as_mut().poll(&mut context));
+        assert!(polled.any(|result| matches!(result, Poll::Ready(Err(_)))));
     }
 
     #[test]

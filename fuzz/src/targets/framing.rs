@@ -5,7 +5,7 @@
 
 use crate::input::Input;
 use bytes::Bytes;
-use holdfast_connections::framing::Messages;
+use holdfast_connections::framing::{Inflater, Messages};
 use std::cell::Cell;
 
 pub(crate) fn run(data: &[u8]) -> bool {
@@ -24,8 +24,12 @@ pub(crate) fn run(data: &[u8]) -> bool {
             let end = stream.len() - rest.len() - piece.len();
             assert_eq!(message.bytes, stream[end - reserved.get()..end]);
             found.push(end);
-            if let Ok(content) = messages.decompress(message, true, reserve) {
-                assert_eq!(content.len(), reserved.get());
+            if let Ok(Some(length)) = messages.inflated_length(&message, true) {
+                let mut inflater = Inflater::new(message, length);
+                let mut steps = std::iter::repeat_with(|| inflater.step());
+                if let Some(Ok(content)) = steps.find_map(Result::transpose) {
+                    assert_eq!(content.len(), length);
+                }
             }
         } else if rest.is_empty() {
             break;

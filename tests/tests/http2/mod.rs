@@ -13,6 +13,7 @@ macro_rules! own_engine_only {
 mod attacks;
 pub(crate) mod client;
 pub(crate) mod frames;
+mod gzip;
 mod h2spec;
 mod lifetime;
 mod memory;
