@@ -86,7 +86,7 @@ resources! {
     ReadThreads "read_threads" "threads for long reads" ReadThreads 1 8;
     Hashes "hashes" "hash computations" Hashes 1 8;
     Snapshots "snapshots" "snapshots" Snapshots 1 8;
-    AuditSearches "audit_searches" "searches in the audit files" AuditSearches 1 1;
+    AuditSearches "audit_searches" "searches in the audit files" AuditSearches 1 2;
     LeaderCalls "leader_calls" "calls to the leader" LeaderCalls 1 2;
     LeaseChecks "lease_checks" "renewals of leases with many keys" LeaseChecks 1 8;
 }
