@@ -21,6 +21,9 @@ struct Queue {
     wanted: BTreeMap<u64, (u64, Waker)>,
     /// When it was created or last served. Decides between accounts that hold the same.
     turn: u64,
+    /// The same for its tenant, and equal in all queues of that tenant. It decides before the weights
+    /// of users, which a tenant chooses itself.
+    tenant_turn: u64,
 }
 
 impl Queue {
@@ -53,6 +56,11 @@ impl Waiting {
         queues.any(|((_, resource), queue)| queue.account.holdings().in_pool(resource.pool()) == 0)
     }
 
+    fn queues_of(&mut self, tenant: u64) -> impl Iterator<Item = &mut Queue> {
+        let queues = self.queues.values_mut();
+        queues.filter(move |queue| queue.account.tenant.node.id == tenant)
+    }
+
     /// Serves all requests that can be served, and releases the lock.
     pub(crate) fn serve(mut waiting: MutexGuard<'_, Waiting>) {
         let mut served = Vec::new();
@@ -67,8 +75,12 @@ impl Waiting {
                 served.push(waker);
             }
             queue.turn = turn;
+            let tenant = queue.account.tenant.node.id;
             if queue.wanted.is_empty() {
                 waiting.queues.remove(&key);
+            }
+            for queue in waiting.queues_of(tenant) {
+                queue.tenant_turn = turn;
             }
         }
         drop(waiting);
@@ -91,7 +103,7 @@ impl Waiting {
             let tenant_rank = (weighted(tenant, flow.tenant_weight), flow.tenant);
             let user_rank = (weighted(user, flow.user_weight), flow.user);
             if account.holdings().of(key.1).saturating_add(amount) <= limits.resource {
-                fitting.push((tenant_rank, user_rank, queue.turn, *key));
+                fitting.push((tenant_rank, user_rank, queue, *key));
                 continue;
             }
             // Each level can use about seven eighths of the limit above it.
@@ -108,9 +120,9 @@ impl Waiting {
             let least_user = least_users.get(&tenant.1);
             may_pass(tenant, &least_tenant) && least_user.is_none_or(|least| may_pass(user, least))
         });
-        let first = fitting
-            .into_iter()
-            .min_by_key(|(tenant, user, turn, _)| (tenant.0, user.0, *turn));
+        let first = fitting.into_iter().min_by_key(|(tenant, user, queue, _)| {
+            (tenant.0, queue.tenant_turn, user.0, queue.turn)
+        });
         first.map(|(.., key)| key)
     }
 }
@@ -150,10 +162,13 @@ impl Take {
         }
         waiting.tickets += 1;
         let ticket = waiting.tickets;
+        let sibling = waiting.queues_of(self.account.tenant.node.id).next();
+        let tenant_turn = sibling.map_or(ticket, |queue| queue.tenant_turn);
         let queue = waiting.queues.entry(self.key()).or_insert_with(|| Queue {
             account: self.account.clone(),
             wanted: BTreeMap::new(),
             turn: ticket,
+            tenant_turn,
         });
         let wanted = (self.amount, Waker::noop().clone());
         queue.wanted.insert(ticket, wanted);

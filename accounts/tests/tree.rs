@@ -398,3 +398,26 @@ fn many_users_of_a_tenant_leave_memory_and_connections_for_others() {
     assert!(other.has_room(Resource::Requests, CAPACITY / 100));
     assert!(other.has_room(Resource::Connections, CAPACITY / 50));
 }
+
+#[test]
+fn tenants_take_turns_whatever_the_weights_of_their_users() {
+    let ledger = Ledger::new(|_| 4, Duration::default);
+    let (mut held, mut waiting) = (Vec::new(), Vec::new());
+    let tenants = [(); 4].map(|()| TenantAccount::new(ledger.clone()));
+    for tenant in tenants.iter().cycle().take(40) {
+        let user = user_of(tenant);
+        user.set_limits(Weight::MAX, None);
+        let mut take = user.take(Resource::Snapshots, 1);
+        match poll(&mut take) {
+            Some(place) => held.push(place),
+            None => waiting.push(take),
+        }
+    }
+    let mut fifth = user_of(&TenantAccount::new(ledger)).take(Resource::Snapshots, 1);
+    assert!(poll(&mut fifth).is_none());
+    for _ in 0..=tenants.len() {
+        held.remove(0);
+        waiting.retain_mut(|take| poll(take).map(|place| held.push(place)).is_none());
+    }
+    assert!(poll(&mut fifth).is_some());
+}
