@@ -15,8 +15,10 @@ use tonic::{Code, Status};
 
 /// Messages that wait for the client.
 pub(super) const QUEUED_MESSAGES: usize = 8;
-/// A stream ends if its client reads no message for this long. Its files use disk space even after
-/// they are deleted.
+/// How often a stream that waits for its client checks whether others wait for the pool.
+const POOL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// While others wait for the pool, a stream ends if its client takes no message for this long.
+/// Otherwise it continues: flow control can hide the progress of a slow client for minutes.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// While others wait for the pool, a client must read this fast on average, after a first period.
 const READ_BYTES_PER_SECOND: u64 = 1 << 20;
@@ -104,18 +106,23 @@ impl<T: Message> Sender<T> {
 
     async fn wait_for_room(&mut self, messages: usize) -> Result<(), Status> {
         let begun = Instant::now();
-        let room = tokio::time::timeout(READ_TIMEOUT, self.queue.reserve_many(messages)).await;
-        self.waited += begun.elapsed();
         let permitted = SLOW_START + Duration::from_secs(self.sent_bytes / READ_BYTES_PER_SECOND);
         let (ledger, pool) = (self.place.account().ledger(), self.place.resource().pool());
-        let reason = match room {
-            Err(_) => "stopped reading",
-            Ok(_) if self.waited > permitted && ledger.is_awaited(pool) => {
-                "reads too slowly while others wait"
+        loop {
+            let room = self.queue.reserve_many(messages);
+            let has_room = tokio::time::timeout(POOL_POLL_INTERVAL, room).await.is_ok();
+            let waited = begun.elapsed();
+            let is_slow = waited > READ_TIMEOUT || self.waited + waited > permitted;
+            if is_slow && ledger.is_awaited(pool) {
+                return Err(Status::resource_exhausted(format!(
+                    "etcdserver: {}: the client reads too slowly while others wait",
+                    self.subject
+                )));
             }
-            Ok(_) => return Ok(()),
-        };
-        let text = format!("etcdserver: {}: the client {reason}", self.subject);
-        Err(Status::resource_exhausted(text))
+            if has_room {
+                self.waited += waited;
+                return Ok(());
+            }
+        }
     }
 }
