@@ -86,7 +86,7 @@ fn tenant_code(error: TenantError) -> Code {
         | TenantError::TooManyClientCas
         | TenantError::DuplicateClientCa
         | TenantError::NoClientCa => Code::InvalidArgument,
-        TenantError::Exists => Code::AlreadyExists,
+        TenantError::Exists | TenantError::ExistsDeleted => Code::AlreadyExists,
         TenantError::NotFound => Code::NotFound,
         TenantError::NotEmpty
         | TenantError::Deleted

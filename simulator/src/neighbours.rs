@@ -54,7 +54,8 @@ impl Neighbours {
     fn try_change(&mut self, change: &TenantChange) -> Result<TenantId, TenantError> {
         let newest = self.newest();
         match (change, self.deleted) {
-            (TenantChange::Create { .. }, Some(_)) => Err(TenantError::Exists),
+            (TenantChange::Create { .. }, Some(false)) => Err(TenantError::Exists),
+            (TenantChange::Create { .. }, Some(true)) => Err(TenantError::ExistsDeleted),
             (TenantChange::Create { .. }, None) => {
                 self.last = self.last.max(TenantId::DEFAULT.0) + 1;
                 self.deleted = Some(false);
@@ -79,11 +80,11 @@ impl Neighbours {
                 Ok(newest)
             }
             (TenantChange::Undelete { .. }, Some(false)) => Err(TenantError::NotDeleted),
-            (_, Some(true)) => Err(TenantError::Deleted),
-            (TenantChange::Delete { .. }, Some(false)) => {
+            (TenantChange::Delete { .. }, Some(_)) => {
                 self.deleted = Some(true);
                 Ok(newest)
             }
+            (_, Some(true)) => Err(TenantError::Deleted),
             (_, Some(false)) => Ok(newest),
         }
     }

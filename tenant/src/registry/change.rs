@@ -56,7 +56,8 @@ pub enum TenantChange {
         /// The new mode.
         mode: TenantMode,
     },
-    /// Delete a tenant. It can be restored until its data is removed.
+    /// Delete a tenant. It can be restored until its data is removed. Deleting it again can only
+    /// shorten that time.
     Delete {
         /// The tenant.
         name: String,
@@ -150,12 +151,15 @@ impl Registry {
                 force,
                 purged_at,
             } => {
-                let (id, _) = self.find_other(name)?;
-                if !force && keys(id) > 0 {
+                let (id, record) = self.named(name).ok_or(TenantError::NotFound)?;
+                if id == TenantId::DEFAULT {
+                    return Err(TenantError::Default);
+                }
+                if !force && !record.is_deleted() && keys(id) > 0 {
                     return Err(TenantError::NotEmpty);
                 }
                 self.change(id, |record| {
-                    record.purged_at = Some(*purged_at);
+                    record.purged_at = Some(record.purged_at.unwrap_or(u64::MAX).min(*purged_at));
                     Ok(())
                 })
             }
@@ -238,7 +242,8 @@ impl Registry {
         now: u64,
     ) -> Result<AppliedChange, TenantError> {
         check_name(name)?;
-        if self.by_name.contains_key(name) || self.by_uid.contains_key(&uid) {
+        self.check_name_is_free(name)?;
+        if self.by_uid.contains_key(&uid) {
             return Err(TenantError::Exists);
         }
         let number = self.last.0.checked_add(1);
@@ -263,9 +268,7 @@ impl Registry {
     fn rename(&mut self, name: &str, new_name: &str) -> Result<AppliedChange, TenantError> {
         let (id, record) = self.find_other(name)?;
         check_name(new_name)?;
-        if self.by_name.contains_key(new_name) {
-            return Err(TenantError::Exists);
-        }
+        self.check_name_is_free(new_name)?;
         let mut record = TenantRecord::clone(record);
         new_name.clone_into(&mut record.name);
         Ok(self.put(id, record, TenantEffect::None, Vec::new()))
@@ -341,6 +344,18 @@ impl Registry {
             record: Arc::new(record),
             effect,
             changes,
+        }
+    }
+
+    /// Checks that no tenant has this name.
+    ///
+    /// # Errors
+    /// [`TenantError`].
+    pub fn check_name_is_free(&self, name: &str) -> Result<(), TenantError> {
+        match self.named(name) {
+            Some((_, record)) if record.is_deleted() => Err(TenantError::ExistsDeleted),
+            Some(_) => Err(TenantError::Exists),
+            None => Ok(()),
         }
     }
 

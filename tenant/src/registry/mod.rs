@@ -308,9 +308,14 @@ pub enum TenantError {
         "etcdserver: a tenant's name must have 1 to {TENANT_NAME_BYTES_MAX} lower-case letters, digits and '-', begin with a letter, and not end with '-'"
     )]
     InvalidName,
-    /// Another tenant has the name, perhaps a deleted one.
+    /// Another tenant has the name.
     #[error("etcdserver: tenant already exists")]
     Exists,
+    /// A deleted tenant has the name until its data is removed.
+    #[error(
+        "etcdserver: a deleted tenant still has this name: restore it with `holdfastctl tenant undelete`, or remove its data with `holdfastctl tenant delete --grace 0s`"
+    )]
+    ExistsDeleted,
     /// No tenant has the name.
     #[error("etcdserver: tenant not found")]
     NotFound,

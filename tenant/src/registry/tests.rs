@@ -137,7 +137,7 @@ fn a_number_is_never_used_again() {
             purged_at: NOW + 10,
         };
         stored.apply(&delete).unwrap();
-        assert_eq!(stored.apply(&create("a")), Err(TenantError::Exists));
+        assert_eq!(stored.apply(&create("a")), Err(TenantError::ExistsDeleted));
         let purge = |now| TenantChange::Purge {
             id: TenantId(id),
             now,
@@ -189,7 +189,7 @@ fn a_tenant_with_keys_is_deleted_only_by_force_and_can_be_restored() {
     assert_eq!(stored.apply(&undelete), Err(TenantError::NotDeleted));
     assert_eq!(stored.apply(&delete(false)), Err(TenantError::NotEmpty));
     stored.apply(&delete(true)).unwrap();
-    assert_eq!(stored.apply(&delete(true)), Err(TenantError::Deleted));
+    stored.apply(&delete(false)).unwrap();
     stored.apply(&undelete).unwrap();
     assert!(!stored.record("full").is_deleted());
 }
