@@ -53,8 +53,6 @@ pub(crate) struct AnchorFacts {
     pub(crate) subordinate: Option<Vec<u8>>,
     /// See [`crate::OwnedCas`]. `None` for CAs of files.
     pub(crate) owner: Option<u32>,
-    /// See [`crate::OwnedCas::set`]. 0 for CAs of files.
-    pub(crate) sequence: u64,
 }
 
 impl AnchorFacts {
@@ -115,7 +113,6 @@ impl Anchors {
                 only: (!is_ca).then(|| der.to_vec()),
                 subordinate: is_subordinate.then(|| der.to_vec()),
                 owner: None,
-                sequence: 0,
             });
             self.anchors.push(anchor.to_owned());
         }

@@ -13,8 +13,9 @@ use x509_parser::{
 use crate::{
     anchors::{is_ca, key_hash},
     error::utc,
+    identity::CertificateIdentity,
     key_material::{parse, pem_reason, printable, system_time},
-    provider::provider,
+    provider::{hex, provider},
 };
 
 /// Maximum CAs of one owner: two that are in use, each with its successor.
@@ -36,6 +37,8 @@ pub struct CaCertificate {
     pub key_sha256: [u8; 32],
     /// SHA-256 of its subject in DER.
     pub subject_sha256: [u8; 32],
+    /// Start of its validity.
+    pub not_before: SystemTime,
     /// End of its validity.
     pub not_after: SystemTime,
     /// The certificate in DER, for [`crate::OwnedCas::set`].
@@ -129,6 +132,11 @@ impl CaCertificate {
         }
     }
 
+    /// Whether this CA has the key that a client's certificate was verified with.
+    pub fn has_verified(&self, client: &CertificateIdentity) -> bool {
+        hex(&self.key_sha256) == client.ca_key_sha256
+    }
+
     fn parse(der: &CertificateDer<'_>, now: SystemTime) -> Result<Self, CaError> {
         let (cert, _) = check(der)?;
         let subject = printable(&cert.subject().to_string());
@@ -140,6 +148,7 @@ impl CaCertificate {
             subject,
             key_sha256: key_hash(cert.public_key().raw),
             subject_sha256: key_hash(cert.subject().as_raw()),
+            not_before: system_time(cert.validity().not_before),
             not_after,
             der: der.to_vec(),
         })

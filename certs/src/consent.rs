@@ -26,6 +26,7 @@ use crate::{
     trust::unix_time,
 };
 
+const NAME_PREFIX: &str = "holdfast-proof-";
 /// With the prefix, the common name has 63 characters. It fits X.520's limit, and is a DNS label
 /// for issuers that require one.
 const DIGEST_BYTES: usize = 24;
@@ -94,6 +95,11 @@ pub enum ProofError {
         /// See [`Consent::common_name`].
         common_name: String,
     },
+    /// A proof has another common name than this one.
+    #[error(
+        "a proof is for another registration: the challenge, the CAs, their order or --accept-platform-ca differ; this one needs the common name {0}"
+    )]
+    OtherRegistration(String),
     /// A proof has the right name, but is not valid.
     #[error("a proof is refused: {0}")]
     Refused(Invalid),
@@ -120,7 +126,7 @@ impl Consent {
         ];
         lines.extend(self.cas.iter().map(fingerprint));
         let digest = sha256((lines.join("\n") + "\n").as_bytes());
-        format!("holdfast-proof-{}", hex(&digest.as_ref()[..DIGEST_BYTES]))
+        format!("{NAME_PREFIX}{}", hex(&digest.as_ref()[..DIGEST_BYTES]))
     }
 
     /// Issues the proofs of the CAs that have the key in this PEM file. Returns them in PEM.
@@ -170,11 +176,14 @@ impl Consent {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(proof_pem.as_bytes()).collect();
         let all = all.map_err(|_| ProofError::Unreadable)?;
         let common_name = self.common_name();
-        let proofs = all.iter().filter(|der| {
-            LeafNames::parse(der)
-                .is_ok_and(|names| names.common_name.as_ref() == Some(&common_name))
-        });
-        let mut refusal = None;
+        let name_of = |der: &CertificateDer<'_>| LeafNames::parse(der).ok()?.common_name;
+        let proofs = all
+            .iter()
+            .filter(|der| name_of(der).as_ref() == Some(&common_name));
+        let mut names = all.iter().filter_map(name_of);
+        let mut refusal = names
+            .any(|name| name.starts_with(NAME_PREFIX) && name != common_name)
+            .then(|| ProofError::OtherRegistration(common_name.clone()));
         for proof in proofs.take(MAX_CAS) {
             match check_issuer(proof, ca, now).map_err(|error| Invalid::from_webpki(&error)) {
                 Ok(()) => return Ok(()),

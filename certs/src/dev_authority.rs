@@ -267,8 +267,8 @@ pub(crate) fn read_key(path: &Path) -> Result<Option<KeyPair>, IssueError> {
         path: path.to_owned(),
         reason,
     };
-    let text = std::str::from_utf8(&file.bytes).map_err(|_| bad("it is not PEM".to_owned()))?;
-    let key = KeyPair::from_pem(text).map_err(|error| bad(error.to_string()))?;
+    let key = KeyPair::try_from(&key_material::private_key(&file)?)
+        .map_err(|error| bad(error.to_string()))?;
     Ok(Some(key))
 }
 

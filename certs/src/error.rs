@@ -406,7 +406,7 @@ pub enum Invalid {
     /// complex).
     #[error("certificate path refused: {0}")]
     Path(String),
-    /// A CA above the certificate's own, with this subject, was trusted for another owner before.
+    /// A CA above the certificate's own, with this subject, is trusted for another owner.
     #[error(
         "certificate fits two tenants, because its CA is below {0:?} of another tenant or of the platform: use an independent CA"
     )]

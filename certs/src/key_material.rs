@@ -4,7 +4,9 @@ use std::{path::Path, sync::Arc, time::SystemTime};
 
 use rustls::{InconsistentKeys, pki_types::pem::PemObject, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem};
-use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate, X509Version};
+use x509_parser::prelude::{
+    ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate, X509Error, X509Version,
+};
 
 use crate::{
     error::{Invalid, TlsError, Warning},
@@ -53,8 +55,25 @@ pub(crate) fn may_sign(der: &[u8]) -> Option<bool> {
 /// Whether a key made the signature of a certificate, by whatever algorithm. This is a reason to
 /// refuse a certificate, never to accept one.
 pub(crate) fn is_signed_by(cert: &X509Certificate<'_>, spki: &[u8]) -> bool {
-    let key = SubjectPublicKeyInfo::from_der(spki);
-    key.is_ok_and(|(_, key)| cert.verify_signature(Some(&key)).is_ok())
+    let Ok((_, key)) = SubjectPublicKeyInfo::from_der(spki) else {
+        return false;
+    };
+    match cert.verify_signature(Some(&key)) {
+        // Path building knows more algorithms, such as those with P-521.
+        Err(X509Error::SignatureUnsupportedAlgorithm) => {
+            let (key, signed) = (&key.subject_public_key.data, cert.tbs_certificate.as_ref());
+            let oid = cert.signature_algorithm.algorithm.as_bytes();
+            let algorithms = provider().signature_verification_algorithms.all;
+            algorithms.iter().any(|known| {
+                // An identifier begins with the tag and length of its OID.
+                known.signature_alg_id().as_ref().get(2..2 + oid.len()) == Some(oid)
+                    && known
+                        .verify_signature(key, signed, &cert.signature_value.data)
+                        .is_ok()
+            })
+        }
+        result => result.is_ok(),
+    }
 }
 
 /// Combines a chain and a key.
@@ -126,7 +145,7 @@ pub(crate) fn certificates(
     Ok(found)
 }
 
-fn private_key(file: &SourceFile) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn private_key(file: &SourceFile) -> Result<PrivateKeyDer<'static>, TlsError> {
     let has = |needle: &[u8]| file.bytes.windows(needle.len()).any(|part| part == needle);
     // The second form is OpenSSL's old one: an ordinary label with an encryption header.
     if has(b"-----BEGIN ENCRYPTED PRIVATE KEY-----") || has(b"Proc-Type: 4,ENCRYPTED") {

@@ -19,7 +19,7 @@ use x509_parser::{
 use crate::{
     anchors::{AnchorFacts, Anchors, KeyHash, key_hash},
     ca_certificate::{self, CaError, MAX_CAS},
-    key_material::{parse, system_time},
+    key_material::{is_signed_by, parse, system_time},
 };
 
 /// Maximum CAs that are tried as the issuer of one certificate. More would only be tried if so many
@@ -41,7 +41,7 @@ const ANY_KEY: u64 = 0;
 /// certificate whose path ends at one of these CAs has [`crate::CertificateIdentity::ca_owner`].
 ///
 /// * If several owners are on the path, the nearest to the certificate counts. But if a CA of the
-///   files, or an earlier CA of another owner, is above it, the certificate is refused.
+///   files, or a CA of another owner, is above it, the certificate is refused.
 /// * A CA of the listener's files counts only if its key has no owner, and no owned CA issued it.
 ///   So a file with all CAs does not give the owners' certificates more rights. But remove the
 ///   owner's CAs from it: they count again when the owner gives them up.
@@ -68,6 +68,8 @@ struct Index {
     owners: HashMap<u32, Box<[OwnedCa]>>,
     /// For each CA, one entry with [`ANY_KEY`] and one for each of its key identifiers.
     by_issuer: BTreeSet<IssuerEntry>,
+    /// The intermediate CAs, by the name and key identifier of their own issuers.
+    by_parent: BTreeSet<IssuerEntry>,
     by_key: HashMap<KeyHash, u32>,
     generation: u64,
 }
@@ -98,6 +100,15 @@ struct OwnedCa {
     name_constraints: Option<Box<[u8]>>,
     not_before: SystemTime,
     not_after: SystemTime,
+    intermediate: Option<Box<Intermediate>>,
+}
+
+/// What shows the issuer of an intermediate CA. The hashes are those of [`IssuerEntry`].
+#[derive(PartialEq)]
+struct Intermediate {
+    parent_name: u64,
+    parent_key_id: u64,
+    der: Box<[u8]>,
 }
 
 impl OwnedCas {
@@ -195,12 +206,12 @@ impl OwnedCas {
         }
         let index = self.index.read();
         let named = named.into_iter().map(|(name, key_id)| {
-            let is_known = index.candidates(name, key_id).next().is_some();
+            let is_known = candidates(&index.by_issuer, name, key_id).next().is_some();
             (name, if is_known { key_id } else { ANY_KEY })
         });
         let (mut entries, mut has_more) = (Vec::new(), false);
         for (name, key_id) in presented.into_iter().chain(named) {
-            let mut candidates = index.candidates(name, key_id);
+            let mut candidates = candidates(&index.by_issuer, name, key_id);
             for entry in candidates.by_ref().take(MAX_CANDIDATES) {
                 if !entries.contains(&entry) {
                     entries.push(entry);
@@ -216,6 +227,24 @@ impl OwnedCas {
             }
         }
         (found, has_more)
+    }
+
+    /// Whether `parent` has issued a CA of another owner. As for clients, only a few are tried.
+    pub(crate) fn has_issued_another(
+        &self,
+        parent: &X509Certificate<'_>,
+        owner: Option<u32>,
+    ) -> bool {
+        let name = self.hasher.hash_one(parent.subject().as_raw());
+        let index = self.index.read();
+        let key_ids = self.key_ids(parent).into_iter().chain([ANY_KEY]);
+        let entries = key_ids
+            .flat_map(|key_id| candidates(&index.by_parent, name, key_id).take(MAX_CANDIDATES));
+        entries
+            .filter(|(other, _)| Some(*other) != owner)
+            .filter_map(|(other, position)| index.owners.get(&other)?.get(usize::from(position)))
+            .filter_map(|ca| parse(&ca.intermediate.as_ref()?.der).ok())
+            .any(|cert| is_signed_by(&cert, parent.public_key().raw))
     }
 
     fn read(
@@ -234,7 +263,14 @@ impl OwnedCas {
 
     fn read_one(&self, sequence: u64, der: &CertificateDer<'_>) -> Result<OwnedCa, CaError> {
         let (cert, anchor) = ca_certificate::check(der)?;
+        let intermediate =
+            (cert.issuer().as_raw() != cert.subject().as_raw()).then(|| Intermediate {
+                parent_name: self.hasher.hash_one(cert.issuer().as_raw()),
+                parent_key_id: authority_key_id(&cert).map_or(ANY_KEY, |id| self.hash_key_id(id)),
+                der: der.to_vec().into(),
+            });
         Ok(OwnedCa {
+            intermediate: intermediate.map(Box::new),
             name: self.hasher.hash_one(cert.subject().as_raw()),
             key_ids: self.key_ids(&cert),
             sequence,
@@ -303,31 +339,39 @@ impl Index {
             for entry in ca.entries(owner, position) {
                 self.by_issuer.remove(&entry);
             }
+            for entry in ca.parent_entries(owner, position) {
+                self.by_parent.remove(&entry);
+            }
         }
         for (position, ca) in POSITIONS.zip(&cas) {
             self.by_key.insert(key_hash(&ca.spki), owner);
             self.by_issuer.extend(ca.entries(owner, position));
+            self.by_parent.extend(ca.parent_entries(owner, position));
         }
         if !cas.is_empty() {
             self.owners.insert(owner, cas.into());
         }
     }
+}
 
-    /// The CAs with this name and key identifier, the earliest first. Each is an owner and a
-    /// position.
-    fn candidates(&self, name: u64, key_id: u64) -> impl Iterator<Item = (u32, u8)> {
-        let first = IssuerEntry {
-            name,
-            key_id,
-            sequence: 0,
-            owner: 0,
-            position: 0,
-        };
-        self.by_issuer
-            .range(first..)
-            .take_while(move |entry| (entry.name, entry.key_id) == (name, key_id))
-            .map(|entry| (entry.owner, entry.position))
-    }
+/// The CAs with this name and key identifier, the earliest first. Each is an owner and a
+/// position.
+fn candidates(
+    entries: &BTreeSet<IssuerEntry>,
+    name: u64,
+    key_id: u64,
+) -> impl Iterator<Item = (u32, u8)> {
+    let first = IssuerEntry {
+        name,
+        key_id,
+        sequence: 0,
+        owner: 0,
+        position: 0,
+    };
+    entries
+        .range(first..)
+        .take_while(move |entry| (entry.name, entry.key_id) == (name, key_id))
+        .map(|entry| (entry.owner, entry.position))
 }
 
 impl OwnedCa {
@@ -339,6 +383,18 @@ impl OwnedCa {
             sequence: self.sequence,
             owner,
             position,
+        })
+    }
+
+    fn parent_entries(&self, owner: u32, position: u8) -> impl Iterator<Item = IssuerEntry> {
+        self.intermediate.iter().flat_map(move |ca| {
+            [ca.parent_key_id, ANY_KEY].map(|key_id| IssuerEntry {
+                name: ca.parent_name,
+                key_id,
+                sequence: self.sequence,
+                owner,
+                position,
+            })
         })
     }
 
@@ -361,7 +417,6 @@ impl OwnedCa {
             only: None,
             subordinate: None,
             owner: Some(owner),
-            sequence: self.sequence,
         }
     }
 }

@@ -321,8 +321,7 @@ impl ServerTls {
     }
 
     /// Whether the certificates of a CA would also fit others than `owner` (`None`: a new one).
-    /// That is so for a CA of the files, its issuer, and a CA that it or another owner's CA has
-    /// issued.
+    /// That is so for a CA of the files, and directly above or below one of them or of another owner.
     pub fn overlaps(&self, ca: &CaCertificate, owner: Option<u32>) -> bool {
         let loaded = self.loaded.load();
         let clients = loaded.clients.as_ref();

@@ -214,41 +214,45 @@ impl Trust {
             }
             (Err(_), _) => return Err(by_files),
         };
-        let mut sets = [&self.cas, &owned].into_iter();
-        match sets.find_map(|cas| self.earlier_ca(cas, nearest, presented, now)) {
-            Some(earlier) => Err(Invalid::SeveralOwners(earlier.subject())),
+        let others = self.cas.facts.iter().chain(&owned.facts);
+        let others = others.filter(|ca| ca.owner != nearest.owner && ca.only.is_none());
+        match self.ca_above(&others, &issuers.keys, presented) {
+            Some(other) => Err(Invalid::SeveralOwners(other.subject())),
             None => Ok(issuers),
         }
     }
 
-    /// A CA that also verifies the certificate, and gave it to another owner before `nearest` was
-    /// registered. Its expiry and its revocation lists do not matter: neither hands a client over.
-    fn earlier_ca<'a>(
+    /// The one of `cas` to which the presented certificates lead from one of these keys.
+    ///
+    /// Only signatures count: neither expiry nor revocation may hand a client to another owner. The
+    /// registered certificate of a CA is no evidence, because its owner can make up its issuer.
+    fn ca_above<'a>(
         &self,
-        cas: &'a Anchors,
-        nearest: &AnchorFacts,
+        cas: &(impl Iterator<Item = &'a AnchorFacts> + Clone),
+        keys: &[KeyHash],
         presented: &Presented<'_>,
-        now: UnixTime,
     ) -> Option<&'a AnchorFacts> {
-        let is_earlier =
-            |ca: &AnchorFacts| ca.owner != nearest.owner && ca.sequence <= nearest.sequence;
-        if !cas.facts.iter().any(is_earlier) {
-            return None;
+        let all = presented
+            .intermediates
+            .iter()
+            .filter_map(|der| parse(der).ok());
+        let (mut reached, mut rest): (Vec<_>, Vec<_>) =
+            all.partition(|cert| keys.contains(&key_hash(cert.public_key().raw)));
+        while let Some(cert) = reached.pop() {
+            let is_issuer = |subject: &[u8], spki: &[u8]| {
+                subject == cert.issuer().as_raw() && is_signed_by(&cert, spki)
+            };
+            let found = cas.clone().find(|ca| {
+                is_issuer(&ca.subject_der, &ca.spki) && self.is_of_owner(ca, &[ca.key_sha256])
+            });
+            if found.is_some() {
+                return found;
+            }
+            reached.extend(rest.extract_if(.., |above| {
+                is_issuer(above.subject().as_raw(), above.public_key().raw)
+            }));
         }
-        let check = |path: &VerifiedPath<'_>| match facts_of(cas, path) {
-            Some(ca) if is_earlier(ca) && self.is_of_owner(ca, &[ca.key_sha256]) => Ok(()),
-            _ => Err(webpki::Error::UnknownIssuer),
-        };
-        let path = presented.leaf.verify_for_usage(
-            self.algorithms.all,
-            &cas.anchors,
-            presented.intermediates,
-            now,
-            KeyUsage::client_auth(),
-            None,
-            Some(&check),
-        );
-        facts_of(cas, &path.ok()?)
+        None
     }
 
     fn find_path<'a>(
@@ -395,6 +399,7 @@ impl Trust {
             .filter(|other| other.owner != owner && other.spki != spki);
         let mut issuers = others.chain(&self.cas.facts);
         is_above_files
+            || self.owned.has_issued_another(&candidate, owner)
             || issuers.any(|issuer| {
                 issuer.subject_der == candidate.issuer().as_raw()
                     && is_signed_by(&candidate, &issuer.spki)

@@ -270,7 +270,7 @@ async fn the_holder_of_a_ca_key_cannot_leave_his_own_rights() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_fits_two_owners_never_goes_to_the_later_one() {
+async fn a_certificate_that_fits_two_owners_goes_to_neither() {
     let root = Ca::new("root");
     let site = Site::new(&[(5, &root)]);
     for (above, owner) in [(&root, Some(5)), (&site.pki.client_ca, None)] {
@@ -286,11 +286,37 @@ async fn a_certificate_that_fits_two_owners_never_goes_to_the_later_one() {
         assert!(site.still(&live).is_err());
         assert_eq!(site.owner(&above.client("alice")).await, owner);
     }
-    // A later CA above an owner's does not lock that owner out.
+    // The order of registration does not matter. Without its chain, a client fits only one owner.
     let below = root.intermediate("earlier", 8);
     assert_eq!(register(&site.owned, 4, [below.der()]), []);
     let leaf = chain(with_key_id(&below), &[&below.pem]);
-    assert_eq!(site.owner(&leaf).await, Some(4));
+    assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
+    assert_eq!(site.owner(&with_key_id(&below)).await, Some(4));
+}
+
+#[tokio::test]
+async fn an_intermediate_with_a_made_up_issuer_captures_no_client() {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
+    let root = Ca::with_key(support::ca_params("root"), key);
+    let middle = root.intermediate("middle", 7);
+    let mut issuing = middle.intermediate("issuing", 8);
+    let made_up = issuing
+        .params
+        .signed_by(&issuing.key, &Ca::new("middle").issuer())
+        .unwrap();
+    issuing.params = valid_between(issuing.params.clone(), -7200, -3600);
+    let expired = cross_signed(&issuing, &middle);
+    for thief in [4, 6] {
+        for copy in [&issuing.pem, &expired] {
+            let site = Site::new(&[(5, &root)]);
+            assert_eq!(register(&site.owned, thief, [made_up.der()]), []);
+            let leaf = chain(with_key_id(&issuing), &[copy, &middle.pem]);
+            assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
+            // Without another owner above it, this is a CA that was issued again.
+            site.owned.remove(5);
+            assert_eq!(site.owner(&leaf).await, Some(thief));
+        }
+    }
 }
 
 #[tokio::test]
