@@ -1,7 +1,9 @@
 //! Which CAs a tenant may register, and which tenant a verified certificate belongs to.
 //! `docs/tenant-cas.md` gives the rules with their reasons.
 
-use holdfast_certs::{CaCertificate, CaError, Challenge, Consent, ProofError, ServerTls};
+use holdfast_certs::{
+    CaCertificate, CaError, CertificateIdentity, Challenge, Consent, ProofError, ServerTls,
+};
 use holdfast_storage::TenantId;
 use holdfast_tenant::{
     ClientCa, DEFAULT_TENANT, Registration, Registry, TenantError, TenantRecord, TenantUid,
@@ -28,6 +30,8 @@ pub struct RegistrationRequest<'a> {
     pub accepts_platform_ca: bool,
     /// The proofs of their owners' [`Consent`].
     pub proof_pem: &'a str,
+    /// The applicant's certificate, if the tenant must still accept it afterwards.
+    pub keeps_access: Option<&'a CertificateIdentity>,
 }
 
 /// Why a registration is not proposed.
@@ -44,7 +48,7 @@ pub enum RegistrationError {
     Proof(#[from] ProofError),
     /// The certificates of the CA with this subject would fit two tenants.
     #[error(
-        "etcdserver: the CA {0:?} is one of --trusted-ca-file, above or below one of them, or below a CA of another tenant: a tenant needs an independent CA"
+        "etcdserver: the CA {0:?} is one of --trusted-ca-file, or is above or below one of them or a CA of another tenant: a tenant needs an independent CA"
     )]
     Overlap(String),
     /// The tenant's own administrators can still connect.
@@ -54,9 +58,17 @@ pub enum RegistrationError {
     NotExpired,
     /// The platform's administrator wants more than a renewal.
     #[error(
-        "etcdserver: after expiry, each client CA must keep its key and subject, and the acceptance of the platform's CA must not change"
+        "etcdserver: after expiry, the client CA that expired last must be renewed, each must keep its key and subject, and the acceptance of the platform's CA must not change"
     )]
     NotARenewal,
+    /// No client could connect, and the platform could not repair that.
+    #[error("etcdserver: none of the client CAs is valid yet: include one that is valid now")]
+    NotYetValid,
+    /// See [`RegistrationRequest::keeps_access`].
+    #[error(
+        "etcdserver: this change would lock out your own certificate: keep its CA (the platform's with --accept-platform-ca) until you connect with a new certificate, or confirm with --force"
+    )]
+    LocksOut,
 }
 
 /// What the proofs for the next registration of a tenant must cover.
@@ -121,7 +133,13 @@ impl RegistrationCheck<'_> {
             if last_expiry.is_none_or(|at| at >= unix_seconds(self.now)) {
                 return Err(RegistrationError::NotExpired);
             }
-            if !client_cas.iter().all(is_known)
+            // A CA that expired earlier had lost its access, and its key may be in other hands.
+            let mut last = record
+                .client_cas
+                .iter()
+                .filter(|old| Some(old.not_after) == last_expiry);
+            if !last.any(|old| client_cas.iter().any(|ca| old.is_same_issuer(ca)))
+                || !client_cas.iter().all(is_known)
                 || request.accepts_platform_ca != record.accepts_platform_ca
             {
                 return Err(RegistrationError::NotARenewal);
@@ -134,6 +152,18 @@ impl RegistrationCheck<'_> {
             if !is_known || is_platform {
                 consent.verify(ca, request.proof_pem, self.now)?;
             }
+        }
+        let all = consent.cas.iter().zip(&client_cas);
+        let mut valid = all.filter(|(ca, _)| ca.not_before <= self.now).peekable();
+        if valid.peek().is_none() && !client_cas.is_empty() && !request.accepts_platform_ca {
+            return Err(RegistrationError::NotYetValid);
+        }
+        let has_access = request.keeps_access.is_none_or(|own| match own.ca_owner {
+            Some(_) => valid.any(|(ca, stored)| ca.has_verified(own) && is_known(stored)),
+            None => request.accepts_platform_ca,
+        });
+        if !has_access {
+            return Err(RegistrationError::LocksOut);
         }
         Ok(Registration {
             generation: record.generation,

@@ -132,6 +132,7 @@ impl Platform {
             client_ca_pem: &offer.cas,
             accepts_platform_ca: offer.accepts_platform_ca,
             proof_pem: &offer.proofs,
+            keeps_access: None,
         };
         let registration = check.verify(id, &record, request)?;
         Ok(match applicant {
@@ -164,7 +165,9 @@ impl Platform {
         assert!(
             matches!(
                 result,
-                Err(RegistrationError::Proof(ProofError::Missing { .. }))
+                Err(RegistrationError::Proof(
+                    ProofError::Missing { .. } | ProofError::OtherRegistration(_)
+                ))
             ),
             "{result:?}"
         );
@@ -286,4 +289,55 @@ fn older_tenants_cannot_displace_a_ca_by_taking_its_subject() {
         assert_eq!(platform.tenant_of(&root_of(&namesake, true)), Some(id));
     }
     assert_eq!(platform.tenant_of(&root_of(&ca, false)), Some(victim));
+}
+
+#[test]
+fn a_renewal_needs_the_ca_that_expired_last() {
+    let (mut platform, retired, own) = (Platform::new(), new_ca(), new_ca());
+    let first = retired.with_same_key(SUBJECT, platform.now + HOUR).unwrap();
+    let last = own.with_same_key(SUBJECT, platform.now + 2 * HOUR).unwrap();
+    let id = platform.create_with("a", &first);
+    let both = platform.offer(
+        id,
+        &[first.cert_pem(), last.cert_pem()].concat(),
+        false,
+        &[&own],
+    );
+    platform.register(id, Applicant::Tenant, &both).unwrap();
+    platform.now += 3 * HOUR;
+    for (ca, expected) in [
+        (&retired, Err(RegistrationError::NotARenewal)),
+        (&own, Ok(id)),
+    ] {
+        let offer = platform.offer(id, ca.cert_pem(), false, &[ca]);
+        assert_eq!(platform.register(id, Applicant::Platform, &offer), expected);
+    }
+}
+
+#[test]
+fn one_ca_must_be_valid_already() {
+    let (mut platform, own) = (Platform::new(), new_ca());
+    let id = platform.create_with("a", &own);
+    let next =
+        TestCa::valid_between(SUBJECT, platform.now + HOUR, platform.now + 2 * HOUR).unwrap();
+    for (kept, expected) in [
+        ("", Err(RegistrationError::NotYetValid)),
+        (own.cert_pem(), Ok(id)),
+    ] {
+        let offer = platform.offer(id, &[kept, next.cert_pem()].concat(), false, &[&next]);
+        assert_eq!(platform.register(id, Applicant::Tenant, &offer), expected);
+    }
+}
+
+#[test]
+fn the_issuer_of_another_tenants_ca_is_refused() {
+    let (mut platform, company) = (Platform::new(), new_ca());
+    let team = platform.create_with("team", &company.intermediate("team").unwrap());
+    platform.create_with("namesake", &new_ca());
+    let other = platform.create("other", false).unwrap();
+    let offer = platform.offer(other, company.cert_pem(), false, &[&company]);
+    let refused = platform.register(other, Applicant::Platform, &offer);
+    assert!(matches!(refused, Err(RegistrationError::Overlap(_))));
+    let offer = platform.offer(team, company.cert_pem(), false, &[&company]);
+    platform.register(team, Applicant::Tenant, &offer).unwrap();
 }

@@ -64,6 +64,7 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
         client_ca_pem: client_ca(line)?,
         name,
     };
+    GivenCas::new(line, request.client_ca_pem.clone()).check_keys()?;
     let name = request.name.clone();
     let mut files = match line.is_given("out") {
         true => Some(TenantFiles::begin(line.text("out"))?),

@@ -53,8 +53,19 @@ impl GivenCas {
         })
     }
 
+    /// Checks that the given keys can issue proofs, before a tenant and its challenge exist.
+    pub(super) fn check_keys(&self) -> Result<(), Failure> {
+        // No tenant with client CAs has the UID 0, so these proofs are worthless.
+        self.proofs("none/0/0/0").map(drop)
+    }
+
     /// The given proofs, and those that the given keys issue.
     fn proofs(&self, challenge: &str) -> Result<String, Failure> {
+        if challenge.is_empty() {
+            return Err(failed(
+                "the client CAs of tenant default are those of --trusted-ca-file: for another tenant, connect as its root, or give its name to `tenant register-client-ca`",
+            ));
+        }
         let mut proofs = self.proof_pem.clone();
         for file in &self.key_files {
             proofs += &self
@@ -107,8 +118,28 @@ pub(super) fn consent(line: &Read) -> Result<(), Failure> {
         return bad_arguments("tenant consent command requires a challenge and a PEM file");
     };
     let (challenge, cas) = (text(challenge, "challenge")?, GivenCas::read(line, file)?);
-    let said = format!("{}{}", cas.consent(&challenge)?, cas.proofs(&challenge)?);
-    output::write_stdout(said.as_bytes())
+    let consent = cas.consent(&challenge)?;
+    check_uid(line, &consent.challenge)?;
+    if cas.key_files.is_empty() {
+        return output::write_stdout(consent.to_string().as_bytes());
+    }
+    // The owner must see the text even if the proof goes to a file.
+    output::write_stderr(consent.to_string().as_bytes());
+    output::write_stdout(cas.proofs(&challenge)?.as_bytes())
+}
+
+/// The platform's administrator can give the name of the owner's tenant to one that he controls.
+fn check_uid(line: &Read, challenge: &Challenge) -> Result<(), Failure> {
+    match line.text("uid") {
+        "" if challenge.generation == 0 && !line.is_given("uid") => Ok(()),
+        "" => bad_arguments(
+            "a tenant that is in use needs --uid: take its UID from your own records, not from the challenge or its sender",
+        ),
+        uid if u128::from_str_radix(uid, 16) == Ok(challenge.uid) => Ok(()),
+        _ => Err(failed(
+            "the challenge is for another tenant than --uid, even if the name is the same: do not issue a proof",
+        )),
+    }
 }
 
 pub(super) async fn register(context: &Context<'_>) -> Result<(), Failure> {
@@ -137,6 +168,7 @@ pub(super) async fn set(context: &Context<'_>) -> Result<(), Failure> {
         },
         client_ca_pem: cas.pem,
         accepts_platform_ca: cas.accepts_platform_ca,
+        force: line.flag("force"),
     };
     let response = context.client.call(Retry::Unsafe, |link| {
         let request = request.clone();

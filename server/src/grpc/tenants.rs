@@ -245,6 +245,7 @@ impl Connection {
                 client_ca_pem: &wire.client_ca_pem,
                 accepts_platform_ca: wire.accepts_platform_ca,
                 proof_pem: &wire.proof_pem,
+                keeps_access: None,
             };
             let verified = self.registration_check().verify(id, &record, request);
             let change = TenantChange::Register {
@@ -290,6 +291,10 @@ impl Connection {
                 client_ca_pem: &wire.client_ca_pem,
                 accepts_platform_ca: wire.accepts_platform_ca,
                 proof_pem: &wire.proof_pem,
+                keeps_access: self
+                    .certificate
+                    .as_deref()
+                    .filter(|_| self.is_of_tenant && !wire.force),
             };
             let verified = self
                 .registration_check()
@@ -341,9 +346,16 @@ impl Connection {
             .preview(&wire.client_ca_pem)
             .map_err(refused)?;
         let registry = self.node().tenants.registry();
-        if registry.named(&wire.name).is_some() {
-            return Err(refused(TenantError::Exists));
+        if let Some((_, record)) = registry.named(&wire.name)
+            && record.client_cas.is_empty()
+            && !record.accepts_platform_ca
+            && !record.is_deleted()
+        {
+            return Err(Status::already_exists(
+                "etcdserver: tenant already exists, but has no client CA yet: continue with `holdfastctl tenant register-client-ca`",
+            ));
         }
+        registry.check_name_is_free(&wire.name).map_err(refused)?;
         registry.check_cas(None, &cas).map_err(refused)
     }
 

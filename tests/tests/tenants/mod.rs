@@ -4,6 +4,7 @@
 mod administrators;
 mod admission;
 mod audit_floods;
+mod ca_commands;
 mod client_cas;
 mod compaction;
 mod fair_shares;
@@ -18,6 +19,7 @@ mod long_responses;
 mod metrics;
 mod resources;
 mod scale;
+mod slow_snapshots;
 mod user_limits;
 
 use holdfast_certs::Issued;
@@ -96,6 +98,7 @@ async fn set_cas(
         client_ca_pem,
         accepts_platform_ca,
         proof_pem,
+        force: false,
     };
     tenants(root).tenant_set_client_cas(request).await.map(drop)
 }

@@ -21,6 +21,16 @@ const CA_KEY: Flag = flag(
     "",
     "key file of a CA, to issue its proof here. The key is not sent. Can be repeated",
 );
+const UID: Flag = flag(
+    "uid",
+    Kind::Text,
+    "",
+    "UID of your tenant, from your own records. Required for a tenant that is in use",
+);
+const LOCK_OUT: Flag = switch(
+    "force",
+    "also lock out your own certificate. The connection may then close before the response",
+);
 const PROOF: Flag = flag(
     "proof",
     Kind::List,
@@ -46,8 +56,8 @@ pub(super) const TENANT: Command = group(
             Action::Tenant(TenantAction::Consent),
             "Show what the owner of a CA consents to if the CAs in the file are registered. This needs no server.\n\
              `tenant get` shows the challenge. The proof of consent is a client certificate of the CA with the shown common name.\n\
-             With --ca-key, the output ends with that certificate, and can be given to --proof.",
-            &[ACCEPT_PLATFORM_CA, CA_KEY],
+             With --ca-key, the output is that certificate, for --proof, and the text goes to standard error.",
+            &[ACCEPT_PLATFORM_CA, CA_KEY, UID],
         ),
         leaf(
             "create",
@@ -152,7 +162,7 @@ pub(super) const TENANT: Command = group(
             "Replace the client CAs of your own tenant. Only its administrators can do this, not those of the platform:\n\
              whoever chooses the CA can act as any user. To change a CA without a pause, first give both in one file.\n\
              Each CA with a new key or subject needs --ca-key or --proof.",
-            &[ACCEPT_PLATFORM_CA, CA_KEY, PROOF],
+            &[ACCEPT_PLATFORM_CA, CA_KEY, LOCK_OUT, PROOF],
         ),
         leaf(
             "undelete",

@@ -1,0 +1,40 @@
+//! A slow reader of a snapshot loses its place only to a client that waits.
+
+use super::create;
+use holdfast_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
+use holdfast_tests::security::{Site, snapshot};
+use holdfast_tests::{soon, wire::put};
+use std::time::Duration;
+
+#[tokio::test]
+#[ignore = "slow: pauses for longer than the server's read timeout"]
+async fn a_paused_snapshot_ends_only_when_others_wait() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let admin = server.root().await;
+    let paused = async |name| {
+        let raw = create(&admin, name).await.raw(&server, "root").await;
+        // More than the flow control windows hold.
+        for key in 0..24 {
+            raw.put(put(&key.to_string(), &"x".repeat(1 << 20)))
+                .await
+                .unwrap();
+        }
+        let mut client = MaintenanceClient::new(raw.carrier.clone());
+        let mut stream = client
+            .snapshot(SnapshotRequest {})
+            .await
+            .unwrap()
+            .into_inner();
+        stream.message().await.unwrap();
+        (raw, stream)
+    };
+    let mut all = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        all.push(paused(name).await);
+    }
+    tokio::time::sleep(Duration::from_secs(33)).await;
+    while all[0].1.message().await.unwrap().is_some() {}
+    all.push(paused("e").await);
+    soon("a place in the pool", snapshot(&admin)).await;
+}
