@@ -151,13 +151,12 @@ impl Drop for PasswordChange<'_> {
 }
 
 impl Node {
-    /// Waits until this member's listeners accept the clients of all tenants that it has applied,
-    /// or for the request timeout.
+    /// Waits until this member's listeners accept the clients of all tenants that it has applied.
     pub async fn until_tenants_known(&self) {
         let changes = self.tenants.registry().changes();
         let mut known = self.tenants_known.subscribe();
-        let is_known = known.wait_for(|known| *known >= changes);
-        let _ = tokio::time::timeout(request_timeout(&self.config), is_known).await;
+        // The node has the sender, so this cannot fail.
+        let _ = known.wait_for(|known| *known >= changes).await;
     }
 
     /// Starts a password change, unless the same caller is changing this user's password already.
