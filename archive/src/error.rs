@@ -1,8 +1,8 @@
 //! Why the archive cannot be read or written.
 
+use holdfast_backup::encryption::KeyError;
 use holdfast_backup::{BackupError, ExportError, MergeError};
 use std::io;
-use std::path::PathBuf;
 
 /// Why the archive cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -13,13 +13,8 @@ pub enum ArchiveError {
     )]
     Url,
     /// The key file is unreadable or invalid.
-    #[error("--backup-key-file {}: {reason}", path.display())]
-    Key {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
+    #[error("{0}")]
+    Key(#[from] KeyError),
     /// The object store failed.
     #[error("{0}")]
     Store(Box<object_store::Error>),

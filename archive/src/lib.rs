@@ -5,7 +5,6 @@
 //! revision or second, without a server. This crate must not know about clients, members or raft.
 
 mod catalog;
-mod encryption;
 mod error;
 mod names;
 mod recovery;

@@ -1,9 +1,11 @@
 //! Uploads, downloads, lists and deletes objects. Names are relative to the archive's URL.
 
 use crate::ArchiveError;
-use crate::encryption::{CHUNK_BYTES, Cipher, HEADER_BYTES, Key, MAGIC, TAG_BYTES};
 use bytes::Bytes;
 use holdfast_backup::ReadAt;
+use holdfast_backup::encryption::{
+    CHUNK_BYTES, Cipher, HEADER_BYTES, KeyError, KeyId, KeySet, TAG_BYTES,
+};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
@@ -29,7 +31,7 @@ const RETRIES: usize = 3;
 /// The object store with the backups, and their key.
 pub struct Archive {
     store: Box<dyn ObjectStore>,
-    pub(crate) key: Option<Key>,
+    pub(crate) key: Option<KeySet>,
 }
 
 /// The names directly below another.
@@ -65,7 +67,7 @@ impl Archive {
         };
         Ok(Archive {
             store,
-            key: key_file.map(Key::read).transpose()?,
+            key: key_file.map(KeySet::read).transpose()?,
         })
     }
 
@@ -174,21 +176,12 @@ impl Archive {
 
     /// With a key, plain objects are refused: whoever can write to the store could forge them.
     fn cipher_of(&self, name: &str, start: &[u8]) -> Result<Option<Cipher>, ArchiveError> {
-        let salt = start
-            .get(..HEADER_BYTES)
-            .and_then(|header| header.strip_prefix(MAGIC));
-        match (&self.key, salt) {
-            (Some(key), Some(salt)) => Ok(Some(key.cipher(name, salt)?)),
+        match (&self.key, KeyId::of_object(start)) {
+            (Some(keys), _) => keys.open(name, start).map(Some),
+            (None, Some(id)) => Err(KeyError::Missing(id)),
             (None, None) => Ok(None),
-            (None, Some(_)) => Err(ArchiveError::object(
-                name,
-                "it is encrypted: give --backup-key-file",
-            )),
-            (Some(_), None) => Err(ArchiveError::object(
-                name,
-                "it is not encrypted, but --backup-key-file is given",
-            )),
         }
+        .map_err(|error| ArchiveError::object(name, error))
     }
 }
 

@@ -7,6 +7,7 @@
 pub mod bolt;
 mod buckets;
 mod contents;
+pub mod encryption;
 mod error;
 mod etcd_directory;
 mod export;

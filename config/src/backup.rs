@@ -1,6 +1,5 @@
-//! Settings of the continuous backup. The archive crate checks the URL and reads the key.
+//! Settings of the continuous backup. The archive crate checks the URL.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error::ConfigError;
@@ -12,8 +11,6 @@ use crate::table::Key;
 pub struct BackupConfig {
     /// `file:///path` or `s3://bucket/prefix`.
     pub url: String,
-    /// File with the key that encrypts the backups.
-    pub key_file: Option<PathBuf>,
     /// Time between two increments.
     pub interval: Duration,
     /// Time between two full backups.
@@ -28,7 +25,6 @@ pub struct BackupConfig {
 pub(crate) fn build(settings: &Settings) -> Result<Option<BackupConfig>, ConfigError> {
     let url = settings.text(Key::BackupUrl);
     let others = [
-        Key::BackupKeyFile,
         Key::BackupInterval,
         Key::BackupFullInterval,
         Key::BackupRetentionAge,
@@ -43,7 +39,6 @@ pub(crate) fn build(settings: &Settings) -> Result<Option<BackupConfig>, ConfigE
     }
     Ok(Some(BackupConfig {
         url: url.to_owned(),
-        key_file: settings.path(Key::BackupKeyFile),
         interval: settings.time(Key::BackupInterval)?,
         full_interval: settings.time(Key::BackupFullInterval)?,
         retention_age: settings.time(Key::BackupRetentionAge)?,

@@ -127,6 +127,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         external_issuer: issuer::external(settings)?,
         audit: audit::build(settings)?,
         backup: backup::build(settings)?,
+        backup_key_file: settings.path(Key::BackupKeyFile),
 
         tracing: crate::tracing::build(settings)?,
         log: log::build(settings)?,

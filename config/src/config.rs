@@ -158,6 +158,8 @@ pub struct Config {
     pub audit: AuditConfig,
     /// The continuous backup, if there is one.
     pub backup: Option<BackupConfig>,
+    /// File with the keys that encrypt backups.
+    pub backup_key_file: Option<PathBuf>,
 
     /// The server log.
     pub log: LogConfig,

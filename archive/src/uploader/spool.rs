@@ -1,8 +1,8 @@
 //! Writes the files of a tenant's chain to the local disk, from where they are uploaded.
 
 use super::{Uploader, now_ms};
-use crate::encryption::fingerprint;
 use crate::{ArchiveError, Part};
+use holdfast_backup::encryption::fingerprint;
 use holdfast_backup::{ChainPart, ExportError, SpareFile};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};

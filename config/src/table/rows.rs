@@ -160,7 +160,7 @@ rows! {
         "Where the leader uploads backups of all tenants: file:///path or s3://bucket/prefix. Credentials, region and \
          endpoint come from the variables AWS_*. Empty disables it.");
     BackupKeyFile = Row::new(Backup, "backup-key-file", Text, "",
-        "File with 64 hexadecimal digits: the key that encrypts the backups. Must be the same on all members.");
+        "File with backup keys, each a line of 64 hexadecimal digits. The first encrypts. Must be the same on all members.");
     BackupInterval = Row::new(Backup, "backup-interval", Time(100, DAY), "10s",
         "Time between two increments of a tenant that changes.");
     BackupFullInterval = Row::new(Backup, "backup-full-interval", Time(1_000, 366 * DAY), "24h",

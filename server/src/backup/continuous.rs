@@ -42,8 +42,8 @@ pub(crate) fn open_archive(config: &Config) -> Result<Option<Archive>, ArchiveEr
     let Some(backup) = &config.backup else {
         return Ok(None);
     };
-    let archive = Archive::open(&backup.url, backup.key_file.as_deref())?;
-    if backup.key_file.is_none() {
+    let archive = Archive::open(&backup.url, config.backup_key_file.as_deref())?;
+    if config.backup_key_file.is_none() {
         tracing::warn!(
             "backups are not encrypted: whoever can read --backup-url can read the keys of all tenants; give --backup-key-file"
         );

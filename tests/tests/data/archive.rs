@@ -200,7 +200,7 @@ async fn another_history_or_key_begins_another_chain_and_old_ones_are_deleted() 
     server.kill();
     server.restart_with(backed_up(folder, &flags).0);
     let is_secret =
-        |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"HFCRYPT1"));
+        |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"HFCRYPT2"));
     let only_encrypted =
         || async { matches!(&files(folder, "db")[..], [only] if is_secret(only)).then_some(()) };
     eventually(PATIENCE, "only the encrypted chain is left", only_encrypted).await;
