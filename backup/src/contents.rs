@@ -186,37 +186,28 @@ impl Contents {
             SnapshotItem::Row(tenant, _) => Err(invalid(format!("it has rows of tenant {tenant}"))),
         })?;
         records.sort_unstable();
-        let mut records = TenantRecords::decode(&records, TenantId::DEFAULT).map_err(invalid)?;
-        let mut notes = Vec::new();
+        let records = TenantRecords::decode(&records, TenantId::DEFAULT).map_err(invalid)?;
         Ok(Contents {
-            hash: 0,
-            last_revision: check.last_revision,
             bytes: source.length()?,
-            version: String::new(),
             format: Format::Stream,
-            rows: check.rows,
-            keys: check.finish(&mut records, &mut notes)?,
-            records,
-            cluster_id: info.cluster_id,
-            notes,
-            index: 0,
-            members: 0,
-            kept_rows: None,
-            hash_around_rows: (0, 0),
+            ..check.into_contents(records, info.cluster_id)?
         })
     }
 }
 
 /// Builds the index as a member does at its start, which checks that the rows fit together.
-struct RowCheck {
+pub(crate) struct RowCheck {
+    /// An import adds the leases of its keys at its end.
+    pub(crate) is_importing: bool,
     index: Restore,
     rows: u64,
     last_revision: i64,
 }
 
 impl RowCheck {
-    fn new() -> RowCheck {
+    pub(crate) fn new() -> RowCheck {
         RowCheck {
+            is_importing: false,
             // The real revisions are known only at the end.
             index: Mvcc::restore(REVISION_MAX, -1),
             rows: 0,
@@ -224,12 +215,37 @@ impl RowCheck {
         }
     }
 
-    fn add(&mut self, row: &Row) -> Result<(), RestoreError> {
+    pub(crate) fn add(&mut self, row: &Row) -> Result<(), RestoreError> {
         (self.rows, self.last_revision) = (self.rows + 1, row.revision.main);
         if row.version > REVISION_MAX {
             return Err(RestoreError::Malformed(row.revision));
         }
         self.index.row(row.into())
+    }
+
+    /// For rows that were not read from the buckets of an etcd database.
+    pub(crate) fn into_contents(
+        self,
+        mut records: TenantRecords,
+        cluster_id: u64,
+    ) -> Result<Contents, BackupError> {
+        let mut notes = Vec::new();
+        Ok(Contents {
+            hash: 0,
+            last_revision: self.last_revision,
+            bytes: 0,
+            version: String::new(),
+            format: Format::Holdfast,
+            rows: self.rows,
+            keys: self.finish(&mut records, &mut notes)?,
+            records,
+            cluster_id,
+            notes,
+            index: 0,
+            members: 0,
+            kept_rows: None,
+            hash_around_rows: (0, 0),
+        })
     }
 
     /// Returns the number of keys that exist.
@@ -250,7 +266,9 @@ impl RowCheck {
             ));
         }
         let index = self.index.finish().map_err(invalid)?;
-        add_missing_leases(&index, records, notes);
+        if !self.is_importing {
+            add_missing_leases(&index, records, notes);
+        }
         Ok(index.view().count_at(KeySpan::ALL, REVISION_MAX))
     }
 }
@@ -278,6 +296,6 @@ fn add_missing_leases(index: &Mvcc, records: &mut TenantRecords, notes: &mut Vec
     records.leases.extend(endless);
 }
 
-fn invalid(error: impl ToString) -> BackupError {
+pub(crate) fn invalid(error: impl ToString) -> BackupError {
     BackupError::Contents(error.to_string())
 }

@@ -31,6 +31,12 @@ pub enum BackupError {
     /// The buckets contradict each other, or exceed a limit of Holdfast.
     #[error("the contents cannot be restored: {0}")]
     Contents(String),
+    /// The other tenants of the platform cannot be read.
+    #[error(transparent)]
+    Platform(#[from] crate::PlatformError),
+    /// The tenants that were asked for are missing, or need a key.
+    #[error("{0}")]
+    Selection(String),
     /// The checksum is wrong.
     #[error("the file is damaged: the SHA-256 checksum at its end does not match")]
     OtherHash,

@@ -2,7 +2,8 @@
 
 use crate::bolt::{BucketWriter, FileWriter};
 use crate::buckets::{self, revision_key};
-use crate::{ChainPart, users};
+use crate::encryption::KeySet;
+use crate::{ChainPart, platform, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::backend::{ReadError, StoreView};
@@ -31,6 +32,7 @@ pub enum ExportError {
 
 /// Writes the database of `tenant` to the empty file `out`, without the checksum that follows it in
 /// a snapshot. Returns its length in bytes. Only leases, users and roles are all in memory at once.
+/// That of `default` lists the other tenants, and has their data if there are `keys`.
 ///
 /// # Errors
 /// [`ExportError`].
@@ -38,10 +40,15 @@ pub fn write(
     view: &StoreView,
     tenant: TenantId,
     cluster_id: u64,
+    keys: Option<&KeySet>,
     out: impl Write + Seek,
 ) -> Result<u64, ExportError> {
+    let mut file = FileWriter::new(out);
+    if tenant == TenantId::DEFAULT {
+        platform::write(&mut file, view, cluster_id, keys)?;
+    }
     let records = TenantRecords::read(view, tenant)?;
-    write_database(records, cluster_id, ChainPart::default(), out, |add| {
+    write_database(records, cluster_id, ChainPart::default(), file, |add| {
         (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?))
     })
 }
@@ -51,10 +58,9 @@ pub(crate) fn write_database<E: From<io::Error>>(
     records: TenantRecords,
     cluster_id: u64,
     part: ChainPart<'_>,
-    out: impl Write + Seek,
+    mut file: FileWriter<impl Write + Seek>,
     rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> Result<(), E>,
 ) -> Result<u64, E> {
-    let mut file = FileWriter::new(out);
     let own = [
         (buckets::FORMAT, buckets::FORMAT_VERSION),
         (buckets::CLUSTER_ID, cluster_id),

@@ -28,7 +28,7 @@ pub enum HashCheck {
 
 /// A backup whose whole contents were verified.
 pub struct Backup {
-    source: Box<dyn ReadAt>,
+    pub(crate) source: Box<dyn ReadAt>,
     /// What the verification found.
     pub contents: Contents,
 }

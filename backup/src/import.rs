@@ -67,7 +67,7 @@ impl Head {
         }
         let mut notes = Vec::new();
         if !is_own && !own.is_empty() {
-            let note = "An etcd has changed this backup of Holdfast. Limits of users and roles, and the owners of leases, are not restored.";
+            let note = "An etcd has changed this backup of Holdfast. Limits of users and roles, the owners of leases, and other tenants are not restored.";
             notes.push(note.to_owned());
         }
         let finished = compaction(&meta, buckets::FINISHED_COMPACTION)?;

@@ -3,6 +3,7 @@
 //! The first pages of a file depend on all others. So a first pass makes the file only to learn them.
 //! That is much faster than a copy on the disk.
 
+use crate::encryption::KeySet;
 use crate::{ExportError, write};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::StoreView;
@@ -13,13 +14,14 @@ pub struct Layout<'a> {
     view: &'a StoreView,
     tenant: TenantId,
     cluster_id: u64,
+    keys: Option<&'a KeySet>,
     first_pages: Vec<u8>,
     /// The length of the database.
     pub bytes: u64,
 }
 
 impl<'a> Layout<'a> {
-    /// Reads all rows of `tenant` once.
+    /// Reads all rows once. The arguments are those of [`write`].
     ///
     /// # Errors
     /// [`ExportError`].
@@ -27,24 +29,26 @@ impl<'a> Layout<'a> {
         view: &'a StoreView,
         tenant: TenantId,
         cluster_id: u64,
+        keys: Option<&'a KeySet>,
     ) -> Result<Layout<'a>, ExportError> {
         let mut out = InOrder {
             out: io::sink(),
             first_pages: &[],
             rewritten: None,
         };
-        let bytes = write(view, tenant, cluster_id, &mut out)?;
+        let bytes = write(view, tenant, cluster_id, keys, &mut out)?;
         let first_pages = out.rewritten.unwrap_or_default();
         Ok(Layout {
             view,
             tenant,
             cluster_id,
+            keys,
             first_pages,
             bytes,
         })
     }
 
-    /// Writes the same bytes as [`write`], without seeking.
+    /// Writes the same file as [`write`], without seeking.
     ///
     /// # Errors
     /// [`ExportError`].
@@ -54,7 +58,7 @@ impl<'a> Layout<'a> {
             first_pages: &self.first_pages,
             rewritten: None,
         };
-        write(self.view, self.tenant, self.cluster_id, &mut out)?;
+        write(self.view, self.tenant, self.cluster_id, self.keys, &mut out)?;
         match out.rewritten.as_ref() == Some(&self.first_pages) {
             true => Ok(()),
             false => Err(io::Error::other("the rows have changed between two passes").into()),

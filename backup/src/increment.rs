@@ -55,7 +55,7 @@ pub fn write_part(
     let records = TenantRecords::read(view, tenant)?;
     let revisions = (records.revision, records.compacted.unwrap_or(0));
     let first = Revision::first(part.after.map_or(0, |after| after + 1));
-    write_database(records, cluster_id, part, out, |add| {
+    write_database(records, cluster_id, part, FileWriter::new(out), |add| {
         (view.scan(tenant, first, i64::MAX)).try_for_each(|row| Ok(add(row?)?))
     })
     .map(|_| revisions)
@@ -191,6 +191,7 @@ pub fn merge(
                 .get(&row.key[..])
                 .is_some_and(|(kept, _)| *kept == Some(row.revision))
     };
+    let out = FileWriter::new(out);
     write_database(records, head.cluster_id, ChainPart::default(), out, |add| {
         read_rows(files, revision, &mut |row| {
             if is_kept(&row) { add(row) } else { Ok(()) }

@@ -17,6 +17,7 @@ mod for_import;
 mod import;
 mod in_order;
 mod increment;
+mod platform;
 mod progress;
 mod rows;
 mod spare_file;
@@ -35,5 +36,6 @@ pub use increment::{
     ChainPart, Mark, MergeError, append_hash, merge, read_records, revision_at, verify_hash,
     write_part, write_records,
 };
+pub use platform::{OtherTenant, Platform, PlatformError};
 pub use progress::{Progress, with_progress};
 pub use spare_file::SpareFile;

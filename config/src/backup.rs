@@ -21,6 +21,13 @@ pub struct BackupConfig {
     pub retention_count: usize,
 }
 
+impl crate::Config {
+    /// Whether a snapshot of `default` is refused if there are other tenants.
+    pub fn lacks_backup_key(&self) -> bool {
+        self.backup_key_file.is_none() && !self.snapshot_default_only
+    }
+}
+
 /// `None` without `--backup-url`.
 pub(crate) fn build(settings: &Settings) -> Result<Option<BackupConfig>, ConfigError> {
     let url = settings.text(Key::BackupUrl);

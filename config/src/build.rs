@@ -128,6 +128,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         audit: audit::build(settings)?,
         backup: backup::build(settings)?,
         backup_key_file: settings.path(Key::BackupKeyFile),
+        snapshot_default_only: settings.boolean(Key::SnapshotDefaultOnly)?,
 
         tracing: crate::tracing::build(settings)?,
         log: log::build(settings)?,

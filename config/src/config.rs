@@ -160,6 +160,8 @@ pub struct Config {
     pub backup: Option<BackupConfig>,
     /// File with the keys that encrypt backups.
     pub backup_key_file: Option<PathBuf>,
+    /// Whether a snapshot of `default` leaves the other tenants out.
+    pub snapshot_default_only: bool,
 
     /// The server log.
     pub log: LogConfig,

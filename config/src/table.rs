@@ -126,7 +126,7 @@ impl Section {
             Self::Holdfast => "Holdfast",
             Self::Users => "Holdfast: users",
             Self::Audit => "Holdfast: audit",
-            Self::Backup => "Holdfast: continuous backup",
+            Self::Backup => "Holdfast: backups",
             Self::Member => "Member",
             Self::Clustering => "Clustering",
             Self::Security => "Security",

@@ -407,6 +407,7 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
         keys: 7,
         bytes: 2_097_184,
         version: "3.6.0".to_owned(),
+        ..Backup::default()
     };
     check("snapshot status", Answer::Backup(&backup));
     tenants(check);

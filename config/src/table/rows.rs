@@ -161,6 +161,8 @@ rows! {
          endpoint come from the variables AWS_*. Empty disables it.");
     BackupKeyFile = Row::new(Backup, "backup-key-file", Text, "",
         "File with backup keys, each a line of 64 hexadecimal digits. The first encrypts. Must be the same on all members.");
+    SnapshotDefaultOnly = Row::new(Backup, "snapshot-default-only", Bool, "false",
+        "Leave the other tenants out of a snapshot of the tenant default. It then needs no --backup-key-file.");
     BackupInterval = Row::new(Backup, "backup-interval", Time(100, DAY), "10s",
         "Time between two increments of a tenant that changes.");
     BackupFullInterval = Row::new(Backup, "backup-full-interval", Time(1_000, 366 * DAY), "24h",

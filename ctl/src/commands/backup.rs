@@ -38,6 +38,9 @@ const ARCHIVE_FLAGS: [&str; 8] = [
     "output",
 ];
 
+/// The flags that choose and decrypt the other tenants of a snapshot.
+const TENANT_FLAGS: [&str; 4] = ["backup-key-file", "tenant", "exclude", "output"];
+
 pub(super) async fn status(line: &Read, style: Style) -> Result<(), Failure> {
     let said = run(line, "status", Vec::new()).await?;
     let Some(backup) = parse(&said) else {
@@ -48,7 +51,14 @@ pub(super) async fn status(line: &Read, style: Style) -> Result<(), Failure> {
             ),
         ));
     };
-    output::show(style, Answer::Backup(&backup))
+    output::show(style, Answer::Backup(&backup))?;
+    // Scripts for etcd parse the standard output.
+    if style.format != Format::Json {
+        for line in said.lines().skip_while(|line| !line.contains("tenants: ")) {
+            output::write_stderr(format!("{line}\n").as_bytes());
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn verify(line: &Read) -> Result<(), Failure> {
@@ -120,7 +130,7 @@ async fn run(line: &Read, what: &str, flags: Vec<OsString>) -> Result<String, Fa
         what.into(),
         OsStr::from_bytes(file).into(),
     ];
-    arguments.extend(flags);
+    arguments.extend(flags.into_iter().chain(values(line, &TENANT_FLAGS)));
     server_program::run(line.text("holdfast"), arguments).await
 }
 
@@ -129,11 +139,18 @@ fn parse(said: &str) -> Option<Backup> {
         let mut lines = said.lines().filter_map(|line| line.split_once(": "));
         lines.find(|(found, _)| *found == name).map(|(_, v)| v)
     };
+    let names = |name| {
+        let list = value(name).unwrap_or_default().split_whitespace();
+        list.map(str::to_owned).collect()
+    };
     Some(Backup {
         hash: u32::from_str_radix(value("hash")?, 16).ok()?,
         revision: value("revision")?.parse().ok()?,
         keys: value("keys")?.parse().ok()?,
         bytes: value("bytes")?.parse().ok()?,
         version: value("version")?.to_owned(),
+        tenants: names("tenants"),
+        backup_key: value("backup key").unwrap_or_default().to_owned(),
+        missing_tenants: names("missing tenants"),
     })
 }

@@ -80,6 +80,10 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
     });
     match sent.await {
         Ok(response) => {
+            if !response.warning.is_empty() {
+                let text = format!("Warning: {}\n", response.warning.escape_debug());
+                output::write_stderr(holdfast_terminal::wrap(&text, output::width()).as_bytes());
+            }
             let cas = GivenCas::new(line, request.client_ca_pem);
             finish_creation(context, response.tenant.unwrap_or_default(), cas, files).await
         }

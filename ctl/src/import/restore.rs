@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use holdfast_backup::HashCheck;
+use holdfast_backup::{Backup, HashCheck};
 use holdfast_proto::admin::ImportPhase;
 
 use super::{
@@ -26,6 +26,7 @@ pub(crate) async fn restore(globals: &Globals, line: &Read, path: &Path) -> Resu
         false => HashCheck::Required,
     };
     let mut backup = copy::open(path, check).await?;
+    check_single_tenant(line, &backup)?;
     let (hash, before) = (backup.contents.hash, backup.contents.revisions());
     let source = format!("snapshot {hash:x} at revision {}", before.0);
     copy::check_target(&status, &source)?;
@@ -55,4 +56,21 @@ pub(crate) async fn restore(globals: &Globals, line: &Read, path: &Path) -> Resu
         "Restored revision {revision} with {} keys into tenant {:?}.",
         backup.contents.keys, status.tenant
     ))
+}
+
+/// Refuses to import `default` from a platform's snapshot if the user may mean another tenant.
+fn check_single_tenant(line: &Read, backup: &Backup) -> Result<(), Failure> {
+    let platform = backup
+        .platform()
+        .map_err(|error| failed(error.to_string()))?;
+    let has_others = platform.is_some_and(|platform| platform.others().next().is_some());
+    let decrypts = ["backup-key-file", "exclude", "output"]
+        .iter()
+        .any(|name| line.is_given(name));
+    match (line.text("tenant"), has_others, decrypts) {
+        ("default", _, false) | ("", false, false) => Ok(()),
+        _ => Err(failed(
+            "--to-tenant needs the snapshot of one tenant. Of a platform's snapshot, choose --tenant=default, or first save another tenant with --tenant, --backup-key-file and --output".to_owned(),
+        )),
+    }
 }

@@ -130,6 +130,9 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
             o.number("totalKey", backup.keys);
             o.number("totalSize", backup.bytes);
             o.text_unless_empty("version", &backup.version);
+            o.texts_unless_empty("tenants", &backup.tenants);
+            o.text_unless_empty("backupKey", &backup.backup_key);
+            o.texts_unless_empty("missingTenants", &backup.missing_tenants);
         }
         Answer::Tenant { tenant, .. } => tenant::json(tenant, o),
         Answer::Tenants(tenants) | Answer::TenantUsage(tenants) => {

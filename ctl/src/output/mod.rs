@@ -160,7 +160,7 @@ pub struct ClientCertificate {
 }
 
 /// A summary of a saved snapshot.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Backup {
     /// CRC-32C of its contents.
     pub hash: u32,
@@ -172,6 +172,12 @@ pub struct Backup {
     pub bytes: u64,
     /// etcd's storage version; empty before 3.6.
     pub version: String,
+    /// The encrypted tenants beside `default`.
+    pub tenants: Vec<String>,
+    /// The id of the key that they need.
+    pub backup_key: String,
+    /// The tenants that existed, but were not saved.
+    pub missing_tenants: Vec<String>,
 }
 
 /// The health of one endpoint.

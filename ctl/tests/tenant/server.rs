@@ -104,7 +104,10 @@ impl Calls {
             "Create" => {
                 unary(request, |request: TenantCreateRequest| {
                     let tenant = self.change(&request.name, Seen::Create(request.clone()))?;
-                    Ok(TenantCreateResponse { tenant })
+                    Ok(TenantCreateResponse {
+                        tenant,
+                        warning: String::new(),
+                    })
                 })
                 .await
             }

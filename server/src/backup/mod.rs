@@ -5,6 +5,7 @@ mod continuous;
 mod directory;
 mod downloads;
 mod owner;
+mod platform;
 mod recover;
 mod restore;
 
@@ -21,7 +22,8 @@ use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
 use holdfast_storage::snapshot::InstallError;
-use holdfast_tenant::RestoreError;
+use holdfast_tenant::{RestoreError, TenantRecords};
+use platform::TenantFlags;
 use restore::{Restored, Rows};
 use std::path::{Path, PathBuf};
 
@@ -59,6 +61,8 @@ pub(crate) enum CommandError {
         path.display(), part.display()
     )]
     ForeignPath { path: PathBuf, part: PathBuf },
+    #[error(transparent)]
+    Key(#[from] holdfast_backup::encryption::KeyError),
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]
@@ -134,30 +138,44 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
     let [what, file, flags @ ..] = arguments else {
         return Err(CommandError::Usage);
     };
-    let (path, flags) = (Path::new(file), Flags::parse(flags)?);
+    let (path, mut flags) = (Path::new(file), Flags::parse(flags)?);
+    let tenants = TenantFlags::parse(&mut flags.server)?;
+    let failed = |error| failed_at(path, error);
     let open = |check| {
         let open = |progress: &Progress| Backup::open(path, check, progress);
-        with_progress("verifying", open).map_err(|error| failed_at(path, error))
+        with_progress("verifying", open).map_err(failed)
     };
-    match what.as_str() {
-        "status" if arguments.len() == 2 => Ok(status(&open(HashCheck::IfPresent)?.contents)),
-        "verify" if flags.server.is_empty() && flags.bump == 0 => {
-            let contents = open(flags.hash_check)?.contents;
-            Ok(description(path, &contents) + &notes(&contents))
+    let is_for_member = !flags.server.is_empty() || flags.bump != 0;
+    match (what.as_str(), &tenants.output) {
+        ("status", None) if arguments.len() == 2 => {
+            let backup = open(HashCheck::IfPresent)?;
+            let others = backup
+                .platform()
+                .map_err(failed)?
+                .as_ref()
+                .map(platform::status);
+            Ok(status(&backup.contents) + &others.unwrap_or_default())
         }
-        "restore" => {
-            let config = member_config(program, flags.server)?;
+        ("verify", None) if !is_for_member => {
+            let backup = open(flags.hash_check)?;
+            let read = |progress: &Progress| tenants.read(&backup, progress, |_, _| Ok(()));
+            let others = with_progress("decrypting", read).map_err(failed)?;
+            Ok(description(path, &backup.contents) + &notes(&backup.contents) + &others.report)
+        }
+        ("restore", Some(_)) if is_for_member => Err(CommandError::Flag(
+            "--output writes a file, so it takes neither a member's flags nor --bump-revision",
+        )),
+        ("restore", Some(output)) => {
+            let backup = open(flags.hash_check)?;
+            with_progress("decrypting", |progress| {
+                tenants.extract((path, &backup), output, progress)
+            })
+        }
+        ("restore", None) => {
+            let config = member_config(program, flags.server.clone())?;
             let mut said = String::new();
             let mut read = |progress: &Progress, rows: &mut Rows| {
-                let each = |row| rows.add(TenantId::DEFAULT, row);
-                let backup = Backup::open_with_rows(path, flags.hash_check, progress, each);
-                let mut contents = backup.map_err(|error| failed_at(path, error))?.contents;
-                contents.bump_revision(flags.bump, flags.marks_compacted)?;
-                said = notes(&contents);
-                Ok(Restored {
-                    tenants: vec![(TenantId::DEFAULT, contents)],
-                    registry: Vec::new(),
-                })
+                read_all(path, (&flags, &tenants), progress, rows, &mut said)
             };
             let restored = directory::in_new_directory(&config, |data_dir, owner| {
                 with_progress("restoring", |progress| {
@@ -168,6 +186,38 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
         }
         _ => Err(CommandError::Usage),
     }
+}
+
+/// Reads `default` and the selected tenants for a restore, and describes them in `said`.
+fn read_all(
+    path: &Path,
+    (flags, tenants): (&Flags, &TenantFlags),
+    progress: &Progress,
+    rows: &mut Rows,
+    said: &mut String,
+) -> Result<Restored, CommandError> {
+    let failed = |error| failed_at(path, error);
+    let each = |row| rows.add(TenantId::DEFAULT, row);
+    let backup = Backup::open_with_rows(path, flags.hash_check, progress, each).map_err(failed)?;
+    let others = tenants.read(&backup, progress, |id, row| rows.add(id, row));
+    let (others, mut contents) = (others.map_err(failed)?, backup.contents);
+    *said = notes(&contents) + &others.report;
+    contents.bump_revision(flags.bump, flags.marks_compacted)?;
+    let mut restored = Restored {
+        tenants: vec![(TenantId::DEFAULT, contents)],
+        registry: others.registry,
+    };
+    for mut other in others.tenants {
+        // An import can only continue with the revisions of its source.
+        if !TenantRecords::has_import(&other.migration) {
+            other
+                .contents
+                .bump_revision(flags.bump, flags.marks_compacted)?;
+        }
+        restored.tenants.push((other.id, other.contents));
+        restored.registry.extend(other.migration);
+    }
+    Ok(restored)
 }
 
 /// `holdfastctl snapshot status` parses these lines.

@@ -30,7 +30,7 @@ const QUEUED_BATCHES: usize = 16;
 pub(super) struct Restored {
     /// In the order of their numbers. The first is `default`.
     pub(super) tenants: Vec<(TenantId, Contents)>,
-    /// The state records with their names, limits and CAs. `default` alone needs none.
+    /// The state records with their names, limits, CAs and migrations. `default` alone needs none.
     pub(super) registry: Vec<(Bytes, Bytes)>,
 }
 

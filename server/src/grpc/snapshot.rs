@@ -1,5 +1,5 @@
 //! The Snapshot stream: the tenant as an etcd database (docs/formats.md, "Backups"), followed by
-//! its SHA-256 hash.
+//! its SHA-256 hash. That of `default` also has all other tenants, encrypted.
 //!
 //! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
 //! so that no view of the store stays open for long.
@@ -11,9 +11,11 @@ use holdfast_accounts::Resource;
 use holdfast_api::status;
 use holdfast_auth::Denied;
 use holdfast_authn::Identified;
+use holdfast_backup::encryption::KeySet;
 use holdfast_backup::{ExportError, Layout, SpareFile};
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
+use holdfast_storage::TenantId;
 use holdfast_storage::disk::is_disk_full;
 use holdfast_threads::CpuYielder;
 use sha2::{Digest, Sha256};
@@ -34,6 +36,10 @@ const WAIT_STEP: Duration = Duration::from_micros(500);
 const HASH_STEP_BYTES: usize = 2 << 10;
 /// Bytes in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;
+
+/// Why the snapshot of a platform is refused, with the remedies.
+pub(super) const NO_BACKUP_KEY: &str = "a snapshot of default must contain the other tenants, but this member has no key to encrypt them. \
+    Give all members the same --backup-key-file (`openssl rand -hex 32`), or --snapshot-default-only to leave those tenants out";
 
 /// Streams a snapshot. A blocking thread waits for the client for at most [`WAIT_MAX`].
 pub(super) fn stream(
@@ -79,6 +85,12 @@ async fn send(
 ) -> Result<(), Status> {
     let begun = Instant::now();
     let node = connection.node();
+    let has_others = node.tenants.registry().iter().len() > 1;
+    if connection.tenant.id == TenantId::DEFAULT && has_others && node.config.lacks_backup_key() {
+        return Err(Status::failed_precondition(format!(
+            "etcdserver: {NO_BACKUP_KEY}"
+        )));
+    }
     let (place, writer) = (sender.place.clone(), connection.clone());
     let ((measured, layout), (pieces, mut received)) =
         (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
@@ -154,8 +166,15 @@ fn write(
     };
     let (node, begun) = (connection.node(), Instant::now());
     let rest = SpareFile::create(&node.snap_dir, connection.tenant.size_bytes())?;
+    let (id, config) = (connection.tenant.id, &node.config);
+    let has_all = id == TenantId::DEFAULT && !config.snapshot_default_only;
+    let keys = config.backup_key_file.as_deref().filter(|_| has_all);
+    let keys = keys
+        .map(KeySet::read)
+        .transpose()
+        .map_err(io::Error::other)?;
     let view = node.tenants.store().view();
-    let layout = Layout::of(&view, connection.tenant.id, node.identity.cluster).map_err(failed)?;
+    let layout = Layout::of(&view, id, node.identity.cluster, keys.as_ref()).map_err(failed)?;
     // If the client is gone, the first piece finds out.
     let _ = measured.send((view.position().index, layout.bytes));
     let mut out = Outlet {

@@ -63,7 +63,12 @@ impl Connection {
                 now: unix_now(),
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
-            Ok(pb::TenantCreateResponse { tenant })
+            let mut warning = String::new();
+            if self.node().config.lacks_backup_key() {
+                warning.push_str(super::snapshot::NO_BACKUP_KEY);
+                tracing::warn!("{warning}");
+            }
+            Ok(pb::TenantCreateResponse { tenant, warning })
         })
         .await
         .map(Reply::new)

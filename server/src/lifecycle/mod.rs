@@ -17,6 +17,7 @@ use crate::startup::get_ready;
 use crate::tenants::TenantConnections;
 use crate::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
+use holdfast_backup::encryption::KeySet;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
 use holdfast_metrics::Metrics;
 use holdfast_node::Node;
@@ -158,6 +159,12 @@ const LEAVE_AFTER: Duration = Duration::from_secs(2);
 const HAND_OVER_MAX: Duration = Duration::from_millis(500);
 
 fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Result<(), AnyError> {
+    // An invalid key must not show only at the first snapshot.
+    config
+        .backup_key_file
+        .as_deref()
+        .map(KeySet::read)
+        .transpose()?;
     let config = Arc::new(config);
     let notifier = Notifier::from_environment();
     let metrics = Metrics::new(config.metrics == MetricsDetail::Extensive);

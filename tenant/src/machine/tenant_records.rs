@@ -1,12 +1,12 @@
 //! The state records of one tenant in decoded form: with its rows, everything that a backup needs.
 
 use super::records::{
-    ALARM, AUTH, COMPACTED, LEASE, OF_TENANT, OWNED_LEASES, REVISION, alarm_key, auth_key,
+    ALARM, AUTH, COMPACTED, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION, alarm_key, auth_key,
     lease_key, record_key,
 };
 use super::restore::{RestoreError, damaged, with_prefix};
 use crate::answer::{Alarm, AlarmKind};
-use crate::registry::{Registry, TENANT};
+use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::state::alarm_bit;
 use bytes::Bytes;
 use holdfast_auth::AuthState;
@@ -37,12 +37,36 @@ impl TenantRecords {
     /// # Errors
     /// [`RestoreError::Read`], [`RestoreError::Record`].
     pub fn read(view: &StoreView, tenant: TenantId) -> Result<TenantRecords, RestoreError> {
+        TenantRecords::decode(&TenantRecords::stored(view, tenant)?, tenant)
+    }
+
+    /// All state records of one tenant, ordered by key.
+    ///
+    /// # Errors
+    /// [`RestoreError::Read`].
+    pub fn stored(view: &StoreView, tenant: TenantId) -> Result<Vec<(Bytes, Bytes)>, RestoreError> {
         let mut records = Vec::new();
         for kind in OF_TENANT {
             records.extend(view.meta(&record_key(kind, tenant, &[]))?);
         }
         records.sort_by_key(|(key, _)| key[0]);
-        TenantRecords::decode(&records, tenant)
+        Ok(records)
+    }
+
+    /// Whether [`TenantRecords::decode`] uses a record. It ignores the state of a migration.
+    pub fn decodes(key: &[u8]) -> bool {
+        matches!(
+            key,
+            [
+                REVISION | COMPACTED | LEASE | ALARM | AUTH | OWNED_LEASES,
+                ..
+            ]
+        )
+    }
+
+    /// Whether these state records show an import in progress.
+    pub fn has_import(records: &[(Bytes, Bytes)]) -> bool {
+        records.iter().any(|(key, _)| key.starts_with(&[IMPORT]))
     }
 
     /// Decodes those of one tenant among `records`, which are ordered by key.
@@ -112,6 +136,18 @@ pub fn stored_revision(view: &StoreView, tenant: TenantId) -> Result<i64, Restor
 }
 
 impl Registry {
+    /// The registry in a view.
+    ///
+    /// # Errors
+    /// [`RestoreError::Read`], [`RestoreError::Record`].
+    pub fn read(view: &StoreView) -> Result<Registry, RestoreError> {
+        let mut records = Vec::new();
+        for kind in [TENANT, LAST_TENANT, LIMITS] {
+            records.extend(view.meta(&[kind])?);
+        }
+        Registry::from_records(&records)
+    }
+
     /// The inverse of [`Registry::to_records`].
     ///
     /// # Errors

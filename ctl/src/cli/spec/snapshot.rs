@@ -10,6 +10,20 @@ const SKIP_HASH_CHECK: Flag = flag(
     "accept a file without the right SHA-256 at its end",
 );
 
+const BACKUP_KEY_FILE: Flag = flag(
+    "backup-key-file",
+    Kind::Text,
+    "",
+    "the members' --backup-key-file, for the tenants other than default",
+);
+const TENANT: Flag = flag(
+    "tenant",
+    Kind::Text,
+    "",
+    "leave out all tenants but default and this one",
+);
+const EXCLUDE: Flag = flag("exclude", Kind::List, "", "leave out these tenants");
+
 pub(super) const DATA_DIR: Flag = flag(
     "data-dir",
     Kind::Text,
@@ -68,7 +82,8 @@ pub(super) const SNAPSHOT: Command = group(
             "save",
             "<filename>",
             Action::SnapshotSave,
-            "Save a snapshot of one endpoint to a file.",
+            "Save a snapshot of one endpoint to a file.\n\
+             That of the tenant default also has all other tenants, encrypted with the members' backup key.",
             &[],
         ),
         leaf(
@@ -76,7 +91,8 @@ pub(super) const SNAPSHOT: Command = group(
             "<filename>",
             Action::SnapshotStatus,
             "Verify a snapshot file and show its contents.\n\
-             With -w simple: hash, revision, total keys, total size, version.",
+             With -w simple: hash, revision, total keys, total size, version.\n\
+             Other tenants are only listed, on standard error or in the JSON. `snapshot verify` checks them.",
             &[SERVER_PROGRAM],
         ),
         leaf(
@@ -85,7 +101,13 @@ pub(super) const SNAPSHOT: Command = group(
             Action::SnapshotVerify,
             "Check that a snapshot file can be restored, and describe it.\n\
              The data directory of an etcd that has shut down can be named instead.",
-            &[SKIP_HASH_CHECK, SERVER_PROGRAM],
+            &[
+                BACKUP_KEY_FILE,
+                TENANT,
+                EXCLUDE,
+                SKIP_HASH_CHECK,
+                SERVER_PROGRAM,
+            ],
         ),
         leaf(
             "restore",
@@ -97,6 +119,15 @@ pub(super) const SNAPSHOT: Command = group(
              It can be of Holdfast or of etcd 3.4 and later, or be the data directory of an etcd that has shut down.\n\
              With --to-tenant, it fills a new tenant of a running cluster instead.",
             &[
+                BACKUP_KEY_FILE,
+                TENANT,
+                EXCLUDE,
+                flag(
+                    "output",
+                    Kind::Text,
+                    "",
+                    "only write the plain snapshot of --tenant to this new file",
+                ),
                 DATA_DIR,
                 WAL_DIR,
                 NAME,

@@ -1,0 +1,71 @@
+//! The snapshot of `default` is the platform's: further buckets have all other tenants.
+//!
+//! The registry is in plaintext, as administrators of the platform may list it. The records and rows
+//! of the other tenants are one encrypted stream. Its key depends on the registry, so a tenant
+//! cannot be removed, exchanged or given another CA without the backup key.
+
+mod read;
+mod write;
+
+pub use read::{OtherTenant, Platform, PlatformError};
+pub(crate) use write::write;
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+
+/// Has [`REGISTRY_HASH`], and with a backup key [`STREAM_HEADER`].
+const HEAD: &str = "holdfastPlatform";
+const REGISTRY_HASH: &str = "registry";
+const STREAM_HEADER: &str = "header";
+/// The state records of the registry.
+const REGISTRY: &str = "holdfastTenants";
+/// Each value is an encrypted [`Chunk`], by its number.
+const STREAM: &str = "holdfastTenantData";
+
+#[derive(prost::Message)]
+struct Chunk {
+    /// In the order of the tenants' numbers.
+    #[prost(message, repeated, tag = "1")]
+    items: Vec<Item>,
+}
+
+/// A row, or without a revision a state record. A tenant's records precede its rows.
+#[derive(prost::Message)]
+struct Item {
+    #[prost(uint32, tag = "1")]
+    tenant: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    value: Bytes,
+    #[prost(int64, optional, tag = "4")]
+    revision: Option<i64>,
+    #[prost(uint32, tag = "5")]
+    sub_revision: u32,
+    #[prost(int64, tag = "6")]
+    create_revision: i64,
+    #[prost(int64, tag = "7")]
+    version: i64,
+    #[prost(int64, tag = "8")]
+    lease: i64,
+    #[prost(bool, tag = "9")]
+    tombstone: bool,
+    #[prost(uint64, tag = "10")]
+    writer: u64,
+}
+
+/// `records` are ordered by key.
+fn registry_hash(records: &[(Bytes, Bytes)]) -> String {
+    let mut hash = Sha256::new();
+    for part in records.iter().flat_map(|(key, value)| [key, value]) {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    let hash: [u8; 32] = hash.finalize().into();
+    hash.map(|byte| format!("{byte:02x}")).concat()
+}
+
+/// What the key of the stream depends on. `revision` is that of `default`.
+fn stream_name(cluster_id: u64, revision: i64, registry_hash: &str) -> String {
+    format!("snapshot {cluster_id:x} {revision} {registry_hash}")
+}

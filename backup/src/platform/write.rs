@@ -1,0 +1,111 @@
+//! Writes the platform's snapshot. It keeps one chunk and one tenant's records in memory.
+
+use super::{
+    Chunk, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash, stream_name,
+};
+use crate::ExportError;
+use crate::bolt::{BucketWriter, FileWriter};
+use crate::encryption::{Cipher, KeySet};
+use holdfast_storage::backend::StoreView;
+use holdfast_storage::{Revision, TenantId};
+use holdfast_tenant::{Registry, TenantRecords, stored_revision};
+use holdfast_threads::CpuYielder;
+use prost::Message;
+use std::io::{self, Seek, Write};
+
+/// A chunk ends with the item that takes its memory above this.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Adds the platform's buckets. Without `keys`, the other tenants are only listed.
+pub(crate) fn write<W: Write + Seek>(
+    file: &mut FileWriter<W>,
+    view: &StoreView,
+    cluster_id: u64,
+    keys: Option<&KeySet>,
+) -> Result<(), ExportError> {
+    let registry = Registry::read(view)?;
+    let mut records = registry.to_records();
+    records.sort_unstable();
+    let hash = registry_hash(&records);
+    file.add_all(REGISTRY, records)?;
+    let name = stream_name(cluster_id, stored_revision(view, TenantId::DEFAULT)?, &hash);
+    let mut head = vec![(REGISTRY_HASH, hash.into_bytes())];
+    if let Some(keys) = keys {
+        let (header, cipher) = keys.seal(&name)?;
+        head.push((STREAM_HEADER, header));
+        let mut stream = Stream {
+            file,
+            cipher,
+            bucket: BucketWriter::default(),
+            chunk: Chunk::default(),
+            chunk_bytes: 0,
+            chunks: 0,
+            yielder: CpuYielder::default(),
+        };
+        for (id, _) in registry.iter().filter(|(id, _)| *id != TenantId::DEFAULT) {
+            stream.add_tenant(view, id)?;
+        }
+        stream.end_chunk(true)?;
+        stream.file.add(STREAM, stream.bucket)?;
+    }
+    Ok(file.add_all(HEAD, head)?)
+}
+
+struct Stream<'a, W> {
+    file: &'a mut FileWriter<W>,
+    cipher: Cipher,
+    bucket: BucketWriter,
+    chunk: Chunk,
+    chunk_bytes: usize,
+    chunks: u64,
+    yielder: CpuYielder,
+}
+
+impl<W: Write + Seek> Stream<'_, W> {
+    fn add_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
+        for (key, value) in TenantRecords::stored(view, id)? {
+            self.add(Item {
+                tenant: id.0,
+                key,
+                value,
+                ..Item::default()
+            })?;
+        }
+        for row in view.scan(id, Revision::first(0), i64::MAX) {
+            let row = row?;
+            self.add(Item {
+                tenant: id.0,
+                key: row.key,
+                value: row.value,
+                revision: Some(row.revision.main),
+                sub_revision: row.revision.sub,
+                create_revision: row.create_revision,
+                version: row.version,
+                lease: row.lease,
+                tombstone: row.tombstone,
+                writer: row.writer,
+            })?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, item: Item) -> io::Result<()> {
+        self.chunk_bytes += size_of::<Item>() + item.key.len() + item.value.len();
+        self.chunk.items.push(item);
+        self.yielder.tick();
+        if self.chunk_bytes >= CHUNK_BYTES {
+            self.end_chunk(false)?;
+        }
+        Ok(())
+    }
+
+    fn end_chunk(&mut self, is_last: bool) -> io::Result<()> {
+        let mut bytes = self.chunk.encode_to_vec();
+        self.cipher.encrypt(&mut bytes, is_last)?;
+        self.chunk.items.clear();
+        self.chunk_bytes = 0;
+        self.chunks += 1;
+        self.bucket
+            .put(self.file, &self.chunks.to_be_bytes(), &bytes)
+    }
+}

@@ -1,0 +1,191 @@
+//! The other tenants in a snapshot of `default`: which of them a command reads, and what it reports.
+
+use super::downloads::Downloads;
+use super::{CommandError, failed_at, notes};
+use bytes::Bytes;
+use holdfast_backup::encryption::KeySet;
+use holdfast_backup::{Backup, BackupError, OtherTenant, Platform, Progress};
+use holdfast_storage::{Row, TenantId};
+use holdfast_tenant::{TenantMode, TenantRecord, TenantRecords, registry_record_tenant};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The flags that choose and decrypt tenants.
+#[derive(Default)]
+pub(super) struct TenantFlags {
+    keys: Option<KeySet>,
+    only: Option<String>,
+    excluded: Vec<String>,
+    pub(super) output: Option<PathBuf>,
+}
+
+/// What a command has read beside `default`.
+#[derive(Default)]
+pub(super) struct Others {
+    pub(super) tenants: Vec<OtherTenant>,
+    /// The records of the registry, without the tenants that are left out.
+    pub(super) registry: Vec<(Bytes, Bytes)>,
+    /// A line for each tenant.
+    pub(super) report: String,
+}
+
+impl TenantFlags {
+    /// Removes its flags from `arguments`.
+    pub(super) fn parse(arguments: &mut Vec<String>) -> Result<TenantFlags, CommandError> {
+        let mut flags = TenantFlags::default();
+        for argument in std::mem::take(arguments) {
+            match argument.split_once('=') {
+                Some(("--backup-key-file", path)) => {
+                    flags.keys = Some(KeySet::read(path.as_ref())?)
+                }
+                Some(("--tenant", name)) => flags.only = Some(name.to_owned()),
+                Some(("--exclude", names)) => {
+                    flags.excluded.extend(names.split(',').map(Into::into))
+                }
+                Some(("--output", path)) => flags.output = Some(path.into()),
+                _ => arguments.push(argument),
+            }
+        }
+        Ok(flags)
+    }
+
+    /// Verifies the selected tenants, and passes on their rows. It fails unless it can read all.
+    pub(super) fn read(
+        &self,
+        backup: &Backup,
+        progress: &Progress,
+        each: impl FnMut(TenantId, Row) -> Result<(), BackupError>,
+    ) -> Result<Others, BackupError> {
+        let Some((platform, selected)) = self.select(backup)? else {
+            return Ok(Others::default());
+        };
+        let mut others = Others::default();
+        if let Some(keys) = &self.keys {
+            others.tenants = platform.read(keys, |id| selected.contains(&id), progress, each)?;
+            others
+                .report
+                .extend(platform.key().map(|key| format!("backup key: {key}\n")));
+        }
+        let mut read = others.tenants.iter().peekable();
+        for (id, name) in platform.others() {
+            let found = read
+                .next_if(|one| one.id == id)
+                .zip(platform.registry.get(id));
+            let text = found.map_or_else(|| "left out.\n".to_owned(), describe);
+            others.report += &format!("Tenant {name}: {text}");
+        }
+        let is_kept = |id| id == TenantId::DEFAULT || selected.contains(&id);
+        others.registry = platform.registry.to_records();
+        others
+            .registry
+            .retain(|(key, _)| registry_record_tenant(key).is_none_or(is_kept));
+        Ok(others)
+    }
+
+    /// Writes the plain snapshot of `--tenant` to a new file.
+    pub(super) fn extract(
+        &self,
+        (path, backup): (&Path, &Backup),
+        output: &Path,
+        progress: &Progress,
+    ) -> Result<String, CommandError> {
+        let selection = self
+            .select(backup)
+            .map_err(|error| failed_at(path, error))?;
+        let first = selection.and_then(|(platform, ids)| Some((platform, *ids.first()?)));
+        let (Some((platform, id)), Some(name), Some(keys)) = (first, &self.only, &self.keys) else {
+            return Err(CommandError::Flag(
+                "--output needs a --tenant other than default",
+            ));
+        };
+        let unwritten = |error| failed_at(output, error);
+        let whole = std::path::absolute(output).map_err(unwritten)?;
+        let directory = Downloads::new_in(whole.parent().unwrap_or(&whole))?;
+        let (part, mut options) = (directory.path().join("snapshot"), File::options());
+        options.read(true).write(true).create_new(true).mode(0o600);
+        let file = options.open(&part).map_err(unwritten)?;
+        let revision = platform.extract(keys, id, progress, &file);
+        let revision = revision.map_err(|error| failed_at(path, error))?;
+        // Unlike a rename, a link replaces no file.
+        holdfast_backup::append_hash(&file)
+            .and_then(|()| file.sync_all())
+            .and_then(|()| fs::hard_link(&part, output))
+            .map_err(unwritten)?;
+        let output = output.display();
+        Ok(format!(
+            "Snapshot of tenant {name} at revision {revision} saved at {output}\n"
+        ))
+    }
+
+    /// The tenants to read beside `default`. If there are any, there are keys.
+    fn select<'a>(
+        &self,
+        backup: &'a Backup,
+    ) -> Result<Option<(Platform<'a>, BTreeSet<TenantId>)>, BackupError> {
+        let platform = backup.platform()?;
+        let mut others: Vec<_> = platform.iter().flat_map(Platform::others).collect();
+        let only = self.only.iter().filter(|name| *name != "default");
+        for name in only.chain(&self.excluded) {
+            if others.iter().all(|(_, other)| other != name) {
+                return Err(BackupError::Selection(format!(
+                    "it has no tenant {name:?} beside default: see `holdfastctl snapshot status`"
+                )));
+            }
+        }
+        others.retain(|(_, name)| {
+            !self.excluded.contains(name) && self.only.as_ref().is_none_or(|only| only == name)
+        });
+        let (ids, names): (BTreeSet<_>, Vec<_>) = others.into_iter().unzip();
+        let (names, key) = (names.join(", "), platform.as_ref().and_then(Platform::key));
+        Err(BackupError::Selection(match (key, &self.keys) {
+            (None, _) if !ids.is_empty() => format!(
+                "it was saved without the tenants {names}: give --tenant=default to accept that"
+            ),
+            (Some(key), None) if !ids.is_empty() => format!(
+                "the tenants {names} are encrypted with the backup key {key}: give --backup-key-file, or --tenant=default to leave them out"
+            ),
+            // Otherwise all other tenants could be removed from the file unnoticed.
+            (None, Some(_)) => "it has a single tenant, and was not saved with a backup key: omit --backup-key-file to accept that".to_owned(),
+            _ => return Ok(platform.map(|platform| (platform, ids))),
+        }))
+    }
+}
+
+fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> String {
+    let contents = &tenant.contents;
+    let mut text = format!(
+        "revision {} with {} keys",
+        contents.records.revision, contents.keys
+    );
+    if record.mode != TenantMode::Active {
+        text += "; suspended";
+    }
+    if TenantRecords::has_import(&tenant.migration) {
+        text += "; its import is not finished, and must be continued at this revision";
+    } else if !tenant.migration.is_empty() {
+        text += "; fenced by a migration";
+    }
+    if let Some(at) = record
+        .purged_at
+        .and_then(|at| UNIX_EPOCH.checked_add(Duration::from_secs(at)))
+    {
+        text += &format!(
+            "; deleted: a cluster removes it from {} on, but --tenant with --output saves its data",
+            holdfast_certs::utc(at)
+        );
+    }
+    format!("{text}.\n{}", notes(contents))
+}
+
+/// The lines of `snapshot status` about other tenants, if there are any.
+pub(super) fn status(platform: &Platform<'_>) -> String {
+    let names: Vec<String> = platform.others().map(|(_, name)| name).collect();
+    match platform.key() {
+        _ if names.is_empty() => String::new(),
+        Some(key) => format!("tenants: {}\nbackup key: {key}\n", names.join(" ")),
+        None => format!("missing tenants: {}\n", names.join(" ")),
+    }
+}
