@@ -23,7 +23,7 @@ pub(crate) struct QuickStart {
     pub(crate) cert_file: PathBuf,
     pub(crate) key_file: PathBuf,
     pub(crate) warnings: Vec<Warning>,
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
     endpoint: String,
     client: Client,
 }

@@ -303,6 +303,7 @@ impl Site {
                 peer_ca: peers.ca_cert(),
                 peer_cert: own.cert,
                 peer_key: own.key,
+                backup_key: holdfast_certs::backup_key_in(&certs).map_err(failed)?,
             };
             plans.push((
                 member,

@@ -121,7 +121,7 @@ impl Member {
     }
 }
 
-/// The certificate files of a member.
+/// The certificate and key files of a member.
 #[derive(Debug)]
 pub(super) struct Certificates {
     pub(super) client_ca: PathBuf,
@@ -130,6 +130,7 @@ pub(super) struct Certificates {
     pub(super) peer_ca: PathBuf,
     pub(super) peer_cert: PathBuf,
     pub(super) peer_key: PathBuf,
+    pub(super) backup_key: PathBuf,
 }
 
 /// The server flags of `member`, which is one of `all`.
@@ -168,6 +169,7 @@ pub(super) fn flags(
         ("peer-cert-file", &certificates.peer_cert),
         ("peer-key-file", &certificates.peer_key),
         ("peer-trusted-ca-file", &certificates.peer_ca),
+        ("backup-key-file", &certificates.backup_key),
     ]
     .map(|(name, path)| {
         let mut flag = OsString::from(format!("--{name}="));
@@ -252,6 +254,7 @@ mod tests {
             peer_ca: "/d/certs/peer-ca.crt".into(),
             peer_cert: "/d/certs/member-m2.crt".into(),
             peer_key: "/d/certs/member-m2.key".into(),
+            backup_key: "/d/certs/backup.key".into(),
         };
         let flags = flags(&members[1], &members, Path::new("/d"), &certificates);
         let flags: Vec<_> = flags.iter().map(|flag| flag.to_str().unwrap()).collect();
@@ -276,6 +279,7 @@ mod tests {
                 "--peer-cert-file=/d/certs/member-m2.crt",
                 "--peer-key-file=/d/certs/member-m2.key",
                 "--peer-trusted-ca-file=/d/certs/peer-ca.crt",
+                "--backup-key-file=/d/certs/backup.key",
             ]
         );
     }

@@ -146,6 +146,10 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
     });
     config.client_tls.trusted_ca_file = Some(quick_start.ca_file.clone());
     config.client_tls.client_cert_auth = true;
+    // A continuous backup must not depend on a key that is lost with the data directory.
+    if config.backup_key_file.is_none() && config.backup.is_none() {
+        config.backup_key_file = Some(holdfast_certs::backup_key_in(&quick_start.directory)?);
+    }
     Ok(Some(quick_start))
 }
 

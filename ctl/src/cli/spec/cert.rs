@@ -36,7 +36,7 @@ pub(super) const CERT: Command = group(
             "create-ca",
             "",
             Action::Cert(CertAction::CreateCa),
-            "Create the CAs of a cluster, and a certificate for root.\n\
+            "Create the CAs of a cluster, its backup key, and root's certificate.\n\
              There is one CA for the client listeners, one for clients and one for members. \
              Existing files are never replaced. No `cert` command needs a server.\n\
              With --tenant, create another client CA for that tenant instead, and a certificate \

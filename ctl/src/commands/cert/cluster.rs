@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use holdfast_certs::{ClusterCa, LeafRequest};
+use holdfast_certs::{ClusterCa, LeafRequest, new_backup_key};
 
 use super::{
     failed,
@@ -37,13 +37,15 @@ pub(super) fn create_ca(line: &Read, style: Style) -> Result<(), Failure> {
     let request = client("root", line.duration("root-validity"));
     let root = clients.issue(&request).map_err(failed)?;
     plan.pair(out, "client-root", &root);
+    plan.backup_key(out, &new_backup_key().map_err(failed)?);
     plan.write("a CA is never replaced: give another directory with --out")?;
 
     let (dir, root_end, flag) = (out.display(), day(root.not_after), out_flag(line));
     let said = format!(
         "Wrote to {dir}:\n  \
          server-ca, client-ca, peer-ca (.crt, .key)  the CAs, until {end}\n  \
-         client-root (.crt, .key)                    the user root, until {root_end}\n\
+         client-root (.crt, .key)                    the user root, until {root_end}\n  \
+         backup.key                                  a restore needs it: keep a copy\n\
          Keep the keys secret: they give full access. Next, with your names and hosts:\n  \
          holdfastctl cert create-server{flag} n1=HOST1 n2=HOST2 n3=HOST3\n"
     );

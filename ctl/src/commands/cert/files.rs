@@ -7,7 +7,8 @@ use std::{
 };
 
 use holdfast_certs::{
-    CertificateSummary, ClusterCa, IssueError, Issued, certificate_pem, certificates_in, utc,
+    BACKUP_KEY_FILE, CertificateSummary, ClusterCa, IssueError, Issued, certificate_pem,
+    certificates_in, utc,
 };
 
 use super::failed;
@@ -86,6 +87,19 @@ pub(super) fn ca_pem(dir: &Path, name: &str) -> Result<String, Failure> {
     Ok(found.iter().map(|der| certificate_pem(der)).collect())
 }
 
+/// The backup keys beside the CAs. CAs of other tools have none.
+pub(super) fn backup_keys(dir: &Path) -> Result<Option<String>, Failure> {
+    let file = dir.join(BACKUP_KEY_FILE);
+    match fs::read_to_string(&file) {
+        Ok(keys) => Ok(Some(keys)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Failure::new(
+            Exit::Error,
+            format!("cannot read {}: {error}", file.display()),
+        )),
+    }
+}
+
 /// The day of a time, such as `2026-01-31`.
 pub(super) fn day(at: SystemTime) -> String {
     let text = utc(at);
@@ -133,6 +147,13 @@ impl Plan {
             self.public(dir, name, text);
         }
         is_new
+    }
+
+    /// Adds the backup key unless `dir` has one, which existing backups may need.
+    pub(super) fn backup_key(&mut self, dir: &Path, text: &str) {
+        if fs::symlink_metadata(dir.join(BACKUP_KEY_FILE)).is_err() {
+            self.add(dir, BACKUP_KEY_FILE, text, Access::Owner);
+        }
     }
 
     fn add(&mut self, dir: &Path, name: &str, text: &str, access: Access) {

@@ -6,12 +6,12 @@ use std::{
     path::{self, Path},
 };
 
-use holdfast_certs::{CertificateSummary, LeafRequest};
+use holdfast_certs::{BACKUP_KEY_FILE, CertificateSummary, LeafRequest};
 
 use super::{
     cluster::RENEW_ADVICE,
     failed,
-    files::{Plan, ca_dir, ca_pem, day, open_ca, out_dir, out_flag},
+    files::{Plan, backup_keys, ca_dir, ca_pem, day, open_ca, out_dir, out_flag},
 };
 use crate::{
     Failure,
@@ -100,12 +100,17 @@ pub(super) fn create_peer(line: &Read, style: Style) -> Result<(), Failure> {
     let mut plan = Plan::new(line.flag("renew"));
     let end = add_certificates(line, &members, "peer", "", &mut plan)?;
     let joins = has_other_members(out, &members);
-    let mut first_new = None;
+    let (mut first_new, keys) = (None, backup_keys(ca_dir(line)?)?);
     for member in &members {
         let dir = out.join(&member.name);
         let founders = (!joins).then_some(members.as_slice());
+        let mut key_setting = String::new();
+        if let Some(keys) = &keys {
+            plan.backup_key(&dir, keys);
+            key_setting = format!("HOLDFAST_BACKUP_KEY_FILE={install_dir}/{BACKUP_KEY_FILE}\n");
+        }
         if let Some(text) = settings(member, &dir, install_dir, founders)
-            && plan.settings(&dir, SETTINGS, &text)
+            && plan.settings(&dir, SETTINGS, &(key_setting + &text))
         {
             first_new = first_new.or(Some(member));
         }
@@ -116,6 +121,7 @@ pub(super) fn create_peer(line: &Read, style: Style) -> Result<(), Failure> {
     said.push_str(&format!("  peer.crt (until {end}), peer.key, peer-ca.crt"));
     match first_new {
         Some(member) => {
+            said.extend(keys.map(|_| format!(", {BACKUP_KEY_FILE}")));
             said.push_str(&format!(", {SETTINGS}\n"));
             said.push_str(&next_steps(member, out, install_dir, joins));
         }

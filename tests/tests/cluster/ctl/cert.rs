@@ -43,9 +43,16 @@ fn three_commands_give_each_member_its_files_and_no_key_of_a_ca() {
             .map(|name| name.to_string())
             .collect::<Vec<_>>()
             .join(" "),
-        "client-ca.crt holdfast.env peer-ca.crt peer.crt peer.key server-ca.crt server.crt server.key"
+        "backup.key client-ca.crt holdfast.env peer-ca.crt peer.crt peer.key server-ca.crt server.crt server.key"
     );
-    for key in ["n2/peer", "n2/server", "client-root", "peer-ca"] {
+    for key in [
+        "n2/peer",
+        "n2/server",
+        "client-root",
+        "peer-ca",
+        "backup",
+        "n2/backup",
+    ] {
         assert_eq!(mode(&dir.path().join(format!("certs/{key}.key"))), 0o600);
     }
     let settings = read(dir.path(), "n2/holdfast.env");
@@ -62,7 +69,15 @@ fn three_commands_give_each_member_its_files_and_no_key_of_a_ca() {
 fn files_are_replaced_only_by_a_renewal_and_a_ca_never() {
     let dir = three_members();
     let dir = dir.path();
-    let kept = ["client-ca.key", "n2/holdfast.env", "n1/peer.key"];
+    assert_eq!(read(dir, "n2/backup.key"), read(dir, "backup.key"));
+    fs::write(dir.join("certs/n2/backup.key"), "another key").unwrap();
+    let kept = [
+        "backup.key",
+        "n2/backup.key",
+        "client-ca.key",
+        "n2/holdfast.env",
+        "n1/peer.key",
+    ];
     let before = kept.map(|name| read(dir, name));
     let old_key = read(dir, "n2/peer.key");
     for (line, code, text) in [
