@@ -64,7 +64,7 @@ service:
 backup:
   # s3://bucket/prefix. Empty disables it.
   url: ""
-  # Required with url: a Secret whose entry backup.key encrypts the backups.
+  # A Secret whose entry backup.key encrypts backups and snapshots. Empty lets a job create one.
   keySecret: ""
   # A Secret with variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT.
   # It needs no keys if serviceAccount.annotations give the pods a role.

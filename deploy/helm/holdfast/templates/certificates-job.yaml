@@ -62,32 +62,43 @@ template:
       {{- end }}
 {{- end }}
 
-{{- if eq .Values.tls.source "job" }}
 {{- $name := include "holdfast.name" . }}
 {{- $rule := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "get" "create" "patch") }}
 
-{{- if not (lookup "v1" "Secret" .Release.Namespace (print $name "-ca")) }}
-{{- /* Not for a running release: new CAs in place of lost ones would lock out all clients. */}}
-{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- $events := empty $installed | ternary "pre-install,pre-upgrade" "pre-install" }}
-{{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- /* The files of the Secrets that are created once, by the suffix of their names. */}}
+{{- $permanent := dict }}
+{{- if not .Values.backup.keySecret }}
+{{- $_ := set $permanent "-backup-key" (list "certs/backup.key") }}
+{{- end }}
+{{- if eq .Values.tls.source "job" }}
 {{- $files := list }}
 {{- range list "server" "client" "peer" }}
 {{- $files = concat $files (list (printf "certs/%s-ca.crt" .) (printf "certs/%s-ca.key" .)) }}
 {{- end }}
-{{- $secrets := dict (print $name "-ca") $files }}
+{{- $_ := set $permanent "-ca" $files }}
+{{- end }}
+
+{{- range $suffix, $files := $permanent }}
+{{- if not (lookup "v1" "Secret" $.Release.Namespace (print $name $suffix)) }}
+{{- /* Not for a running release: its clients and backups need the keys that were lost. */}}
+{{- $installed := lookup "v1" "ConfigMap" $.Release.Namespace $name }}
+{{- $events := empty $installed | ternary "pre-install,pre-upgrade" "pre-install" }}
+{{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $secrets := dict (print $name $suffix) $files }}
 ---
-{{ include "holdfast.account" (dict "root" . "suffix" "-ca" "annotations" $hook "rules" (list (merge (dict "resourceNames" (keys $secrets)) $rule))) }}
+{{ include "holdfast.account" (dict "root" $ "suffix" $suffix "annotations" $hook "rules" (list (merge (dict "resourceNames" (keys $secrets)) $rule))) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "holdfast.metadata" (list . "-ca") | nindent 2 }}
+  {{- include "holdfast.metadata" (list $ $suffix) | nindent 2 }}
   annotations: {{ merge (dict "helm.sh/hook-weight" "1") $hook | toJson }}
 spec:
-  {{- include "holdfast.certificateJob" (dict "root" . "suffix" "-ca" "secrets" $secrets "steps" (list (list "create-ca")) "ca" false) | nindent 2 }}
+  {{- include "holdfast.certificateJob" (dict "root" $ "suffix" $suffix "secrets" $secrets "steps" (list (list "create-ca")) "ca" false) | nindent 2 }}
+{{- end }}
 {{- end }}
 
+{{- if eq .Values.tls.source "job" }}
 {{- $flags := list "--ca-dir=/ca" (printf "--validity=%dh" (mul .Values.tls.validityDays 24)) }}
 {{- $hosts := concat (include "holdfast.serverNames" . | fromJsonArray) .Values.tls.extraAddresses }}
 {{- $secrets := dict }}

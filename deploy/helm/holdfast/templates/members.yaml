@@ -12,8 +12,8 @@
 - --initial-cluster-token={{ .Release.Namespace }}.{{ include "holdfast.name" . }}
 {{- with .Values.backup.url }}
 - {{ print "--backup-url=" . | quote }}
-- --backup-key-file=/etc/holdfast/backup.key
 {{- end }}
+- --backup-key-file=/etc/holdfast/backup.key
 {{- end }}
 
 {{- define "holdfast.memberContainer" -}}
@@ -197,12 +197,10 @@ spec:
                     - {key: {{ . }}, path: {{ $folder }}/{{ . }}}
                     {{- end }}
               {{- end }}
-              {{- if $backup.url }}
               - secret:
-                  name: {{ quote $backup.keySecret }}
+                  name: {{ $backup.keySecret | default (print $name "-backup-key") | quote }}
                   items:
                     - {key: backup.key, path: backup.key}
-              {{- end }}
         # For holdfastctl: `backup verify` downloads the backups.
         - name: tmp
           emptyDir: {}

@@ -23,9 +23,6 @@
 {{- end }}
 
 {{- with .Values.backup }}
-{{- if and .url (not .keySecret) }}
-{{- fail "backup.url needs backup.keySecret: without a key, whoever reads the bucket reads all tenants" }}
-{{- end }}
 {{- if and .restore.clusterId (not .url) }}
 {{- fail "backup.restore.clusterId needs backup.url" }}
 {{- end }}
