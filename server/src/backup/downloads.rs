@@ -1,12 +1,16 @@
 //! A directory for decrypted backups that does not outlive the command.
 
-use super::{CommandError, failed_at};
 use crate::lifecycle::EarlyStop;
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tempfile::TempDir;
+
+/// The directory cannot be created.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {}", .0.display(), .1)]
+pub(crate) struct DownloadsError(PathBuf, std::io::Error);
 
 /// It is removed when this is dropped, and at SIGINT, SIGTERM or SIGHUP.
 pub(super) struct Downloads {
@@ -15,12 +19,13 @@ pub(super) struct Downloads {
 }
 
 impl Downloads {
-    pub(super) fn new_in(parent: &Path) -> Result<Downloads, CommandError> {
+    pub(super) fn new_in(parent: &Path) -> Result<Downloads, DownloadsError> {
+        let failed = |error| DownloadsError(parent.to_owned(), error);
         let directory = tempfile::Builder::new()
             .prefix("holdfast-downloads-")
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(parent)
-            .map_err(|error| failed_at(parent, error))?;
+            .map_err(failed)?;
         let path = directory.path().to_owned();
         let at_signal = EarlyStop::after(!holdfast_terminal::ignores_hangup(), move || {
             // The command adds files until the directory is gone.
@@ -31,7 +36,7 @@ impl Downloads {
         });
         Ok(Downloads {
             directory,
-            _at_signal: at_signal.map_err(|error| failed_at(parent, error))?,
+            _at_signal: at_signal.map_err(failed)?,
         })
     }
 

@@ -64,6 +64,8 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Key(#[from] holdfast_backup::encryption::KeyError),
     #[error(transparent)]
+    Downloads(#[from] downloads::DownloadsError),
+    #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]
     Config(#[from] ConfigError),
