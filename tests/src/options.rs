@@ -1,6 +1,6 @@
 //! Options of a test server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The profile of a server, and the tenant that the clients of a test reach.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -23,7 +23,21 @@ pub struct ServerOptions {
     pub(crate) data: Option<PathBuf>,
 }
 
+pub(crate) fn backup_key_flag(folder: &Path) -> String {
+    let file = holdfast_certs::backup_key_in(folder).unwrap();
+    format!("--backup-key-file={}", file.display())
+}
+
 impl ServerOptions {
+    /// The flag for a backup key in `folder`, unless the test configures backups or the binary.
+    pub(crate) fn backup_key(&self, folder: &Path) -> Option<String> {
+        let has_own = self
+            .arguments
+            .iter()
+            .any(|flag| flag.starts_with("--backup-"));
+        (!has_own && self.binary.is_none()).then(|| backup_key_flag(folder))
+    }
+
     /// Profile `strict` with mTLS. Clients are `root` of the tenant `inside`, beside a neighbour.
     pub fn new() -> Self {
         Self::default()

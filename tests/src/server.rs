@@ -107,7 +107,9 @@ impl Server {
             .arg(format!("--data-dir={}", self.data_dir().display()))
             .arg(format!("--advertise-client-urls={client}"));
         match &self.tenancy {
-            Some(tenancy) => command.args(tenancy.flags()),
+            Some(tenancy) => command
+                .args(tenancy.flags())
+                .args(self.options.backup_key(self.folder.path())),
             None => command
                 .arg0("etcd")
                 .arg(format!("--listen-client-urls={client}"))

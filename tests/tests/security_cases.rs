@@ -135,6 +135,7 @@ const CASES: &[&str] = &[
     "Tenants: owners who lock themselves out",
     "Tenants: a CA that expires or is replaced",
     "Tenants: limits that are used up",
+    "Backups: the owner of the platform's snapshot",
     "Backups: damaged or hostile files",
     "Imports: a root that sends impossible rows",
     "Backups: whoever can write to the archive",

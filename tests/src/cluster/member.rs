@@ -124,6 +124,8 @@ impl Member {
         if setup == Setup::Etcd {
             // The name selects the profile.
             command.arg0("etcd");
+        } else {
+            command.args(options.backup_key(folder));
         }
         command
             .env_clear()

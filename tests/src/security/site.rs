@@ -53,6 +53,11 @@ impl Site {
         self.dir.path().join(name)
     }
 
+    /// The flag for this site's `backup.key`, which is created at the first call.
+    pub fn backup_key(&self) -> String {
+        crate::options::backup_key_flag(self.dir.path())
+    }
+
     /// Issues a certificate.
     pub fn issue(&self, leaf: &TestLeaf) -> Issued {
         self.ca.issue(leaf).unwrap()

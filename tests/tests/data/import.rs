@@ -13,10 +13,10 @@ use holdfast_tests::{
 use prost::Message;
 use tonic::Code;
 
-struct Importer(ImportClient<Carrier>);
+pub(super) struct Importer(ImportClient<Carrier>);
 
 impl Importer {
-    async fn begin(raw: &Raw) -> Result<Importer, String> {
+    pub(super) async fn begin(raw: &Raw) -> Result<Importer, String> {
         let mut client = ImportClient::new(raw.carrier.clone());
         let begun = client.import_begin(pb::ImportBeginRequest::default()).await;
         begun
@@ -24,7 +24,12 @@ impl Importer {
             .map_err(|status| status.message().to_owned())
     }
 
-    async fn rows(&mut self, after: i64, rows: &[ImportRow], through: i64) -> Result<i64, String> {
+    pub(super) async fn rows(
+        &mut self,
+        after: i64,
+        rows: &[ImportRow],
+        through: i64,
+    ) -> Result<i64, String> {
         let encoded: Vec<u8> = rows
             .iter()
             .flat_map(Message::encode_length_delimited_to_vec)
@@ -55,7 +60,12 @@ impl Importer {
     }
 }
 
-fn row(key: &str, (revision, sub): (i64, u32), create_revision: i64, version: i64) -> ImportRow {
+pub(super) fn row(
+    key: &str,
+    (revision, sub): (i64, u32),
+    create_revision: i64,
+    version: i64,
+) -> ImportRow {
     let key = key.to_owned().into();
     ImportRow {
         revision,

@@ -6,6 +6,7 @@ mod import;
 mod interruptions;
 mod migrate;
 mod old_snapshots;
+mod platform;
 mod point_in_time;
 mod tenants;
 

@@ -12,7 +12,7 @@ use holdfast_tests::{
 use std::time::{Duration, Instant};
 
 /// What a tenant's root can find out, without the ids of cluster and member.
-fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String {
+pub(super) fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String {
     let all = [
         "get \u{1} --from-key -w fields",
         "endpoint hashkv -w fields",
@@ -34,7 +34,7 @@ fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String {
         .join("\n")
 }
 
-fn fill(site: &Site, server: &Secured<'_>, tenant: &str) {
+pub(super) fn fill(site: &Site, server: &Secured<'_>, tenant: &str) {
     let run = |arguments: &str| run(site, server, tenant, arguments);
     let lease = run("lease grant 900");
     run(&format!(

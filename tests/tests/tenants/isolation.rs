@@ -14,7 +14,7 @@ use tonic::Code;
 #[tokio::test]
 async fn two_tenants_are_two_etcds() {
     let site = Site::new();
-    let server = site.strict(&[]);
+    let server = site.strict(&[&site.backup_key()]);
     let admin = server.root().await;
     let (a, b) = (create(&admin, "a").await, create(&admin, "b").await);
     let (a_root, b_root) = (a.raw(&server, "root").await, b.raw(&server, "root").await);

@@ -10,7 +10,7 @@ use std::time::Duration;
 #[ignore = "slow: pauses for longer than the server's read timeout"]
 async fn a_paused_snapshot_ends_only_when_others_wait() {
     let site = Site::new();
-    let server = site.strict(&[]);
+    let server = site.strict(&[&site.backup_key()]);
     let admin = server.root().await;
     let paused = async |name| {
         let raw = create(&admin, name).await.raw(&server, "root").await;
