@@ -1,10 +1,10 @@
-//! Runs every command of docs/PROCEDURES.md on a cluster under write load. Compares the output and
-//! the duration of write interruptions with the document.
+//! Runs every command of docs/PROCEDURES.md on a cluster whose tenants all write. Compares the output
+//! and the duration of write interruptions with the document.
 //!
 //! The machines are directories and ports on this machine. The test emulates `systemctl`, and
 //! replaces `scp` and `chown` with scripts. All other commands are the real programs.
 
-use holdfast_tests::{Log, free_port, full_size, holdfast_only, server_binary};
+use holdfast_tests::{Log, free_port, full_size, holdfast_only, outcome, server_binary};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,6 +25,8 @@ use std::{
 
 const PAGE: &str = include_str!("../../docs/PROCEDURES.md");
 const MEMBERS: [&str; 4] = ["n1", "n2", "n3", "n4"];
+/// The page creates the last three.
+const TENANTS: [&str; 4] = ["default", "acme", "globex", "umbrella"];
 /// Directories that are replaced by the machine's own ones in commands.
 const FOLDERS: [&str; 3] = [
     "/etc/default/holdfast",
@@ -363,15 +365,19 @@ struct Load {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The client settings of `admin` after the cluster is bootstrapped.
-fn client(folder: &Path, endpoints: &str) -> Command {
+/// The client settings of a tenant's root after the cluster is bootstrapped.
+fn client(folder: &Path, endpoints: &str, tenant: &str) -> Command {
+    let files = folder.join(match tenant {
+        "default" => "admin/certs/client-root".to_owned(),
+        tenant => format!("admin/{tenant}/client"),
+    });
     let mut client = Command::new(folder.join("bin/holdfastctl"));
     client
         .env_clear()
         .env("ETCDCTL_ENDPOINTS", endpoints)
         .env("ETCDCTL_CACERT", folder.join("admin/certs/server-ca.crt"))
-        .env("ETCDCTL_CERT", folder.join("admin/certs/client-root.crt"))
-        .env("ETCDCTL_KEY", folder.join("admin/certs/client-root.key"));
+        .env("ETCDCTL_CERT", files.with_extension("crt"))
+        .env("ETCDCTL_KEY", files.with_extension("key"));
     client
 }
 
@@ -382,9 +388,9 @@ impl Load {
         let list = acknowledged.clone();
         let (folder, endpoints) = (folder.to_owned(), endpoints.to_owned());
         let thread = std::thread::spawn(move || {
-            for number in 0.. {
-                let key = format!("load/{number:06}");
-                let put = client(&folder, &endpoints)
+            for (number, tenant) in TENANTS.iter().cycle().enumerate() {
+                let key = format!("load/{tenant}/{number:06}");
+                let put = client(&folder, &endpoints, tenant)
                     .args(["--dial-timeout=1s", "--command-timeout=2s"])
                     .args(["put", &key, "v"])
                     .output();
@@ -408,14 +414,18 @@ impl Load {
         self.acknowledged.0.lock().unwrap().len()
     }
 
-    /// Waits until writes succeed again, and returns the longest gap between acknowledgements since
-    /// `begun`.
+    /// Waits until writes succeed again in all tenants, and returns the longest gap between
+    /// acknowledgements since `begun`.
     fn longest_gap(&self, begun: Instant) -> Duration {
         let (list, changed) = &*self.acknowledged;
         let list = list.lock().unwrap();
-        let enough = list.len() + 3;
+        let before = list.len();
+        let lacks_one = |list: &mut Vec<Acknowledged>| {
+            let has_written = |name| list[before..].iter().any(|(key, _)| key.contains(name));
+            !TENANTS.into_iter().all(has_written)
+        };
         let (list, waited) = changed
-            .wait_timeout_while(list, PATIENCE, |list| list.len() < enough)
+            .wait_timeout_while(list, PATIENCE, lacks_one)
             .unwrap();
         assert!(!waited.timed_out(), "writes do not go on");
         let pairs = list.windows(2).filter(|pair| pair[1].1 > begun);
@@ -440,6 +450,21 @@ impl Drop for Load {
         // The panic message has already been printed.
         let _ = self.thread.take().unwrap().join();
     }
+}
+
+/// The keys of the load in all tenants, each of which must have only its own.
+fn kept_keys(folder: &Path, endpoints: &str) -> BTreeSet<String> {
+    let mut kept = BTreeSet::new();
+    for tenant in TENANTS {
+        let mut get = client(folder, endpoints, tenant);
+        get.args(["--dial-timeout=20s", "--command-timeout=20s"]);
+        let got = outcome(get.args(["get", "load/", "--prefix", "--keys-only"])).unwrap();
+        for key in got.split_whitespace() {
+            assert!(key.contains(tenant), "tenant {tenant} has {key}");
+            kept.insert(key.to_owned());
+        }
+    }
+    kept
 }
 
 #[test]
@@ -471,12 +496,7 @@ fn procedures_do_what_the_page_says() {
         }
         let gap = load.longest_gap(begun);
         let asked = Instant::now();
-        let got = client(&folder, &endpoints)
-            .args(["--dial-timeout=20s", "--command-timeout=20s"])
-            .args(["get", "load/", "--prefix", "--keys-only"])
-            .output();
-        let got = String::from_utf8(got.unwrap().stdout).unwrap();
-        load.check(&got.lines().map(str::to_owned).collect(), asked, safe);
+        load.check(&kept_keys(&folder, &endpoints), asked, safe);
         let title = &procedure.title;
         eprintln!(
             "=== {title}: writes stopped for {gap:.1?}, {} are there",
