@@ -243,7 +243,7 @@ fn a_directory_keeps_its_cluster_and_runs_it_once() {
         flag.ends_with("-file").then(|| value.to_owned())
     });
     let named: Vec<_> = named.collect();
-    assert_eq!(named.len(), 6);
+    assert_eq!(named.len(), 7);
     for path in named {
         let mode = fs::metadata(Path::new(&path))
             .expect("a file")
