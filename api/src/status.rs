@@ -16,7 +16,12 @@ pub fn refused(refusal: &Refusal) -> Status {
         Refusal::Auth(error) => auth_code(error),
         Refusal::Tenant(error) => tenant_code(*error),
         // Clients try again, and succeed when the import has come far enough.
-        Refusal::Import(ImportError::Copying | ImportError::Importing) => Code::Unavailable,
+        Refusal::Import(
+            ImportError::Copying
+            | ImportError::Importing
+            | ImportError::Following
+            | ImportError::Fenced,
+        ) => Code::Unavailable,
         Refusal::Import(_) => Code::FailedPrecondition,
         Refusal::EmptyKey
         | Refusal::KeyNotFound

@@ -116,6 +116,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::PlatformAdmin,
     ),
     ("/holdfast.admin.v1.Import/ImportBegin", Policy::TenantAdmin),
+    ("/holdfast.admin.v1.Import/ImportFence", Policy::TenantAdmin),
     (
         "/holdfast.admin.v1.Import/ImportFinish",
         Policy::TenantAdmin,

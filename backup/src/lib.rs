@@ -31,6 +31,7 @@ pub use error::BackupError;
 pub use export::{ExportError, write};
 pub use file::{Backup, HashCheck};
 pub use for_import::{LeaseTimes, Role, User, Users};
+pub use holdfast_tenant::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use in_order::Layout;
 pub use increment::{
     ChainPart, Mark, MergeError, append_hash, merge, read_records, revision_at, verify_hash,

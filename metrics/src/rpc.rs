@@ -153,6 +153,7 @@ mod table {
         TenantSetClientCas = Unary "holdfast.admin.v1.Tenants" "TenantSetClientCas";
         TenantAudit = ServerStream "holdfast.admin.v1.Tenants" "TenantAudit";
         ImportBegin = Unary "holdfast.admin.v1.Import" "ImportBegin";
+        ImportFence = Unary "holdfast.admin.v1.Import" "ImportFence";
         ImportFinish = Unary "holdfast.admin.v1.Import" "ImportFinish";
         ImportFollow = Unary "holdfast.admin.v1.Import" "ImportFollow";
         ImportLeases = Unary "holdfast.admin.v1.Import" "ImportLeases";

@@ -23,7 +23,9 @@ pub async fn renew_leases(
 ) -> Result<Vec<i64>, Status> {
     let readable = async || {
         let readable = node.linearizable().await;
-        readable.map_err(|error| errors::unanswered(node, error))
+        readable.map_err(|error| errors::unanswered(node, error))?;
+        let checked = tenant.check_authoritative();
+        checked.map_err(|error| status::refused(&error.into()))
     };
     readable().await?;
     let now = || node.clock.now();

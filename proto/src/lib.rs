@@ -138,3 +138,7 @@ pub const PEER_FILE_DESCRIPTOR_SET: &[u8] =
 /// The descriptors of every service and message of the API, as an encoded
 /// `google.protobuf.FileDescriptorSet`.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The header of reads and watches that want the state of one side of a migration, although the
+/// other side may have later writes. It grants no access.
+pub const MIGRATION_HEADER: &str = "holdfast-migration";

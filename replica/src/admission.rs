@@ -146,6 +146,7 @@ pub fn security_change(command: &Command) -> Option<String> {
             TenantChange::Purge { id, .. } => format!("remove tenant {id}"),
         },
         Command::Import(ImportStep::Begin { .. }) => "begin an import".to_owned(),
+        Command::Import(ImportStep::Fence { .. }) => "set or lift the fence".to_owned(),
         Command::SetClientCas(_) => "replace the client CAs of the tenant".to_owned(),
         _ => return None,
     };

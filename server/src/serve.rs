@@ -22,7 +22,6 @@ use holdfast_node::audit;
 use holdfast_node::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::worker::Worker;
 use holdfast_node::{Node, request_timeout};
-use holdfast_storage::TenantId;
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
@@ -346,13 +345,11 @@ async fn closed(listener: &Listener) {
 /// Waits until the connection must end because its tenant has changed.
 async fn tenant_ended(shared: &Shared, client: ClientIdentity) -> &'static str {
     let tenant = &client.tenant;
-    if tenant.id == TenantId::DEFAULT {
-        return std::future::pending().await;
-    }
     let mut changes = shared.tenants.subscribe(tenant.id);
     // The first look finds a change since the tenant was found.
     changes.mark_changed();
     let mut was_frozen = tenant.is_frozen();
+    let mut was_fenced = tenant.is_fenced();
     loop {
         if changes.changed().await.is_err() {
             return std::future::pending().await;
@@ -361,6 +358,12 @@ async fn tenant_ended(shared: &Shared, client: ClientIdentity) -> &'static str {
             return reason;
         }
         was_frozen = tenant.is_frozen();
+        // Clients then resolve their endpoints again, which may lead to the target.
+        let is_fenced = tenant.is_fenced();
+        if is_fenced && !was_fenced {
+            return "its tenant was fenced";
+        }
+        was_fenced = is_fenced;
     }
 }
 

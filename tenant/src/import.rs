@@ -1,8 +1,11 @@
 //! The state of a tenant that takes its keys from another etcd, with their revisions.
 //!
 //! An import has two phases. While the history is *copied*, the keys are in no state that the source
-//! ever had, so clients cannot read them. While the source is *followed*, clients can read. Only the
-//! import writes in both phases, and leases do not expire.
+//! ever had, so clients cannot read them. While the source is *followed*, clients can watch, and read
+//! with serializable consistency. Only the import writes in both phases, and leases do not expire.
+//!
+//! A tenant that is the source of an import is *fenced* before the target opens. Its state then
+//! stays as it is until the fence is lifted.
 
 use crate::machine::row_bytes;
 use crate::state::Tenant;
@@ -16,9 +19,9 @@ pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
 /// Maximum rows or leases of one step: some milliseconds of work.
 pub const IMPORT_ITEMS_MAX: usize = 4_096;
 /// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
-pub(crate) const HELD_BYTES_MAX: u64 = 64 << 20;
+pub const HELD_BYTES_MAX: u64 = 64 << 20;
 
-/// One step of an import. Each but the last can be repeated without a further effect.
+/// One step of an import. Each but `Finish` can be repeated without a further effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportStep {
     /// Begin to copy into a tenant that was never written.
@@ -52,6 +55,13 @@ pub enum ImportStep {
         /// Maximum keys of a lease: the proposer's limit of deleted keys.
         lease_keys_max: u64,
     },
+    /// On the source: set or lift the fence.
+    Fence {
+        /// Identifies the target. A fence for another target is neither replaced nor lifted.
+        target: String,
+        /// Whether the fence is lifted.
+        lifts: bool,
+    },
 }
 
 /// Why a step of an import is refused, or a request during one.
@@ -63,6 +73,17 @@ pub enum ImportError {
     /// A client writes during the import, uses a lease, or saves a snapshot.
     #[error("etcdserver: the keys are being imported, and can only be read until that is finished")]
     Importing,
+    /// A client wants a linearizable read while the source may have later writes.
+    #[error(
+        "etcdserver: the keys are being imported, and only serializable reads are served until that is finished"
+    )]
+    Following,
+    /// A client uses a fenced tenant.
+    #[error("etcdserver: the tenant is fenced, because its keys move to another tenant or cluster")]
+    Fenced,
+    /// The fence is for another target.
+    #[error("etcdserver: import: the tenant is fenced for another target")]
+    OtherTarget,
     /// The tenant has data of its own.
     #[error("etcdserver: import: the tenant must be new, but it has leases or was written")]
     NotNew,
@@ -153,6 +174,36 @@ impl Tenant {
     /// Whether an import is in progress whose keys must not be read yet.
     pub fn is_copying(&self) -> bool {
         self.import_phase.load(Ordering::Acquire) == COPYING
+    }
+
+    /// Whether the tenant is fenced.
+    pub fn is_fenced(&self) -> bool {
+        self.is_fenced.load(Ordering::Acquire)
+    }
+
+    /// The target for which the tenant is fenced.
+    pub fn fence(&self) -> Option<String> {
+        self.fence.lock().clone()
+    }
+
+    pub(crate) fn set_fence(&self, target: Option<String>) {
+        self.is_fenced.store(target.is_some(), Ordering::Release);
+        *self.fence.lock() = target;
+    }
+
+    /// Checks that no other store accepts writes for these keys. Linearizable reads and renewals of
+    /// leases need that, after their ReadIndex.
+    ///
+    /// # Errors
+    /// [`ImportError::Fenced`], [`ImportError::Following`].
+    pub fn check_authoritative(&self) -> Result<(), ImportError> {
+        if self.is_fenced() {
+            Err(ImportError::Fenced)
+        } else if self.is_importing() {
+            Err(ImportError::Following)
+        } else {
+            Ok(())
+        }
     }
 
     /// How far the import is, if one is in progress.

@@ -13,9 +13,9 @@ const DUE_OWNERS_MAX: usize = 1_024;
 impl Tenant {
     /// The owners for which [`Tenant::take_due_leases`] has work; some are named repeatedly. Empty
     /// unless this member is the leader, and while nobody can renew leases, because the tenant is
-    /// suspended or importing.
+    /// suspended, importing or fenced.
     pub fn due_lease_owners(&self, now: Millis) -> Vec<OwnerId> {
-        if self.is_frozen() || self.is_importing() {
+        if self.is_frozen() || self.check_authoritative().is_err() {
             return Vec::new();
         }
         self.leases.lock().due_owners(now, DUE_OWNERS_MAX).collect()
@@ -44,7 +44,7 @@ impl Tenant {
     /// An owner's next leases to revoke and to checkpoint. More may be due if their cost has
     /// reached `cost_max`.
     pub fn take_due_leases(&self, owner: OwnerId, now: Millis, cost_max: usize) -> DueLeases {
-        if self.is_frozen() || self.is_importing() {
+        if self.is_frozen() || self.check_authoritative().is_err() {
             return DueLeases::default();
         }
         // While data is known to be corrupt, revocations would be refused: it is unclear which

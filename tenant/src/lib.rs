@@ -41,7 +41,8 @@ pub use command::{
 pub use deferred::{APPLIED_ROWS_MAX, DeferredAnswer};
 pub use hash::KvHash;
 pub use import::{
-    HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError, ImportProgress, ImportStep,
+    HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,
+    ImportProgress, ImportStep,
 };
 pub use index::IndexPin;
 pub use lease_reservation::LeaseReservation;

@@ -70,6 +70,10 @@ pub struct Tenant {
     pub(crate) import: Mutex<Option<Import>>,
     /// Derived from `import`, for fast checks.
     pub(crate) import_phase: AtomicU8,
+    /// No other lock is taken while this one is held.
+    pub(crate) fence: Mutex<Option<String>>,
+    /// Derived from `fence`, for fast checks.
+    pub(crate) is_fenced: AtomicBool,
     /// New keys of commands in the log, if keys are limited.
     pub(crate) reserved_keys: AtomicU64,
     /// Whether leases belong to their creators, by [`MachineOptions::lease_ownership`] or
@@ -93,6 +97,7 @@ pub(crate) struct TenantState {
     /// Whether [`Command::EnableLeaseOwnership`] was applied.
     pub(crate) owned_leases: bool,
     pub(crate) import: Option<Import>,
+    pub(crate) fence: Option<String>,
 }
 
 impl TenantState {
@@ -106,6 +111,7 @@ impl TenantState {
             bytes: RowBytes::default(),
             owned_leases: false,
             import: None,
+            fence: None,
         }
     }
 }
@@ -173,6 +179,8 @@ impl Tenant {
             limits: LimitsInUse::new(limits),
             import_phase: AtomicU8::new(phase_of(state.import.as_ref())),
             import: Mutex::new(state.import),
+            is_fenced: AtomicBool::new(state.fence.is_some()),
+            fence: Mutex::new(state.fence),
             reserved_keys: AtomicU64::new(0),
             lease_ownership: AtomicBool::new(options.lease_ownership || state.owned_leases),
             replaced: AtomicU64::new(0),
@@ -225,6 +233,7 @@ impl Tenant {
         let phase = phase_of(state.import.as_ref());
         self.import_phase.store(phase, Ordering::Release);
         std::mem::swap(&mut *self.import.lock(), &mut state.import);
+        self.set_fence(state.fence.take());
         state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
         self.space.swap(&mut state.bytes);
         self.lease_share.lock().set_leases(leases.len());

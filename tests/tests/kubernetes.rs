@@ -227,7 +227,7 @@ fn an_api_server_moves_from_etcd_without_a_relist() {
     client.wait_says("the store may move");
     resume(&mut client);
     store.set(Route::To(target.port()));
-    succeed(&mut migrate(&["finish"]));
+    succeed(&mut migrate(&["finish", "--observe=0s"]));
     source.kill();
     client.wait_says("passed");
     for text in [

@@ -33,7 +33,7 @@ mod watch_order;
 use holdfast_proto::etcdserverpb::{MemberListRequest, MemberListResponse, ResponseHeader};
 
 pub(crate) use self::lock::{START_WHEN_ARMED, start_when_armed, watchdog};
-pub(crate) use self::support_bundle::{RUN_AS, run_as};
+pub(crate) use self::support_bundle::{RUN_AS, http::Pages, run_as};
 use crate::{
     Exit, Failure,
     cli::{Action, Globals, Invocation, MigrateStep, Read},
@@ -194,6 +194,7 @@ async fn migrate(
         }
         MigrateStep::Start => import::start(globals, line).await,
         MigrateStep::Status => import::status(globals, line, style.format).await,
+        MigrateStep::Unfence => import::unfence(globals, line).await,
         MigrateStep::Finish => import::finish(globals, line).await,
     }
 }

@@ -6,7 +6,12 @@ use bytes::Bytes;
 use holdfast_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use tonic::Code;
 
-use super::{failed, keys::KeyMap, must_begin_again, side::Side};
+use super::{
+    failed,
+    keys::KeyMap,
+    must_begin_again,
+    side::{Side, of_migration},
+};
 use crate::{Failure, go_syntax::quote};
 
 /// The intended size of a page. etcd counts all later keys for each, so small pages are slow.
@@ -72,7 +77,8 @@ async fn page(
         ..RangeRequest::default()
     };
     let request = &request;
-    let read = side.try_call(|link| async move { link.kv().range(request.clone()).await });
+    let read =
+        side.try_call(|link| async move { link.kv().range(of_migration(request.clone())).await });
     match read.await? {
         Ok(response) => Ok(Some(response.kvs)),
         Err(status) if status.code() == Code::ResourceExhausted && limit > 1 => Ok(None),

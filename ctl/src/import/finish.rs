@@ -1,15 +1,21 @@
 //! migrate finish
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use holdfast_backup::LeaseTimes;
-use holdfast_proto::{admin::ImportPhase, etcdserverpb::AuthStatusRequest};
+use holdfast_proto::{
+    admin::{ImportPhase, ImportStatusResponse},
+    etcdserverpb::AuthStatusRequest,
+};
 use tokio::time::Instant;
 
 use super::{
-    compare::compare, copy, failed, follow::Follower, leases, migrate::Migration, rows::RowSender,
-    say, side::Side, state::State, users,
+    compare::compare, copy, failed, fence::fence, follow::Follower, leases, migrate::Migration,
+    rows::RowSender, say, side::Side, state::State, users,
 };
 use crate::{
     Failure,
@@ -17,6 +23,10 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the source is checked for late changes.
+const LATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const STAYS_FENCED: &str =
+    "The source may be fenced now. Run this command again, or see `migrate unfence`.";
 
 /// Sends the last changes of the source.
 struct LastChanges<'a> {
@@ -53,7 +63,8 @@ impl LastChanges<'_> {
         Ok(())
     }
 
-    /// Waits until no imported key has changed for `--quiet-period`. Returns the leases as of then.
+    /// Waits until no imported key has changed for `--quiet-period`, unless the source is fenced.
+    /// Returns the leases as of then.
     async fn wait_for_quiet(
         &mut self,
         migration: &Migration<'_>,
@@ -63,7 +74,7 @@ impl LastChanges<'_> {
         loop {
             self.catch_up().await?;
             let (revision, at) = self.last_change;
-            if at.elapsed() >= line.duration("quiet-period") {
+            if !line.flag("no-fence") || at.elapsed() >= line.duration("quiet-period") {
                 let used = self.leased.values().copied().collect();
                 let leases = leases::read(self.source, &migration.map, &used).await?;
                 self.catch_up().await?;
@@ -80,9 +91,39 @@ impl LastChanges<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+
+    /// Copies what remains, and opens the target. Returns its revision.
+    async fn open_target(
+        &mut self,
+        migration: &Migration<'_>,
+        status: &ImportStatusResponse,
+        state: &mut State,
+        line: &Read,
+    ) -> Result<i64, Failure> {
+        match line.flag("no-fence") {
+            true => say("Waiting until nobody writes to the source.")?,
+            false => fence(migration, status).await?,
+        }
+        let mut leases = self.wait_for_quiet(migration, line).await?;
+        if !migration.map.is_partial() && have_users_changed(migration, state).await? {
+            say("Saving another snapshot, because users or roles may have changed.")?;
+            let backup = migration.download(state).await?;
+            users::check_protection(&migration.target, backup.contents.users().is_enabled).await?;
+            migration.copy_users(&backup, state).await?;
+            leases = self.wait_for_quiet(migration, line).await?;
+        }
+        let revision = leases::finish_with(&migration.target, &leases).await?;
+        let revision = revision.unwrap_or(self.follower.revision);
+        say(format!(
+            "Tenant {:?} is open for writes, at revision {revision} with {} leases.",
+            status.tenant,
+            leases.len()
+        ))?;
+        Ok(revision)
+    }
 }
 
-/// Compares both sides, takes the last changes, and opens the target for writes.
+/// Compares both sides, fences the source, takes the last changes, and opens the target for writes.
 pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure> {
     let target = Side::connect("target", globals, line).await?;
     let status = target.checked_status(line).await?;
@@ -111,6 +152,12 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
         map,
         ..
     } = &migration;
+    let is_fenced = !line.flag("no-fence");
+    if is_fenced && map.is_partial() {
+        return Err(failed(
+            "one prefix cannot be fenced. Stop its clients or revoke their permissions, then give --no-fence",
+        ));
+    }
 
     let mut changes = LastChanges {
         source,
@@ -127,24 +174,21 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
         compared.keys
     ))?;
     changes.leased = compared.leases;
-    say("Waiting until nobody writes to the source.")?;
-    let mut leases = changes.wait_for_quiet(&migration, line).await?;
-    if !map.is_partial() && have_users_changed(&migration, &state).await? {
-        say("Saving another snapshot, because users or roles may have changed.")?;
-        let backup = migration.download(&state).await?;
-        users::check_protection(target, backup.contents.users().is_enabled).await?;
-        migration.copy_users(&backup, &mut state).await?;
-        leases = changes.wait_for_quiet(&migration, line).await?;
-    }
-    let revision = leases::finish_with(target, &leases).await?;
-    let revision = revision.unwrap_or(changes.follower.revision);
-    say(format!(
-        "Tenant {:?} is open for writes, at revision {revision} with {} leases.",
-        status.tenant,
-        leases.len()
-    ))?;
+    let revision = match changes
+        .open_target(&migration, &status, &mut state, line)
+        .await
+    {
+        Err(failure) if is_fenced => {
+            return Err(failure.wrapped(|text| format!("{text}\n{STAYS_FENCED}")));
+        }
+        opened => opened?,
+    };
     state.remove()?;
-    check_nothing_lost(&migration, revision).await
+    if is_fenced && !migration.is_from_etcd {
+        return Ok(());
+    }
+    let used = changes.leased.into_values().collect();
+    report_late_changes(&migration, revision, &used, line).await
 }
 
 /// Changes of users and roles have no events. etcd 3.4 does not tell their revision either.
@@ -163,17 +207,43 @@ async fn have_users_changed(migration: &Migration<'_>, state: &State) -> Result<
         .any(|names| !names.users.is_empty() || !names.roles.is_empty()))
 }
 
-/// Reports a write that reached the source after the target's last revision.
-async fn check_nothing_lost(migration: &Migration<'_>, revision: i64) -> Result<(), Failure> {
-    let now = migration.source.header().await?.revision;
-    let mut follower = Follower::after(&migration.source, &migration.map, revision);
-    while follower.revision < now {
-        if let Some(row) = follower.next(POLL_INTERVAL).await?.first() {
+/// Fails if a client uses the source within `--observe`. The target has opened at `revision`, and its
+/// keys have the leases `used`.
+async fn report_late_changes(
+    Migration { source, map, .. }: &Migration<'_>,
+    revision: i64,
+    used: &BTreeSet<i64>,
+    line: &Read,
+) -> Result<(), Failure> {
+    say(match line.flag("no-fence") {
+        true => {
+            "The source is not fenced, and the target lacks all its later writes. Make sure that no client uses it."
+        }
+        false => {
+            "etcd still serves old values, renews leases and changes users. Stop all its members when this command has ended."
+        }
+    })?;
+    let (mut follower, begun) = (Follower::after(source, map, revision), Instant::now());
+    let mut renewals = leases::Renewals::default();
+    loop {
+        let is_last = begun.elapsed() >= line.duration("observe");
+        let now = source.header().await?.revision;
+        while follower.revision < now {
+            if let Some(row) = follower.next(POLL_INTERVAL).await?.first() {
+                return Err(failed(format!(
+                    "a client or the end of a lease has changed the source at revision {}, which the target lacks. See the changes with `watch --prefix '' --rev {0}` on the source",
+                    row.revision
+                )));
+            }
+        }
+        if let Some(id) = renewals.find(source, map, used).await? {
             return Err(failed(format!(
-                "a client or the end of a lease has changed the source at revision {}, which the target lacks. See the changes with `watch --prefix '' --rev {0}` on the source",
-                row.revision
+                "a client still renews lease {id:x} at the source. It expires in the target, so a lock can get two holders. Stop the source, or move that client, now"
             )));
         }
+        if is_last {
+            return Ok(());
+        }
+        tokio::time::sleep(LATE_POLL_INTERVAL).await;
     }
-    Ok(())
 }

@@ -12,13 +12,13 @@ use holdfast_proto::{
     mvccpb::{Event, event::EventType},
 };
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status, Streaming, metadata::MetadataValue};
+use tonic::{Code, Response, Status, Streaming, metadata::MetadataValue};
 
 use super::{
     failed,
     keys::KeyMap,
     must_begin_again,
-    side::{Retries, Side, count_at, is_temporary},
+    side::{Retries, Side, count_at, is_temporary, of_migration},
 };
 use crate::{Failure, connect::Link, failure::status_text, login::is_stale_reason};
 
@@ -177,7 +177,7 @@ async fn watch(
     };
     let request_union = Some(RequestUnion::CreateRequest(create));
     let requests = stream::iter([WatchRequest { request_union }]).chain(stream::pending());
-    let mut request = Request::new(requests);
+    let mut request = of_migration(requests);
     // Otherwise a member that is cut off from the others would just be silent.
     let required = MetadataValue::from_static("true");
     request.metadata_mut().insert("hasleader", required);

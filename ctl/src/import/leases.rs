@@ -1,6 +1,9 @@
 //! Copies leases, and ends an import.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Instant,
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_backup::LeaseTimes;
@@ -48,6 +51,30 @@ pub(super) async fn read(
     let all = stream::iter(ids).map(read).buffered(REQUESTS_IN_FLIGHT);
     let all: Vec<_> = all.try_collect().await?;
     Ok(all.into_iter().flatten().collect())
+}
+
+/// Finds renewals, which have no events. It has the first remaining time of each lease.
+#[derive(Default)]
+pub(super) struct Renewals(HashMap<i64, (i64, Instant)>);
+
+impl Renewals {
+    /// A lease that has more time left than an earlier call predicts.
+    pub(super) async fn find(
+        &mut self,
+        source: &Side<'_>,
+        map: &KeyMap,
+        used: &BTreeSet<i64>,
+    ) -> Result<Option<i64>, Failure> {
+        let asked_at = Instant::now();
+        let renewed = read(source, map, used).await?.into_iter().find(|lease| {
+            let left = lease.remaining_seconds;
+            let (first, at) = *self.0.entry(lease.id).or_insert((left, Instant::now()));
+            let passed = asked_at.saturating_duration_since(at).as_secs();
+            // One second is for the rounding.
+            left > GRACE_SECONDS && left - 1 > first.saturating_sub_unsigned(passed)
+        });
+        Ok(renewed.map(|lease| lease.id))
+    }
 }
 
 /// Creates the leases, and opens the target for writes. Returns its last imported revision, unless

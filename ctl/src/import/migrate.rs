@@ -13,6 +13,7 @@ use super::{
     copy, failed,
     follow::{Follower, compaction_after},
     keys::KeyMap,
+    preflight,
     rows::RowSender,
     say,
     side::{Retries, Side, is_temporary},
@@ -36,6 +37,7 @@ pub(super) struct Migration<'a> {
     pub(super) map: KeyMap,
     /// How the target identifies the source.
     pub(super) source_id: String,
+    pub(super) is_from_etcd: bool,
 }
 
 impl<'a> Migration<'a> {
@@ -50,6 +52,10 @@ impl<'a> Migration<'a> {
             state.key_map(),
         );
         let mut source_id = format!("cluster {:x}", source.header().await?.cluster_id);
+        let of_source = source.status_if_holdfast().await?;
+        if let Some(status) = &of_source {
+            source_id += &format!(", tenant {}", status.uid);
+        }
         if map.is_partial() || !map.target_prefix.is_empty() {
             source_id += &format!(
                 ", prefix '{}' as '{}'",
@@ -61,6 +67,7 @@ impl<'a> Migration<'a> {
             target,
             map,
             source_id,
+            is_from_etcd: of_source.is_none(),
         })
     }
 
@@ -145,7 +152,12 @@ impl<'a> Migration<'a> {
         state.save()
     }
 
-    async fn copy(&self, status: &ImportStatusResponse, state: &mut State) -> Result<(), Failure> {
+    async fn copy(
+        &self,
+        status: &ImportStatusResponse,
+        state: &mut State,
+        line: &Read,
+    ) -> Result<(), Failure> {
         let path = state.snapshot_path();
         // The source may have compacted since, so only the same snapshot is sure to fit.
         let backup = if status.phase() == ImportPhase::Copying && path.exists() {
@@ -158,6 +170,9 @@ impl<'a> Migration<'a> {
             self.download(state).await?
         };
         users::check_protection(&self.target, backup.contents.users().is_enabled).await?;
+        if status.phase() == ImportPhase::None {
+            preflight::check(self, status, &backup, line).await?;
+        }
         let (backup, begun) = (Arc::new(backup), Instant::now());
         let (revision, compacted) = backup.contents.revisions();
         say(format!("Copying the history up to revision {revision}."))?;
@@ -202,11 +217,11 @@ pub(crate) async fn start(globals: &Globals, line: &Read) -> Result<(), Failure>
     copy::check_target(&status, &migration.source_id)?;
     migration.adopt(&status, &mut state).await?;
     if status.phase() != ImportPhase::Following {
-        migration.copy(&status, &mut state).await?;
+        migration.copy(&status, &mut state, line).await?;
     }
     state.remove_snapshot()?;
     say(format!(
-        "Following the source. Clients of tenant {:?} can read, but not write.\n\
+        "Following the source. Tenant {:?} serves only watches and serializable reads.\n\
          Leave this running. See `holdfastctl migrate status`, and end it with `holdfastctl migrate finish`.",
         status.tenant
     ))?;

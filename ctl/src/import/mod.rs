@@ -6,11 +6,13 @@
 
 mod compare;
 mod copy;
+mod fence;
 mod finish;
 mod follow;
 mod keys;
 mod leases;
 mod migrate;
+mod preflight;
 mod restore;
 mod rows;
 mod side;
@@ -18,6 +20,7 @@ mod state;
 mod status;
 mod users;
 
+pub(crate) use fence::unfence;
 pub(crate) use finish::finish;
 pub(crate) use migrate::start;
 pub(crate) use restore::restore;
@@ -37,6 +40,6 @@ fn failed(text: impl Into<String>) -> Failure {
 /// The error for an import that can never be completed.
 fn must_begin_again(reason: &str) -> Failure {
     failed(format!(
-        "{reason}. The source is unchanged. Delete the target tenant, or the data of a new cluster, and begin again"
+        "{reason}. The source has all its keys. Delete the target tenant, or the data of a new cluster, and begin again"
     ))
 }

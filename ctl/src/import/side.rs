@@ -7,11 +7,12 @@ use std::{
 };
 
 use holdfast_proto::{
+    MIGRATION_HEADER,
     admin::{ImportStatusRequest, ImportStatusResponse},
     etcdserverpb::{RangeRequest, ResponseHeader},
 };
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 
 use super::failed;
 use crate::{
@@ -155,6 +156,23 @@ impl<'a> Side<'a> {
         Ok(status)
     }
 
+    /// `None` if this side is an etcd.
+    pub(super) async fn status_if_holdfast(&self) -> Result<Option<ImportStatusResponse>, Failure> {
+        let request = ImportStatusRequest {};
+        match self
+            .try_call(|link| async move { link.import().import_status(request).await })
+            .await?
+        {
+            Ok(status) => Ok(Some(status)),
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) => Err(self.refused(&status)),
+        }
+    }
+
+    pub(super) fn globals(&self) -> &'a Globals {
+        self.client.globals()
+    }
+
     pub(super) async fn status(&self) -> Result<ImportStatusResponse, Failure> {
         self.call(|link| async move { link.import().import_status(ImportStatusRequest {}).await })
             .await
@@ -162,13 +180,22 @@ impl<'a> Side<'a> {
 }
 
 /// The cheapest read of a revision; 0 for the current one.
-pub(super) fn count_at(revision: i64) -> RangeRequest {
-    RangeRequest {
+pub(super) fn count_at(revision: i64) -> Request<RangeRequest> {
+    of_migration(RangeRequest {
         key: vec![0].into(),
         revision,
         count_only: true,
         ..RangeRequest::default()
-    }
+    })
+}
+
+/// A read or a watch that an importing or fenced tenant serves, too.
+pub(super) fn of_migration<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request
+        .metadata_mut()
+        .insert(MIGRATION_HEADER, MetadataValue::from_static("true"));
+    request
 }
 
 /// Whether the same request may succeed later.

@@ -8,7 +8,7 @@ use holdfast_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{copy, migrate::Migration, side::Side, state::State};
+use super::{copy, failed, migrate::Migration, side::Side, state::State};
 use crate::{
     Failure,
     cli::{Globals, Read},
@@ -23,22 +23,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) async fn status(globals: &Globals, line: &Read, format: Format) -> Result<(), Failure> {
     let target = Side::connect("target", globals, line).await?;
     let status = target.checked_status(line).await?;
-    let report = if status.phase() == ImportPhase::None {
-        of_target(&status)
-    } else {
-        let state = State::load(line, &status)?;
-        let source = state.source(globals);
-        let migration = Migration::connect(target, &source, &state, line).await?;
-        copy::check_target(&status, &migration.source_id)?;
-        measure(&migration).await?
-    };
-    output::write_stdout(&report.render(format))
+    if status.phase() == ImportPhase::None {
+        return output::write_stdout(&of_target(&status).render(format));
+    }
+    let state = State::load(line, &status)?;
+    let source = state.source(globals);
+    let migration = Migration::connect(target, &source, &state, line).await?;
+    copy::check_target(&status, &migration.source_id)?;
+    let begun = Instant::now();
+    loop {
+        let report = measure(&migration).await?;
+        let is_stalled = report.delay_ms.is_none() && report.target_revision == status.revision;
+        if is_stalled && begun.elapsed() < globals.command_timeout {
+            continue;
+        }
+        output::write_stdout(&report.render(format))?;
+        return match is_stalled {
+            true => Err(failed(
+                "the target is behind the source, and does not advance. Run `migrate start` again",
+            )),
+            false => Ok(()),
+        };
+    }
 }
 
 fn of_target(status: &ImportStatusResponse) -> MigrationStatus {
     MigrationStatus {
         tenant: status.tenant.clone(),
         phase: match status.phase() {
+            ImportPhase::None if !status.fenced_for.is_empty() => "fenced",
             ImportPhase::None => "none",
             ImportPhase::Copying => "copying",
             ImportPhase::Following => "following",

@@ -100,11 +100,16 @@ pub(super) async fn administrators(side: &Side<'_>) -> Result<Imported, Failure>
     Ok(found)
 }
 
-/// Refuses to copy protected keys to where everybody can read them.
-pub(super) async fn check_protection(target: &Side<'_>, is_enabled: bool) -> Result<(), Failure> {
+/// Whether authentication is on.
+pub(super) async fn is_protected(target: &Side<'_>) -> Result<bool, Failure> {
     let request = pb::AuthStatusRequest {};
     let status = target.call(|link| async move { link.auth().auth_status(request).await });
-    if is_enabled && !status.await?.enabled {
+    Ok(status.await?.enabled)
+}
+
+/// Refuses to copy protected keys to where everybody can read them.
+pub(super) async fn check_protection(target: &Side<'_>, is_enabled: bool) -> Result<(), Failure> {
+    if is_enabled && !is_protected(target).await? {
         return Err(failed(
             "authentication is on in the source, but off in the target. Create the user root there, and run `auth enable` first",
         ));

@@ -26,7 +26,12 @@ impl MigrationStatus {
         let tenant = self.tenant.escape_debug();
         let (revision, keys) = (self.target_revision, self.keys);
         let Some(source_revision) = self.source_revision else {
-            return format!("No import is in progress. Tenant {tenant} is open for writes, at revision {revision} with {keys} keys.\n").into();
+            let state = if self.phase == "fenced" {
+                "fenced"
+            } else {
+                "open for writes"
+            };
+            return format!("No import is in progress. Tenant {tenant} is {state}, at revision {revision} with {keys} keys.\n").into();
         };
         let delay = self
             .delay_ms

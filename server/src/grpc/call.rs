@@ -13,6 +13,7 @@ use holdfast_consensus::Failure;
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::audit::Entry;
 use holdfast_node::tenant_traffic::OpenStream;
+use holdfast_proto::MIGRATION_HEADER;
 use holdfast_tenant::{ImportError, IndexPin, TenantError};
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
@@ -83,6 +84,8 @@ pub(super) struct Call<'a> {
     is_outdated: bool,
     has_token: bool,
     wants_leader: bool,
+    /// See [`MIGRATION_HEADER`].
+    is_of_migration: bool,
     /// Whether learners serve the call, too.
     for_learners: bool,
     index_pin: Option<IndexPin<'a>>,
@@ -202,6 +205,8 @@ impl Connection {
                 .as_ref()
                 .get(&HAS_LEADER)
                 .is_some_and(|value| value == "true"),
+            is_of_migration: self.tenant.check_authoritative().is_err()
+                && metadata.contains_key(MIGRATION_HEADER),
             for_learners: matches!(rpc, Rpc::Status | Rpc::Snapshot),
             index_pin: self.pin_index(rpc),
             entry,
@@ -310,12 +315,22 @@ impl Call<'_> {
                 ImportError::Copying
             }
             Rpc::Leader | Rpc::Observe if tenant.is_copying() => ImportError::Copying,
+            // The watch would stay silent while the target changes.
+            Rpc::Watch if tenant.is_fenced() && !self.is_of_migration => ImportError::Fenced,
             Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive if tenant.is_importing() => {
                 ImportError::Importing
             }
             _ => return Ok(()),
         };
         Err(status::refused(&refusal.into()))
+    }
+
+    /// Refuses a linearizable read if another store may have later writes.
+    pub(super) fn check_authoritative(&self) -> Result<(), Status> {
+        match self.connection.tenant.check_authoritative() {
+            Err(error) if !self.is_of_migration => Err(status::refused(&error.into())),
+            _ => Ok(()),
+        }
     }
 
     /// Charges for the call, unless the account has used too many units. Even then its leases must
@@ -434,6 +449,7 @@ impl Call<'_> {
         read: Authorized<T>,
     ) -> Result<Authorized<T>, Status> {
         self.connection.linearizable().await?;
+        self.check_authoritative()?;
         if *read.caller() != Caller::Anonymous {
             return Ok(read);
         }

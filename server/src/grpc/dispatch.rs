@@ -199,6 +199,7 @@ impl Connection {
             Rpc::TenantGetOwn => unary!(tenant_get_own),
             Rpc::TenantSetClientCas => unary!(tenant_set_client_cas),
             Rpc::ImportBegin => unary!(import_begin),
+            Rpc::ImportFence => unary!(import_fence),
             Rpc::ImportFinish => unary!(import_finish),
             Rpc::ImportFollow => unary!(import_follow),
             Rpc::ImportLeases => unary!(import_leases),

@@ -109,6 +109,7 @@ impl Connection {
     ) -> Result<KeyObserver, Status> {
         let needs = call.authorize(access(Verb::Read, queue)?).await?;
         self.linearizable().await?;
+        call.check_authoritative()?;
         KeyObserver::new(self, call, needs)
     }
 

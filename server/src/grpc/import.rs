@@ -12,7 +12,7 @@ use holdfast_proto::admin as pb;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
 use holdfast_tenant::{
-    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal,
+    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, TenantLimit,
 };
 use prost::Message;
 use std::sync::Arc;
@@ -35,7 +35,16 @@ impl Connection {
                 Some(progress) if progress.is_following => pb::ImportPhase::Following,
                 Some(_) => pb::ImportPhase::Copying,
             };
+            let uid = self
+                .node()
+                .tenants
+                .registry()
+                .get(tenant.id)
+                .map(|record| record.uid);
             Ok(pb::ImportStatusResponse {
+                uid: uid.unwrap_or_default().to_string(),
+                fenced_for: tenant.fence().unwrap_or_default(),
+                limits: self.import_limits().collect(),
                 tenant: tenant.name().to_string(),
                 phase: phase.into(),
                 source_compacted: progress.as_ref().map_or(0, |p| p.source_compacted),
@@ -115,6 +124,43 @@ impl Connection {
         let lease_keys_max = self.deleted_keys_max();
         self.import(&call, || Ok(ImportStep::Finish { lease_keys_max }))
             .await
+    }
+
+    pub(super) async fn import_fence(
+        self: &Arc<Self>,
+        request: Request<pb::ImportFenceRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportFence, request).await;
+        self.import(&call, || {
+            if !(1..=IMPORT_SOURCE_BYTES_MAX).contains(&wire.target.len()) {
+                return Err(Refusal::Malformed(
+                    "the target of a fence is empty or too long",
+                ));
+            }
+            let verb = if wire.lift { "lift" } else { "set" };
+            call.entry().object(&format!("{verb} for {}", wire.target));
+            Ok(ImportStep::Fence {
+                target: wire.target,
+                lifts: wire.lift,
+            })
+        })
+        .await
+    }
+
+    fn import_limits(&self) -> impl Iterator<Item = (String, u64)> {
+        let (node, all) = (self.node(), TenantLimit::ALL.iter());
+        let key_bytes = node.settings().max_key_bytes;
+        all.map(|limit| (limit.name(), self.tenant.limit(*limit)))
+            .chain([
+                ("--max-key-bytes", key_bytes.map(|most| most.get() as u64)),
+                (
+                    "--max-request-bytes",
+                    Some(node.config.max_request_bytes as u64),
+                ),
+                ("--max-deleted-keys", Some(self.deleted_keys_max())),
+                ("--max-leases", Some(node.config.max_leases as u64)),
+            ])
+            .filter_map(|(name, most)| Some((name.to_owned(), most?)))
     }
 
     fn deleted_keys_max(&self) -> u64 {

@@ -15,8 +15,10 @@ const ROWS: u8 = 2;
 const FOLLOW: u8 = 3;
 const LEASES: u8 = 4;
 const FINISH: u8 = 5;
+const FENCE: u8 = 6;
 
 const TOMBSTONE: u8 = 1;
+const LIFTS: u8 = 1;
 
 pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
     match step {
@@ -53,6 +55,11 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
                 }
             }
         }
+        ImportStep::Fence { target, lifts } => {
+            out.put_u8(FENCE);
+            blob(target.as_bytes(), out);
+            out.put_u8(if *lifts { LIFTS } else { 0 });
+        }
         ImportStep::Finish { lease_keys_max } => {
             out.put_u8(FINISH);
             unsigned(*lease_keys_max, out);
@@ -63,9 +70,7 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
 pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError> {
     Ok(match take_u8(body)? {
         BEGIN => ImportStep::Begin {
-            source: Some(take_text(body)?)
-                .filter(|source| source.len() <= IMPORT_SOURCE_BYTES_MAX)
-                .ok_or(DecodeError::Unknown("source"))?,
+            source: take_side(body)?,
             source_compacted: take_signed(body)?,
         },
         ROWS => ImportStep::Rows {
@@ -81,8 +86,18 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
         FINISH => ImportStep::Finish {
             lease_keys_max: take_unsigned(body)?,
         },
+        FENCE => ImportStep::Fence {
+            target: take_side(body)?,
+            lifts: take_flags(body, LIFTS)? != 0,
+        },
         _ => return Err(DecodeError::Unknown("step of an import")),
     })
+}
+
+fn take_side(body: &mut Bytes) -> Result<String, DecodeError> {
+    Some(take_text(body)?)
+        .filter(|side| side.len() <= IMPORT_SOURCE_BYTES_MAX)
+        .ok_or(DecodeError::Unknown("source or target"))
 }
 
 fn decode_items<T>(

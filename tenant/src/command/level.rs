@@ -2,6 +2,7 @@
 
 use super::Command;
 use crate::answer::Refusal;
+use crate::import::ImportStep;
 use crate::membership::{
     IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_KEYS_LEVEL, Membership,
     TENANT_UIDS_LEVEL, TENANTS_LEVEL, USER_LIMITS_LEVEL,
@@ -20,6 +21,7 @@ impl Command {
             Command::MemberAdd {
                 wants_vote: true, ..
             } => LATER_VOTES_LEVEL,
+            Command::Import(ImportStep::Fence { .. }) => TENANT_UIDS_LEVEL,
             Command::Import(_) => IMPORT_LEVEL,
             Command::EnableLeaseOwnership => LEASE_OWNERSHIP_LEVEL,
             Command::MemberKey { .. } => MEMBER_KEYS_LEVEL,

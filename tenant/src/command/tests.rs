@@ -392,6 +392,10 @@ fn import_step() -> impl Strategy<Value = ImportStep> {
         ),
         any::<i64>().prop_map(|compacted| ImportStep::Follow { compacted }),
         vec(lease, 0..4).prop_map(ImportStep::Leases),
+        any::<(u64, bool)>().prop_map(|(target, lifts)| ImportStep::Fence {
+            target: target.to_string(),
+            lifts
+        }),
         any::<u64>().prop_map(|lease_keys_max| ImportStep::Finish { lease_keys_max }),
     ]
 }

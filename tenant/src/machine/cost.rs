@@ -231,7 +231,9 @@ impl Tenant {
                 1 + 2 * (rows.len() as u64 + held)
             }
             Command::Import(ImportStep::Leases(leases)) => 1 + leases.len() as u64,
-            Command::Import(ImportStep::Finish { .. }) => 1 + self.lease_count() as u64,
+            Command::Import(ImportStep::Finish { .. } | ImportStep::Fence { .. }) => {
+                1 + self.lease_count() as u64
+            }
             _ => 1,
         }
     }

@@ -1,6 +1,6 @@
 //! Applies the steps of an import, and restores its state.
 
-use super::records::{IMPORT, REVISION, lease_key, record_key};
+use super::records::{FENCE, IMPORT, REVISION, lease_key, record_key};
 use super::restore::{RestoreError, damaged, with_prefix};
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
@@ -22,10 +22,10 @@ use std::sync::atomic::Ordering;
 type Step = Result<(), Refusal>;
 
 impl Tenant {
-    /// Refuses the commands that would interfere with an import.
+    /// Refuses the commands that would interfere with an import, on its target or its source.
     ///
     /// # Errors
-    /// [`ImportError::Importing`].
+    /// [`ImportError::Importing`], [`ImportError::Fenced`].
     pub fn check_importing(&self, caller: &Caller, command: &Command) -> Result<(), ImportError> {
         let interferes = || match command {
             Command::Put(_)
@@ -35,25 +35,33 @@ impl Tenant {
             | Command::LeaseRevoke { .. } => true,
             // Members prune at their own pace, and would then differ about rows without a history.
             Command::Compact { .. } => self.is_copying() || *caller != Caller::Server,
+            Command::Import(ImportStep::Fence { .. }) => self.is_importing(),
+            Command::Import(_) => self.is_fenced(),
+            // The users of `default` also administer the platform, which does not move.
+            Command::Auth(_) => {
+                self.is_fenced() && self.id != TenantId::DEFAULT && *caller != Caller::Server
+            }
             _ => false,
         };
-        match self.is_importing() && interferes() {
-            true => Err(ImportError::Importing),
-            false => Ok(()),
+        if self.is_fenced() && interferes() {
+            Err(ImportError::Fenced)
+        } else if self.is_importing() && interferes() {
+            Err(ImportError::Importing)
+        } else {
+            Ok(())
         }
     }
 }
 
 impl Machine {
     pub(super) fn import(&mut self, tenant: &Tenant, step: &ImportStep, now: Millis) -> Outcome {
-        if !tenant.is_importing() && !matches!(step, ImportStep::Begin { .. }) {
-            return Err(ImportError::NotImporting.into());
-        }
         match step {
             ImportStep::Begin {
                 source,
                 source_compacted,
             } => self.begin_import(tenant, source, *source_compacted),
+            ImportStep::Fence { target, lifts } => self.fence(tenant, target, *lifts, now),
+            _ if !tenant.is_importing() => Err(ImportError::NotImporting.into()),
             ImportStep::Rows {
                 after,
                 rows,
@@ -67,6 +75,27 @@ impl Machine {
             }
         }?;
         Ok(self.done(tenant, Vec::new()))
+    }
+
+    fn fence(&mut self, tenant: &Tenant, target: &str, lifts: bool, now: Millis) -> Step {
+        let key = record_key(FENCE, tenant.id, &[]);
+        match (tenant.fence(), lifts) {
+            (Some(present), _) if present != target => return Err(ImportError::OtherTarget.into()),
+            (Some(_), false) | (None, true) => return Ok(()),
+            (None, false) => self
+                .changes
+                .push(Change::PutMeta(key, target.to_owned().into())),
+            (Some(_), true) => {
+                self.changes.push(Change::DropMeta(key));
+                if tenant.counts_leases() {
+                    // Their holders could not renew them meanwhile.
+                    tenant.leases.lock().promote(now, Millis(0));
+                }
+            }
+        }
+        tenant.set_fence((!lifts).then(|| target.to_owned()));
+        self.tenants.registry.write().mark_changed(tenant.id);
+        Ok(())
     }
 
     fn begin_import(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) -> Step {
@@ -308,6 +337,17 @@ fn encode_progress(progress: &ImportProgress) -> Bytes {
     };
     encode_import(&begin, &mut record);
     record.into()
+}
+
+/// The fence of a tenant among all state records, which are ordered by key.
+pub(super) fn restore_fence(
+    records: &[(Bytes, Bytes)],
+    tenant: TenantId,
+) -> Result<Option<String>, RestoreError> {
+    let found = with_prefix(records, &record_key(FENCE, tenant, &[])).first();
+    found
+        .map(|(key, value)| String::from_utf8(value.to_vec()).map_err(|error| damaged(key, error)))
+        .transpose()
 }
 
 /// The import of a tenant among all state records, which are ordered by key.

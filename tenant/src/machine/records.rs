@@ -15,6 +15,8 @@ pub(super) const AUTH: u8 = b'u';
 pub(super) const OWNED_LEASES: u8 = b'o';
 /// An import in progress. With a number behind the tenant, a part of an incomplete transaction.
 pub(super) const IMPORT: u8 = b'x';
+/// The fence of a tenant, with its target.
+pub(super) const FENCE: u8 = b'y';
 /// A token key, with its id. It belongs to the whole group, so there is no tenant in it.
 pub(super) const TOKEN_KEY: u8 = b'k';
 /// A member, with its id. Like the removed ones, it belongs to the whole group.
@@ -26,7 +28,7 @@ pub(super) const REMOVED: u8 = b'd';
 pub(super) const GIVEN_UP: u8 = b'f';
 
 /// The kinds of records that belong to one tenant.
-pub(super) const OF_TENANT: [u8; 7] = [
+pub(super) const OF_TENANT: [u8; 8] = [
     REVISION,
     COMPACTED,
     LEASE,
@@ -34,6 +36,7 @@ pub(super) const OF_TENANT: [u8; 7] = [
     AUTH,
     OWNED_LEASES,
     IMPORT,
+    FENCE,
 ];
 
 pub(super) fn record_key(kind: u8, tenant: TenantId, rest: &[u8]) -> Bytes {

@@ -1,10 +1,10 @@
 //! Rebuilds the state from the store.
 
-use super::import::restore_import;
+use super::import::{restore_fence, restore_import};
 use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::records::{
-    ALARM, AUTH, COMPACTED, GIVEN_UP, IMPORT, LEASE, MEMBER, OWNED_LEASES, REMOVED, REVISION,
+    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED, REVISION,
     TOKEN_KEY, record_key,
 };
 use super::tenant_records::decode_alarm;
@@ -189,14 +189,9 @@ pub(super) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
 /// The tenant of a record; `None` if it belongs to the whole group.
 fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
     match key.as_ref() {
-        [
-            REVISION | COMPACTED | LEASE | ALARM | AUTH | OWNED_LEASES | IMPORT,
-            a,
-            b,
-            c,
-            d,
-            ..,
-        ] => Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d])))),
+        [kind, a, b, c, d, ..] if OF_TENANT.contains(kind) => {
+            Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d]))))
+        }
         [TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP, ..] => Ok(None),
         _ => Err(damaged(key, "unknown kind")),
     }
@@ -310,6 +305,7 @@ fn restore_tenant(
     Ok(TenantState {
         owned_leases,
         import,
+        fence: restore_fence(records, id)?,
         mvcc,
         leases,
         auth: Arc::new(auth),

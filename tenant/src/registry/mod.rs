@@ -248,6 +248,14 @@ impl Registry {
             .then_some("two tenants have the same name, or `default` has another")
     }
 
+    /// Reports a tenant as changed, for a change of its state that is not in its record.
+    pub(crate) fn mark_changed(&mut self, id: TenantId) {
+        if let Some(record) = self.records.get_mut(&id) {
+            *record = Arc::new(TenantRecord::clone(record));
+            self.count_change(id);
+        }
+    }
+
     fn count_change(&mut self, id: TenantId) {
         self.changes += 1;
         if self.recent.len() == RECENT_CHANGES {

@@ -396,6 +396,11 @@ fn rows() -> Vec<Row> {
         },
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Import/ImportFence",
+        Root,
+        admin::ImportFenceRequest::default(),
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Import/ImportFinish",
         Root,
         admin::ImportFinishRequest::default(),

@@ -1,6 +1,6 @@
 //! The service `Import`, called by a root that does not keep to its rules.
 
-use super::all_keys;
+use super::{all_keys, local_state};
 use holdfast_proto::{
     admin::{self as pb, ImportRow, import_client::ImportClient},
     etcdserverpb::LeaseGrantRequest,
@@ -140,14 +140,15 @@ async fn rows_that_no_restart_could_read_are_refused() {
             "{:?}",
             rows.first()
         );
-        assert_eq!(raw.revision().await, 9);
+        assert_eq!(local_state(&raw).await.header.unwrap().revision, 9);
     }
     server.kill();
     server.restart();
     let raw = server.raw().await;
     assert_eq!(
-        all_keys(&raw)
+        local_state(&raw)
             .await
+            .kvs
             .iter()
             .map(|kv| kv.version)
             .collect::<Vec<_>>(),
@@ -194,7 +195,7 @@ async fn a_transaction_in_parts_appears_at_once_and_outlasts_a_restart() {
     server.restart();
     let raw = server.raw().await;
     let (mut watch, _) = RawWatch::on(&raw, watch_prefix("k")).await;
-    assert_eq!(all_keys(&raw).await, []);
+    assert_eq!(local_state(&raw).await.kvs, []);
     let mut import = Importer::begin(&raw).await.unwrap();
     assert_eq!(import.rows(1, &rows[3..], 2).await, Ok(2));
     assert_eq!(watch.next().await.events.len(), 5);

@@ -47,7 +47,7 @@ async fn check_following(old: &Raw, new: &Raw, compacted: i64) {
         status.message().contains("being imported").then_some(())
     };
     eventually(PATIENCE, "the target refuses writes", is_refused).await;
-    let compacted = compacted.min(new.revision().await) - 1;
+    let compacted = compacted.min(super::local_state(new).await.header.unwrap().revision) - 1;
     old.compact(compacted).await.unwrap();
     let is_compacted =
         || async { (new.hash_kv(0).await.ok()?.compact_revision == compacted).then_some(()) };
@@ -128,7 +128,10 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
     let status: Value =
         serde_json::from_str(&outcome(&mut migrate("status -w json")).unwrap()).unwrap();
     assert_eq!(status["phase"], "following", "{status}");
-    let busy = outcome(&mut migrate("finish --wait=1s --quiet-period=5s")).unwrap_err();
+    let busy = outcome(&mut migrate(
+        "finish --no-fence --wait=1s --quiet-period=5s",
+    ))
+    .unwrap_err();
     assert!(busy.contains("still being written"), "{busy}");
 
     let writes = load.stop().await;
@@ -137,7 +140,7 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
         .duration_since(writes[0].sent)
         .unwrap();
     eprintln!("{} writes in {seconds:.1?}; {status}", writes.len());
-    let finished = outcome(&mut migrate("finish")).unwrap();
+    let finished = outcome(&mut migrate("finish --observe=0s")).unwrap();
     running.wait_says("The migration is finished");
     let last = old.revision().await;
     assert!(
@@ -222,7 +225,7 @@ async fn users_move_with_the_changes_made_during_the_migration() {
     assert!(refused.contains("needed to update users"), "{refused}");
     root.role_set("app", &[(Kind::Read, "a", "")]).await;
     let root = raw.login("root", PASSWORD).await.unwrap();
-    let finish = format!("migrate finish {user} --quiet-period=3s");
+    let finish = format!("migrate finish {user} --no-fence --observe=0s --quiet-period=3s");
     let mut finish = Running::start(&mut ctl_of(&site, &target, "acme", &finish));
     finish.wait_says("Waiting until nobody writes");
     root.user_delete("bob").await.unwrap();
@@ -301,7 +304,9 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
         ]))
         .await
         .unwrap();
-    outcome(&mut migrate("finish")).unwrap();
+    let refused = outcome(&mut migrate("finish")).unwrap_err();
+    assert!(refused.contains("cannot be fenced"), "{refused}");
+    outcome(&mut migrate("finish --no-fence --observe=0s")).unwrap();
 
     let (revision, moved) = (new.revision().await, all_keys(&new).await);
     let keys: Vec<_> = moved

@@ -1,6 +1,7 @@
 //! Data in and out of a running cluster: migration, restore into a tenant, and continuous backup.
 
 mod archive;
+mod fence;
 mod history;
 mod import;
 mod interruptions;
@@ -10,7 +11,10 @@ mod platform;
 mod point_in_time;
 mod tenants;
 
-use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, RangeResponse},
+    mvccpb::KeyValue,
+};
 use holdfast_tests::{
     Raw, ServerOptions, outcome, reference_etcd,
     security::{Secured, Site, holdfastctl},
@@ -57,6 +61,15 @@ fn etcd() -> ServerOptions {
 
 async fn all_keys(raw: &Raw) -> Vec<KeyValue> {
     raw.range(everything()).await.unwrap().kvs
+}
+
+/// All keys by a serializable read, which an importing or fenced tenant serves, too.
+async fn local_state(raw: &Raw) -> RangeResponse {
+    let request = RangeRequest {
+        serializable: true,
+        ..everything()
+    };
+    raw.range(request).await.unwrap()
 }
 
 /// `HOLDFAST_SEED`, or a random one.

@@ -122,13 +122,14 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
     );
     let running = Running::start(&mut ctl_of(&second, &new, "migrated", &start));
     running.wait_says("Following the source");
-    run(
-        &second,
-        &new,
-        "migrated",
-        "migrate finish --quiet-period=0s",
-    );
+    run(&second, &new, "migrated", "migrate finish");
     running.wait_says("The migration is finished");
+    run(
+        &first,
+        &old,
+        "acme",
+        "migrate unfence --target-is-abandoned",
+    );
 
     new.server.kill();
     new.server.restart();

@@ -1,6 +1,6 @@
 //! Commands to move a running etcd or tenant into a new tenant or cluster.
 
-use super::{Action, Command, Flag, Kind, MigrateStep, flag, group, leaf};
+use super::{Action, Command, Flag, Kind, MigrateStep, flag, group, leaf, switch};
 
 pub(super) const RETRY_TIMEOUT: Flag = flag(
     "retry-timeout",
@@ -56,8 +56,17 @@ pub(super) const MIGRATE: Command = Command {
                 "",
                 Action::Migrate(MigrateStep::Start),
                 "Copy the source, and then follow it until the migration is finished.\n\
-                 Clients of the target can read after the copy. Run it again after an interruption.",
-                &[],
+                 It first checks for what would fail or stay behind. Run it again after an interruption.",
+                &[
+                    switch(
+                        "accept-missing-users",
+                        "begin although the source's clients bring no users to the target",
+                    ),
+                    switch(
+                        "leave-v2-keys",
+                        "begin although keys of etcd's v2 store may stay behind",
+                    ),
+                ],
             ),
             leaf(
                 "status",
@@ -70,22 +79,42 @@ pub(super) const MIGRATE: Command = Command {
                 "finish",
                 "",
                 Action::Migrate(MigrateStep::Finish),
-                "Compare both sides key by key, take the last changes, and open the target for writes.\n\
-                 Stop the source's writers first, or point them to the target.",
+                "Compare both sides key by key, fence the source, take the last changes, and open the target for writes.\n\
+                 An etcd is fenced with the alarm CORRUPT, and must be stopped afterwards.",
                 &[
+                    flag(
+                        "observe",
+                        Kind::Duration,
+                        "10s",
+                        "time to look for late writes and renewals at an etcd or an unfenced source",
+                    ),
+                    switch(
+                        "no-fence",
+                        "leave the source writable, and accept that its later writes are lost",
+                    ),
                     flag(
                         "quiet-period",
                         Kind::Duration,
                         "1s",
-                        "time without a change of the source, after which the target is opened",
+                        "with --no-fence: time without a change of the source, after which the target is opened",
                     ),
                     flag(
                         "wait",
                         Kind::Duration,
                         "30s",
-                        "give up if the source is still written after this time",
+                        "with --no-fence: give up if the source is still written after this time",
                     ),
                 ],
+            ),
+            leaf(
+                "unfence",
+                "",
+                Action::Migrate(MigrateStep::Unfence),
+                "Let a fenced source accept writes again. Here, the global flags name the source.",
+                &[switch(
+                    "target-is-abandoned",
+                    "confirm that no client will use the target",
+                )],
             ),
         ],
     )

@@ -137,6 +137,7 @@ pub(crate) enum MigrateStep {
     Start,
     Status,
     Finish,
+    Unfence,
 }
 
 /// What a command does with tenants.

@@ -15,14 +15,14 @@ use crate::{cli::Globals, failure::DEADLINE};
 type AnyError = Box<dyn Error + Send + Sync>;
 
 /// An HTTP client with the user's certificate.
-pub(super) struct Pages {
+pub(crate) struct Pages {
     tls: Result<ClientTls, String>,
     is_tls_default: bool,
     limit: Duration,
 }
 
 impl Pages {
-    pub(super) fn new(globals: &Globals) -> Pages {
+    pub(crate) fn new(globals: &Globals) -> Pages {
         let files = &globals.tls;
         let settings = ClientTlsSettings {
             ca_file: files.ca.as_ref().map(Into::into),
@@ -40,7 +40,7 @@ impl Pages {
     }
 
     /// The text of a page, or why there is none.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         endpoint: &str,
         path: &str,

@@ -2,7 +2,7 @@
 //! user, and what this user can read on this machine. It reads no keys of the store.
 
 mod cluster;
-mod http;
+pub(super) mod http;
 mod local;
 mod process;
 mod redact;

@@ -1,0 +1,80 @@
+//! Stops the writes of the source, and `migrate unfence`.
+//!
+//! etcd has no fence. Its alarm CORRUPT comes nearest: it is replicated, outlasts restarts, and stops
+//! all changes of keys. NOSPACE would permit deletions and the expiry of leases.
+
+use holdfast_proto::{
+    admin::{ImportFenceRequest, ImportStatusResponse},
+    etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+};
+
+use super::{failed, migrate::Migration, say, side::Side};
+use crate::{
+    Failure,
+    cli::{Globals, Read},
+};
+
+/// The member id of the alarm, which tells it from a real one.
+const ALARM_MEMBER: u64 = u64::from_be_bytes(*b"holdfast");
+
+/// Returns when the source has committed the fence.
+pub(super) async fn fence(
+    migration: &Migration<'_>,
+    target: &ImportStatusResponse,
+) -> Result<(), Failure> {
+    if migration.is_from_etcd {
+        alarm(&migration.source, AlarmAction::Activate).await?;
+        return say("The source is fenced with the alarm CORRUPT. Its data is not damaged.");
+    }
+    let cluster = migration.target.header().await?.cluster_id;
+    let target = format!("cluster {cluster:x}, tenant {}", target.uid);
+    send(&migration.source, target, false).await?;
+    say("The source is fenced.")
+}
+
+/// Lifts the fence of the store that the global flags name.
+pub(crate) async fn unfence(globals: &Globals, line: &Read) -> Result<(), Failure> {
+    let source = Side::connect("source", globals, line).await?;
+    let target = source
+        .status_if_holdfast()
+        .await?
+        .map(|status| status.fenced_for);
+    let is_fenced = match &target {
+        Some(target) => !target.is_empty(),
+        None => alarm(&source, AlarmAction::Get).await?,
+    };
+    if !is_fenced {
+        return Err(failed(
+            "this store is not fenced. Name the source with --endpoints and the credentials of its root",
+        ));
+    }
+    if !line.flag("target-is-abandoned") {
+        return Err(failed(format!(
+            "the source is fenced for {}, which may be open for writes. Delete or stop it, then give --target-is-abandoned",
+            target.as_deref().unwrap_or("a target").escape_debug()
+        )));
+    }
+    match target {
+        Some(target) => send(&source, target, true).await?,
+        None => _ = alarm(&source, AlarmAction::Deactivate).await?,
+    }
+    say("The fence is lifted.")
+}
+
+async fn send(source: &Side<'_>, target: String, lift: bool) -> Result<(), Failure> {
+    let request = &ImportFenceRequest { target, lift };
+    let sent = source.call(|link| async move { link.import().import_fence(request.clone()).await });
+    sent.await.map(drop)
+}
+
+/// Returns whether the response has the alarm.
+async fn alarm(source: &Side<'_>, action: AlarmAction) -> Result<bool, Failure> {
+    let request = AlarmRequest {
+        action: action.into(),
+        member_id: ALARM_MEMBER,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    let sent = source.call(|link| async move { link.maintenance().alarm(request).await });
+    let alarms = sent.await?.alarms;
+    Ok(alarms.iter().any(|alarm| alarm.member_id == ALARM_MEMBER))
+}

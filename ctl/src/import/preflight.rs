@@ -1,0 +1,174 @@
+//! Finds what would fail or stay behind, before the target is changed.
+
+use std::collections::{BTreeMap, HashMap};
+
+use holdfast_backup::{Backup, BackupError, HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, with_progress};
+use holdfast_proto::admin::ImportStatusResponse;
+use serde_json::Value;
+
+use super::{failed, keys::KeyMap, migrate::Migration, rows::BATCH_ROWS, say, users};
+use crate::{
+    Failure,
+    cli::{Globals, Read},
+    commands::Pages,
+};
+
+/// The lowest value of each limit that permits the data, by the names in the target's status.
+#[derive(Default)]
+pub(super) struct Needs(BTreeMap<&'static str, u64>);
+
+impl Needs {
+    pub(super) fn at_least(&mut self, limit: &'static str, value: usize) {
+        let needed = self.0.entry(limit).or_default();
+        *needed = (value as u64).max(*needed);
+    }
+
+    /// Counts a row, and returns its size.
+    pub(super) fn add_row(&mut self, key_bytes: usize, value_bytes: usize) -> u64 {
+        self.at_least("--max-key-bytes", key_bytes);
+        self.at_least("value-bytes", value_bytes);
+        self.at_least("request-bytes", key_bytes + value_bytes);
+        self.at_least("--max-request-bytes", key_bytes + value_bytes);
+        let bytes = (key_bytes + value_bytes) as u64 + ROW_OVERHEAD_BYTES;
+        // The size must stay below the quota.
+        *self.0.entry("bytes").or_insert(1) += bytes;
+        bytes
+    }
+
+    /// Counts the lease of each key that exists; 0 is none.
+    pub(super) fn add_leases(&mut self, of_keys: impl Iterator<Item = i64>) {
+        let mut keys = HashMap::<i64, usize>::new();
+        for lease in of_keys.filter(|lease| *lease != 0) {
+            *keys.entry(lease).or_default() += 1;
+        }
+        self.at_least("leases", keys.len());
+        self.at_least("--max-leases", keys.len());
+        self.at_least("--max-deleted-keys", keys.into_values().max().unwrap_or(0));
+    }
+
+    /// A sentence for each limit that is too low.
+    pub(super) fn unmet(&self, target: &ImportStatusResponse) -> Vec<String> {
+        let unmet = self.0.iter().filter_map(|(name, needed)| {
+            let most = target.limits.get(*name).filter(|most| *most < needed)?;
+            Some(format!(
+                "The limit {name} is {most}, but the data needs {needed}. Raise it."
+            ))
+        });
+        unmet.collect()
+    }
+}
+
+/// Fails with all problems, if there are any.
+pub(super) fn report(problems: &[String]) -> Result<(), Failure> {
+    match problems {
+        [] => Ok(()),
+        _ => Err(failed(format!(
+            "the target was not changed:\n* {}",
+            problems.join("\n* ")
+        ))),
+    }
+}
+
+/// Checks a migration that has not begun. `backup` is a snapshot of its source.
+pub(super) async fn check(
+    migration: &Migration<'_>,
+    target: &ImportStatusResponse,
+    backup: &Backup,
+    line: &Read,
+) -> Result<(), Failure> {
+    let (is_whole, source_users) = (!migration.map.is_partial(), backup.contents.users());
+    let (mut needs, too_large) = measure(backup, &migration.map)
+        .map_err(|error| failed(format!("cannot read the snapshot again: {error}")))?;
+    if is_whole {
+        let mut names = users::names(&migration.target).await?;
+        names
+            .users
+            .extend(source_users.users.into_iter().map(|user| user.name));
+        names
+            .roles
+            .extend(source_users.roles.into_iter().map(|role| role.name));
+        needs.at_least("users", names.users.len());
+        needs.at_least("roles", names.roles.len());
+        for limit in ["leases", "--max-leases"] {
+            needs.at_least(limit, backup.contents.records.leases.len());
+        }
+    }
+    let mut problems = needs.unmet(target);
+    problems.extend(too_large.map(|revision| {
+        format!("Revision {revision} changes more than {HELD_BYTES_MAX} bytes. Compact the source above it.")
+    }));
+    let brings_users = is_whole && source_users.is_enabled;
+    if !brings_users
+        && !line.flag("accept-missing-users")
+        && users::is_protected(&migration.target).await?
+    {
+        problems.push(
+            "Authentication is on in the target, but the clients bring no users from the source. They will get `permission denied`. \
+             Create a user with a role for the common name of each client certificate, then give --accept-missing-users."
+                .to_owned(),
+        );
+    }
+    if is_whole && migration.is_from_etcd && !line.flag("leave-v2-keys") {
+        problems.extend(v2_problem(migration.source.globals()).await?.map(|problem| {
+            format!("{problem}. They do not move: copy them through the v2 API, and give --leave-v2-keys.")
+        }));
+    }
+    report(&problems)
+}
+
+/// What the history needs, and the last revision that no limit permits.
+fn measure(backup: &Backup, map: &KeyMap) -> Result<(Needs, Option<i64>), BackupError> {
+    let (mut needs, mut leases, mut too_large) = (Needs::default(), HashMap::new(), None);
+    let (mut revision, mut rows, mut bytes) = (0, 0, 0);
+    with_progress("checking", |progress| {
+        backup.read_rows(progress, |row| {
+            let Some(key) = map.target_key(&row.key) else {
+                return Ok(());
+            };
+            if row.revision.main != revision {
+                (revision, rows, bytes) = (row.revision.main, 0, 0);
+            }
+            rows += 1;
+            bytes += needs.add_row(key.len(), row.value.len());
+            // The limit applies only to transactions that take several requests.
+            if rows > BATCH_ROWS {
+                needs.at_least("--max-deleted-keys", rows);
+            }
+            if bytes > HELD_BYTES_MAX {
+                too_large = Some(revision);
+            }
+            match row.tombstone {
+                true => leases.remove(&key[..]),
+                false => leases.insert(key.to_vec(), row.lease),
+            };
+            needs.at_least("keys", leases.len());
+            Ok::<_, BackupError>(())
+        })
+    })?;
+    needs.add_leases(leases.into_values());
+    Ok((needs, too_large))
+}
+
+/// etcd's v2 store is in no snapshot, so only its API shows whether it has keys.
+async fn v2_problem(source: &Globals) -> Result<Option<String>, Failure> {
+    let (pages, mut reason) = (Pages::new(source), String::new());
+    for endpoint in &source.endpoints {
+        let page = pages.get(endpoint, "/v2/keys/", None).await;
+        match page.map(|text| serde_json::from_str::<Value>(&text).unwrap_or_default()) {
+            Ok(root) if root["node"].is_object() => {
+                let first = root["node"]["nodes"][0]["key"].as_str();
+                return Ok(first.map(|key| format!("The source has v2 keys, such as {key:?}")));
+            }
+            Ok(_) => "its response is no directory".clone_into(&mut reason),
+            Err(error) if error.starts_with("HTTP 404") => {
+                say("Note: The source serves no v2 API. If it once did, those keys stay behind.")?;
+                return Ok(None);
+            }
+            Err(error) => reason = error,
+        }
+    }
+    Ok(Some(format!(
+        "The source cannot be checked for v2 keys: {}",
+        reason.trim().escape_debug()
+    )))
+}
