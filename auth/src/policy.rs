@@ -116,6 +116,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::PlatformAdmin,
     ),
     ("/holdfast.admin.v1.Import/ImportBegin", Policy::TenantAdmin),
+    (
+        "/holdfast.admin.v1.Import/ImportCommit",
+        Policy::TenantAdmin,
+    ),
     ("/holdfast.admin.v1.Import/ImportFence", Policy::TenantAdmin),
     (
         "/holdfast.admin.v1.Import/ImportFinish",
@@ -130,6 +134,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::TenantAdmin,
     ),
     ("/holdfast.admin.v1.Import/ImportRows", Policy::TenantAdmin),
+    ("/holdfast.admin.v1.Import/ImportStage", Policy::TenantAdmin),
     (
         "/holdfast.admin.v1.Import/ImportStatus",
         Policy::TenantAdmin,

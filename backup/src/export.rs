@@ -8,7 +8,7 @@ use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::{AlarmKind, RestoreError, TenantRecords};
+use holdfast_tenant::{AlarmKind, RestoreError, Rollback, TenantRecords};
 use holdfast_threads::CpuYielder;
 use prost::Message;
 use std::io::{self, Seek, Write};
@@ -43,6 +43,9 @@ pub fn write(
     keys: Option<&KeySet>,
     out: impl Write + Seek,
 ) -> Result<u64, ExportError> {
+    if Rollback::running_in(view, tenant)?.is_some() {
+        return Err(io::Error::other("the tenant is being rolled back").into());
+    }
     let mut file = FileWriter::new(out);
     if tenant == TenantId::DEFAULT {
         platform::write(&mut file, view, cluster_id, keys)?;

@@ -28,6 +28,7 @@ impl LeaseTimes {
 }
 
 /// All users and roles.
+#[derive(Default)]
 pub struct Users {
     /// Whether authentication is enabled.
     pub is_enabled: bool,

@@ -233,3 +233,88 @@ fn rows_do_not_keep_their_pages_in_memory() {
     let mut fields = rows.iter().flat_map(|row| [&row.key, &row.value]);
     assert!(fields.all(|field| field.is_empty() || field.is_unique()));
 }
+
+#[test]
+fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
+    use holdfast_storage::{LogPosition, TenantId, backend, lease::Millis};
+    use holdfast_tenant::{self as tenant, Command, ImportStep, RollbackStep};
+    let (store, _) = backend::Store::in_memory(&Default::default(), Default::default()).unwrap();
+    let (store, id) = (std::sync::Arc::new(store), TenantId(2));
+    let options = tenant::MachineOptions {
+        quota_bytes: None,
+        index_bytes_max: u64::MAX,
+        lease_checkpoint_interval: Millis(1),
+        lease_ownership: true,
+        founding: Vec::new(),
+    };
+    let mut machine =
+        tenant::Machine::restore(store.clone(), LogPosition::default(), options, Millis(0))
+            .unwrap();
+    let create = tenant::TenantChange::Create {
+        name: "acme".to_owned(),
+        limits: tenant::TenantLimits::new(),
+        uid: tenant::TenantUid(1),
+        accepts_platform_ca: true,
+        now: 1,
+    };
+    let part = tenant::RollbackPart {
+        id: 1,
+        number: 0,
+        leases: Vec::new(),
+        rows: Vec::new(),
+        bytes_max: 0,
+        lease_keys_max: 0,
+    };
+    let step = |step| Command::Import(ImportStep::Rollback(step));
+    let keys = holdfast_backup::encryption::KeySet::parse(&"a".repeat(64)).unwrap();
+    for (index, of, command) in [
+        (1, TenantId::DEFAULT, Command::Tenant(create)),
+        (2, id, step(RollbackStep::Stage(part))),
+        (
+            3,
+            id,
+            step(RollbackStep::Commit {
+                id: 1,
+                parts: 1,
+                leases_max: 0,
+            }),
+        ),
+    ] {
+        let (mut entry, position, is_committed) =
+            (Vec::new(), LogPosition { index, term: 1 }, index == 3);
+        command.encode(of, &holdfast_auth::Caller::Server, &mut entry);
+        machine
+            .apply(position, entry.into(), Millis(0), &mut Vec::new())
+            .unwrap();
+        let save = |of| {
+            let mut out = std::io::Cursor::new(Vec::new());
+            holdfast_backup::write(&store.view(), of, 7, Some(&keys), &mut out)
+                .map(|_| Box::new(out.into_inner()))
+        };
+        assert_eq!(save(id).is_err(), is_committed);
+        let (progress, mut rows) = (Progress::default(), Vec::new());
+        let backup = Backup::verify(
+            save(TenantId::DEFAULT).unwrap(),
+            HashCheck::Skipped,
+            &progress,
+        )
+        .unwrap();
+        let read = backup.platform().unwrap().unwrap().read(
+            &keys,
+            |_| true,
+            &progress,
+            |id, _| {
+                rows.push(id);
+                Ok(())
+            },
+        );
+        assert_eq!(
+            tenant::Rollback::is_among(&read.unwrap()[0].migration),
+            is_committed
+        );
+        assert_eq!(
+            rows,
+            is_committed.then_some(tenant::staging_id(id)).as_slice()
+        );
+    }
+}

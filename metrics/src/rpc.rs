@@ -153,11 +153,13 @@ mod table {
         TenantSetClientCas = Unary "holdfast.admin.v1.Tenants" "TenantSetClientCas";
         TenantAudit = ServerStream "holdfast.admin.v1.Tenants" "TenantAudit";
         ImportBegin = Unary "holdfast.admin.v1.Import" "ImportBegin";
+        ImportCommit = Unary "holdfast.admin.v1.Import" "ImportCommit";
         ImportFence = Unary "holdfast.admin.v1.Import" "ImportFence";
         ImportFinish = Unary "holdfast.admin.v1.Import" "ImportFinish";
         ImportFollow = Unary "holdfast.admin.v1.Import" "ImportFollow";
         ImportLeases = Unary "holdfast.admin.v1.Import" "ImportLeases";
         ImportRows = Unary "holdfast.admin.v1.Import" "ImportRows";
+        ImportStage = Unary "holdfast.admin.v1.Import" "ImportStage";
         ImportStatus = Unary "holdfast.admin.v1.Import" "ImportStatus";
         Lock = Unary "v3lockpb.Lock" "Lock";
         Unlock = Unary "v3lockpb.Lock" "Unlock";

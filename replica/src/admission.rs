@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller};
 use holdfast_consensus::Admission;
-use holdfast_tenant::{Command, ImportStep, Tenant, TenantChange, Tenants};
+use holdfast_tenant::{Command, ImportStep, RollbackStep, Tenant, TenantChange, Tenants};
 use std::sync::Arc;
 
 /// Called for each forwarded security change, with the sending member, the tenant, the caller
@@ -147,6 +147,9 @@ pub fn security_change(command: &Command) -> Option<String> {
         },
         Command::Import(ImportStep::Begin { .. }) => "begin an import".to_owned(),
         Command::Import(ImportStep::Fence { .. }) => "set or lift the fence".to_owned(),
+        Command::Import(ImportStep::Rollback(RollbackStep::Commit { .. })) => {
+            "roll the tenant back".to_owned()
+        }
         Command::SetClientCas(_) => "replace the client CAs of the tenant".to_owned(),
         _ => return None,
     };

@@ -1,5 +1,5 @@
-//! Background tasks of the node: lease expiry, lease checkpoints, auto-compaction and the removal of
-//! deleted tenants.
+//! Background tasks of the node: lease expiry, lease checkpoints, auto-compaction, rollbacks and the
+//! removal of deleted tenants.
 
 use crate::auto_compaction::AutoCompaction;
 use holdfast_authn::unix_now;
@@ -9,7 +9,9 @@ use holdfast_node::propose::ProposeError;
 use holdfast_node::worker::Worker;
 use holdfast_replica::Expiry;
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Answer, Command, Refusal, Tenant, TenantChange};
+use holdfast_tenant::{
+    Answer, Command, ImportStep, Refusal, RollbackPhase, RollbackStep, Tenant, TenantChange,
+};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -147,6 +149,55 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
                     break;
                 }
             }
+        }
+    }
+}
+
+/// How often rollbacks are searched for, apart from their commits.
+const ROLLBACK_INTERVAL: Duration = Duration::from_secs(1);
+/// Staged parts are discarded if no further one arrives: twice the time for which a client retries.
+const STAGING_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Completes committed rollbacks, and discards abandoned ones. Tenants take turns, and one command
+/// is in flight. Runs as one task and never returns.
+pub(crate) async fn rollbacks(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let (mut changes, mut staging) = (node.tenant_changes.clone(), HashMap::new());
+    loop {
+        let (before, mut has_advanced) = (std::mem::take(&mut staging), false);
+        let tenants = node.status.leads().then(|| node.tenants.all());
+        for tenant in tenants.unwrap_or_default() {
+            let state = tenant.rollback();
+            let step = match state.phase {
+                RollbackPhase::None | RollbackPhase::Done => continue,
+                RollbackPhase::Deleting | RollbackPhase::Writing => {
+                    RollbackStep::Continue(tenant.revision())
+                }
+                RollbackPhase::Staging => {
+                    let known = before.get(&tenant.id).filter(|(known, _)| *known == state);
+                    let since = known.map_or_else(Instant::now, |(_, since)| *since);
+                    staging.insert(tenant.id, (state, since));
+                    if since.elapsed() < STAGING_TIMEOUT {
+                        continue;
+                    }
+                    RollbackStep::Discard(state.id)
+                }
+            };
+            let command = Command::Import(ImportStep::Rollback(step));
+            match worker.propose_internal(&tenant, &command).await {
+                Ok(_) => has_advanced = true,
+                // The alarm is reported, and the rollback continues after it.
+                Err(ProposeError::Refused(Refusal::Corrupt)) => {}
+                Err(error) => {
+                    tracing::warn!(tenant = %tenant.name(), %error, "cannot continue a rollback")
+                }
+            }
+        }
+        tokio::time::sleep(ENTRY_PAUSE).await;
+        if !has_advanced {
+            // Changes of tenants must not cause a search each.
+            tokio::time::sleep(ROLLBACK_INTERVAL / 10).await;
+            let _ = tokio::time::timeout(ROLLBACK_INTERVAL, changes.changed()).await;
         }
     }
 }

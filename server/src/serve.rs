@@ -107,6 +107,7 @@ async fn work(
     if index == 0 {
         tokio::spawn(background_tasks::leases(worker.clone()));
         tokio::spawn(background_tasks::auto_compaction(worker.clone()));
+        tokio::spawn(background_tasks::rollbacks(worker.clone()));
         tokio::spawn(background_tasks::purge_tenants(worker.clone()));
         tokio::spawn(crate::grpc::correct_rotations(worker.clone()));
         tokio::spawn(crate::quota_alarms::clear_when_free(worker.node.clone()));

@@ -8,6 +8,7 @@
 //! stays as it is until the fence is lifted.
 
 use crate::machine::row_bytes;
+use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::mvcc::RestoreError;
@@ -62,6 +63,8 @@ pub enum ImportStep {
         /// Whether the fence is lifted.
         lifts: bool,
     },
+    /// Replace the contents of a tenant that is in use.
+    Rollback(RollbackStep),
 }
 
 /// Why a step of an import is refused, or a request during one.
@@ -84,6 +87,11 @@ pub enum ImportError {
     /// The fence is for another target.
     #[error("etcdserver: import: the tenant is fenced for another target")]
     OtherTarget,
+    /// Parts of a rollback are missing.
+    #[error(
+        "etcdserver: rollback: its parts are missing, because it timed out or another one has begun"
+    )]
+    NotStaged,
     /// The tenant has data of its own.
     #[error("etcdserver: import: the tenant must be new, but it has leases or was written")]
     NotNew,

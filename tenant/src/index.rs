@@ -4,6 +4,7 @@
 //! of an unloaded index, and they do not change: commands and pruning need a loaded one.
 
 use crate::answer::Refusal;
+use crate::import::ImportError;
 use crate::machine::RestoreError;
 use crate::space::RowBytes;
 use crate::state::{ROW_OVERHEAD_BYTES, Tenant};
@@ -211,6 +212,15 @@ impl Tenant {
                 *index = Index::Loaded(mvcc);
                 self.indexes.loads.fetch_add(1, Ordering::Relaxed);
             })?;
+        }
+    }
+
+    /// Like [`Tenant::index`], for a client's read. A rollback may have begun since its admission.
+    pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
+        let index = self.index()?;
+        match self.is_copying() {
+            true => Err(ImportError::Copying.into()),
+            false => Ok(index),
         }
     }
 

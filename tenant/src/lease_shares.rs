@@ -74,6 +74,16 @@ impl LeaseShare {
 }
 
 impl LeaseTotals {
+    /// The share of a tenant that holds `held` leases.
+    fn limit(&self, held: u64, capacity: u64, weight: Weight) -> u64 {
+        Threshold {
+            capacity,
+            held_by_others: self.leases - held,
+            others: self.tenants - u64::from(held > 0),
+        }
+        .limit(weight)
+    }
+
     /// Changes what one tenant holds.
     fn update(&mut self, held: &mut u64, to: u64) {
         self.leases = self.leases + to - *held;
@@ -114,6 +124,16 @@ impl Tenant {
         self.leases.lock().len_of(&owner)
     }
 
+    /// How many leases may replace the present ones. All tenants together may have `max_leases`.
+    pub fn leases_max(&self, max_leases: u64) -> u64 {
+        let (weight, _) = self.lease_weights(&[]);
+        let share = self.lease_share.lock();
+        let limit = share.totals.lock().limit(share.held, max_leases, weight);
+        limit
+            .max(share.held)
+            .min(self.limit(TenantLimit::Leases).unwrap_or(u64::MAX))
+    }
+
     /// Reserves the lease `id` for a caller. All tenants together may have `max_leases`.
     ///
     /// # Errors
@@ -140,12 +160,7 @@ impl Tenant {
         }
         let totals = share.totals.clone();
         let mut totals = totals.lock();
-        let tenant_limit = Threshold {
-            capacity: max_leases,
-            held_by_others: totals.leases - held,
-            others: totals.tenants - u64::from(held > 0),
-        }
-        .limit(tenant_weight);
+        let tenant_limit = totals.limit(held, max_leases, tenant_weight);
         let own_limit = Threshold {
             capacity: tenant_limit.min(fixed),
             held_by_others: held.saturating_sub(own),

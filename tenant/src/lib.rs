@@ -23,6 +23,7 @@ mod read;
 mod registry;
 pub mod request;
 mod request_limits;
+mod rollback;
 mod space;
 mod state;
 mod tenants;
@@ -65,6 +66,7 @@ pub use registry::{
     TenantMode, TenantRecord, TenantUid, registry_record_tenant,
 };
 pub use request_limits::KeyReservation;
+pub use rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
 pub use space::{RowBytes, SpaceRefusal, SpaceReservation};
 pub use state::{
     DEFAULT_TENANT, LEASE_QUOTA_BYTES, ROW_OVERHEAD_BYTES, Tenant, put_quota_bytes, txn_quota_bytes,

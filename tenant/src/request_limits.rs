@@ -5,6 +5,7 @@ use crate::command::Command;
 use crate::import::ImportStep;
 use crate::registry::TenantLimit;
 use crate::request::{Op, Put, Txn};
+use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use bytes::Bytes;
 use std::collections::HashSet;
@@ -52,6 +53,11 @@ impl Tenant {
                 let puts = rows.iter().filter(|row| !row.tombstone);
                 self.reserve_keys(held, |new| new.extend(puts.map(|row| &row.key)))
             }
+            Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => part
+                .rows
+                .iter()
+                .try_for_each(|row| self.check_value(&row.value))
+                .map(|()| None),
             _ => Ok(None),
         }
     }

@@ -11,6 +11,7 @@ use crate::machine::MachineOptions;
 use crate::read;
 use crate::registry::{LimitsInUse, TenantLimit, TenantLimits, TenantMode, TenantRecord};
 use crate::request::{Op, Put, Txn};
+use crate::rollback::Rollback;
 use crate::space::{RowBytes, Space};
 use crate::tenants::Tenants;
 use bytes::Bytes;
@@ -74,6 +75,8 @@ pub struct Tenant {
     pub(crate) fence: Mutex<Option<String>>,
     /// Derived from `fence`, for fast checks.
     pub(crate) is_fenced: AtomicBool,
+    /// No other lock is taken while this one is held.
+    pub(crate) rollback: Mutex<Rollback>,
     /// New keys of commands in the log, if keys are limited.
     pub(crate) reserved_keys: AtomicU64,
     /// Whether leases belong to their creators, by [`MachineOptions::lease_ownership`] or
@@ -98,6 +101,7 @@ pub(crate) struct TenantState {
     pub(crate) owned_leases: bool,
     pub(crate) import: Option<Import>,
     pub(crate) fence: Option<String>,
+    pub(crate) rollback: Rollback,
 }
 
 impl TenantState {
@@ -112,6 +116,7 @@ impl TenantState {
             owned_leases: false,
             import: None,
             fence: None,
+            rollback: Rollback::default(),
         }
     }
 }
@@ -181,6 +186,7 @@ impl Tenant {
             import: Mutex::new(state.import),
             is_fenced: AtomicBool::new(state.fence.is_some()),
             fence: Mutex::new(state.fence),
+            rollback: Mutex::new(state.rollback),
             reserved_keys: AtomicU64::new(0),
             lease_ownership: AtomicBool::new(options.lease_ownership || state.owned_leases),
             replaced: AtomicU64::new(0),
@@ -234,6 +240,7 @@ impl Tenant {
         self.import_phase.store(phase, Ordering::Release);
         std::mem::swap(&mut *self.import.lock(), &mut state.import);
         self.set_fence(state.fence.take());
+        *self.rollback.lock() = state.rollback;
         state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
         self.space.swap(&mut state.bytes);
         self.lease_share.lock().set_leases(leases.len());

@@ -151,7 +151,7 @@ impl Tenants {
         of_the_present(range.revision <= 0, || {
             let rows = self.committed_within(tenant.id, most);
             let selection = {
-                let mvcc = tenant.index()?;
+                let mvcc = tenant.readable_index()?;
                 let at = read::revision_to_read(range, mvcc.view())?;
                 read::select(mvcc.view(), &rows, range, at)?
             };
@@ -166,7 +166,7 @@ impl Tenants {
     /// # Errors
     /// [`Refusal::Storage`] if the index cannot be loaded.
     pub fn snapshot(&self, tenant: &Tenant) -> Result<Snapshot, Refusal> {
-        Ok(tenant.index()?.snapshot())
+        Ok(tenant.readable_index()?.snapshot())
     }
 
     /// Reads a range in a snapshot. Fails with [`Refusal::Compacted`] if rows that it needs were

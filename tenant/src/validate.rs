@@ -4,6 +4,7 @@ use crate::answer::Refusal;
 use crate::command::Command;
 use crate::import::ImportStep;
 use crate::request::{Op, Put, Txn};
+use crate::rollback::RollbackStep;
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +42,9 @@ pub fn check_key_lengths(command: &Command, limit: usize) -> Result<(), Refusal>
     let fits = match command {
         Command::Put(put) => put.key.len() <= limit,
         Command::Txn(txn) => is_short(txn, limit),
+        Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => {
+            part.rows.iter().all(|row| row.key.len() <= limit)
+        }
         Command::Import(ImportStep::Rows { rows, .. }) => {
             rows.iter().all(|row| row.key.len() <= limit)
         }

@@ -27,6 +27,7 @@ mod node;
 mod replica;
 mod revocation;
 mod revocation_cases;
+mod rollback;
 mod strategies;
 mod tenants;
 mod txn_duplicates;

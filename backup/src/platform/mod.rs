@@ -52,6 +52,9 @@ struct Item {
     tombstone: bool,
     #[prost(uint64, tag = "10")]
     writer: u64,
+    /// The row is a part of a committed rollback. These follow the other rows.
+    #[prost(bool, tag = "11")]
+    is_staged: bool,
 }
 
 /// `records` are ordered by key.

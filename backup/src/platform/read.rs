@@ -11,7 +11,7 @@ use crate::import::small_bucket;
 use crate::{Backup, BackupError, ChainPart, Contents, Format, Progress};
 use bytes::Bytes;
 use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::{Registry, TenantRecords};
+use holdfast_tenant::{Registry, TenantRecords, staging_id};
 use prost::Message;
 use std::collections::VecDeque;
 use std::io::{Seek, Write};
@@ -125,6 +125,7 @@ impl Platform<'_> {
                 BackupError::Contents(_) => PlatformError::Tenant(name, error.into()).into(),
                 error => error,
             })?);
+            stream.rows(staging_id(id), &mut |row| each(staging_id(id), row))?;
         }
         while stream.next_if(|_| true)?.is_some() {}
         Ok(found)
@@ -214,7 +215,11 @@ impl Stream<'_> {
     }
 
     fn rows(&mut self, id: TenantId, each: EachRow<'_>) -> Result<(), BackupError> {
-        while let Some(item) = self.next_if(|item| item.tenant == id.0)? {
+        let owner = |item: &Item| match item.is_staged {
+            true => staging_id(TenantId(item.tenant)),
+            false => TenantId(item.tenant),
+        };
+        while let Some(item) = self.next_if(|item| owner(item) == id)? {
             let main = item.revision.ok_or(PlatformError::Changed(STREAM))?;
             let sub = item.sub_revision;
             each(Row {

@@ -8,7 +8,7 @@ use crate::bolt::{BucketWriter, FileWriter};
 use crate::encryption::{Cipher, KeySet};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
-use holdfast_tenant::{Registry, TenantRecords, stored_revision};
+use holdfast_tenant::{Registry, Rollback, TenantRecords, staging_id, stored_revision};
 use holdfast_threads::CpuYielder;
 use prost::Message;
 use std::io::{self, Seek, Write};
@@ -63,7 +63,9 @@ struct Stream<'a, W> {
 
 impl<W: Write + Seek> Stream<'_, W> {
     fn add_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
-        for (key, value) in TenantRecords::stored(view, id)? {
+        let rollback = Rollback::running_in(view, id)?;
+        let owners = [Some(id), rollback.is_some().then(|| staging_id(id))];
+        for (key, value) in TenantRecords::stored(view, id)?.into_iter().chain(rollback) {
             self.add(Item {
                 tenant: id.0,
                 key,
@@ -71,7 +73,11 @@ impl<W: Write + Seek> Stream<'_, W> {
                 ..Item::default()
             })?;
         }
-        for row in view.scan(id, Revision::first(0), i64::MAX) {
+        let rows = |owner| {
+            view.scan(owner, Revision::first(0), i64::MAX)
+                .map(move |row| (owner, row))
+        };
+        for (owner, row) in owners.into_iter().flatten().flat_map(rows) {
             let row = row?;
             self.add(Item {
                 tenant: id.0,
@@ -84,6 +90,7 @@ impl<W: Write + Seek> Stream<'_, W> {
                 lease: row.lease,
                 tombstone: row.tombstone,
                 writer: row.writer,
+                is_staged: owner != id,
             })?;
         }
         Ok(())

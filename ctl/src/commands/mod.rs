@@ -90,6 +90,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::SnapshotVerify => return backup::verify(line).await,
         Action::SnapshotRestore => return backup::restore(globals, line).await,
         Action::Backup(what) => return backup::of_archive(line, what, style).await,
+        Action::TenantRollback => return Box::pin(import::rollback(globals, line)).await,
         Action::Migrate(step) => return Box::pin(migrate(*step, globals, line, style)).await,
         _ => {}
     }
@@ -161,6 +162,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         | Action::SnapshotRestore
         | Action::Backup(_)
         | Action::Migrate(_)
+        | Action::TenantRollback
         | Action::Completion
         | Action::Version
         | Action::Options
@@ -207,7 +209,7 @@ fn has_fields(action: Action, line: &Read) -> bool {
         Action::DevCluster | Action::SnapshotVerify | Action::SnapshotRestore => false,
         Action::RecoverRoot | Action::RecoverStatus | Action::Backup(_) => false,
         Action::Migrate(_) | Action::Member(_) | Action::SupportBundle => false,
-        Action::ProfileUpgrade | Action::Top => false,
+        Action::ProfileUpgrade | Action::Top | Action::TenantRollback => false,
         Action::UserGet => line.flag("detail"),
         Action::Cert(_) => line.is_given("tenant"),
         _ => true,
@@ -280,6 +282,7 @@ fn has_table(action: Action, line: &Read) -> bool {
         | Action::RecoverStatus
         | Action::SnapshotVerify
         | Action::SnapshotRestore
+        | Action::TenantRollback
         | Action::Migrate(_) => false,
         Action::Backup(what) => what == "list",
         Action::Cert(_) => line.is_given("tenant"),

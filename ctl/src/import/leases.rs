@@ -84,12 +84,7 @@ pub(super) async fn finish_with(
     leases: &[LeaseTimes],
 ) -> Result<Option<i64>, Failure> {
     for some in leases.chunks(LEASES_IN_REQUEST) {
-        let request = ImportLeasesRequest {
-            ids: some.iter().map(|lease| lease.id).collect(),
-            ttl_seconds: some.iter().map(|lease| lease.ttl_seconds).collect(),
-            remaining_seconds: some.iter().map(|lease| lease.remaining_seconds).collect(),
-        };
-        let request = &request;
+        let request = &request(some);
         target
             .call(|link| async move { link.import().import_leases(request.clone()).await })
             .await?;
@@ -100,5 +95,13 @@ pub(super) async fn finish_with(
         Ok(response) => Ok(Some(response.revision)),
         Err(status) if status.message() == NOT_IMPORTING => Ok(None),
         Err(status) => Err(target.refused(&status)),
+    }
+}
+
+pub(super) fn request(leases: &[LeaseTimes]) -> ImportLeasesRequest {
+    ImportLeasesRequest {
+        ids: leases.iter().map(|lease| lease.id).collect(),
+        ttl_seconds: leases.iter().map(|lease| lease.ttl_seconds).collect(),
+        remaining_seconds: leases.iter().map(|lease| lease.remaining_seconds).collect(),
     }
 }

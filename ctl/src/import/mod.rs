@@ -14,6 +14,7 @@ mod leases;
 mod migrate;
 mod preflight;
 mod restore;
+mod rollback;
 mod rows;
 mod side;
 mod state;
@@ -24,6 +25,7 @@ pub(crate) use fence::unfence;
 pub(crate) use finish::finish;
 pub(crate) use migrate::start;
 pub(crate) use restore::restore;
+pub(crate) use rollback::rollback;
 pub(crate) use status::status;
 
 use crate::{Exit, Failure, output};

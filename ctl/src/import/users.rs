@@ -145,6 +145,22 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
     Ok(())
 }
 
+/// Makes all users and roles but `root` those of the source. They are created anew, so that no
+/// later limit or token remains.
+pub(super) async fn replace(target: &Side<'_>, source: &Users) -> Result<(), Failure> {
+    let mut present = names(target).await?;
+    present.users.remove(ROOT);
+    present.roles.remove(ROOT);
+    copy(target, &Users::default(), &present).await?;
+    let mut own = Imported::default();
+    own.extend(source, &Imported::default())?;
+    copy(target, source, &own).await?;
+    source
+        .notes
+        .iter()
+        .try_for_each(|note| say(format!("Note: {note}")))
+}
+
 async fn copy_role(target: &Side<'_>, role: &Role) -> Result<(), Failure> {
     let name = || role.name.clone();
     let request = pb::AuthRoleAddRequest { name: name() };

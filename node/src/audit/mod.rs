@@ -139,7 +139,7 @@ impl Entry {
             | Rpc::HashKv
             | Rpc::ImportStatus => false,
             // There are as many as the source has writes.
-            Rpc::ImportRows => false,
+            Rpc::ImportRows | Rpc::ImportStage => false,
             _ => matches!(policy, Some(Policy::TenantAdmin | Policy::PlatformAdmin)),
         };
         audited

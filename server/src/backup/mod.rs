@@ -22,7 +22,7 @@ use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
 use holdfast_storage::snapshot::InstallError;
-use holdfast_tenant::{RestoreError, TenantRecords};
+use holdfast_tenant::{RestoreError, Rollback, TenantRecords};
 use platform::TenantFlags;
 use restore::{Restored, Rows};
 use std::path::{Path, PathBuf};
@@ -211,7 +211,7 @@ fn read_all(
     };
     for mut other in others.tenants {
         // An import can only continue with the revisions of its source.
-        if !TenantRecords::has_import(&other.migration) {
+        if !TenantRecords::has_import(&other.migration) || Rollback::is_among(&other.migration) {
             other
                 .contents
                 .bump_revision(flags.bump, flags.marks_compacted)?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_backup::encryption::KeySet;
 use holdfast_backup::{Backup, BackupError, OtherTenant, Platform, Progress};
 use holdfast_storage::{Row, TenantId};
-use holdfast_tenant::{TenantMode, TenantRecord, TenantRecords, registry_record_tenant};
+use holdfast_tenant::{Rollback, TenantMode, TenantRecord, TenantRecords, registry_record_tenant};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
@@ -163,7 +163,9 @@ fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> 
     if record.mode != TenantMode::Active {
         text += "; suspended";
     }
-    if TenantRecords::has_import(&tenant.migration) {
+    if Rollback::is_among(&tenant.migration) {
+        text += "; in a rollback, which a restored cluster completes";
+    } else if TenantRecords::has_import(&tenant.migration) {
         text += "; its import is not finished, and must be continued at this revision";
     } else if !tenant.migration.is_empty() {
         text += "; fenced by a migration";

@@ -42,7 +42,8 @@ fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
 /// RPCs about users, members and tenants.
 fn is_administration(rpc: Rpc) -> bool {
     matches!(rpc.service(), "etcdserverpb.Auth" | "etcdserverpb.Cluster")
-        || (rpc.service().starts_with("holdfast.admin.") && rpc != Rpc::ImportRows)
+        || (rpc.service().starts_with("holdfast.admin.")
+            && !matches!(rpc, Rpc::ImportRows | Rpc::ImportStage))
 }
 
 /// RPCs that may wait for other clients for any time.

@@ -12,7 +12,8 @@ use holdfast_proto::admin as pb;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
 use holdfast_tenant::{
-    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, TenantLimit,
+    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, RollbackPart,
+    RollbackStep, TenantLimit,
 };
 use prost::Message;
 use std::sync::Arc;
@@ -35,6 +36,11 @@ impl Connection {
                 Some(progress) if progress.is_following => pb::ImportPhase::Following,
                 Some(_) => pb::ImportPhase::Copying,
             };
+            let user = call
+                .who()?
+                .name
+                .as_deref()
+                .filter(|_| tenant.auth().is_enabled());
             let uid = self
                 .node()
                 .tenants
@@ -44,6 +50,7 @@ impl Connection {
             Ok(pb::ImportStatusResponse {
                 uid: uid.unwrap_or_default().to_string(),
                 fenced_for: tenant.fence().unwrap_or_default(),
+                user: user.unwrap_or_default().to_owned(),
                 limits: self.import_limits().collect(),
                 tenant: tenant.name().to_string(),
                 phase: phase.into(),
@@ -143,6 +150,43 @@ impl Connection {
                 target: wire.target,
                 lifts: wire.lift,
             })
+        })
+        .await
+    }
+
+    pub(super) async fn import_stage(
+        self: &Arc<Self>,
+        request: Request<pb::ImportStageRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportStage, request).await;
+        self.import(&call, || {
+            // The tenant's own alarm is no obstacle: a rollback may be its remedy.
+            if self.node().takes_no_growth() {
+                return Err(Refusal::NoSpace);
+            }
+            Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {
+                id: wire.id,
+                number: wire.part,
+                leases: leases(&wire.leases.unwrap_or_default())?,
+                rows: rows(wire.rows)?,
+                bytes_max: self.tenant.quota_bytes().unwrap_or(u64::MAX),
+                lease_keys_max: self.deleted_keys_max(),
+            })))
+        })
+        .await
+    }
+
+    pub(super) async fn import_commit(
+        self: &Arc<Self>,
+        request: Request<pb::ImportCommitRequest>,
+    ) -> Response {
+        let (call, wire) = self.begin(Rpc::ImportCommit, request).await;
+        self.import(&call, || {
+            Ok(ImportStep::Rollback(RollbackStep::Commit {
+                id: wire.id,
+                parts: wire.parts,
+                leases_max: self.tenant.leases_max(self.node().config.max_leases as u64),
+            }))
         })
         .await
     }

@@ -23,6 +23,7 @@ impl Connection {
                 | Rpc::Watch
                 | Rpc::LeaseRevoke
                 | Rpc::ImportRows
+                | Rpc::ImportStage
                 | Rpc::Lock
                 | Rpc::Unlock
                 | Rpc::Campaign

@@ -6,6 +6,7 @@ use super::codec::{
     blob, signed, take_blob, take_count, take_flags, take_signed, take_u8, take_unsigned, unsigned,
 };
 use crate::import::{IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
+use crate::rollback::{RollbackPart, RollbackStep};
 use bytes::{BufMut, Bytes};
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
@@ -16,6 +17,10 @@ const FOLLOW: u8 = 3;
 const LEASES: u8 = 4;
 const FINISH: u8 = 5;
 const FENCE: u8 = 6;
+const STAGE: u8 = 7;
+const COMMIT: u8 = 8;
+const CONTINUE: u8 = 9;
+const DISCARD: u8 = 10;
 
 const TOMBSTONE: u8 = 1;
 const LIFTS: u8 = 1;
@@ -48,13 +53,9 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
         }
         ImportStep::Leases(leases) => {
             out.put_u8(LEASES);
-            unsigned(leases.len() as u64, out);
-            for (id, lease) in leases {
-                for number in [*id, lease.ttl_secs, lease.checkpoint_secs] {
-                    signed(number, out);
-                }
-            }
+            encode_leases(leases, out);
         }
+        ImportStep::Rollback(step) => encode_rollback(step, out),
         ImportStep::Fence { target, lifts } => {
             out.put_u8(FENCE);
             blob(target.as_bytes(), out);
@@ -90,8 +91,71 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
             target: take_side(body)?,
             lifts: take_flags(body, LIFTS)? != 0,
         },
+        STAGE => ImportStep::Rollback(RollbackStep::Stage(decode_part(body)?)),
+        COMMIT => ImportStep::Rollback(RollbackStep::Commit {
+            id: take_unsigned(body)?,
+            parts: take_unsigned(body)?,
+            leases_max: take_unsigned(body)?,
+        }),
+        CONTINUE => ImportStep::Rollback(RollbackStep::Continue(take_signed(body)?)),
+        DISCARD => ImportStep::Rollback(RollbackStep::Discard(take_unsigned(body)?)),
         _ => return Err(DecodeError::Unknown("step of an import")),
     })
+}
+
+fn encode_rollback(step: &RollbackStep, out: &mut Vec<u8>) {
+    match step {
+        RollbackStep::Stage(part) => {
+            out.put_u8(STAGE);
+            encode_part(part, out);
+        }
+        RollbackStep::Commit {
+            id,
+            parts,
+            leases_max,
+        } => {
+            out.put_u8(COMMIT);
+            for number in [id, parts, leases_max] {
+                unsigned(*number, out);
+            }
+        }
+        RollbackStep::Continue(revision) => {
+            out.put_u8(CONTINUE);
+            signed(*revision, out);
+        }
+        RollbackStep::Discard(id) => {
+            out.put_u8(DISCARD);
+            unsigned(*id, out);
+        }
+    }
+}
+
+pub(crate) fn encode_part(part: &RollbackPart, out: &mut Vec<u8>) {
+    for number in [part.id, part.number, part.bytes_max, part.lease_keys_max] {
+        unsigned(number, out);
+    }
+    encode_leases(&part.leases, out);
+    encode_rows(&part.rows, out);
+}
+
+pub(crate) fn decode_part(body: &mut Bytes) -> Result<RollbackPart, DecodeError> {
+    Ok(RollbackPart {
+        id: take_unsigned(body)?,
+        number: take_unsigned(body)?,
+        bytes_max: take_unsigned(body)?,
+        lease_keys_max: take_unsigned(body)?,
+        leases: decode_items(body, decode_lease)?,
+        rows: decode_rows(body)?,
+    })
+}
+
+fn encode_leases(leases: &[(i64, LeaseRecord)], out: &mut Vec<u8>) {
+    unsigned(leases.len() as u64, out);
+    for (id, lease) in leases {
+        for number in [*id, lease.ttl_secs, lease.checkpoint_secs] {
+            signed(number, out);
+        }
+    }
 }
 
 fn take_side(body: &mut Bytes) -> Result<String, DecodeError> {

@@ -21,7 +21,9 @@ impl Command {
             Command::MemberAdd {
                 wants_vote: true, ..
             } => LATER_VOTES_LEVEL,
-            Command::Import(ImportStep::Fence { .. }) => TENANT_UIDS_LEVEL,
+            Command::Import(ImportStep::Fence { .. } | ImportStep::Rollback(_)) => {
+                TENANT_UIDS_LEVEL
+            }
             Command::Import(_) => IMPORT_LEVEL,
             Command::EnableLeaseOwnership => LEASE_OWNERSHIP_LEVEL,
             Command::MemberKey { .. } => MEMBER_KEYS_LEVEL,

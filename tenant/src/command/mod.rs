@@ -14,7 +14,9 @@ mod members;
 mod tenants;
 
 pub use callers::SUBJECT_BYTES_MAX;
-pub(crate) use import::{decode_import, decode_rows, encode_import, encode_rows};
+pub(crate) use import::{
+    decode_import, decode_part, decode_rows, encode_import, encode_part, encode_rows,
+};
 
 use crate::answer::{Alarm, AlarmKind};
 use crate::import::ImportStep;

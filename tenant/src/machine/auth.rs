@@ -4,9 +4,11 @@ use super::records::{auth_key, token_key};
 use super::{Machine, Outcome};
 use crate::answer::Refusal;
 use crate::command::Command;
+use crate::import::ImportStep;
 use crate::lease_rules::LeaseUse;
 use crate::registry::{TenantChange, TenantError, TenantLimit};
 use crate::request::{Op, Txn};
+use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use crate::token_key::{KEYS_OF_MEMBER_MAX, TOKEN_KEYS_MAX, TokenKeyRecord};
 use crate::watch::{AuthNotice, Message, Rights};
@@ -39,6 +41,7 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
             | Command::Tenant(TenantChange::Purge { .. })
+            | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
     ) {
         // A caller who could publish a key could impersonate everyone, in every tenant. One who
         // could publish a member could lock it out. Only the server itself does this.

@@ -9,10 +9,11 @@ use super::decoded::Commands;
 use super::read_cost::{ROW_COST, Reads, check_read_cost, keys, of_returned_rows};
 use crate::answer::Refusal;
 use crate::command::Command;
-use crate::import::ImportStep;
+use crate::import::{IMPORT_ITEMS_MAX, ImportStep};
 use crate::lease_reservation::LeaseReservation;
 use crate::read::{self, AnswerLimit};
 use crate::request::{DeleteRange, Op, Operand, Put, Txn};
+use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use crate::tenants::Tenants;
 use bytes::Bytes;
@@ -229,6 +230,12 @@ impl Tenant {
                 };
                 // Each row is checked, and then written.
                 1 + 2 * (rows.len() as u64 + held)
+            }
+            Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => {
+                1 + 2 * part.rows.len() as u64
+            }
+            Command::Import(ImportStep::Rollback(_)) => {
+                (IMPORT_ITEMS_MAX + self.lease_count()) as u64
             }
             Command::Import(ImportStep::Leases(leases)) => 1 + leases.len() as u64,
             Command::Import(ImportStep::Finish { .. } | ImportStep::Fence { .. }) => {

@@ -8,6 +8,7 @@ use crate::command::{Command, decode_import, decode_rows, encode_import, encode_
 use crate::import::{
     HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep, phase_of,
 };
+use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use crate::watch::Transaction;
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 /// What the step of an import returns instead of an [`Answer`] of its own.
-type Step = Result<(), Refusal>;
+pub(super) type Step = Result<(), Refusal>;
 
 impl Tenant {
     /// Refuses the commands that would interfere with an import, on its target or its source.
@@ -36,7 +37,12 @@ impl Tenant {
             // Members prune at their own pace, and would then differ about rows without a history.
             Command::Compact { .. } => self.is_copying() || *caller != Caller::Server,
             Command::Import(ImportStep::Fence { .. }) => self.is_importing(),
-            Command::Import(_) => self.is_fenced(),
+            Command::Import(ImportStep::Rollback(step)) => match step {
+                RollbackStep::Stage(_) => true,
+                RollbackStep::Commit { .. } => !self.rollback().is_running(),
+                RollbackStep::Continue(_) | RollbackStep::Discard(_) => false,
+            },
+            Command::Import(_) => self.is_fenced() || self.rollback().is_running(),
             // The users of `default` also administer the platform, which does not move.
             Command::Auth(_) => {
                 self.is_fenced() && self.id != TenantId::DEFAULT && *caller != Caller::Server
@@ -61,6 +67,7 @@ impl Machine {
                 source_compacted,
             } => self.begin_import(tenant, source, *source_compacted),
             ImportStep::Fence { target, lifts } => self.fence(tenant, target, *lifts, now),
+            ImportStep::Rollback(step) => self.roll_back(tenant, step, now),
             _ if !tenant.is_importing() => Err(ImportError::NotImporting.into()),
             ImportStep::Rows {
                 after,
@@ -107,6 +114,11 @@ impl Machine {
             }
             None => {}
         }
+        self.begin_copying(tenant, source, source_compacted);
+        Ok(())
+    }
+
+    pub(super) fn begin_copying(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) {
         let progress = ImportProgress {
             source: source.to_owned(),
             source_compacted,
@@ -115,7 +127,6 @@ impl Machine {
         let held = HeldRows::default();
         *tenant.import.lock() = Some(Import { progress, held });
         self.record_import(tenant);
-        Ok(())
     }
 
     /// Stores and publishes the phase of the import.
@@ -231,11 +242,7 @@ impl Machine {
             })?;
         }
         if self.revision(tenant) < through {
-            self.write(tenant, |execution| {
-                execution.txn.skip_to(through);
-                Ok(nothing())
-            })?;
-            self.skipped_to.insert(tenant.id, through);
+            self.skip_to(tenant, through)?;
             // The hub learns of the revision, for its reports of progress.
             self.transactions.push(Transaction {
                 tenant: tenant.id,
@@ -243,6 +250,16 @@ impl Machine {
                 events: Vec::new(),
             });
         }
+        Ok(())
+    }
+
+    /// Raises the revision without a row.
+    pub(super) fn skip_to(&mut self, tenant: &Tenant, revision: i64) -> Step {
+        self.write(tenant, |execution| {
+            execution.txn.skip_to(revision);
+            Ok(nothing())
+        })?;
+        self.skipped_to.insert(tenant.id, revision);
         Ok(())
     }
 
@@ -273,7 +290,12 @@ impl Machine {
         Ok(())
     }
 
-    fn import_leases(&mut self, tenant: &Tenant, all: &[(i64, LeaseRecord)], now: Millis) -> Step {
+    pub(super) fn import_leases(
+        &mut self,
+        tenant: &Tenant,
+        all: &[(i64, LeaseRecord)],
+        now: Millis,
+    ) -> Step {
         let mut leases = tenant.leases.lock();
         for (id, lease) in all {
             let record = lease.encode();
@@ -293,7 +315,7 @@ impl Machine {
         }
         // Keys come before their leases. A key without its lease would be attached to a later lease
         // of that id, but only by members that restart.
-        let mut leases = tenant.leases.lock();
+        let leases = tenant.leases.lock();
         if let Some(id) = leases.missing_lease() {
             return Err(ImportError::LeaseMissing(id).into());
         }
@@ -301,14 +323,18 @@ impl Machine {
             let limit = lease_keys_max;
             return Err(Refusal::TooManyLeaseKeys { limit });
         }
-        leases.end_import();
         drop(leases);
+        self.end_import(tenant, now);
+        Ok(())
+    }
+
+    pub(super) fn end_import(&mut self, tenant: &Tenant, now: Millis) {
+        tenant.leases.lock().end_import();
         if tenant.counts_leases() {
             tenant.leases.lock().promote(now, Millis(0));
         }
         *tenant.import.lock() = None;
         self.record_import(tenant);
-        Ok(())
     }
 }
 
@@ -318,7 +344,7 @@ fn set_held(tenant: &Tenant, held: HeldRows) {
     }
 }
 
-fn nothing() -> Answer {
+pub(super) fn nothing() -> Answer {
     Answer::Done {
         alarms: Vec::new(),
         revision: 0,

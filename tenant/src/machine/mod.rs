@@ -17,6 +17,7 @@ mod members;
 mod read_cost;
 mod records;
 mod restore;
+mod rollback;
 mod tenant_records;
 mod tenants;
 mod unload;

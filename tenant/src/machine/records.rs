@@ -17,6 +17,9 @@ pub(super) const OWNED_LEASES: u8 = b'o';
 pub(super) const IMPORT: u8 = b'x';
 /// The fence of a tenant, with its target.
 pub(super) const FENCE: u8 = b'y';
+/// The latest rollback of a tenant. It is not in [`OF_TENANT`], which backups copy: it is valid
+/// only with its staged parts.
+pub(super) const ROLLBACK: u8 = b'z';
 /// A token key, with its id. It belongs to the whole group, so there is no tenant in it.
 pub(super) const TOKEN_KEY: u8 = b'k';
 /// A member, with its id. Like the removed ones, it belongs to the whole group.

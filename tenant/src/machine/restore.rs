@@ -5,14 +5,16 @@ use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::records::{
     ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED, REVISION,
-    TOKEN_KEY, record_key,
+    ROLLBACK, TOKEN_KEY, record_key,
 };
+use super::rollback::restore_rollback;
 use super::tenant_records::decode_alarm;
 use super::{Machine, MachineOptions};
 use crate::index::{Index, Indexes, build_index};
 use crate::membership::{Membership, MembershipFault};
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 
+use crate::rollback::STAGING_BIT;
 use crate::state::{Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::token_key::TokenKeyRecord;
@@ -189,7 +191,7 @@ pub(super) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
 /// The tenant of a record; `None` if it belongs to the whole group.
 fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
     match key.as_ref() {
-        [kind, a, b, c, d, ..] if OF_TENANT.contains(kind) => {
+        [kind, a, b, c, d, ..] if OF_TENANT.contains(kind) || *kind == ROLLBACK => {
             Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d]))))
         }
         [TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP, ..] => Ok(None),
@@ -247,7 +249,7 @@ fn restore_registry(
             _ => with_data.extend(record_tenant(key)?),
         }
     }
-    with_data.retain(|id| registry.get(*id).is_none());
+    with_data.retain(|id| registry.get(TenantId(id.0 & !STAGING_BIT)).is_none());
     if let Some(id) = with_data.iter().find(|id| !registry.is_former(**id)) {
         return Err(RestoreError::UnknownTenant(*id));
     }
@@ -305,6 +307,7 @@ fn restore_tenant(
     Ok(TenantState {
         owned_leases,
         import,
+        rollback: restore_rollback(records, id)?,
         fence: restore_fence(records, id)?,
         mvcc,
         leases,

@@ -1,6 +1,6 @@
 //! Creating, changing and removing tenants.
 
-use super::records::{OF_TENANT, auth_key, record_key};
+use super::records::{OF_TENANT, ROLLBACK, auth_key, record_key};
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::registry::{Registration, TenantChange, TenantEffect, TenantLimits, TenantRecord};
@@ -109,6 +109,7 @@ impl Machine {
             return;
         };
         tenant.lease_share.lock().set_leases(0);
+        self.discard_parts(&tenant);
         // Its connections were closed when it was deleted, but the hub may still have watches.
         self.flush_transactions();
         self.messages.push(Message::Auth(AuthNotice {
@@ -216,7 +217,7 @@ impl Tenants {
             }
         }
         if changes.is_empty() {
-            for kind in OF_TENANT {
+            for kind in OF_TENANT.into_iter().chain([ROLLBACK]) {
                 let records = view.meta(&record_key(kind, tenant, &[]))?.into_iter();
                 changes.extend(records.map(|(key, _)| Change::DropMeta(key)));
             }

@@ -246,7 +246,11 @@ impl Registry {
         if self.by_uid.contains_key(&uid) {
             return Err(TenantError::Exists);
         }
-        let number = self.last.0.checked_add(1);
+        let number = self
+            .last
+            .0
+            .checked_add(1)
+            .filter(|number| *number < crate::rollback::STAGING_BIT);
         let (Some(number), true) = (number, self.records.len() < TENANTS_MAX) else {
             return Err(TenantError::TooMany);
         };

@@ -396,6 +396,11 @@ fn rows() -> Vec<Row> {
         },
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Import/ImportCommit",
+        Root,
+        admin::ImportCommitRequest::default(),
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Import/ImportFence",
         Root,
         admin::ImportFenceRequest::default(),
@@ -419,6 +424,11 @@ fn rows() -> Vec<Row> {
         "/holdfast.admin.v1.Import/ImportRows",
         Root,
         admin::ImportRowsRequest::default(),
+    ));
+    rows.push(row(
+        "/holdfast.admin.v1.Import/ImportStage",
+        Root,
+        admin::ImportStageRequest::default(),
     ));
     rows.push(row(
         "/holdfast.admin.v1.Import/ImportStatus",

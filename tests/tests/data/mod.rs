@@ -9,6 +9,7 @@ mod migrate;
 mod old_snapshots;
 mod platform;
 mod point_in_time;
+mod rollback;
 mod tenants;
 
 use holdfast_proto::{

@@ -86,6 +86,7 @@ pub(crate) enum Action {
     /// With the name of the subcommand, which is also the server binary's.
     Backup(&'static str),
     Migrate(MigrateStep),
+    TenantRollback,
     MemberList,
     Member(MemberAction),
     Lock,

@@ -38,6 +38,53 @@ const PROOF: Flag = flag(
     "PEM file with the proof of a CA: see `tenant consent`. Can be repeated",
 );
 
+const ROLLBACK: Command = leaf(
+    "rollback",
+    "<tenant name>",
+    Action::TenantRollback,
+    "Replace all keys of your own tenant by those of a backup. Only the tenant's administrators can do this.\n\
+     The revision rises, all leases end, and watchers must list again. An interruption leaves the old or the new keys.",
+    &[
+        flag(
+            "snapshot",
+            Kind::Text,
+            "",
+            "a snapshot of the tenant, or of the platform",
+        ),
+        flag(
+            "backup-url",
+            Kind::Text,
+            "",
+            "the server's --backup-url; needs --at or --revision",
+        ),
+        flag(
+            "backup-key-file",
+            Kind::Text,
+            "",
+            "the server's --backup-key-file",
+        ),
+        flag(
+            "at",
+            Kind::Text,
+            "",
+            "the state at this second, such as 2026-01-31T23:59:59Z",
+        ),
+        super::number("revision", "the state at this revision"),
+        flag(
+            "timeline",
+            Kind::Text,
+            "",
+            "the id of a timeline from `backup list`, if there are several",
+        ),
+        switch(
+            "with-users",
+            "afterwards, also replace all users and roles but root",
+        ),
+        super::migrate::RETRY_TIMEOUT,
+        super::SERVER_PROGRAM,
+    ],
+);
+
 pub(super) const TENANT: Command = group(
     "tenant",
     "Manage tenants, each with its own keys, users and limits (Holdfast only).",
@@ -143,6 +190,7 @@ pub(super) const TENANT: Command = group(
             "Serve all requests of a suspended tenant again.",
             &[],
         ),
+        ROLLBACK,
         leaf(
             "suspend",
             "<tenant name>",

@@ -1,0 +1,278 @@
+//! tenant rollback
+//!
+//! The backup is read here, with the caller's own access to it. Members get only keys and values,
+//! from a root of the tenant. So a rollback gives no user a right that it did not have.
+
+use std::{
+    collections::HashMap,
+    fs::File,
+    io::{BufWriter, Write},
+    os::unix::fs::FileExt,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use holdfast_backup::{Backup, BackupError, HashCheck, encryption::KeySet, with_progress};
+use holdfast_proto::admin::{
+    ImportCommitRequest, ImportPhase, ImportRow, ImportStageRequest, ImportStatusResponse,
+};
+use prost::Message;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    copy, failed,
+    preflight::{self, Needs},
+    rows::{BATCH_BYTES, BATCH_ROWS},
+    say,
+    side::Side,
+    users,
+};
+use crate::{
+    Exit, Failure,
+    cli::{Globals, Read},
+    server_program,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Replaces the keys of the caller's tenant by those of a backup.
+pub(crate) async fn rollback(globals: &Globals, line: &Read) -> Result<(), Failure> {
+    let given = ["snapshot", "backup-url", "at", "revision"].map(|name| line.is_given(name));
+    let (
+        [name],
+        [true, false, false, false] | [false, true, true, false] | [false, true, false, true],
+    ) = (line.positional(), given)
+    else {
+        let text = "tenant rollback needs <tenant name>, and either --snapshot, or --backup-url with --at or --revision";
+        return Err(Failure::new(Exit::BadArguments, text));
+    };
+    let target = Side::connect("target", globals, line).await?;
+    let status = target.status().await?;
+    let tenant = &status.tenant;
+    if tenant.as_bytes() != name {
+        return Err(failed(format!(
+            "the credentials are of tenant {tenant:?}. Only the root of a tenant can roll it back"
+        )));
+    } else if status.phase() != ImportPhase::None || !status.fenced_for.is_empty() {
+        return Err(failed(format!(
+            "tenant {tenant:?} is fenced, or in an import or a rollback"
+        )));
+    } else if line.flag("with-users") && !["", "root"].contains(&&*status.user) {
+        return Err(failed(
+            "--with-users would delete your own user. Run it as root",
+        ));
+    }
+    let backup = open(&status, line).await?;
+    if backup.contents.revisions().0 <= 1 {
+        return Err(failed(
+            "the backup is from before the tenant's first write, or the end of its import",
+        ));
+    }
+    let id = rand::random_range(1..=u64::MAX);
+    let parts = stage(&target, &status, &backup, id).await?;
+    let revision = commit(&target, ImportCommitRequest { id, parts }, line).await?;
+    say(format!(
+        "Tenant {tenant:?} has the {} keys of revision {} again, at revision {revision}.",
+        backup.contents.keys,
+        backup.contents.revisions().0
+    ))?;
+    if line.flag("with-users") {
+        let replaced = users::replace(&target, &backup.contents.users()).await;
+        let advice = "Users and roles are restored only in part. Run the command again";
+        replaced.map_err(|failure| failure.wrapped(|text| format!("{text}. {advice}")))?;
+    }
+    Ok(())
+}
+
+/// Verifies the tenant's part of the backup.
+async fn open(status: &ImportStatusResponse, line: &Read) -> Result<Backup, Failure> {
+    if line.is_given("snapshot") {
+        let path = line.text("snapshot");
+        let whole = copy::open(path.as_ref(), HashCheck::Required).await?;
+        let part = extract(&whole, status, line.text("backup-key-file"));
+        return Ok(part
+            .map_err(|error| failed(format!("{path}: {error}")))?
+            .unwrap_or(whole));
+    }
+    let directory = tempfile::tempdir().map_err(|error| failed(format!("TMPDIR: {error}")))?;
+    let path = directory.path().join("tenant.db");
+    let mut arguments = vec![
+        "backup".to_owned(),
+        "restore".to_owned(),
+        format!("--tenant={}", status.uid),
+        format!("--output={}", path.display()),
+    ];
+    let names = [
+        "backup-url",
+        "backup-key-file",
+        "at",
+        "revision",
+        "timeline",
+    ];
+    let given = names.into_iter().filter(|name| line.is_given(name));
+    arguments.extend(given.map(|name| format!("--{name}={}", line.text(name))));
+    let said =
+        server_program::run(line.text("holdfast"), arguments.into_iter().map(Into::into)).await?;
+    said.lines()
+        .filter(|line| !line.contains("tenant.db"))
+        .try_for_each(say)?;
+    copy::open(&path, HashCheck::Required).await
+}
+
+/// Decrypts the tenant in a platform's snapshot. `None` if the file's plain part is the tenant's.
+fn extract(
+    whole: &Backup,
+    status: &ImportStatusResponse,
+    key_file: &str,
+) -> Result<Option<Backup>, Box<dyn std::error::Error>> {
+    let platform = whole.platform()?.filter(|_| status.tenant != "default");
+    let platform = match (platform, key_file) {
+        (None, "") => return Ok(None),
+        // Otherwise a forged plain file would pass for an authenticated one.
+        (None, _) => return Err("the backup key does not protect this tenant in it. Omit --backup-key-file if you trust the file".into()),
+        (Some(platform), _) if platform.key().is_none() => return Err("it has only the tenant default".into()),
+        (Some(_), "") => return Err("it is the platform's snapshot: give --backup-key-file".into()),
+        (Some(platform), _) => platform,
+    };
+    let own = platform
+        .registry
+        .iter()
+        .find(|(_, record)| record.uid.to_string() == status.uid);
+    let (id, _) = own.ok_or("it has no tenant with the UID of this one")?;
+    let (keys, file) = (KeySet::read(key_file.as_ref())?, tempfile::tempfile()?);
+    Ok(Some(with_progress("decrypting", |progress| {
+        platform.extract(&keys, id, progress, &file)?;
+        Backup::verify(Box::new(file), HashCheck::Skipped, progress)
+    })?))
+}
+
+/// A key that exists in the backup. Its value is in a temporary file.
+struct Key {
+    create_revision: i64,
+    offset: u64,
+    value_bytes: usize,
+    lease: i64,
+}
+
+/// The keys in the order of their creation, on which locks and queues depend.
+fn read_keys(backup: &Backup, values: &File) -> Result<Vec<(Bytes, Key)>, BackupError> {
+    let (mut keys, mut offset, mut values) = (HashMap::new(), 0, BufWriter::new(values));
+    with_progress("reading", |progress| {
+        backup.read_rows(progress, |row| {
+            let key = Key {
+                create_revision: row.create_revision,
+                offset,
+                value_bytes: row.value.len(),
+                lease: row.lease,
+            };
+            match row.tombstone {
+                true => keys.remove(&row.key),
+                false => keys.insert(Bytes::copy_from_slice(&row.key), key),
+            };
+            offset += row.value.len() as u64;
+            values.write_all(&row.value).map_err(BackupError::Io)
+        })
+    })?;
+    values.flush()?;
+    let mut keys = Vec::from_iter(keys);
+    keys.sort_unstable_by_key(|(_, key)| (key.create_revision, key.offset));
+    Ok(keys)
+}
+
+/// Checks the limits, and sends all keys with their leases. Returns the number of parts.
+async fn stage(
+    target: &Side<'_>,
+    status: &ImportStatusResponse,
+    backup: &Backup,
+    id: u64,
+) -> Result<u64, Failure> {
+    let unreadable =
+        |error: BackupError| failed(format!("cannot copy the backup to TMPDIR: {error}"));
+    let values = tempfile::tempfile().map_err(|error| unreadable(error.into()))?;
+    let keys = read_keys(backup, &values).map_err(unreadable)?;
+    let mut needs = Needs::default();
+    for (name, key) in &keys {
+        needs.add_row(name.len(), key.value_bytes);
+    }
+    needs.at_least("keys", keys.len());
+    needs.add_leases(keys.iter().map(|(_, key)| key.lease));
+    preflight::report(&needs.unmet(status))?;
+
+    let mut unsent: HashMap<_, _> = backup
+        .contents
+        .leases()
+        .into_iter()
+        .map(|lease| (lease.id, lease))
+        .collect();
+    let mut new_ids = HashMap::from([(0, 0)]);
+    let part_bytes = BATCH_BYTES.min(status.request_bytes_max / 2) as usize;
+    let (mut keys, mut part) = (keys.into_iter().peekable(), 0);
+    while part == 0 || keys.peek().is_some() {
+        let (mut rows, mut leases, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for count in 0..BATCH_ROWS {
+            let Some((name, key)) = keys.next_if(|(name, key)| {
+                bytes += size_of::<ImportRow>() + name.len() + key.value_bytes;
+                count == 0 || bytes <= part_bytes
+            }) else {
+                break;
+            };
+            // With its old id, a holder could renew a lease whose lock has gone to another client.
+            let lease = *new_ids
+                .entry(key.lease)
+                .or_insert_with(|| rand::random_range(1..=i64::MAX));
+            leases.extend(
+                unsent
+                    .remove(&key.lease)
+                    .map(|old| holdfast_backup::LeaseTimes { id: lease, ..old }),
+            );
+            let mut value = vec![0; key.value_bytes];
+            values
+                .read_exact_at(&mut value, key.offset)
+                .map_err(|error| unreadable(error.into()))?;
+            let row = ImportRow {
+                key: name,
+                value: value.into(),
+                lease,
+                ..ImportRow::default()
+            };
+            rows.extend(row.encode_length_delimited_to_vec());
+        }
+        let request = &ImportStageRequest {
+            id,
+            part,
+            rows: rows.into(),
+            leases: Some(super::leases::request(&leases)),
+        };
+        target
+            .call(|link| async move { link.import().import_stage(request.clone()).await })
+            .await?;
+        part += 1;
+    }
+    Ok(part)
+}
+
+/// Returns the tenant's revision when it serves again.
+async fn commit(
+    target: &Side<'_>,
+    request: ImportCommitRequest,
+    line: &Read,
+) -> Result<i64, Failure> {
+    target
+        .call(|link| async move { link.import().import_commit(request).await })
+        .await?;
+    say("The rollback is committed. The cluster completes it, also without this command.")?;
+    let (mut revision, mut since) = (0, Instant::now());
+    loop {
+        let status = target.status().await?;
+        if status.phase() == ImportPhase::None {
+            return Ok(status.revision);
+        } else if status.revision > revision {
+            (revision, since) = (status.revision, Instant::now());
+        } else if since.elapsed() > line.duration("retry-timeout") {
+            return Err(failed(
+                "the rollback does not advance. See `alarm list` and the leader's log",
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,103 @@
+//! Replaces all keys and leases of a tenant, by redo logging.
+//!
+//! The tenant's root *stages* the new contents in parts, while the tenant serves as usual. The
+//! *commit* closes the tenant like an import that copies. The leader then deletes the old contents
+//! and writes the parts, in short commands, and needs no client for that. So clients see the old or
+//! the new contents, and other tenants never wait for long.
+
+use crate::state::Tenant;
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::{Row, TenantId};
+
+/// Staged parts are rows of the tenant's number with this bit, which no tenant has. As state
+/// records, they would all be in memory at startup.
+pub(crate) const STAGING_BIT: u32 = 1 << 31;
+
+/// The number under which the store has the staged parts of a tenant.
+pub fn staging_id(tenant: TenantId) -> TenantId {
+    TenantId(tenant.0 | STAGING_BIT)
+}
+
+/// One step of a rollback. Each can be repeated without a further effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RollbackStep {
+    /// Stage a part. The first one discards what another rollback has staged.
+    Stage(RollbackPart),
+    /// Decide the rollback.
+    Commit {
+        /// See [`RollbackPart::id`].
+        id: u64,
+        /// The number of its parts.
+        parts: u64,
+        /// The tenant's share of leases at the proposer.
+        leases_max: u64,
+    },
+    /// Do the next piece of a committed rollback, if the tenant is at this revision.
+    Continue(i64),
+    /// Discard the rollback with this id, unless it is committed.
+    Discard(u64),
+}
+
+/// Some of the new contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RollbackPart {
+    /// A random number for all steps of one rollback.
+    pub id: u64,
+    /// Counts from 0.
+    pub number: u64,
+    /// The leases that these keys are the first to use.
+    pub leases: Vec<(i64, LeaseRecord)>,
+    /// Only key, value and lease are used. Each gets a revision of its own.
+    pub rows: Vec<Row>,
+    /// The tenant's quota at the proposer.
+    pub bytes_max: u64,
+    /// Further keys of a lease get none: the proposer's limit of deleted keys.
+    pub lease_keys_max: u64,
+}
+
+/// How far a rollback is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RollbackPhase {
+    /// There was none, or it was discarded.
+    #[default]
+    None,
+    /// Parts arrive.
+    Staging,
+    /// It is committed, and the old contents are deleted.
+    Deleting,
+    /// The parts are written.
+    Writing,
+    /// It is complete.
+    Done,
+}
+
+/// The replicated state of a tenant's latest rollback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rollback {
+    /// See [`RollbackPart::id`].
+    pub id: u64,
+    /// How far it is.
+    pub phase: RollbackPhase,
+    /// The parts in the store have the revisions `first..end`. These only rise, because the store
+    /// caches rows by revision.
+    pub(crate) first: u64,
+    pub(crate) end: u64,
+    /// The sums of all parts.
+    pub(crate) bytes: u64,
+    pub(crate) keys: u64,
+    pub(crate) leases: u64,
+}
+
+impl Rollback {
+    /// Whether it is committed, and not complete.
+    pub fn is_running(&self) -> bool {
+        matches!(self.phase, RollbackPhase::Deleting | RollbackPhase::Writing)
+    }
+}
+
+impl Tenant {
+    /// The state of the latest rollback.
+    pub fn rollback(&self) -> Rollback {
+        *self.rollback.lock()
+    }
+}

@@ -1,0 +1,181 @@
+//! `holdfastctl tenant rollback`.
+
+use super::{
+    all_keys,
+    archive::{list, wait_for_revision},
+    ctl, ctl_of, run,
+};
+use holdfast_proto::{
+    admin::{self, import_client::ImportClient},
+    etcdserverpb::LeaseGrantRequest,
+};
+use holdfast_tests::{
+    PATIENCE, RawWatch,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    eventually, holdfast_only, outcome,
+    security::{Site, jwt::write_private},
+    watch_prefix,
+    wire::{everything, put, put_leased},
+};
+use prost::Message;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leader() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::new().idle_neighbour());
+    let (follower, folder) = (cluster.follower().await, tempfile::tempdir().unwrap());
+    let (raw, endpoint) = (cluster.raw(follower), cluster.member(follower).endpoint());
+    let access = cluster.certificates().client_flags(Tenant::Inside, "root");
+    let run = |arguments: &str| {
+        outcome(
+            ctl(
+                folder.path(),
+                &format!("--endpoints={endpoint} {arguments}"),
+            )
+            .args(&access),
+        )
+        .unwrap()
+    };
+    raw.grant(LeaseGrantRequest { id: 7, ttl: 900 })
+        .await
+        .unwrap();
+    for key in ["k2", "k1", "k2"] {
+        raw.put(put_leased(key, "good", 7)).await.unwrap();
+    }
+    run("snapshot save own.db");
+    for key in ["k1", "k3"] {
+        raw.put(put(key, "bad")).await.unwrap();
+    }
+    let before = raw.revision().await;
+    let (mut watch, _) = RawWatch::on(&raw, watch_prefix("k")).await;
+    run("tenant rollback inside --snapshot=own.db");
+    let ended = watch.next().await;
+    assert!(
+        ended.events.is_empty() && ended.compact_revision > before,
+        "{ended:?}"
+    );
+    let keys = all_keys(&raw).await;
+    assert_eq!(
+        Vec::from_iter(keys.iter().map(|kv| &kv.value[..])),
+        [b"good"; 2]
+    );
+    assert!(before < keys[1].create_revision && keys[1].create_revision < keys[0].create_revision);
+    assert_eq!(raw.keep_alive(7).await.unwrap(), 0);
+    assert_eq!(raw.leases().await.unwrap(), [keys[0].lease]);
+
+    let (mut import, id, parts) = (ImportClient::new(raw.carrier.clone()), 1, 20);
+    for part in 0..parts {
+        let row = admin::ImportRow {
+            key: format!("n{part}").into(),
+            ..Default::default()
+        };
+        let rows = row.encode_length_delimited_to_vec().into();
+        import
+            .import_stage(admin::ImportStageRequest {
+                id,
+                part,
+                rows,
+                leases: None,
+            })
+            .await
+            .unwrap();
+    }
+    raw.put(put("k3", "")).await.unwrap();
+    assert_eq!(all_keys(&raw).await.len(), 3);
+    let leader = cluster.leader().await;
+    import
+        .import_commit(admin::ImportCommitRequest { id, parts })
+        .await
+        .unwrap();
+    cluster.kill(leader);
+    cluster.restart(leader);
+    let read = || async { raw.range(everything()).await.ok() };
+    assert_eq!(
+        eventually(PATIENCE, "the tenant serves", read).await.count,
+        20
+    );
+    cluster.same_hash().await;
+}
+
+fn key_flag(site: &Site) -> String {
+    format!(
+        "--backup-key-file={}",
+        write_private(&site.path(""), "key", &"ab".repeat(32)).display()
+    )
+}
+
+#[test]
+fn only_a_tenants_root_rolls_it_back_and_only_to_its_own_part_of_a_snapshot() {
+    holdfast_only!();
+    let site = Site::new();
+    let key = key_flag(&site);
+    let server = site.strict(&[&key]);
+    let run = |tenant, arguments: &str| run(&site, &server, tenant, arguments);
+    run("default", "tenant create old --out=acme");
+    run("acme", "put k good");
+    run("acme", "user add earlier --no-password");
+    run("default", "snapshot save all.db");
+    run("default", "tenant rename old acme");
+    run("default", "tenant create old --out=old");
+    run("old", "put k forged");
+    run("old", "snapshot save forged.db");
+    for arguments in [
+        "put k bad",
+        "user delete earlier",
+        "user add later --no-password",
+    ] {
+        run("acme", arguments);
+    }
+    let rollback = format!("tenant rollback acme --snapshot=all.db {key}");
+    for (caller, arguments, reason) in [
+        ("default", rollback.clone(), "Only the root of a tenant"),
+        (
+            "old",
+            rollback.replace(" acme", " old"),
+            "no tenant with the UID",
+        ),
+        ("acme", rollback.replace(&key, ""), "give --backup-key-file"),
+        (
+            "acme",
+            rollback.replace("all.db", "forged.db"),
+            "does not protect",
+        ),
+    ] {
+        let refused = outcome(&mut ctl_of(&site, &server, caller, &arguments)).unwrap_err();
+        assert!(refused.contains(reason), "{refused}");
+    }
+    for (flag, users) in [("", "later\nroot\n"), ("--with-users", "earlier\nroot\n")] {
+        run("acme", &format!("{rollback} {flag}"));
+        assert_eq!(run("acme", "get k"), "k\ngood\n");
+        assert_eq!(run("acme", "user list"), users);
+    }
+    assert_eq!(run("old", "get k"), "k\nforged\n");
+}
+
+#[tokio::test]
+async fn the_continuous_backup_rolls_a_tenant_back_and_continues() {
+    holdfast_only!();
+    let site = Site::new();
+    let (url, key) = (
+        format!("--backup-url=file://{}", site.path("backups").display()),
+        key_flag(&site),
+    );
+    let server = site.strict(&[&url, &key, "--backup-interval=100ms"]);
+    run(&site, &server, "default", "tenant create acme --out=acme");
+    let run = |arguments: &str| run(&site, &server, "acme", arguments);
+    for value in ["first", "second"] {
+        let put: serde_json::Value =
+            serde_json::from_str(&run(&format!("put k {value} -w json"))).unwrap();
+        let revision = put["header"]["revision"].as_i64().unwrap();
+        wait_for_revision(
+            list(&site.path(""), &format!("{url} {key} --tenant=acme")),
+            revision,
+        )
+        .await;
+        run("put k bad");
+        run(&format!(
+            "tenant rollback acme {url} {key} --revision={revision}"
+        ));
+        assert_eq!(run("get k"), format!("k\n{value}\n"));
+    }
+}
