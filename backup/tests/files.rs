@@ -287,7 +287,7 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
             .apply(position, entry.into(), Millis(0), &mut Vec::new())
             .unwrap();
         let save = |of| {
-            let mut out = std::io::Cursor::new(Vec::new());
+            let mut out = Cursor::new(Vec::new());
             holdfast_backup::write(&store.view(), of, 7, Some(&keys), &mut out)
                 .map(|_| Box::new(out.into_inner()))
         };

@@ -137,6 +137,7 @@ const CASES: &[&str] = &[
     "Tenants: limits that are used up",
     "Backups: the owner of the platform's snapshot",
     "Backups: damaged or hostile files",
+    "Rollbacks",
     "Imports: a root that sends impossible rows",
     "Backups: whoever can write to the archive",
     "A user who fills the space",
