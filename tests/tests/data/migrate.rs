@@ -41,7 +41,13 @@ async fn add_history(old: &Raw) {
         .unwrap();
 }
 
-async fn check_following(old: &Raw, new: &Raw, compacted: i64) {
+async fn check_following(old: &Raw, members: &[Raw], compacted: i64) {
+    for member in members {
+        let member = member.with_metadata(&[(holdfast_proto::MIGRATION_HEADER, "true")]);
+        let read = || async { member.range(get("k")).await.ok() };
+        eventually(3 * PATIENCE, "each member has a quorum", read).await;
+    }
+    let new = &members[0];
     let is_refused = || async {
         let status = new.put(put("k", "")).await.unwrap_err();
         status.message().contains("being imported").then_some(())
@@ -123,8 +129,7 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
         }
     }
     running.wait_says("Following the source");
-    target.wait_healthy().await;
-    check_following(&old, &new[0], watcher.revision().min(reference.revision())).await;
+    check_following(&old, &new, watcher.revision().min(reference.revision())).await;
     let status: Value =
         serde_json::from_str(&outcome(&mut migrate("status -w json")).unwrap()).unwrap();
     assert_eq!(status["phase"], "following", "{status}");
