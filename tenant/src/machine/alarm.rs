@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 pub const ALARMS_MAX: usize = 1_024;
 
 /// The record of a NOSPACE that a server raised. The records of other alarms are empty.
-const BY_QUOTA: &[u8] = &[1];
+pub(super) const BY_QUOTA: &[u8] = &[1];
 
 impl Tenants {
     /// The alarms of a tenant that servers raised because its quota was used up.

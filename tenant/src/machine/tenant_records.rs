@@ -1,5 +1,6 @@
 //! The state records of one tenant in decoded form: with its rows, everything that a backup needs.
 
+use super::alarm::BY_QUOTA;
 use super::records::{
     ALARM, AUTH, COMPACTED, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION, alarm_key, auth_key,
     lease_key, record_key,
@@ -25,7 +26,7 @@ pub struct TenantRecords {
     pub leases: Vec<(i64, LeaseRecord)>,
     /// Whether leases belong to their creators, whatever the profile is.
     pub has_owned_leases: bool,
-    /// The raised alarms.
+    /// The raised alarms, except those for the quota: a restored cluster applies its own quota.
     pub alarms: Vec<Alarm>,
     /// Users and roles.
     pub auth: AuthState,
@@ -99,6 +100,7 @@ impl TenantRecords {
             has_owned_leases: !of_kind(OWNED_LEASES).is_empty(),
             alarms: of_kind(ALARM)
                 .iter()
+                .filter(|(_, value)| value != BY_QUOTA)
                 .map(decode_alarm)
                 .collect::<Result<_, _>>()?,
             auth: AuthState::restore(auth).map_err(|error| damaged(&prefix, error))?,
