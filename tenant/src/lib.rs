@@ -53,6 +53,7 @@ pub use machine::{
     ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
     Outcome, PurgedData, RestoreError, TenantRecords, WriteCost, found_anew, stored_revision,
 };
+pub use machine::{REGISTRY_ID, StoredTenant, Timeline};
 pub use membership::{
     IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL,
     MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,

@@ -5,7 +5,7 @@ use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::index::Indexes;
 use crate::lease_shares::LeaseTotals;
-use crate::machine::{ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads};
+use crate::machine::{ChangeIndexes, ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads};
 use crate::membership::Membership;
 use crate::read::{self, AnswerLimit, Rows};
 use crate::registry::Registry;
@@ -35,6 +35,7 @@ pub struct Tenants {
     pub(crate) by_id: RwLock<HashMap<TenantId, Arc<Tenant>>>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) purged: Mutex<PurgedTenants>,
+    pub(crate) change_indexes: Mutex<ChangeIndexes>,
     pub(crate) lease_totals: Arc<Mutex<LeaseTotals>>,
     /// Ordered by key id.
     pub(crate) token_keys: RwLock<Arc<Vec<TokenKeyRecord>>>,

@@ -3,6 +3,7 @@
 use super::callers::take_text;
 use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned};
 use super::{DecodeError, RESERVE};
+use crate::Timeline;
 use crate::registry::{
     ClientCa, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode, TenantUid,
 };
@@ -17,6 +18,7 @@ const DELETE: u8 = 5;
 const UNDELETE: u8 = 6;
 const PURGE: u8 = 7;
 const REGISTER: u8 = 8;
+const BEGIN_TIMELINE: u8 = 19;
 
 pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
     match change {
@@ -47,6 +49,11 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             for limit in reset {
                 unsigned(u64::from(limit.code()), out);
             }
+        }
+        TenantChange::BeginTimeline(timeline) => {
+            out.put_u8(BEGIN_TIMELINE);
+            out.put_u128(timeline.id);
+            out.put_u128(timeline.parent);
         }
         TenantChange::Rename { name, new_name } => {
             out.put_u8(RENAME);
@@ -102,6 +109,10 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
             }
             TenantChange::Limit { name, set, reset }
         }
+        BEGIN_TIMELINE => TenantChange::BeginTimeline(Timeline {
+            id: take_uid(body)?.0,
+            parent: take_uid(body)?.0,
+        }),
         RENAME => TenantChange::Rename {
             name: take_text(body)?,
             new_name: take_text(body)?,

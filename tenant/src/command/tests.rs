@@ -321,6 +321,8 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
                 purged_at,
             }
         }),
+        any::<(u128, u128)>()
+            .prop_map(|(id, parent)| TenantChange::BeginTimeline(crate::Timeline { id, parent })),
         text().prop_map(|name| TenantChange::Undelete { name }),
         (any::<u32>(), any::<u64>()).prop_map(|(id, now)| TenantChange::Purge {
             id: TenantId(id),

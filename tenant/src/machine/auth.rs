@@ -40,7 +40,7 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
         Command::PublishTokenKey { .. }
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
-            | Command::Tenant(TenantChange::Purge { .. })
+            | Command::Tenant(TenantChange::Purge { .. } | TenantChange::BeginTimeline(_))
             | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
     ) {
         // A caller who could publish a key could impersonate everyone, in every tenant. One who

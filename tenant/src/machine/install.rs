@@ -113,6 +113,7 @@ impl Machine {
         }
         let applying = tenants.applying.write();
         let installing = tenants.indexes.installing.write();
+        tenants.change_indexes.lock().installed = position.index;
         tenants.store.install(store)?;
         // From here on nothing can fail.
         let replaced = self.replace(&tenants, state);

@@ -5,7 +5,7 @@ use super::records::{
     ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key, token_key,
 };
 use super::restore::{RestoreError, damaged};
-use super::{Machine, Outcome};
+use super::{Machine, Outcome, Timeline};
 use crate::answer::{Answer, Refusal};
 use crate::command::Command;
 use crate::membership::{Member, Membership};
@@ -53,6 +53,11 @@ impl Machine {
     pub fn force_sole_member(&mut self, id: u64, term: u64) -> Result<(), Refusal> {
         let members = self.tenants.members();
         let own = members.get(id).ok_or(Refusal::MemberNotFound)?;
+        let timeline = Timeline::read(&self.tenants.store.view());
+        let timeline = timeline.map_err(|error| Refusal::Storage(error.to_string()))?;
+        if timeline.id != 0 {
+            self.changes.push(timeline.child().change());
+        }
         if own.is_learner {
             self.change_members(&Command::MemberPromote { id })?;
         }

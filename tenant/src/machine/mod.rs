@@ -20,6 +20,7 @@ mod restore;
 mod rollback;
 mod tenant_records;
 mod tenants;
+mod timeline;
 mod unload;
 
 pub use alarm::ALARMS_MAX;
@@ -30,6 +31,8 @@ pub use restore::RestoreError;
 pub use tenant_records::{TenantRecords, stored_revision};
 pub use tenants::PurgedData;
 pub(crate) use tenants::PurgedTenants;
+pub(crate) use timeline::ChangeIndexes;
+pub use timeline::{REGISTRY_ID, StoredTenant, Timeline};
 
 use crate::answer::{Alarm, Answer, Refusal};
 use crate::command::{Command, DecodeError};
@@ -283,6 +286,7 @@ impl Machine {
 
     /// The changes of the current entry for the store.
     fn take_changes(&mut self, touched: &[Arc<Tenant>]) -> Vec<Change> {
+        self.note_changed_records();
         let mut changes = std::mem::take(&mut self.changes);
         let skipped = self.skipped_revisions();
         for tenant in touched {

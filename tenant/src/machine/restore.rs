@@ -5,7 +5,7 @@ use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::records::{
     ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED, REVISION,
-    ROLLBACK, TOKEN_KEY, record_key,
+    ROLLBACK, TIMELINE, TOKEN_KEY, record_key,
 };
 use super::rollback::restore_rollback;
 use super::tenant_records::decode_alarm;
@@ -85,6 +85,7 @@ impl Machine {
             members: RwLock::new(Arc::new(members)),
             by_id: RwLock::default(),
             purged: Mutex::default(),
+            change_indexes: Mutex::default(),
             lease_totals: Arc::default(),
             registry: RwLock::default(),
             applying: RwLock::default(),
@@ -194,7 +195,7 @@ fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
         [kind, a, b, c, d, ..] if OF_TENANT.contains(kind) || *kind == ROLLBACK => {
             Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d]))))
         }
-        [TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP, ..] => Ok(None),
+        [TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP | TIMELINE, ..] => Ok(None),
         _ => Err(damaged(key, "unknown kind")),
     }
 }

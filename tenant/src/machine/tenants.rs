@@ -23,7 +23,10 @@ impl Machine {
             None => tenants.get(id).map_or(0, |tenant| tenant.keys()),
         };
         let applied = tenants.registry.write().apply(change, keys)?;
-        self.changes.extend(applied.changes);
+        // An abandoned group may still write to its timeline.
+        if self.given_up.is_none() || !matches!(change, TenantChange::BeginTimeline(_)) {
+            self.changes.extend(applied.changes);
+        }
         let (id, record) = (applied.id, applied.record);
         match applied.effect {
             TenantEffect::None => self.update_tenant(id, &record, now),
@@ -110,6 +113,7 @@ impl Machine {
         };
         tenant.lease_share.lock().set_leases(0);
         self.discard_parts(&tenant);
+        self.tenants.change_indexes.lock().records.remove(&id);
         // Its connections were closed when it was deleted, but the hub may still have watches.
         self.flush_transactions();
         self.messages.push(Message::Auth(AuthNotice {

@@ -5,6 +5,7 @@ use super::{
     TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
     check_name, record,
 };
+use crate::Timeline;
 use crate::state::DEFAULT_TENANT;
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;
@@ -42,6 +43,8 @@ pub enum TenantChange {
         /// Limits that have their defaults again.
         reset: Vec<TenantLimit>,
     },
+    /// Back up all tenants to a new timeline from now on. Only the server itself does this.
+    BeginTimeline(Timeline),
     /// Rename a tenant.
     Rename {
         /// The tenant.
@@ -137,6 +140,12 @@ impl Registry {
                 record.limits.retain(|limit, _| !reset.contains(limit));
                 record.limits.extend(set);
                 Ok(())
+            }),
+            TenantChange::BeginTimeline(timeline) => Ok(AppliedChange {
+                id: crate::REGISTRY_ID,
+                record: Arc::default(),
+                effect: TenantEffect::None,
+                changes: vec![timeline.change()],
             }),
             TenantChange::Rename { name, new_name } => self.rename(name, new_name),
             TenantChange::SetMode { name, mode } => {

@@ -221,6 +221,19 @@ impl Registry {
         all.map(|(id, _)| *id).collect()
     }
 
+    /// Keeps the data of deleted tenants until they are deleted again. In a restored registry, their
+    /// grace periods may be over already.
+    pub fn keep_deleted(&mut self) {
+        const END_OF_YEAR_9999: u64 = 253_402_300_799;
+        for record in self
+            .records
+            .values_mut()
+            .filter(|record| record.is_deleted())
+        {
+            Arc::make_mut(record).purged_at = Some(END_OF_YEAR_9999);
+        }
+    }
+
     /// How often this registry has changed since this process started or received it.
     pub fn changes(&self) -> u64 {
         self.changes
