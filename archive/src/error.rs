@@ -1,7 +1,9 @@
 //! Why the archive cannot be read or written.
 
+use holdfast_backup::BackupError;
 use holdfast_backup::encryption::KeyError;
-use holdfast_backup::{BackupError, ExportError, MergeError};
+use holdfast_storage::backend::ReadError;
+use holdfast_tenant::RestoreError;
 use std::io;
 
 /// Why the archive cannot be read or written.
@@ -21,9 +23,12 @@ pub enum ArchiveError {
     /// A temporary file failed.
     #[error("temporary file: {0}")]
     Io(#[from] io::Error),
-    /// A backup cannot be made.
-    #[error("cannot write a backup: {0}")]
-    Export(#[from] ExportError),
+    /// The member's store cannot be read.
+    #[error("cannot read the store: {0}")]
+    Rows(#[from] ReadError),
+    /// State records are invalid.
+    #[error("{0}")]
+    Records(#[from] RestoreError),
     /// An object is not what was uploaded, or the key does not fit.
     #[error("{name}: {reason}")]
     Object {
@@ -32,21 +37,16 @@ pub enum ArchiveError {
         /// What is wrong.
         reason: String,
     },
-    /// The files of a chain do not fit together.
-    #[error("{0}")]
-    Merge(#[from] MergeError),
-    /// Their rows do not.
+    /// The rows of a chain do not fit together.
     #[error("{0}")]
     Contents(#[from] BackupError),
-    /// The archive has a later state than this cluster.
-    #[error(
-        "the backups have {0} than this cluster, which may have lost its data. Restore it, or give it another --backup-url"
-    )]
-    Ahead(&'static str),
-    /// Files that were uploaded are gone.
-    #[error("files of the newest backup have disappeared, so another one is made")]
-    Disappeared,
-    /// The archive has no such cluster, tenant, revision or time.
+    /// Another process wrote first, or the member's state has changed. The operation can be repeated.
+    #[error("{0}")]
+    Conflict(&'static str),
+    /// The member cannot commit a command, or reach a quorum.
+    #[error("{0}")]
+    Cluster(String),
+    /// The archive has no such timeline, tenant, revision or time.
     #[error("{0}")]
     NotFound(String),
 }

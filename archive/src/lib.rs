@@ -4,18 +4,24 @@
 //! [`Uploader`] runs in a server and writes them. [`Recovery`] turns them into snapshots of any
 //! revision or second, without a server. This crate must not know about clients, members or raft.
 
-mod catalog;
+mod clock;
 mod error;
-mod names;
+mod file;
+mod manifest;
+mod merge;
 mod recovery;
+mod restores;
 mod retention;
 mod store;
+#[cfg(test)]
+mod tests;
 mod uploader;
 
-pub use catalog::Chain;
+pub use clock::{time_text, unix_ms};
 pub use error::ArchiveError;
-pub use names::Part;
+pub use manifest::{Chain, History, Manifest, Part};
 pub use recovery::{Recovered, Recovery, Target};
+pub use restores::Restore;
 pub use retention::Retention;
 pub use store::Archive;
 pub use uploader::{Member, Uploader, UploaderOptions};

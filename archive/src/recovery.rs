@@ -1,28 +1,32 @@
 //! Makes the snapshot of a tenant at a revision or a time from the archive.
 
-use crate::{Archive, ArchiveError, Chain, Part, names};
+use crate::clock::{Stamp, time_text, unix_ms};
+use crate::file::{ClosedFile, Download};
+use crate::manifest::REGISTRY;
+use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_backup::{Backup, HashCheck, MergeError, Progress, ReadAt};
+use holdfast_backup::{Backup, HashCheck, Progress};
 use holdfast_storage::TenantId;
-use holdfast_tenant::Registry;
-use rustix::fs::{Mode, OFlags};
+use holdfast_tenant::{Registry, TenantUid};
+use rustix::fs::OFlags;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tempfile::{NamedTempFile, TempPath};
 
 const DOWNLOADS_IN_FLIGHT: usize = 8;
+/// A second is covered if the tenant's revision was read at most this long before it.
+const READING_AGE_MAX_MS: u64 = 999;
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The newest that was uploaded.
+    /// The newest in the manifest.
     Newest,
     /// That of a revision.
     Revision(i64),
-    /// That at this second since the epoch, or the newest known one before it.
+    /// That at this second since the epoch.
     Second(u64),
 }
 
@@ -32,10 +36,15 @@ pub struct Recovered {
     pub backup: Backup,
     /// The file, which is removed when this is dropped.
     pub path: TempPath,
-    /// The time of the newest backup that it was made from, in milliseconds since the epoch.
-    pub time_ms: u64,
-    /// Why it may be older than was asked for.
-    pub warning: Option<String>,
+    /// When the tenant had these keys, in milliseconds since the epoch. `None` for a
+    /// [`Target::Revision`] between two backups.
+    pub time_ms: Option<u64>,
+    /// When it had these users, roles and leases.
+    pub records_time_ms: u64,
+    /// Whether it was the target of an unfinished import. The snapshot then has no keys.
+    pub is_importing: bool,
+    /// The state records that a snapshot has no place for.
+    pub other_records: Vec<(Bytes, Bytes)>,
     closed: ClosedFile<PathBuf>,
 }
 
@@ -49,337 +58,279 @@ impl Recovered {
     }
 }
 
-/// The backups of one cluster.
+/// The backups of one timeline.
 pub struct Recovery {
-    archive: Archive,
-    /// The cluster's id.
-    pub cluster: u64,
+    pub(crate) archive: Archive,
+    /// The timeline's id.
+    pub timeline: String,
+    /// Its newest manifest.
+    pub manifest: Manifest,
     /// For temporary files.
     directory: PathBuf,
-}
-
-/// A file that is open only while it is read. There may be more than a process can open.
-#[derive(Clone)]
-struct ClosedFile<P> {
-    path: P,
-    /// Device and inode. Root may restore in a directory whose owner replaces the file by a link.
-    id: (u64, u64),
-}
-
-impl<P: AsRef<Path>> ClosedFile<P> {
-    fn new(file: &File, path: P) -> io::Result<ClosedFile<P>> {
-        let found = file.metadata()?;
-        let id = (found.dev(), found.ino());
-        Ok(ClosedFile { path, id })
-    }
-
-    fn open(&self, access: OFlags) -> io::Result<File> {
-        let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::open(self.path.as_ref(), flags, Mode::empty())?);
-        let found = file.metadata()?;
-        match (found.dev(), found.ino()) == self.id {
-            true => Ok(file),
-            false => Err(io::Error::other("the download was replaced")),
-        }
-    }
-}
-
-impl<P: AsRef<Path> + Send + Sync> ReadAt for ClosedFile<P> {
-    fn length(&self) -> io::Result<u64> {
-        Ok(self.open(OFlags::RDONLY)?.metadata()?.len())
-    }
-
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.open(OFlags::RDONLY)?.fill(buffer, offset)
-    }
 }
 
 /// Which state of a chain is restored.
 struct Plan<'a> {
     chain: &'a Chain,
+    parts: Vec<Part>,
+    /// The part whose state records are used.
+    state: usize,
     revision: i64,
-    /// Users and roles come from no later file.
-    until_ms: u64,
-    warning: Option<String>,
+    time: Option<Stamp>,
+    records_time: Stamp,
 }
 
 impl Recovery {
-    /// Without `cluster`, the archive must have the backups of only one.
+    /// Without `timeline`, the archive must have only one.
     ///
     /// # Errors
     /// [`ArchiveError`].
     pub async fn open(
         archive: Archive,
-        cluster: Option<u64>,
+        timeline: Option<&str>,
         directory: PathBuf,
     ) -> Result<Recovery, ArchiveError> {
-        let all = archive.clusters().await?;
-        let cluster = match (cluster, &all[..]) {
+        let all = archive.timelines().await?;
+        let timeline = match (timeline, &all[..]) {
             (_, []) => return Err(not_found("--backup-url has no backups")),
-            (None, [only]) => *only,
-            (Some(named), _) if all.contains(&named) => named,
+            (None, [only]) => only.clone(),
+            (Some(named), _) if all.iter().any(|id| id == named) => named.to_owned(),
             _ => {
-                let all: Vec<String> = all.into_iter().map(names::cluster).collect();
+                let all = all.join(", ");
                 return Err(not_found(format!(
-                    "give one of these clusters as --cluster-id: {}",
-                    all.join(", ")
+                    "give one of these as --timeline, which `holdfastctl backup list` describes: {all}"
                 )));
             }
         };
         Ok(Recovery {
+            manifest: archive.manifest(&timeline).await?,
             archive,
-            cluster,
+            timeline,
             directory,
         })
     }
 
-    /// The tenants that have backups, also removed ones.
+    /// The tenant with this UID, or with this name at the end of the timeline. Otherwise the only
+    /// removed tenant of this name.
     ///
     /// # Errors
-    /// [`ArchiveError`].
-    pub async fn tenants(&self) -> Result<Vec<TenantId>, ArchiveError> {
-        self.archive.tenants(self.cluster).await
-    }
-
-    /// A tenant's chains, the oldest first.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
-    pub async fn chains(&self, tenant: TenantId) -> Result<Vec<Chain>, ArchiveError> {
-        let mut chains = Vec::new();
-        for id in self.archive.chain_ids(self.cluster, tenant).await? {
-            chains.extend(self.archive.chain(self.cluster, tenant, id).await?);
+    /// [`ArchiveError::NotFound`].
+    pub fn find(&self, name: &str) -> Result<TenantUid, ArchiveError> {
+        // A name can look like the UID of another tenant.
+        if let Some(uid) =
+            TenantUid::parse(name).filter(|_| self.manifest.histories.contains_key(name))
+        {
+            return Ok(uid);
         }
-        Ok(chains)
+        let named = self
+            .manifest
+            .tenants()
+            .filter(|(_, history)| history.name == name);
+        let (present, removed): (Vec<_>, Vec<_>) =
+            named.partition(|(_, history)| history.removed.is_none());
+        let found = match (&present[..], &removed[..]) {
+            ([(uid, _)], _) | ([], [(uid, _)]) => TenantUid::parse(uid),
+            _ => None,
+        };
+        found.ok_or_else(|| {
+            let count = present.len() + removed.len();
+            not_found(format!(
+                "{count} tenants have the name {name:?}: give a UID from `holdfastctl backup list -w json`"
+            ))
+        })
     }
 
-    /// The tenants with their names, limits and CAs, and the state records of these. For a second
-    /// before the oldest list, it is that one.
+    /// The last name of a tenant.
+    pub fn name_of(&self, uid: TenantUid) -> &str {
+        let history = self.manifest.histories.get(&uid.to_string());
+        history.map_or("", |history| &history.name)
+    }
+
+    /// The tenants with their names, limits and CAs, from the last backup before the target. Also
+    /// returns those that were created between the two.
     ///
     /// # Errors
     /// [`ArchiveError`].
     pub async fn registry(
         &self,
         target: Target,
-    ) -> Result<(Registry, Vec<(Bytes, Bytes)>), ArchiveError> {
-        let all = self.archive.registries(self.cluster).await?;
-        let is_early =
-            |(time, _): &&(u64, u64)| !matches!(target, Target::Second(at) if *time > at * 1_000);
-        let found = all.iter().rfind(is_early).or(all.first());
-        self.read_registry(*found.ok_or_else(|| not_found("the list of tenants is missing"))?)
-            .await
+    ) -> Result<(Registry, Vec<TenantUid>), ArchiveError> {
+        let target = match target {
+            Target::Revision(_) => Target::Newest,
+            other => other,
+        };
+        let plan = self.plan(REGISTRY, target).await?;
+        let registry = Registry::from_records(&merge::records(&self.download_all(&plan).await?)?)?;
+        let [from, to] =
+            [plan.records_time, plan.time.unwrap_or(0)].map(|time| unix_ms(time) / 1_000);
+        let created = self.manifest.tenants().filter(|(_, history)| {
+            (from..to).contains(&history.created_at)
+                && history.removed.is_none_or(|at| Some(at) > plan.time)
+        });
+        let created = created.filter_map(|(uid, _)| TenantUid::parse(uid));
+        let missing = created
+            .filter(|uid| registry.with_uid(*uid).is_none())
+            .collect();
+        Ok((registry, missing))
     }
 
-    async fn read_registry(
-        &self,
-        listed: (u64, u64),
-    ) -> Result<(Registry, Vec<(Bytes, Bytes)>), ArchiveError> {
-        let mut file = tempfile::tempfile_in(&self.directory)?;
-        self.archive
-            .read_registry(self.cluster, listed, &mut file)
-            .await
-    }
-
-    /// The tenant with this number, or that had this name at `target`. Otherwise the last one that
-    /// had it.
+    /// Downloads, merges and verifies.
     ///
     /// # Errors
-    /// [`ArchiveError`].
-    pub async fn find(&self, name: &str, target: Target) -> Result<TenantId, ArchiveError> {
-        if let Ok(number) = name.parse() {
-            return Ok(TenantId(number));
-        }
-        let mut others = self.archive.registries(self.cluster).await?;
-        let mut registry = self.registry(target).await?.0;
-        loop {
-            if let Some((id, _)) = registry.named(name) {
-                return Ok(id);
-            }
-            let unknown = || not_found(format!("no tenant in the backups has the name {name:?}"));
-            registry = self
-                .read_registry(others.pop().ok_or_else(unknown)?)
-                .await?
-                .0;
-        }
-    }
-
-    /// Downloads, merges and verifies. `None` if the tenant has no backup from before the target's
-    /// time, or none at all.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
+    /// [`ArchiveError`], also if only an earlier state could be restored.
     pub async fn recover(
         &self,
-        tenant: TenantId,
+        tenant: TenantUid,
         target: Target,
-    ) -> Result<Option<Recovered>, ArchiveError> {
-        let chains = self.chains(tenant).await?;
-        let plan = match target {
-            Target::Newest => chains.last().map(|chain| end_of(chain, u64::MAX)),
-            Target::Revision(revision) => Some(plan_revision(&chains, revision)?),
-            Target::Second(second) => self.plan_second(&chains, second).await?,
-        };
-        let Some(Plan {
-            chain,
-            revision,
-            until_ms,
-            warning,
-        }) = plan
-        else {
-            return Ok(None);
-        };
-        let parts: Vec<&Part> = chain.parts().collect();
-        let state = parts
-            .iter()
-            .rposition(|part| part.revision <= revision && part.time_ms <= until_ms);
-        let state = state.unwrap_or(0);
-        let needed = parts
-            .iter()
-            .position(|part| part.revision >= revision)
-            .unwrap_or(0);
-        let parts = &parts[..=state.max(needed)];
-        let names: Vec<String> = parts
-            .iter()
-            .map(|part| part.name(&chain.directory))
-            .collect();
-        let downloads = stream::iter(names.iter().zip(parts))
-            .map(|(name, part)| self.download(name, part.bytes));
-        let files: Vec<_> = downloads
-            .buffered(DOWNLOADS_IN_FLIGHT)
-            .try_collect()
-            .await?;
-
-        let mut merged = NamedTempFile::new_in(&self.directory)?;
-        holdfast_backup::merge(&files, state, revision, merged.as_file_mut()).map_err(|error| {
-            match error {
-                MergeError::File(at, error) => ArchiveError::object(&names[at], error),
-                error => error.into(),
-            }
-        })?;
+    ) -> Result<Recovered, ArchiveError> {
+        let plan = self.plan(&tenant.to_string(), target).await?;
+        let files = self.download_all(&plan).await?;
+        let (mut file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
+        let ids = (self.manifest.cluster_id, TenantId(plan.chain.tenant_id));
+        let other_records = merge::merge(&files, ids, (plan.state, plan.revision), &mut file)?;
         drop(files);
-        let (file, path) = merged.into_parts();
         let closed = ClosedFile::new(&file, path.to_path_buf())?;
         let source = Box::new(closed.clone());
-        Ok(Some(Recovered {
+        Ok(Recovered {
             backup: Backup::verify(source, HashCheck::Skipped, &Progress::default())?,
             path,
-            time_ms: parts.iter().map(|part| part.time_ms).max().unwrap_or(0),
-            warning,
+            time_ms: plan.time.map(unix_ms),
+            records_time_ms: unix_ms(plan.records_time),
+            is_importing: plan.parts[plan.state].is_importing,
+            other_records,
             closed,
-        }))
+        })
     }
 
-    /// The first file after `second` has the marks for the time since the file before it.
-    async fn plan_second<'a>(
+    async fn plan(&self, uid: &str, target: Target) -> Result<Plan<'_>, ArchiveError> {
+        let history = self.manifest.histories.get(uid);
+        let chains = history.map_or(&[][..], |history| &history.chains);
+        let newest = chains
+            .last()
+            .ok_or_else(|| not_found("its first backup is missing"))?;
+        let revision = match target {
+            Target::Newest => return self.plan_last(newest, |_| true).await,
+            Target::Second(second) => {
+                return self.plan_time(chains, self.manifest.stamp(second)?).await;
+            }
+            Target::Revision(revision) => revision,
+        };
+        // The oldest chain has the users and roles of the revision's time.
+        let has = |chain: &&Chain| (chain.first_revision..=chain.last.revision).contains(&revision);
+        let chain = chains
+            .iter()
+            .filter(has)
+            .min_by_key(|chain| chain.is_damaged);
+        let missing = || {
+            not_found(format!(
+                "no backup has revision {revision}: see `holdfastctl backup list`"
+            ))
+        };
+        let mut plan = self
+            .plan_last(chain.ok_or_else(missing)?, |part| part.revision <= revision)
+            .await?;
+        (plan.time, plan.revision) = (plan.time.filter(|_| plan.revision == revision), revision);
+        Ok(plan)
+    }
+
+    /// The state of the last part that fits, or else of the full backup.
+    async fn plan_last<'a>(
+        &self,
+        chain: &'a Chain,
+        fits: impl Fn(&Part) -> bool,
+    ) -> Result<Plan<'a>, ArchiveError> {
+        let parts = self.archive.parts_of(chain).await?;
+        let state = parts.iter().rposition(fits).unwrap_or(0);
+        let Part {
+            revision, until, ..
+        } = parts[state];
+        Ok(Plan {
+            chain,
+            parts,
+            state,
+            revision,
+            time: Some(until),
+            records_time: until,
+        })
+    }
+
+    /// Each part has the marks for the time since the part before it.
+    async fn plan_time<'a>(
         &self,
         chains: &'a [Chain],
-        second: u64,
-    ) -> Result<Option<Plan<'a>>, ArchiveError> {
-        let until_ms = second * 1_000;
-        let all = || {
-            chains
-                .iter()
-                .flat_map(|chain| chain.parts().map(move |part| (chain, part)))
+        wanted: Stamp,
+    ) -> Result<Plan<'a>, ArchiveError> {
+        let uncovered = |side: &str, time: Stamp| {
+            let time = time_text(time);
+            not_found(format!(
+                "no backup covers that second; the nearest {side} state is of {time}"
+            ))
         };
-        let Some((earlier, before)) = all().filter(|(_, part)| part.time_ms <= until_ms).last()
-        else {
-            return Ok(None);
-        };
-        let mut plan = Plan {
-            chain: earlier,
-            revision: before.revision,
-            until_ms,
-            warning: None,
-        };
-        let mut later = all()
-            .skip_while(|(_, part)| !std::ptr::eq(*part, before))
-            .skip(1);
-        let Some((chain, next)) = later.next() else {
-            return Ok(Some(end_of(earlier, until_ms)));
-        };
-        if !std::ptr::eq(chain, earlier) {
-            plan.warning = end_of(earlier, until_ms).warning;
-        }
-        let file = self
-            .download(&next.name(&chain.directory), next.bytes)
+        let at = chains.iter().rposition(|chain| chain.first_time <= wanted);
+        let at = at.ok_or_else(|| uncovered("later", chains[0].first_time.saturating_add(999)))?;
+        let mut plan = self
+            .plan_last(&chains[at], |part| part.time <= wanted)
             .await?;
-        let marked = holdfast_backup::revision_at(&file, second)?;
-        let revision =
-            marked.filter(|revision| (before.revision..=next.revision).contains(revision));
-        match revision.filter(|revision| *revision > before.revision) {
-            Some(revision) if revision >= chain.full.from => {
-                (plan.chain, plan.revision) = (chain, revision)
-            }
-            Some(revision) => {
-                plan.warning = Some(format!(
-                    "It was at revision {revision} then, but that was compacted before it was backed up."
-                ));
-            }
-            None => {}
+        let before = plan.parts[plan.state].clone();
+        if wanted <= before.until {
+            (plan.time, plan.records_time) = (Some(wanted), wanted);
+            return Ok(plan);
         }
-        Ok(Some(plan))
+        let (chain, next, next_plan) = match (plan.parts.get(plan.state + 1), chains.get(at + 1)) {
+            (Some(next), _) => (plan.chain, next.clone(), None),
+            (None, Some(chain)) => {
+                let full = self.plan_last(chain, |_| false).await?;
+                (chain, full.parts[0].clone(), Some(full))
+            }
+            (None, None) => return Err(uncovered("earlier", before.until)),
+        };
+        let (mut time, mut revision) = (wanted, before.revision);
+        if next.revision != revision {
+            time = before.until;
+            self.download(chain, &next).await?.read(|item| {
+                if let Some(mark) = item.mark.filter(|mark| mark.from <= wanted) {
+                    (time, revision) = (mark.to.min(wanted), mark.revision);
+                }
+                Ok(())
+            })?;
+        }
+        if wanted - time > READING_AGE_MAX_MS {
+            return Err(uncovered("earlier", time.saturating_add(999)));
+        }
+        if revision != before.revision {
+            plan = next_plan.unwrap_or(plan);
+        }
+        if revision < plan.chain.first_revision {
+            return Err(uncovered("earlier", before.until));
+        }
+        (plan.time, plan.revision) = (Some(time), revision);
+        Ok(plan)
     }
 
-    async fn download(&self, name: &str, bytes: u64) -> Result<ClosedFile<TempPath>, ArchiveError> {
-        let mut file = NamedTempFile::new_in(&self.directory)?;
+    async fn download_all<'a>(
+        &self,
+        plan: &'a Plan<'_>,
+    ) -> Result<Vec<(&'a Part, Download)>, ArchiveError> {
+        let last = plan
+            .parts
+            .iter()
+            .position(|part| part.revision >= plan.revision);
+        let last =
+            last.ok_or_else(|| not_found(format!("no backup has revision {}", plan.revision)))?;
+        let download = |part| async move { Ok((part, self.download(plan.chain, part).await?)) };
+        let downloads = stream::iter(&plan.parts[..=last.max(plan.state)]).map(download);
+        downloads.buffered(DOWNLOADS_IN_FLIGHT).try_collect().await
+    }
+
+    async fn download(&self, chain: &Chain, part: &Part) -> Result<Download, ArchiveError> {
+        let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
         self.archive
-            .download(name, bytes, file.as_file_mut())
+            .download(&chain.directory, &part.object, &file)
             .await?;
-        holdfast_backup::verify_hash(file.as_file())
-            .map_err(|error| ArchiveError::object(name, error))?;
-        let (file, path) = file.into_parts();
         Ok(ClosedFile::new(&file, path)?)
     }
 }
 
-fn end_of(chain: &Chain, until_ms: u64) -> Plan<'_> {
-    let revision = chain.last().revision;
-    Plan {
-        chain,
-        revision,
-        until_ms,
-        warning: chain.is_broken.then(|| format!("Later backups cannot be used, because the one after revision {revision} is missing.")),
-    }
-}
-
-/// Prefers a chain from before the revision, which has the users and roles of its time.
-fn plan_revision(chains: &[Chain], revision: i64) -> Result<Plan<'_>, ArchiveError> {
-    let has = |chain: &&Chain| (chain.full.from.max(1)..=chain.last().revision).contains(&revision);
-    let earlier = chains
-        .iter()
-        .filter(has)
-        .rfind(|chain| chain.full.revision <= revision);
-    let chain = earlier.or_else(|| chains.iter().find(has));
-    let chain = chain.ok_or_else(|| {
-        not_found(format!(
-            "no backup has revision {revision}: see `holdfastctl backup list`"
-        ))
-    })?;
-    Ok(Plan {
-        chain,
-        revision,
-        until_ms: u64::MAX,
-        warning: None,
-    })
-}
-
 fn not_found(text: impl Into<String>) -> ArchiveError {
     ArchiveError::NotFound(text.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replaced_download_is_not_read() {
-        let [download, other] = [(); 2].map(|()| NamedTempFile::new().unwrap());
-        let closed = ClosedFile::new(download.as_file(), download.path()).unwrap();
-        assert_eq!(closed.length().unwrap(), 0);
-        for link in [std::fs::hard_link, std::os::unix::fs::symlink] {
-            std::fs::remove_file(download.path()).unwrap();
-            link(other.path(), download.path()).unwrap();
-            assert!(closed.length().is_err() && closed.fill(&mut [], 0).is_err());
-        }
-    }
 }

@@ -1,7 +1,7 @@
-//! Deletes the backups that are no longer needed.
+//! Deletes the backups that are no longer needed: first from the manifest, then from the store.
 
-use crate::{Archive, ArchiveError, names};
-use holdfast_storage::TenantId;
+use crate::clock::Stamp;
+use crate::{Archive, ArchiveError, Chain, Manifest};
 use std::time::Duration;
 
 /// What is kept of each tenant. A chain is deleted only if neither rule needs it.
@@ -9,71 +9,68 @@ use std::time::Duration;
 pub struct Retention {
     /// Every second of this period before now can be restored.
     pub age: Duration,
-    /// This many of the newest chains stay; at least 1. Not of a removed tenant.
+    /// This many of the newest intact chains stay; at least 1. Not of a removed tenant.
     pub count: usize,
 }
 
 impl Retention {
-    pub(crate) fn horizon_ms(self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.age.as_millis() as u64)
+    pub(crate) fn expire(self, manifest: &mut Manifest) {
+        let horizon = manifest.before(self.age);
+        manifest.histories.retain(|_, history| {
+            history
+                .chains
+                .drain(..self.expired(&history.chains, horizon));
+            history.removed.is_none_or(|removed| removed >= horizon)
+        });
     }
 
-    /// The oldest of `times` that are not needed: the next one was there before the period began.
-    fn expired(self, times: &[u64], now_ms: u64) -> &[u64] {
-        let old = times.partition_point(|time| *time <= self.horizon_ms(now_ms));
-        &times[..old
-            .saturating_sub(1)
-            .min(times.len().saturating_sub(self.count))]
+    /// How many of the oldest chains are not needed.
+    fn expired(self, chains: &[Chain], horizon: Stamp) -> usize {
+        let by_age = chains.iter().rposition(|chain| chain.first_time <= horizon);
+        let mut intact = (0..chains.len()).filter(|at| !chains[*at].is_damaged);
+        by_age
+            .min(intact.nth_back(self.count.saturating_sub(1)))
+            .unwrap_or(0)
     }
 }
 
-impl Archive {
-    /// `is_removed`: the tenant was removed before the period of the retention.
-    pub(crate) async fn expire_chains(
-        &self,
-        (cluster, tenant): (u64, TenantId),
-        is_removed: bool,
-        retention: Retention,
-        now_ms: u64,
-    ) -> Result<(), ArchiveError> {
-        let mut ids = Vec::new();
-        for id in self.chain_ids(cluster, tenant).await? {
-            // In a file system, the directory of a failed upload stays. It replaces no backup.
-            let parts = self.parts(&names::chain(cluster, tenant, id)).await?;
-            if parts.iter().any(|part| part.is_full) {
-                ids.push(id);
-            }
-        }
-        for id in if is_removed {
-            &ids
-        } else {
-            retention.expired(&ids, now_ms)
-        } {
-            let directory = names::chain(cluster, tenant, *id);
-            let mut parts = self.parts(&directory).await?;
-            // The full backup is last, so that an interrupted deletion is found again.
-            parts.sort_by_key(|part| (part.is_full, std::cmp::Reverse(part.revision)));
-            for part in parts {
-                self.delete(&part.name(&directory)).await?;
-            }
-        }
-        Ok(())
-    }
+/// The directory of a chain that the leader of `term` begins.
+pub(crate) fn chain_directory(timeline: &str, uid: &str, term: u64, time: Stamp) -> String {
+    format!(
+        "{timeline}/{uid}/{term}-{time}-{:08x}",
+        rand::random::<u32>()
+    )
+}
 
-    pub(crate) async fn expire_registries(
+impl Archive {
+    /// Deletes the chains that began before the retention period, and that a written manifest lacks.
+    pub(crate) async fn delete_unlisted(
         &self,
-        cluster: u64,
+        timeline: &str,
+        manifest: &Manifest,
         retention: Retention,
-        now_ms: u64,
     ) -> Result<(), ArchiveError> {
-        let times: Vec<u64> = self
-            .registries(cluster)
-            .await?
-            .iter()
-            .map(|(time, _)| *time)
-            .collect();
-        for time in retention.expired(&times, now_ms) {
-            self.delete(&names::registry(cluster, *time)).await?;
+        let horizon = manifest.before(retention.age);
+        for uid in self.list(timeline).await?.directories {
+            let chains = manifest.histories.get(&uid).map(|history| &history.chains);
+            // Chains of a later leader, or after the newest one, may be in the next manifest.
+            let newest = chains.map_or(horizon, |all| all.last().map_or(0, |last| last.first_time));
+            for name in self.list(&format!("{timeline}/{uid}")).await?.directories {
+                let directory = format!("{timeline}/{uid}/{name}");
+                let mut fields = name.split('-').map(str::parse::<u64>);
+                if let (Some(Ok(term)), Some(Ok(time))) = (fields.next(), fields.next())
+                    && term <= manifest.term
+                    && time < horizon.min(newest)
+                    && !chains
+                        .into_iter()
+                        .flatten()
+                        .any(|chain| chain.directory == directory)
+                {
+                    for file in self.list(&directory).await?.files.keys() {
+                        self.delete(&format!("{directory}/{file}")).await?;
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -85,16 +82,20 @@ mod tests {
 
     #[test]
     fn a_chain_stays_while_its_age_or_its_count_needs_it() {
-        let expired = |age, count| {
-            let age = Duration::from_millis(age);
-            Retention { age, count }
-                .expired(&[10, 20, 30, 40], 50)
-                .to_vec()
+        let mut chains = [10, 20, 30, 40].map(|first_time| Chain {
+            first_time,
+            ..Chain::default()
+        });
+        let keep = |count| Retention {
+            age: Duration::ZERO,
+            count,
         };
-        assert_eq!(expired(25, 1), [10]);
-        assert!(expired(35, 1).is_empty());
-        assert_eq!(expired(0, 1), [10, 20, 30]);
-        assert_eq!(expired(0, 3), [10]);
-        assert!(expired(0, 9).is_empty());
+        for (horizon, count, expired) in
+            [(25, 1, 1), (15, 1, 0), (50, 1, 3), (50, 3, 1), (50, 9, 0)]
+        {
+            assert_eq!(keep(count).expired(&chains, horizon), expired);
+        }
+        chains[3].is_damaged = true;
+        assert_eq!(keep(1).expired(&chains, 50), 2);
     }
 }

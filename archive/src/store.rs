@@ -1,6 +1,7 @@
 //! Uploads, downloads, lists and deletes objects. Names are relative to the archive's URL.
 
 use crate::ArchiveError;
+use crate::manifest::Object;
 use bytes::Bytes;
 use holdfast_backup::ReadAt;
 use holdfast_backup::encryption::{
@@ -11,12 +12,16 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    ClientConfigKey, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
+    ClientConfigKey, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+    RetryConfig,
 };
-use std::fs::{DirBuilder, File};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Chunks in one request. S3 needs at least 5 MiB in a part of an upload.
@@ -25,20 +30,28 @@ const REQUEST_CHUNKS: usize = 6;
 const PARTS_MAX: u64 = 9_000;
 /// The timeout of a request, unless `AWS_TIMEOUT` is set: a part at 100 kB/s.
 const REQUEST_TIMEOUT: &str = "60s";
-/// The uploader has a back-off of its own.
+/// Manifests are read into memory. That of 100,000 idle tenants has a tenth of this.
+const MESSAGE_BYTES_MAX: u64 = 512 << 20;
+/// The first bytes of a message, with the version of the archive's format.
+const MAGIC: &[u8] = b"HFARCH01";
+/// The uploader tries again in its next round.
 const RETRIES: usize = 3;
 
 /// The object store with the backups, and their key.
 pub struct Archive {
-    store: Box<dyn ObjectStore>,
+    pub(crate) store: Box<dyn ObjectStore>,
     pub(crate) key: Option<KeySet>,
+    /// The path of a `file` URL.
+    pub(crate) path: Option<PathBuf>,
+    /// An outage begins after this many requests.
+    #[cfg(test)]
+    pub(crate) requests_left: parking_lot::Mutex<u64>,
 }
 
 /// The names directly below another.
 pub(crate) struct Listing {
     pub(crate) directories: Vec<String>,
-    /// With their sizes.
-    pub(crate) files: Vec<(String, u64)>,
+    pub(crate) files: BTreeMap<String, ObjectMeta>,
 }
 
 impl Archive {
@@ -49,7 +62,9 @@ impl Archive {
     pub fn open(url: &str, key_file: Option<&Path>) -> Result<Archive, ArchiveError> {
         let store: Box<dyn ObjectStore> = match url.split_once("://") {
             Some(("file", path)) if path.starts_with('/') => {
-                let local = LocalFileSystem::new().with_fsync(true);
+                let local = LocalFileSystem::new()
+                    .with_fsync(!cfg!(test))
+                    .with_automatic_cleanup(true);
                 let prefix = ObjectPath::parse(path).map_err(|_| ArchiveError::Url)?;
                 Box::new(PrefixStore::new(local, prefix))
             }
@@ -68,25 +83,42 @@ impl Archive {
         Ok(Archive {
             store,
             key: key_file.map(KeySet::read).transpose()?,
+            path: url.strip_prefix("file://").map(PathBuf::from),
+            #[cfg(test)]
+            requests_left: u64::MAX.into(),
         })
     }
 
-    /// For a `file` URL, creates a cluster's directory so that only its owner can enter it.
-    ///
-    /// # Errors
-    /// Those of the file system.
-    pub fn create_directory(url: &str, cluster: u64) -> io::Result<()> {
-        let Some(path) = url.strip_prefix("file://") else {
-            return Ok(());
+    fn store(&self) -> Result<&dyn ObjectStore, ArchiveError> {
+        #[cfg(test)]
+        {
+            let mut left = self.requests_left.lock();
+            *left = left.checked_sub(1).ok_or(io::Error::other("an outage"))?;
+        }
+        Ok(&*self.store)
+    }
+
+    /// The id of the key that encrypts, or 0.
+    pub(crate) fn key_id(&self) -> u64 {
+        self.key.as_ref().map_or(0, |keys| keys.id().0)
+    }
+
+    /// For a `file` URL, creates a directory so that only its owner can enter it.
+    pub(crate) fn create_directory(&self, name: &str) -> Result<(), ArchiveError> {
+        let create = |path: &PathBuf| {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(path.join(name))
         };
-        let path = Path::new(path).join(crate::names::cluster(cluster));
-        DirBuilder::new().recursive(true).mode(0o700).create(path)
+        let created = self.path.as_ref().map_or(Ok(()), create);
+        created.map_err(|error| ArchiveError::object(name, error))
     }
 
     /// `""` lists the top.
     pub(crate) async fn list(&self, directory: &str) -> Result<Listing, ArchiveError> {
         let found = self
-            .store
+            .store()?
             .list_with_delimiter(Some(&directory.into()))
             .await?;
         let name = |path: &ObjectPath| path.filename().unwrap_or_default().to_owned();
@@ -94,51 +126,132 @@ impl Archive {
             directories: found.common_prefixes.iter().map(name).collect(),
             files: found
                 .objects
-                .iter()
-                .map(|file| (name(&file.location), file.size))
+                .into_iter()
+                .map(|file| (name(&file.location), file))
                 .collect(),
         })
     }
 
     /// Deletes an object, if it exists.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), ArchiveError> {
-        match self.store.delete(&name.into()).await {
+        match self.store()?.delete(&name.into()).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Uploads a file. The object appears when it is complete. One part is in memory at a time.
-    pub(crate) async fn upload(&self, name: &str, file: &File) -> Result<(), ArchiveError> {
+    fn parts<'a>(&self, name: &str, file: &'a dyn ReadAt) -> io::Result<Parts<'a>> {
         let sealed = self.key.as_ref().map(|key| key.seal(name)).transpose()?;
         let (header, cipher) = sealed.unzip();
-        let mut parts = Parts {
+        Ok(Parts {
             file,
             length: file.length()?,
             offset: 0,
             header,
             cipher,
-        };
-        let first = parts.next()?;
-        if parts.is_done() {
-            self.store.put(&name.into(), first).await?;
-            return Ok(());
-        }
-        let mut upload = self.store.put_multipart(&name.into()).await?;
-        let uploaded = upload_parts(&mut *upload, first, &mut parts).await;
-        if uploaded.is_err() {
-            // The first error matters. Parts that stay are removed by a rule of the bucket.
-            let _ = upload.abort().await;
-        }
-        uploaded
+            hash: Sha256::new(),
+            stored_bytes: 0,
+        })
     }
 
-    /// Writes an object of `bytes` bytes to `out`, decrypted.
+    /// Uploads a file under a new name. The object appears when it is complete. One part is in
+    /// memory at a time.
+    pub(crate) async fn upload(
+        &self,
+        directory: &str,
+        file: &dyn ReadAt,
+    ) -> Result<Object, ArchiveError> {
+        let mut object = Object {
+            id: rand::random(),
+            ..Object::default()
+        };
+        let name = object.name(directory);
+        let mut parts = self.parts(&name, file)?;
+        let first = parts.next()?;
+        if parts.is_done() {
+            self.store()?.put(&name.into(), first).await?;
+        } else {
+            let mut upload = self.store()?.put_multipart(&name.into()).await?;
+            if let Err(error) = upload_parts(&mut *upload, first, &mut parts).await {
+                // The first error matters. Parts that stay are removed by a rule of the bucket.
+                let _ = upload.abort().await;
+                return Err(error);
+            }
+        }
+        (object.bytes, object.sha256) = (parts.stored_bytes, parts.hash.finalize().to_vec());
+        Ok(object)
+    }
+
+    /// Writes an object to `out`, which must not be used unless the result is `Ok`.
     pub(crate) async fn download(
+        &self,
+        directory: &str,
+        object: &Object,
+        mut out: impl Write,
+    ) -> Result<(), ArchiveError> {
+        let (name, mut hash) = (object.name(directory), Sha256::new());
+        let write = |bytes: &[u8]| {
+            hash.update(bytes);
+            out.write_all(bytes)
+        };
+        self.read(&name, object.bytes, write).await?;
+        match hash.finalize()[..] == object.sha256 {
+            true => Ok(()),
+            false => Err(ArchiveError::object(
+                &name,
+                "its SHA-256 is not that in the manifest",
+            )),
+        }
+    }
+
+    /// Writes a message that no manifest lists, with a checksum. Returns `false` if the name exists.
+    pub(crate) async fn create(
+        &self,
+        name: &str,
+        message: &impl Message,
+    ) -> Result<bool, ArchiveError> {
+        let body = message.encode_to_vec();
+        let bytes = [message_header(name, &body), body].concat();
+        let (mut parts, mut all) = (self.parts(name, &bytes)?, Vec::<Bytes>::new());
+        while !parts.is_done() {
+            all.extend(parts.next()?);
+        }
+        let (path, payload) = (name.into(), all.into_iter().collect());
+        match self
+            .store()?
+            .put_opts(&path, payload, PutMode::Create.into())
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The inverse of [`Archive::create`], for an object of `bytes` bytes.
+    pub(crate) async fn message<M: Message + Default>(
         &self,
         name: &str,
         bytes: u64,
-        out: &mut File,
+    ) -> Result<M, ArchiveError> {
+        let mut all = Vec::new();
+        if bytes <= MESSAGE_BYTES_MAX {
+            self.read(name, bytes, |read| all.write_all(read)).await?;
+        }
+        all.split_at_checked(MAGIC.len() + Sha256::output_size())
+            .filter(|(header, body)| *header == message_header(name, body))
+            .and_then(|(_, body)| M::decode(body).ok())
+            .ok_or_else(|| {
+                ArchiveError::object(name, "it is damaged, renamed, or of another release")
+            })
+    }
+
+    /// Passes on the contents of an object of `bytes` bytes, decrypted.
+    async fn read(
+        &self,
+        name: &str,
+        bytes: u64,
+        mut each: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), ArchiveError> {
         let (path, invalid) = (name.into(), |reason| ArchiveError::object(name, reason));
         let (mut offset, mut cipher) = (0, None);
@@ -146,16 +259,24 @@ impl Archive {
             let header = if offset == 0 { HEADER_BYTES } else { 0 };
             let wanted = header + REQUEST_CHUNKS * (CHUNK_BYTES + TAG_BYTES);
             let end = bytes.min(offset + wanted as u64);
-            let mut read = Vec::from(self.store.get_range(&path, offset..end).await?);
+            let mut read = match self.store()?.get_range(&path, offset..end).await {
+                Ok(read) => Vec::from(read),
+                Err(object_store::Error::NotFound { .. }) => return Err(invalid("it is missing")),
+                // A range that begins behind the end has no error of its own.
+                Err(error) => match self.store()?.head(&path).await {
+                    Ok(found) if found.size < bytes => Vec::new(),
+                    _ => return Err(error.into()),
+                },
+            };
             if read.len() as u64 != end - offset {
-                return Err(invalid("the object is shorter than it was listed"));
+                return Err(invalid("it is truncated"));
             }
             if offset == 0 {
                 cipher = self.cipher_of(name, &read)?;
             }
             offset = end;
             let Some(cipher) = &mut cipher else {
-                out.write_all(&read)?;
+                each(&read)?;
                 continue;
             };
             let mut chunks = read[header..]
@@ -163,12 +284,8 @@ impl Archive {
                 .peekable();
             while let Some(chunk) = chunks.next() {
                 let plain = cipher.decrypt(chunk, end == bytes && chunks.peek().is_none());
-                let wrong = || {
-                    invalid(
-                        "cannot decrypt it: the key is another, or the object was changed or renamed",
-                    )
-                };
-                out.write_all(plain.ok_or_else(wrong)?)?;
+                let wrong = || invalid("cannot decrypt it: it was changed or renamed");
+                each(plain.ok_or_else(wrong)?)?;
             }
         }
         Ok(())
@@ -183,6 +300,11 @@ impl Archive {
         }
         .map_err(|error| ArchiveError::object(name, error))
     }
+}
+
+fn message_header(name: &str, body: &[u8]) -> Vec<u8> {
+    let hash = Sha256::new().chain_update(name).chain_update(body);
+    [MAGIC, &hash.finalize()[..]].concat()
 }
 
 fn s3(bucket: &str) -> AmazonS3Builder {
@@ -218,7 +340,10 @@ async fn upload_parts(
 
 /// Reads and encrypts a file, part by part.
 struct Parts<'a> {
-    file: &'a File,
+    file: &'a dyn ReadAt,
+    /// Of the plaintext.
+    hash: Sha256,
+    stored_bytes: u64,
     length: u64,
     offset: u64,
     header: Option<Vec<u8>>,
@@ -242,11 +367,13 @@ impl Parts<'_> {
             chunk.resize(length, 0);
             self.file.fill(&mut chunk, self.offset)?;
             self.offset += length as u64;
+            self.hash.update(&chunk);
             if let Some(cipher) = &mut self.cipher {
                 cipher.encrypt(&mut chunk, self.offset == self.length)?;
             }
             part.push(chunk.into());
         }
+        self.stored_bytes += part.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
         Ok(part.into_iter().collect())
     }
 }
@@ -271,14 +398,14 @@ mod tests {
             .unwrap()
         };
         let download = async |archive: &Archive, name: &str| {
-            let (bytes, mut out) = (
-                place(name).metadata().unwrap().len(),
-                File::create(place("out")).unwrap(),
-            );
-            archive.download(name, bytes, &mut out).await.ok()?;
-            Some(std::fs::read(place("out")).unwrap())
+            let (bytes, mut out) = (place(name).metadata().unwrap().len(), Vec::new());
+            archive
+                .read(name, bytes, |read| out.write_all(read))
+                .await
+                .ok()?;
+            Some(out)
         };
-        let archive = open(Some("a"));
+        let (archive, mut object) = (open(Some("a")), String::new());
         for length in [
             5,
             CHUNK_BYTES,
@@ -287,26 +414,23 @@ mod tests {
         ] {
             let plain: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
             std::fs::write(place("plain"), &plain).unwrap();
-            archive
-                .upload("object", &File::open(place("plain")).unwrap())
-                .await
-                .unwrap();
-            assert!(download(&archive, "object").await == Some(plain));
+            object = archive.upload("chain", &plain).await.unwrap().name("chain");
+            assert!(download(&archive, &object).await == Some(plain));
         }
-        assert!(download(&open(Some("b")), "object").await.is_none());
-        assert!(download(&open(None), "object").await.is_none());
+        assert!(download(&open(Some("b")), &object).await.is_none());
+        assert!(download(&open(None), &object).await.is_none());
         assert!(download(&archive, "plain").await.is_none());
-        let mut sealed = std::fs::read(place("object")).unwrap();
+        let mut sealed = std::fs::read(place(&object)).unwrap();
         std::fs::write(place("renamed"), &sealed).unwrap();
         assert!(download(&archive, "renamed").await.is_none());
         std::fs::write(
-            place("object"),
+            place(&object),
             &sealed[..HEADER_BYTES + CHUNK_BYTES + TAG_BYTES],
         )
         .unwrap();
-        assert!(download(&archive, "object").await.is_none());
+        assert!(download(&archive, &object).await.is_none());
         sealed[3 * CHUNK_BYTES] ^= 1;
-        std::fs::write(place("object"), &sealed).unwrap();
-        assert!(download(&archive, "object").await.is_none());
+        std::fs::write(place(&object), &sealed).unwrap();
+        assert!(download(&archive, &object).await.is_none());
     }
 }

@@ -35,12 +35,6 @@ pub(crate) const CLUSTER_ID: &str = "cluster";
 pub(crate) const OWNED_LEASES: &str = "ownedLeases";
 /// The current revision. There may be no row of it.
 pub(crate) const REVISION: &str = "revision";
-/// Only in an increment: the revision after which it has the rows.
-pub(crate) const AFTER: &str = "after";
-/// The revision at each second at which it had changed.
-pub(crate) const MARKS: &str = "holdfastMarks";
-/// State records as they are in the store. A file with this bucket has no other.
-pub(crate) const RECORDS: &str = "holdfastRecords";
 /// The records of `AuthState`, which also have ids, epochs and limits.
 pub(crate) const OWN_AUTH: &str = "holdfastAuth";
 /// The owner of a lease, by its id.

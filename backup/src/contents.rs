@@ -109,11 +109,6 @@ impl Contents {
     ) -> Result<Contents, BackupError> {
         let database = Database::open(source)?;
         let mut head = Head::read(&database)?;
-        if head.is_increment {
-            return Err(invalid(
-                "it is an increment, which only `holdfastctl backup restore` can use",
-            ));
-        }
         let kept_rows = kept_rows(
             &database,
             head.records.compacted.filter(|_| head.is_compacting),

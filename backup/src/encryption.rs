@@ -70,7 +70,10 @@ impl Key {
     }
 
     fn id(&self) -> KeyId {
-        KeyId(short_hmac(&self.0, b"key id", &[]))
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0[..]), b"key id");
+        KeyId(u64::from_be_bytes(
+            tag.as_ref().first_chunk().copied().unwrap_or_default(),
+        ))
     }
 
     fn cipher(&self, name: &str, salt: &[u8]) -> io::Result<Cipher> {
@@ -146,23 +149,6 @@ impl KeySet {
         key.cipher(name, &start[HEADER_BYTES - SALT_BYTES..HEADER_BYTES])
             .map_err(KeyError::Derivation)
     }
-}
-
-/// Identifies `parts` and the first key. With a key, it reveals nothing about them.
-pub fn fingerprint(keys: Option<&KeySet>, parts: &[&[u8]]) -> u64 {
-    short_hmac(
-        keys.map_or(&[0; 32], |keys| &keys.first.0),
-        b"fingerprint",
-        parts,
-    )
-}
-
-fn short_hmac(key: &[u8; 32], purpose: &[u8], parts: &[&[u8]]) -> u64 {
-    let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
-    context.update(purpose);
-    parts.iter().for_each(|part| context.update(part));
-    let first = context.sign().as_ref().first_chunk().copied();
-    u64::from_be_bytes(first.unwrap_or_default())
 }
 
 /// Encrypts or decrypts the chunks of one object, in order.

@@ -3,7 +3,7 @@
 use crate::bolt::{BucketWriter, FileWriter};
 use crate::buckets::{self, revision_key};
 use crate::encryption::KeySet;
-use crate::{ChainPart, platform, users};
+use crate::{platform, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::backend::{ReadError, StoreView};
@@ -51,16 +51,28 @@ pub fn write(
         platform::write(&mut file, view, cluster_id, keys)?;
     }
     let records = TenantRecords::read(view, tenant)?;
-    write_database(records, cluster_id, ChainPart::default(), file, |add| {
+    write_database(records, cluster_id, file, |add| {
         (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?))
     })
+}
+
+/// Like [`write`], for a tenant that is in no store.
+///
+/// # Errors
+/// Those of `out` and `rows`.
+pub fn write_rows(
+    records: TenantRecords,
+    cluster_id: u64,
+    out: impl Write + Seek,
+    rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
+) -> io::Result<u64> {
+    write_database(records, cluster_id, FileWriter::new(out), rows)
 }
 
 /// `rows` passes all rows to its argument, in the order of their revisions.
 pub(crate) fn write_database<E: From<io::Error>>(
     records: TenantRecords,
     cluster_id: u64,
-    part: ChainPart<'_>,
     mut file: FileWriter<impl Write + Seek>,
     rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> Result<(), E>,
 ) -> Result<u64, E> {
@@ -70,20 +82,13 @@ pub(crate) fn write_database<E: From<io::Error>>(
         (buckets::OWNED_LEASES, records.has_owned_leases.into()),
         (buckets::REVISION, records.revision.unsigned_abs()),
     ];
-    let after = part
-        .after
-        .map(|after| (buckets::AFTER, after.unsigned_abs()));
-    let own = own.into_iter().chain(after);
     file.add_all(buckets::OWN, own.map(|(key, n)| (key, n.to_be_bytes())))?;
-    let marks = part.marks.iter();
-    let marks = marks.map(|mark| (mark.second.to_be_bytes(), mark.revision.to_be_bytes()));
-    file.add_all(buckets::MARKS, marks)?;
     let revision = records.revision;
     let compacted = records.compacted.unwrap_or(1).max(1);
     write_records(&mut file, records)?;
     let mut writer = RowWriter::default();
     rows(&mut |row| writer.add(&mut file, row))?;
-    let is_implied = revision == writer.last_revision.max(compacted) || part.after.is_some();
+    let is_implied = revision == writer.last_revision.max(compacted);
     writer.finish(&mut file, (!is_implied).then_some(revision))?;
     // Without members and a consistent index, an etcd also starts directly on the file.
     for name in [buckets::MEMBERS, buckets::MEMBERS_REMOVED, buckets::CLUSTER] {

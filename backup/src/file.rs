@@ -7,6 +7,8 @@ use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory, st
 use holdfast_storage::snapshot::SnapshotItem;
 use holdfast_storage::{Row, TenantId, crc32c};
 use sha2::{Digest, Sha256};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// A file has a checksum if its length exceeds a multiple of this by that of the checksum.
@@ -161,6 +163,15 @@ impl Backup {
             false => Err(BackupError::Contents("the file has changed".to_owned()).into()),
         }
     }
+}
+
+/// Appends the SHA-256 that a snapshot ends with.
+///
+/// # Errors
+/// Those of the file.
+pub fn append_hash(file: &File) -> std::io::Result<()> {
+    let length = file.length()?;
+    file.write_all_at(&sha256(file, length)?, length)
 }
 
 /// The SHA-256 of the first `end` bytes.

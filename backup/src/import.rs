@@ -25,9 +25,6 @@ pub(crate) struct Head {
     /// Whether Holdfast wrote the file, and no etcd has changed it since.
     pub(crate) is_own: bool,
     pub(crate) cluster_id: u64,
-    /// The current revision, if the file names it.
-    pub(crate) revision: Option<i64>,
-    pub(crate) is_increment: bool,
     /// The last entry of the log that the file contains.
     pub(crate) index: u64,
     pub(crate) version: String,
@@ -36,14 +33,6 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The revisions after which and through which a file of a chain has the rows.
-    pub(crate) fn revisions(database: &Database<'_>) -> Result<(i64, i64), BackupError> {
-        let own = small_bucket(database, OWN)?;
-        let read =
-            |key| number(OWN, &own, key).map(|n| n.unwrap_or(0).try_into().unwrap_or(i64::MAX));
-        Ok((read(buckets::AFTER)?, read(buckets::REVISION)?))
-    }
-
     pub(crate) fn read(database: &Database<'_>) -> Result<Head, BackupError> {
         for name in [buckets::KEY, META] {
             if !database.buckets().contains_key(name.as_bytes()) {
@@ -89,8 +78,6 @@ impl Head {
             is_compacting: compacted != finished,
             is_own,
             cluster_id: own_number(buckets::CLUSTER_ID)?,
-            revision: Some(own_number(buckets::REVISION)?.cast_signed()).filter(|n| *n > 0),
-            is_increment: own.contains_key(buckets::AFTER.as_bytes()),
             index: consistent_index.unwrap_or(0),
             version: version.unwrap_or_default(),
             members,

@@ -16,7 +16,6 @@ mod file;
 mod for_import;
 mod import;
 mod in_order;
-mod increment;
 mod platform;
 mod progress;
 mod rows;
@@ -28,15 +27,11 @@ pub mod wal;
 pub use bolt::ReadAt;
 pub use contents::{BumpError, Contents, Format, REVISION_MAX};
 pub use error::BackupError;
-pub use export::{ExportError, write};
-pub use file::{Backup, HashCheck};
+pub use export::{ExportError, write, write_rows};
+pub use file::{Backup, HashCheck, append_hash};
 pub use for_import::{LeaseTimes, Role, User, Users};
 pub use holdfast_tenant::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use in_order::Layout;
-pub use increment::{
-    ChainPart, Mark, MergeError, append_hash, merge, read_records, revision_at, verify_hash,
-    write_part, write_records,
-};
 pub use platform::{OtherTenant, Platform, PlatformError};
 pub use progress::{Progress, with_progress};
-pub use spare_file::SpareFile;
+pub use spare_file::{SpareFile, check_room};

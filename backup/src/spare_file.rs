@@ -9,7 +9,10 @@ use std::path::Path;
 const ROOM_CHECK_BYTES: usize = 8 << 20;
 
 /// Checks that the copy leaves enough disk space for the log and the store.
-fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
+///
+/// # Errors
+/// `StorageFull`, and those of the file system.
+pub fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
     let space = space_at(dir)?;
     if space.has_room(Purpose::Optional, bytes) {
         return Ok(());

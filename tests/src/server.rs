@@ -176,6 +176,16 @@ impl Server {
         }
     }
 
+    /// gRPC clients of `root` in the tenants `default`, `inside` and `neighbour`.
+    pub async fn roots(&self) -> [Raw; 3] {
+        let tenancy = self.tenancy.as_ref().expect("a server with tenants");
+        [
+            tenancy.admin().await,
+            self.raw().await,
+            tenancy.neighbour().await,
+        ]
+    }
+
     /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill();

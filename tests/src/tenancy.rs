@@ -88,6 +88,11 @@ impl Tenancy {
         self.dial(&self.site.ca, "root", "h2").raw().await.unwrap()
     }
 
+    /// A new connection of the neighbour's `root`.
+    pub(crate) async fn neighbour(&self) -> Raw {
+        self.dial(&NEIGHBOUR_CA, "root", "h2").raw().await.unwrap()
+    }
+
     /// The flags of the server.
     pub(crate) fn flags(&self) -> Vec<String> {
         let file = |flag: &str, name: &str| format!("--{flag}={}", self.site.path(name).display());

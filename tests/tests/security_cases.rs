@@ -140,6 +140,8 @@ const CASES: &[&str] = &[
     "Rollbacks",
     "Imports: a root that sends impossible rows",
     "Backups: whoever can write to the archive",
+    "Backups: a tenant gets the data of another one",
+    "Backups: a tenant fills the archive",
     "A user who fills the space",
     "A user who takes all watches, connections or request units",
     "A user with very many watches of one key, or huge events",

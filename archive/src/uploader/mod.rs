@@ -1,39 +1,41 @@
 //! Uploads the changes of all tenants, on the leader.
 //!
 //! No write waits for it. It reads rows from the store, where they are ordered by revision, and a new
-//! leader finds its place from the names in the archive.
+//! leader finds its place in the manifest.
 
-mod marks;
+mod capture;
+mod leader;
 mod spool;
 mod tenant;
 
-use crate::{Archive, ArchiveError, Retention, names};
-use holdfast_backup::SpareFile;
+use crate::clock::{Clock, READING_INTERVAL_MS, Stamp};
+use crate::{Archive, ArchiveError, Retention};
+use futures::future::BoxFuture;
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Registry, Tenants};
-use marks::Marks;
+use holdfast_tenant::{REGISTRY_ID, Tenant, Tenants, Timeline};
+pub(crate) use leader::Leader;
 use parking_lot::Mutex;
 use spool::Spool;
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant, SystemTime};
-use tenant::TenantBackup;
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{sleep, timeout};
 
 /// Tenants whose increments are uploaded at the same time. Each takes at most 6 MiB of memory.
 const UPLOADS_MAX: usize = 4;
 /// The same for full backups. With two, a large tenant does not block the first backup of others.
 const FULL_BACKUPS_MAX: usize = 2;
-/// How often a member looks whether it is the leader.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often old backups are deleted, and the newest ones looked for, unless full backups are more frequent.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
-/// A list of tenants is read into memory. That of 100,000 with a CA each has a third of this.
-const REGISTRY_BYTES_MAX: u64 = 256 << 20;
+/// How often a member looks whether it is the leader, or is stopping.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a round waits for a quorum, and a manifest for the uploads of its round.
+const ROUND_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a member tries to upload the last changes when it stops leading.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Revisions are read this long before each second, so that a mark has no later writes.
+const READING_LEAD_MS: u64 = 20;
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -41,9 +43,17 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub trait Member: Send + Sync {
     /// The term in which this member is the leader, if it is.
     fn leading_term(&self) -> Option<u64>;
+    /// Waits until the member has applied all that was committed before the call.
+    fn linearize(&self) -> BoxFuture<'_, Result<(), String>>;
+    /// Commits a new timeline, if this member still leads in `term`.
+    fn begin_timeline(&self, term: u64, timeline: Timeline) -> BoxFuture<'_, Result<(), String>>;
+    /// Milliseconds since the epoch.
+    fn time_ms(&self) -> u64;
+    /// Milliseconds since any fixed moment, by a clock that cannot be set.
+    fn monotonic_ms(&self) -> u64;
     /// A file was uploaded.
     fn uploaded(&self, is_full: bool, bytes: u64);
-    /// A backup failed, or the deletion of old ones.
+    /// A backup failed or was found damaged, or old ones could not be deleted.
     fn failed(&self);
     /// The archive has all changes that are older than this. Zero unless this member is the leader.
     fn backup_age(&self, age: Duration);
@@ -56,9 +66,9 @@ pub struct UploaderOptions {
     pub cluster_id: u64,
     /// For unlinked files that wait for their upload.
     pub directory: PathBuf,
-    /// The time between two increments of a tenant that changes.
+    /// The time between two rounds.
     pub interval: Duration,
-    /// The same for full backups.
+    /// The time between two full backups of a tenant that changes.
     pub full_interval: Duration,
     /// What is kept.
     pub retention: Retention,
@@ -66,33 +76,22 @@ pub struct UploaderOptions {
 
 /// Keeps the archive up to date.
 pub struct Uploader {
-    archive: Archive,
+    pub(crate) archive: Archive,
     tenants: Arc<Tenants>,
     member: Box<dyn Member>,
     options: UploaderOptions,
-    marks: Marks,
-    /// Empty unless this member is the leader.
-    spools: Mutex<HashMap<TenantId, Arc<Mutex<Spool>>>>,
-    spooled_bytes: Arc<AtomicU64>,
+    /// Identifies the manifests of this process.
+    writer: u64,
+    clock: Mutex<Clock>,
+    spools: Mutex<HashMap<TenantId, Weak<Mutex<Spool>>>>,
+    spool_units: Arc<Semaphore>,
     uploads: Semaphore,
     full_backups: Semaphore,
+    /// The archive has each tenant's changes up to this monotonic time.
+    complete_at_ms: Mutex<HashMap<TenantId, i64>>,
+    is_stopping: AtomicBool,
+    stopped: Notify,
     logged_at: Mutex<Option<Instant>>,
-}
-
-/// What the parts of a leader's work share.
-struct Term {
-    /// When the archive was last known to have the list of tenants.
-    registry_complete_at: Mutex<Instant>,
-    /// Whether the archive was found to be this cluster's. Until then nothing is written or deleted.
-    is_confirmed: AtomicBool,
-}
-
-/// A tenant, as the leader's loop sees it.
-struct Entry {
-    /// `None` while a task has it.
-    backup: Option<TenantBackup>,
-    /// When the archive was last known to have all changes.
-    complete_at: Instant,
 }
 
 impl Uploader {
@@ -108,222 +107,194 @@ impl Uploader {
             tenants,
             member,
             options,
-            marks: Marks::default(),
+            writer: rand::random(),
+            clock: Mutex::default(),
             spools: Mutex::default(),
-            spooled_bytes: Arc::default(),
+            spool_units: Arc::new(Semaphore::new(spool::UNITS_MAX)),
             uploads: Semaphore::new(UPLOADS_MAX),
             full_backups: Semaphore::new(FULL_BACKUPS_MAX),
+            complete_at_ms: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            stopped: Notify::new(),
             logged_at: Mutex::default(),
         })
     }
 
-    /// Notes the revisions of each second, and never returns. Needs a thread of its own with normal
-    /// priority: a second that it misses is restored with older keys.
-    pub fn record_marks(&self) -> ! {
-        loop {
-            std::thread::sleep(marks::next_reading_in(now_ms()));
-            self.marks
-                .record(&self.tenants.all(), || now_ms().div_ceil(1_000));
+    fn tick(&self) -> Stamp {
+        let (index, mut clock) = (
+            self.tenants.store().staged_position().index,
+            self.clock.lock(),
+        );
+        clock.tick(self.member.time_ms(), self.member.monotonic_ms(), index)
+    }
+
+    async fn confirm(&self) -> Result<(), ArchiveError> {
+        let confirmed = timeout(ROUND_PATIENCE, self.member.linearize()).await;
+        confirmed
+            .unwrap_or_else(|_| Err("no quorum answers".to_owned()))
+            .map_err(ArchiveError::Cluster)
+    }
+
+    /// Notes the revisions of each second, and reports the age of the backup, until the member stops.
+    /// Needs a thread of its own with normal priority: a second that it misses cannot be restored.
+    pub async fn record_marks(&self) {
+        while !self.is_stopping.load(Relaxed) {
+            self.mark().await;
+            self.member
+                .backup_age(self.ages().into_values().max().unwrap_or_default());
+            let elapsed = (self.member.time_ms() + READING_LEAD_MS) % READING_INTERVAL_MS;
+            sleep(Duration::from_millis(READING_INTERVAL_MS - elapsed)).await;
         }
     }
 
-    /// Uploads while this member is the leader, and never returns. Needs a runtime of its own,
+    pub(crate) async fn mark(&self) {
+        let (begun, limit) = (self.tick(), Duration::from_millis(READING_INTERVAL_MS));
+        if let Ok(Ok(())) = timeout(limit, self.member.linearize()).await {
+            let read = |tenant: &Arc<Tenant>| {
+                (
+                    tenant.id,
+                    if tenant.is_importing() {
+                        1
+                    } else {
+                        tenant.revision()
+                    },
+                )
+            };
+            let (revisions, now) = (self.tenants.all().iter().map(read).collect(), self.tick());
+            if now - begun <= READING_INTERVAL_MS {
+                self.clock.lock().mark(now, revisions);
+            }
+        }
+    }
+
+    /// For each tenant and [`REGISTRY_ID`]: the archive has all changes that are older than this.
+    /// Without a backup, it is the time since this leader first saw the tenant. Empty on a follower.
+    pub fn ages(&self) -> HashMap<TenantId, Duration> {
+        let mut complete = self.complete_at_ms.lock();
+        let (now, before) = (
+            self.member.monotonic_ms() as i64,
+            std::mem::take(&mut *complete),
+        );
+        if self.member.leading_term().is_some() {
+            let ids = self
+                .tenants
+                .all()
+                .into_iter()
+                .map(|tenant| tenant.id)
+                .chain([REGISTRY_ID]);
+            complete.extend(ids.map(|id| (id, before.get(&id).copied().unwrap_or(now))));
+        }
+        complete
+            .iter()
+            .map(|(id, at)| (*id, Duration::from_millis(now.abs_diff(*at))))
+            .collect()
+    }
+
+    /// Takes the times of the tenants in a written manifest.
+    fn note_complete(&self, times_ms: impl Iterator<Item = (TenantId, u64)>) {
+        let (time, now) = (self.member.time_ms(), self.member.monotonic_ms() as i64);
+        let monotonic = times_ms.map(|(id, at)| (id, now - time.abs_diff(at) as i64));
+        self.complete_at_ms.lock().extend(monotonic);
+    }
+
+    /// Uploads while this member is the leader, until [`Uploader::stop`]. Needs a runtime of its own,
     /// because it reads files and encrypts them.
     pub async fn run(self: Arc<Self>) {
         loop {
-            if let Some(term) = self.member.leading_term() {
-                let shared = Term {
-                    registry_complete_at: Mutex::new(Instant::now()),
-                    is_confirmed: AtomicBool::new(false),
-                };
-                let deposed = async {
-                    while self.member.leading_term() == Some(term) {
-                        sleep(LEADER_POLL_INTERVAL).await;
-                    }
-                };
-                tokio::select! {
-                    () = deposed => {}
-                    () = self.upload_tenants(&shared) => {}
-                    () = self.upload_registry(&shared) => {}
-                    () = self.delete_old(&shared) => {}
-                }
-                self.spools.lock().clear();
-                self.member.backup_age(Duration::ZERO);
+            let was_stopping = self.is_stopping.load(Relaxed);
+            let is_done = match self.member.leading_term() {
+                Some(term) => self.lead(term).await,
+                None => was_stopping,
+            };
+            if is_done {
+                return self.stopped.notify_one();
             }
             sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 
-    async fn upload_tenants(self: &Arc<Self>, term: &Term) {
-        let (mut entries, mut tasks) = (HashMap::<TenantId, Entry>::new(), JoinSet::new());
-        let mut ticks = interval(self.options.interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut reports = interval(self.options.interval.min(Duration::from_secs(1)));
-        loop {
-            tokio::select! {
-                _ = ticks.tick(), if term.is_confirmed.load(Relaxed) => {
-                    self.update_entries(&mut entries);
-                    for entry in entries.values_mut() {
-                        let now = Instant::now();
-                        if entry.backup.as_ref().is_some_and(TenantBackup::is_current) {
-                            entry.complete_at = now;
-                        } else if let Some(mut backup) = entry.backup.take_if(|backup| backup.is_due()) {
-                            let uploader = self.clone();
-                            tasks.spawn(async move { (backup.run(&uploader).await.then_some(now), backup) });
-                        }
-                    }
-                }
-                Some(Ok((complete_at, backup))) = tasks.join_next() => {
-                    if let Some(entry) = entries.get_mut(&backup.tenant.id) {
-                        entry.complete_at = complete_at.unwrap_or(entry.complete_at);
-                        entry.backup = Some(backup);
-                    }
-                }
-                _ = reports.tick() => {
-                    let all = entries.values().map(|entry| entry.complete_at);
-                    let oldest = all.fold(*term.registry_complete_at.lock(), Instant::min);
-                    self.member.backup_age(oldest.elapsed());
-                }
-            }
-        }
-    }
-
-    /// Adds new tenants, and forgets removed ones.
-    fn update_entries(&self, entries: &mut HashMap<TenantId, Entry>) {
-        entries.retain(|id, _| self.tenants.get(*id).is_some());
-        let mut spools = self.spools.lock();
-        spools.retain(|id, _| entries.contains_key(id));
-        for tenant in self.tenants.all() {
-            entries.entry(tenant.id).or_insert_with(|| {
-                // No compaction can report its rows between this and the insertion.
-                let backup = TenantBackup::new(tenant.clone());
-                spools.insert(tenant.id, backup.spool.clone());
-                Entry {
-                    backup: Some(backup),
-                    complete_at: Instant::now(),
-                }
-            });
-        }
-    }
-
-    /// Uploads the names, limits and CAs of the tenants whenever they have changed.
-    async fn upload_registry(&self, term: &Term) {
-        let mut uploaded: Option<(u64, Instant)> = None;
-        loop {
-            let (now, changes) = (Instant::now(), self.tenants.registry().changes());
-            let is_unchanged = uploaded.filter(|(uploaded, _)| *uploaded == changes);
-            if is_unchanged.is_none_or(|(_, at)| at.elapsed() >= self.check_interval()) {
-                let result = self
-                    .upload_registry_once(term, is_unchanged.is_some())
-                    .await;
-                uploaded = result
-                    .inspect_err(|error| self.failed("all", error))
-                    .ok()
-                    .map(|()| (changes, now));
-            }
-            if uploaded.is_some() {
-                *term.registry_complete_at.lock() = now;
-            }
-            sleep(self.options.interval).await;
-        }
-    }
-
-    async fn upload_registry_once(
-        &self,
-        term: &Term,
-        is_unchanged: bool,
-    ) -> Result<(), ArchiveError> {
-        let cluster = self.options.cluster_id;
-        let newest = self.archive.registries(cluster).await?.pop();
-        if is_unchanged {
-            return newest.map(drop).ok_or(ArchiveError::Disappeared);
-        }
-        if !term.is_confirmed.load(Relaxed) {
-            if let Some(found) = self.read_registry(newest).await? {
-                let own = self.tenants.registry();
-                if found
-                    .iter()
-                    .any(|(id, _)| own.get(id).is_none() && !own.is_former(id))
-                {
-                    return Err(ArchiveError::Ahead("more tenants"));
-                }
-            }
-            term.is_confirmed.store(true, Relaxed);
-        }
-        // The clock of the previous leader may have been ahead.
-        let time_ms = newest
-            .map_or(0, |(time, _)| time.saturating_add(1))
-            .max(now_ms());
-        let records = self.tenants.registry().to_records();
-        let mut out = SpareFile::create(&self.options.directory, 0)?;
-        holdfast_backup::write_records(&records, &mut out)?;
-        let file = out.into_file();
-        holdfast_backup::append_hash(&file)?;
-        self.archive
-            .upload(&names::registry(cluster, time_ms), &file)
+    /// Waits until the last changes are uploaded. Call it when the member takes no more writes.
+    pub async fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+        if timeout(LAST_ROUND_TIMEOUT, self.stopped.notified())
             .await
-    }
-
-    /// `None` also if it cannot be decoded, as after a change of the key.
-    async fn read_registry(
-        &self,
-        listed: Option<(u64, u64)>,
-    ) -> Result<Option<Registry>, ArchiveError> {
-        let Some(listed) = listed.filter(|(_, bytes)| *bytes <= REGISTRY_BYTES_MAX) else {
-            return Ok(None);
-        };
-        let mut file = SpareFile::create(&self.options.directory, listed.1)?.into_file();
-        match self
-            .archive
-            .read_registry(self.options.cluster_id, listed, &mut file)
-            .await
+            .is_err()
         {
-            Ok((registry, _)) => Ok(Some(registry)),
-            Err(ArchiveError::Object { .. }) => Ok(None),
-            Err(error) => Err(error),
+            tracing::error!("stopping although --backup-url lacks the last changes");
         }
     }
 
-    fn check_interval(&self) -> Duration {
-        CHECK_INTERVAL.min(self.options.full_interval)
-    }
-
-    async fn delete_old(&self, term: &Term) {
-        // Leaders may change more often than the interval.
-        sleep(self.check_interval() / 10).await;
-        loop {
-            if term.is_confirmed.load(Relaxed)
-                && let Err(error) = self.delete_old_once().await
-            {
-                self.failed("all", &error);
+    /// Returns whether the member is stopping.
+    async fn lead(self: &Arc<Self>, term: u64) -> bool {
+        let (mut leader, mut due) = (None, Instant::now());
+        while self.member.leading_term() == Some(term) && !self.is_stopping.load(Relaxed) {
+            if Instant::now() >= due && self.confirm().await.is_ok() {
+                let begun = Instant::now();
+                match self.round(&mut leader, term, ROUND_PATIENCE).await {
+                    Err(ArchiveError::Conflict(_)) => due = Instant::now() + LEADER_POLL_INTERVAL,
+                    _ => due = begun + self.options.interval,
+                }
             }
-            sleep(self.check_interval()).await;
+            let left = due.checked_duration_since(Instant::now());
+            sleep(
+                left.unwrap_or(self.options.interval)
+                    .min(LEADER_POLL_INTERVAL),
+            )
+            .await;
         }
+        // There may be no next leader. The applied state is committed, so this needs no quorum.
+        let is_stopping = self.is_stopping.load(Relaxed);
+        let last_round = async {
+            self.mark().await;
+            loop {
+                match self.round(&mut leader, term, ROUND_PATIENCE).await {
+                    Ok(true) => return true,
+                    // The next leader has taken over.
+                    Err(ArchiveError::Conflict(_)) if self.member.leading_term() != Some(term) => {
+                        return true;
+                    }
+                    Ok(false) | Err(ArchiveError::Conflict(_)) => sleep(LEADER_POLL_INTERVAL).await,
+                    Err(_) => return false,
+                }
+            }
+        };
+        if timeout(LAST_ROUND_TIMEOUT, last_round).await != Ok(true) {
+            tracing::error!(
+                "--backup-url lacks the last changes until another leader uploads them"
+            );
+        }
+        is_stopping
     }
 
-    async fn delete_old_once(&self) -> Result<(), ArchiveError> {
-        let (cluster, retention, now_ms) =
-            (self.options.cluster_id, self.options.retention, now_ms());
-        let mut registries = self.archive.registries(cluster).await?;
-        registries.retain(|(time, _)| *time <= retention.horizon_ms(now_ms));
-        // The tenants at the beginning of the period that can be restored.
-        let oldest = self.read_registry(registries.pop()).await?;
-        for id in self.archive.tenants(cluster).await? {
-            let is_removed = oldest.as_ref().is_some_and(|oldest| oldest.is_former(id))
-                && self.tenants.get(id).is_none();
-            let expired = self
-                .archive
-                .expire_chains((cluster, id), is_removed, retention, now_ms);
-            if let Err(error) = expired.await {
-                self.failed(&id.to_string(), &error);
+    /// See [`Leader::round`]. After a conflict, the next round reads the manifest again.
+    pub(crate) async fn round(
+        self: &Arc<Self>,
+        leader: &mut Option<Leader>,
+        term: u64,
+        patience: Duration,
+    ) -> Result<bool, ArchiveError> {
+        let round = async {
+            match &mut *leader {
+                Some(leader) => leader.round(patience).await,
+                none => {
+                    none.insert(Leader::new(self, term).await?)
+                        .round(patience)
+                        .await
+                }
             }
+        };
+        let result = Box::pin(round).await;
+        if let Err(ArchiveError::Conflict(_)) = result {
+            *leader = None;
         }
-        self.archive
-            .expire_registries(cluster, retention, now_ms)
-            .await
+        result.inspect_err(|error| self.failed("all", error))
     }
 
     fn failed(&self, tenant: &str, error: &ArchiveError) {
+        // These are normal at a leader change. If they last, the age of the backup shows it.
+        if matches!(error, ArchiveError::Conflict(_)) {
+            return tracing::debug!(tenant, %error, "repeating a backup");
+        }
         self.member.failed();
         let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -331,11 +302,4 @@ impl Uploader {
             tracing::error!(tenant, %error, "cannot update the backups at --backup-url; trying again");
         }
     }
-}
-
-/// Milliseconds since the epoch.
-fn now_ms() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |time| time.as_millis() as u64)
 }

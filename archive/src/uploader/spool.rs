@@ -1,223 +1,115 @@
-//! Writes the files of a tenant's chain to the local disk, from where they are uploaded.
+//! Saves the rows that a compaction would remove before they are uploaded.
 
-use super::{Uploader, now_ms};
-use crate::{ArchiveError, Part};
-use holdfast_backup::encryption::fingerprint;
-use holdfast_backup::{ChainPart, ExportError, SpareFile};
+use super::Uploader;
+use crate::ArchiveError;
+use crate::file::{Item, Writer};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
 use holdfast_tenant::Tenant;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
-use std::fs::File;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use holdfast_threads::CpuYielder;
+use tokio::sync::OwnedSemaphorePermit;
 
-/// Files of one tenant that may wait for their upload. Each compaction can add one.
-const FILES_OF_TENANT_MAX: usize = 16;
-/// No compaction adds one while all files together have this size. Each counts as at least
-/// [`FILE_BYTES_MIN`], which limits their number.
-const SPOOLED_BYTES_MAX: u64 = 1 << 30;
-const FILE_BYTES_MIN: u64 = 4 << 20;
+/// Disk space is reserved in these units, so that they also limit the open files.
+const UNIT_BYTES: u64 = 4 << 20;
+/// The units of all tenants, and of one file. A tenant has at most two files.
+pub(super) const UNITS_MAX: usize = 256;
+const FILE_UNITS_MAX: usize = 64;
 
-/// A file that waits for its upload.
-pub(super) struct Spooled {
-    pub(super) file: File,
-    pub(super) part: Part,
-    all_bytes: Arc<AtomicU64>,
-}
-
-impl Drop for Spooled {
-    fn drop(&mut self) {
-        self.all_bytes
-            .fetch_sub(self.part.bytes.max(FILE_BYTES_MIN), Relaxed);
-    }
-}
-
-/// Which rows of a tenant are in files, and which the store still has.
+/// The beginning of a tenant's next increment.
+#[derive(Default)]
 pub(super) struct Spool {
     /// The revision through which rows are in files, uploaded or not. `None` without a chain.
-    pub(super) covered: Option<i64>,
+    through: Option<i64>,
     /// The store has all rows after this revision.
     pub(super) dropped_through: i64,
-    /// The time of the newest file. It orders those of one revision, so it never goes back.
-    pub(super) time_ms: u64,
-    /// The increments up to `covered` that are not uploaded yet.
-    pub(super) waiting: VecDeque<Arc<Spooled>>,
+    pub(super) writer: Option<Writer>,
+    pub(super) units: Vec<OwnedSemaphorePermit>,
 }
 
 impl Spool {
-    /// The revision after which the next increment begins. `None` if it would lack rows.
-    fn next_increment(&self) -> Option<i64> {
-        self.covered
-            .filter(|covered| *covered >= self.dropped_through)
+    /// The revision after which the store has the remaining rows. `None` if some are lost.
+    pub(super) fn continues_after(&self) -> Option<i64> {
+        self.through
+            .filter(|through| *through >= self.dropped_through)
     }
 
-    fn next_time_ms(&mut self) -> u64 {
-        self.time_ms = now_ms().max(self.time_ms + 1);
-        self.time_ms
+    /// Begins the increment after a revision, and returns the previous contents.
+    pub(super) fn restart(&mut self, through: Option<i64>) -> Spool {
+        let new = Spool {
+            through,
+            dropped_through: self.dropped_through,
+            ..Spool::default()
+        };
+        std::mem::replace(self, new)
     }
+}
 
-    /// Gives up the chain.
-    pub(super) fn reset(&mut self) {
-        self.covered = None;
-        self.waiting.clear();
+/// Passes on the rows after a revision while `each` returns `true`. Returns whether each revision
+/// had a row. Otherwise the history was compacted, imported or replaced, which no increment expresses.
+pub(super) fn copy_rows(
+    view: &StoreView,
+    tenant: TenantId,
+    (after, through): (i64, i64),
+    mut each: impl FnMut(&Item) -> std::io::Result<bool>,
+) -> Result<bool, ArchiveError> {
+    let (mut last, mut is_contiguous, mut yielder) = (after, true, CpuYielder::default());
+    if after >= through {
+        return Ok(after == through);
     }
-
-    /// Removes the files whose rows are all in the store, so that they need no space meanwhile.
-    pub(super) fn release(&mut self) {
-        while let Some(last) = self
-            .waiting
-            .pop_back_if(|last| last.part.from >= self.dropped_through)
-        {
-            self.covered = Some(last.part.from);
+    for row in view.scan(tenant, Revision::first(after + 1), through) {
+        let row = row?;
+        is_contiguous &= row.revision.main <= last + 1;
+        last = row.revision.main;
+        if !each(&Item::of_row(row))? {
+            return Ok(false);
         }
+        yielder.tick();
     }
+    Ok(is_contiguous && last == through)
 }
 
 impl Uploader {
     /// Must be called before the store drops rows of a compaction. If the next increment needs some
-    /// of them, it is written now. If too many files wait already, the next backup is a full one.
+    /// of them, they are saved. If there is no room for them, the next backup is a full one.
     pub fn before_drop(&self, tenant: &Tenant, rows: &[Revision]) {
-        let known = self.spools.lock().get(&tenant.id).cloned();
+        let known = self
+            .spools
+            .lock()
+            .get(&tenant.id)
+            .and_then(std::sync::Weak::upgrade);
         let (Some(spool), Some(newest)) = (known, rows.iter().map(|row| row.main).max()) else {
             return;
         };
         let mut spool = spool.lock();
-        if spool.next_increment().is_some_and(|after| after < newest)
-            && spool.waiting.len() < FILES_OF_TENANT_MAX
-            && self.spooled_bytes.load(Relaxed) < SPOOLED_BYTES_MAX
-            && let Err(error) = self.spool_increment(tenant, &mut spool)
-        {
-            self.failed(&tenant.name(), &error);
+        if let Some(after) = spool.continues_after().filter(|after| *after < newest) {
+            let saved = self.save(tenant.id, (after, newest), &mut spool);
+            match saved.inspect_err(|error| self.failed(&tenant.name(), error)) {
+                Ok(true) => spool.through = Some(newest),
+                _ => drop(spool.restart(None)),
+            }
         }
         spool.dropped_through = spool.dropped_through.max(newest);
     }
 
-    /// Adds an increment to the waiting files. Returns `false` if it would lack rows.
-    pub(super) fn spool_increment(
+    fn save(
         &self,
-        tenant: &Tenant,
+        tenant: TenantId,
+        revisions: (i64, i64),
         spool: &mut Spool,
     ) -> Result<bool, ArchiveError> {
-        // An import begins at revision 1, and its rows before the compaction are no history.
-        let may_be_imported = tenant.is_importing() || tenant.compacted() > 1;
-        let Some(after) = spool
-            .next_increment()
-            .filter(|after| *after > 1 || !may_be_imported)
-        else {
-            return Ok(false);
+        let writer = match &mut spool.writer {
+            Some(writer) => writer,
+            none => none.insert(Writer::create(&self.options.directory)?),
         };
-        let view = (self.tenants.store().view(), spool.next_time_ms());
-        let spooled = self.write(&view, tenant.id, Some(after), after)?;
-        spool.covered = Some(spooled.part.revision);
-        spool.waiting.push_back(Arc::new(spooled));
-        Ok(true)
-    }
-
-    /// Writes a full backup, with the marks after revision `marked`. Later increments follow it.
-    pub(super) fn spool_full(
-        &self,
-        tenant: &Tenant,
-        spool: &Mutex<Spool>,
-        marked: i64,
-    ) -> Result<Spooled, ArchiveError> {
-        let view = {
-            let mut spool = spool.lock();
-            let view = self.tenants.store().view();
-            spool.reset();
-            spool.covered = Some(
-                holdfast_tenant::stored_revision(&view, tenant.id).map_err(ExportError::from)?,
-            );
-            (view, spool.next_time_ms())
-        };
-        self.write(&view, tenant.id, None, marked)
-    }
-
-    fn write(
-        &self,
-        (view, time_ms): &(StoreView, u64),
-        tenant: TenantId,
-        after: Option<i64>,
-        marked: i64,
-    ) -> Result<Spooled, ArchiveError> {
-        let marks = self.marks.after(tenant, marked);
-        let mut out = SpareFile::create(&self.options.directory, 0)?;
-        let part = ChainPart {
-            after,
-            marks: &marks,
-        };
-        let (revision, compacted) =
-            holdfast_backup::write_part(view, tenant, self.options.cluster_id, part, &mut out)?;
-        let file = out.into_file();
-        holdfast_backup::append_hash(&file)?;
-        let part = Part {
-            time_ms: *time_ms,
-            from: after.unwrap_or(compacted),
-            revision,
-            fingerprint: self.fingerprint(view, tenant, revision)?,
-            is_full: after.is_none(),
-            bytes: file.metadata()?.len(),
-        };
-        let all_bytes = self.spooled_bytes.clone();
-        all_bytes.fetch_add(part.bytes.max(FILE_BYTES_MIN), Relaxed);
-        Ok(Spooled {
-            file,
-            part,
-            all_bytes,
-        })
-    }
-
-    /// Identifies the history by the last row of a revision. A cluster that was founded again, or
-    /// forced anew, has the same id and revisions, but must not continue the chain.
-    pub(super) fn fingerprint(
-        &self,
-        view: &StoreView,
-        tenant: TenantId,
-        revision: i64,
-    ) -> Result<u64, ExportError> {
-        let key = self.archive.key.as_ref();
-        let last = view
-            .scan(tenant, Revision::first(revision), revision)
-            .last();
-        Ok(match last.transpose()? {
-            Some(row) => {
-                let numbers = [
-                    row.create_revision,
-                    row.version,
-                    row.lease,
-                    row.key.len() as i64,
-                ];
-                fingerprint(
-                    key,
-                    &[
-                        numbers.map(i64::to_be_bytes).as_flattened(),
-                        &row.key,
-                        &row.value,
-                    ],
-                )
+        copy_rows(&self.tenants.store().view(), tenant, revisions, |row| {
+            writer.add(row)?;
+            while writer.bytes > spool.units.len() as u64 * UNIT_BYTES {
+                match self.spool_units.clone().try_acquire_owned() {
+                    Ok(unit) if spool.units.len() < FILE_UNITS_MAX => spool.units.push(unit),
+                    _ => return Ok(false),
+                }
             }
-            None => fingerprint(key, &[]),
+            Ok(true)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_grow_after_a_leader_whose_clock_was_ahead() {
-        let ahead = now_ms() + 60_000;
-        let mut spool = Spool {
-            covered: None,
-            dropped_through: 0,
-            time_ms: ahead,
-            waiting: VecDeque::new(),
-        };
-        assert_eq!(
-            [(); 2].map(|()| spool.next_time_ms()),
-            [ahead + 1, ahead + 2]
-        );
     }
 }

@@ -1,306 +1,246 @@
-//! Brings the backup of one tenant up to date.
+//! Uploads the next files of one tenant, and adds them to the leader's manifest.
 
-use super::spool::{Spool, Spooled};
-use super::{Uploader, now_ms};
-use crate::{ArchiveError, names};
-use holdfast_tenant::Tenant;
+use super::capture::{Captured, Source};
+use super::leader::Shared;
+use super::spool::Spool;
+use crate::clock::Stamp;
+use crate::manifest::{LISTED_PARTS_MAX, REGISTRY};
+use crate::retention::chain_directory;
+use crate::{ArchiveError, Chain, Part};
+use holdfast_storage::TenantId;
+use holdfast_tenant::TenantUid;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use prost::Message;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-/// A tenant can force full backups by compactions. The pause after one is this many times its length.
-const FULL_PAUSE_FACTOR: u32 = 10;
-/// Those that it forces are also at most this many in `--backup-full-interval`, since all are kept.
-const FORCED_FULL_MAX: u32 = 24;
-/// Names with a later time are not from a wrong clock.
-const CLOCK_ERROR_MAX_MS: u64 = 366 * 24 * 3_600_000;
-/// The longest pause after failures, unless the interval is longer.
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
-
-/// Changes if anything of a tenant changes that is worth a backup.
-type Signature = (i64, i64, u64, bool, usize, usize);
-
-fn signature(tenant: &Tenant) -> Signature {
-    let auth = tenant.auth().clone();
-    let (revision, compacted) = (tenant.revision(), tenant.compacted());
-    (
-        revision,
-        compacted,
-        auth.revision(),
-        auth.is_enabled(),
-        tenant.lease_count(),
-        tenant.alarms().len(),
-    )
-}
-
-/// The newest chain in the archive.
-#[derive(Clone, Copy)]
-struct Newest {
-    id: u64,
-    /// The revision of its last file.
-    revision: i64,
-}
+/// After a failure, and between two full backups, a tenant pauses this many times as long as it
+/// took to write the file. So it cannot keep the disk busy.
+const PAUSE_FACTOR: u64 = 10;
+const PAUSE_MAX_MS: u64 = 300_000;
 
 /// What the leader knows about the backup of a tenant.
 pub(super) struct TenantBackup {
-    pub(super) tenant: Arc<Tenant>,
-    pub(super) spool: Arc<Mutex<Spool>>,
-    /// `None` until the archive was listed.
-    newest: Option<Newest>,
-    /// That of the newest file, if this leader has uploaded it.
-    uploaded: Option<Signature>,
-    failures: u32,
-    retry_at: Instant,
-    next_full_at: Instant,
-    next_forced_at: Instant,
-    /// When the archive is listed again, because others can delete its objects.
-    check_at: Instant,
+    /// Its key in the manifest.
+    pub(super) uid: String,
+    pub(super) source: Source,
+    /// An increment whose upload failed, with rows that the store no longer has.
+    pending: Option<Captured>,
+    /// These three are monotonic milliseconds.
+    pause: u64,
+    retry_at: u64,
+    next_full_at: u64,
 }
 
 impl TenantBackup {
-    pub(super) fn new(tenant: Arc<Tenant>) -> TenantBackup {
-        let spool = Spool {
-            covered: None,
-            dropped_through: tenant.compacted(),
-            time_ms: 0,
-            waiting: VecDeque::new(),
+    pub(super) fn new(shared: Arc<Shared>, id: TenantId, uid: Option<TenantUid>) -> TenantBackup {
+        let spool = Arc::new(Mutex::new(Spool::default()));
+        // No compaction can report its rows between the reading and the insertion.
+        let mut spools = shared.uploader.spools.lock();
+        let tenant = shared.uploader.tenants.get(id);
+        spool.lock().dropped_through = tenant.map_or(0, |tenant| tenant.compacted());
+        spools.insert(id, Arc::downgrade(&spool));
+        drop(spools);
+        let backup = TenantBackup {
+            uid: uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
+            source: Source {
+                shared,
+                id,
+                uid,
+                spool,
+                records: None,
+            },
+            pending: None,
+            pause: 0,
+            retry_at: 0,
+            next_full_at: 0,
         };
-        TenantBackup {
-            tenant,
-            spool: Arc::new(Mutex::new(spool)),
-            newest: None,
-            uploaded: None,
-            failures: 0,
-            retry_at: Instant::now(),
-            next_full_at: Instant::now(),
-            next_forced_at: Instant::now(),
-            check_at: Instant::now(),
-        }
+        backup.rewind();
+        backup
     }
 
-    /// Whether the archive has the present state. An import is backed up when it has ended.
-    pub(super) fn is_current(&self) -> bool {
-        self.tenant.is_importing()
-            || (self.uploaded == Some(signature(&self.tenant)) && Instant::now() < self.check_at)
+    fn newest_chain(&self) -> Option<Chain> {
+        self.source
+            .shared
+            .manifest
+            .lock()
+            .newest_chain(&self.uid)
+            .cloned()
     }
 
-    pub(super) fn is_due(&self) -> bool {
-        Instant::now() >= self.retry_at
+    fn can_extend(&self, chain: &Chain) -> bool {
+        let key_id = self.source.shared.uploader.archive.key_id();
+        !chain.is_damaged && (chain.key_id, chain.tenant_id) == (key_id, self.source.id.0)
     }
 
-    /// Returns whether the archive has the state at the call.
-    pub(super) async fn run(&mut self, uploader: &Arc<Uploader>) -> bool {
-        let state = signature(&self.tenant);
-        match self.upload(uploader).await {
-            Ok(is_current) => {
-                (self.failures, self.uploaded) = (0, is_current.then_some(state));
-                is_current
+    /// Makes the next increment follow the manifest.
+    fn rewind(&self) {
+        let revision = self.newest_chain().map(|chain| chain.last.revision);
+        self.source.spool.lock().restart(revision);
+    }
+
+    /// If the manifest has the present state, notes that it was still valid at `time`.
+    pub(super) fn confirm(&self, time: Stamp) -> bool {
+        let Source {
+            shared,
+            id,
+            records,
+            ..
+        } = &self.source;
+        let tenants = &shared.uploader.tenants;
+        let present = match tenants.get(*id) {
+            Some(tenant) if !tenant.is_importing() => {
+                (tenant.revision(), tenant.compacted().max(0), false)
             }
-            Err(error) => {
-                uploader.failed(&self.tenant.name(), &error);
-                self.with_spool(Spool::release).await;
-                let pause = uploader.options.interval * (1 << self.failures.min(16));
-                self.retry_at = Instant::now() + (pause / 2).min(BACKOFF_MAX);
-                self.failures += 1;
-                false
-            }
-        }
-    }
-
-    async fn upload(&mut self, uploader: &Arc<Uploader>) -> Result<bool, ArchiveError> {
-        let turn = uploader.uploads.acquire().await;
-        let mut newest = match self.newest {
-            // After a failure, this is also cheaper than a file that is written in vain.
-            Some(newest) if self.failures > 0 || Instant::now() >= self.check_at => {
-                self.check_chain(uploader, newest).await?
-            }
-            Some(newest) => newest,
-            None => self.find_chain(uploader).await?,
+            other => (1, 0, other.is_some()),
         };
-        if self.uploaded == Some(signature(&self.tenant)) {
-            return Ok(true);
-        }
-        self.upload_waiting(uploader, &mut newest).await?;
-        let (spooling, tenant) = (uploader.clone(), self.tenant.clone());
-        let spooled = self
-            .with_spool(move |spool| {
-                Ok::<_, ArchiveError>((
-                    spooling.spool_increment(&tenant, spool)?,
-                    spool.covered > Some(1),
-                ))
-            })
-            .await;
-        let (is_continued, has_chain) = spooled.ok_or_else(stopped)??;
-        let is_forced = has_chain && !is_continued;
-        self.upload_waiting(uploader, &mut newest).await?;
-        let age = Duration::from_millis(now_ms().saturating_sub(newest.id));
-        if (is_continued && age < uploader.options.full_interval)
-            || Instant::now() < self.next_full_at
-            || (is_forced && Instant::now() < self.next_forced_at)
+        if records
+            .as_ref()
+            .is_none_or(|known| known.index < tenants.records_changed_at(*id))
         {
-            return Ok(is_continued);
+            return false;
+        }
+        let mut manifest = shared.manifest.lock();
+        let chain = manifest
+            .newest_chain(&self.uid)
+            .filter(|chain| !chain.is_damaged);
+        let Some(Chain { last, .. }) = chain else {
+            return false;
+        };
+        let is_current = present == (last.revision, last.compacted, last.is_importing);
+        if is_current {
+            last.until = last.until.max(time);
+        }
+        is_current
+    }
+
+    /// Begins a new chain if the present one is older than `renew_before`.
+    pub(super) async fn run(&mut self, renew_before: Stamp) {
+        let uploader = self.source.shared.uploader.clone();
+        if uploader.member.monotonic_ms() < self.retry_at {
+            return;
+        }
+        if let Err(error) = self.upload(renew_before).await {
+            let tenant = uploader.tenants.get(self.source.id);
+            uploader.failed(&tenant.map_or("all".into(), |tenant| tenant.name()), &error);
+            self.retry_at = uploader.member.monotonic_ms() + self.pause;
+            let uploaded = self.newest_chain().map_or(0, |chain| chain.last.revision);
+            if self.pending.is_none() || self.source.spool.lock().dropped_through <= uploaded {
+                self.pending = None;
+                self.rewind();
+            }
+        }
+    }
+
+    async fn upload(&mut self, renew_before: Stamp) -> Result<(), ArchiveError> {
+        let uploader = self.source.shared.uploader.clone();
+        let turn = uploader.uploads.acquire().await;
+        self.upload_pending().await?;
+        let mut is_continued = false;
+        if let Some(chain) = self.newest_chain().filter(|chain| self.can_extend(chain)) {
+            self.pending = self.capture(false).await?;
+            is_continued = self.pending.is_some();
+            let has_changed = self
+                .pending
+                .as_ref()
+                .is_some_and(|next| next.file.is_some());
+            self.upload_pending().await?;
+            if !is_continued {
+                self.source.spool.lock().restart(None);
+            } else if !has_changed || chain.first_time >= renew_before {
+                return Ok(());
+            }
         }
         drop(turn);
         // While another tenant's full backup takes long, this one's increments must continue.
         let _turn = match uploader.full_backups.try_acquire() {
+            _ if uploader.member.monotonic_ms() < self.next_full_at => return Ok(()),
             Ok(turn) => Ok(turn),
-            Err(_) if is_continued => return Ok(true),
+            Err(_) if is_continued => return Ok(()),
             Err(_) => uploader.full_backups.acquire().await,
         };
-        let begun = Instant::now();
-        let uploaded = self.upload_full(uploader, newest).await;
-        self.next_full_at = Instant::now()
-            + (begun.elapsed() * FULL_PAUSE_FACTOR).min(uploader.options.full_interval);
-        if is_forced && uploaded.is_ok() {
-            self.next_forced_at = Instant::now() + uploader.options.full_interval / FORCED_FULL_MAX;
-        }
-        if uploaded.is_err() {
-            // The previous chain may be continued.
-            self.with_spool(Spool::reset).await;
-            (self.newest, self.next_full_at) =
-                (None, self.next_full_at.min(Instant::now() + BACKOFF_MAX));
-        }
-        uploaded.map(|()| true)
+        self.upload_full().await?;
+        self.next_full_at = uploader.member.monotonic_ms() + self.pause;
+        Ok(())
     }
 
-    /// Gives up the chain unless all its files are still there.
-    async fn check_chain(
-        &mut self,
-        uploader: &Uploader,
-        newest: Newest,
-    ) -> Result<Newest, ArchiveError> {
-        let chain = uploader
-            .archive
-            .chain(uploader.options.cluster_id, self.tenant.id, newest.id)
-            .await?;
-        self.check_at = Instant::now() + uploader.check_interval();
-        if chain.map_or(0, |chain| chain.last().revision) >= newest.revision {
-            return Ok(newest);
-        }
-        self.with_spool(Spool::reset).await;
-        (self.newest, self.uploaded) = (
-            Some(Newest {
-                revision: 0,
-                ..newest
-            }),
-            None,
-        );
-        Err(ArchiveError::Disappeared)
+    async fn capture(&mut self, is_full: bool) -> Result<Option<Captured>, ArchiveError> {
+        let member = &self.source.shared.uploader.member;
+        let (source, begun) = (self.source.clone(), member.monotonic_ms());
+        let last = self.newest_chain().unwrap_or_default().last;
+        let captured = tokio::task::spawn_blocking(move || source.capture(&last, is_full)).await;
+        self.pause = ((member.monotonic_ms() - begun) * PAUSE_FACTOR).min(PAUSE_MAX_MS);
+        captured.map_err(io::Error::other)?
     }
 
-    /// Continues the newest chain, if it is of this history and has this key.
-    async fn find_chain(&mut self, uploader: &Arc<Uploader>) -> Result<Newest, ArchiveError> {
-        let (archive, cluster, tenant) = (
-            &uploader.archive,
-            uploader.options.cluster_id,
-            self.tenant.id,
-        );
-        let mut newest = Newest { id: 0, revision: 0 };
-        for id in archive.chain_ids(cluster, tenant).await?.into_iter().rev() {
-            let Some(chain) = archive.chain(cluster, tenant, id).await? else {
-                continue;
+    async fn upload_pending(&mut self) -> Result<(), ArchiveError> {
+        let (Some(next), Some(mut chain)) = (&self.pending, self.newest_chain()) else {
+            return Ok(());
+        };
+        let Shared {
+            uploader, manifest, ..
+        } = &*self.source.shared;
+        if let Some(file) = &next.file {
+            let object = uploader.archive.upload(&chain.directory, file).await?;
+            uploader.member.uploaded(false, object.bytes);
+            if chain.earlier.len() < LISTED_PARTS_MAX {
+                chain.earlier.push(chain.last);
+            } else {
+                let index = chain.encode_to_vec();
+                chain.index = Some(uploader.archive.upload(&chain.directory, &index).await?);
+                chain.earlier.clear();
+            }
+            chain.bytes = chain.bytes.saturating_add(object.bytes);
+            chain.last = Part {
+                object,
+                ..next.part.clone()
             };
-            let (last, checking) = (*chain.last(), uploader.clone());
-            newest.id = id;
-            if id.max(last.time_ms) > now_ms() + CLOCK_ERROR_MAX_MS {
-                return Err(ArchiveError::object(
-                    &chain.directory,
-                    "its time is far in the future: remove it",
-                ));
-            }
-            // Otherwise a cluster that was started on empty disks would have the newest backup.
-            if last.revision > self.tenant.revision() {
-                return Err(ArchiveError::Ahead("later revisions"));
-            }
-            if chain.is_broken {
-                break;
-            }
-            let continued = self.with_spool(move |spool| {
-                let found = checking.fingerprint(
-                    &checking.tenants.store().view(),
-                    tenant,
-                    last.revision,
-                )?;
-                spool.time_ms = last.time_ms;
-                spool.covered = (found == last.fingerprint).then_some(last.revision);
-                Ok::<_, ArchiveError>(spool.covered)
+        }
+        chain.last.until = next.part.until;
+        if let Some(listed) = manifest.lock().newest_chain(&self.uid) {
+            chain.is_damaged = listed.is_damaged;
+            *listed = chain;
+        }
+        self.source.records = self.pending.take().map(|uploaded| uploaded.records);
+        Ok(())
+    }
+
+    async fn upload_full(&mut self) -> Result<(), ArchiveError> {
+        let Some(Captured {
+            file: Some(file),
+            part,
+            records,
+            ..
+        }) = self.capture(true).await?
+        else {
+            return Ok(());
+        };
+        let (shared, uid) = (&self.source.shared, &self.uid);
+        let archive = &shared.uploader.archive;
+        let directory = chain_directory(&shared.timeline, uid, shared.term, part.time);
+        let object = archive.upload(&directory, &file).await?;
+        let (revision, bytes) = (part.revision, object.bytes);
+        shared.uploader.member.uploaded(true, bytes);
+        if let Some(history) = shared.manifest.lock().histories.get_mut(uid) {
+            tracing::info!(
+                tenant = history.name,
+                uid,
+                revision,
+                bytes,
+                "uploaded a full backup"
+            );
+            history.chains.push(Chain {
+                directory,
+                tenant_id: self.source.id.0,
+                key_id: archive.key_id(),
+                first_time: part.time,
+                first_revision: part.compacted.max(1),
+                bytes,
+                last: Part { object, ..part },
+                ..Chain::default()
             });
-            newest.revision = continued.await.ok_or_else(stopped)??.unwrap_or(0);
-            break;
         }
-        self.check_at = Instant::now() + uploader.check_interval();
-        Ok(*self.newest.insert(newest))
-    }
-
-    async fn upload_waiting(
-        &mut self,
-        uploader: &Uploader,
-        newest: &mut Newest,
-    ) -> Result<(), ArchiveError> {
-        while let Some(next) = self
-            .with_spool(|spool| spool.waiting.front().cloned())
-            .await
-            .flatten()
-        {
-            *newest = self.upload_file(uploader, newest.id, &next).await?;
-            self.with_spool(|spool| spool.waiting.pop_front()).await;
-        }
+        self.source.records = Some(records);
         Ok(())
     }
-
-    async fn upload_full(
-        &mut self,
-        uploader: &Arc<Uploader>,
-        previous: Newest,
-    ) -> Result<(), ArchiveError> {
-        let (writing, tenant, spool) = (uploader.clone(), self.tenant.clone(), self.spool.clone());
-        let written = tokio::task::spawn_blocking(move || {
-            writing.spool_full(&tenant, &spool, previous.revision)
-        });
-        let full = written.await.map_err(|_| stopped())??;
-        self.upload_file(uploader, full.part.time_ms.max(previous.id + 1), &full)
-            .await?;
-        let (tenant, part) = (self.tenant.name(), full.part);
-        tracing::info!(
-            tenant = &*tenant,
-            revision = part.revision,
-            bytes = part.bytes,
-            "uploaded a full backup"
-        );
-        Ok(())
-    }
-
-    async fn upload_file(
-        &mut self,
-        uploader: &Uploader,
-        id: u64,
-        spooled: &Spooled,
-    ) -> Result<Newest, ArchiveError> {
-        let (part, tenant) = (spooled.part, self.tenant.id);
-        let name = part.name(&names::chain(uploader.options.cluster_id, tenant, id));
-        uploader.archive.upload(&name, &spooled.file).await?;
-        uploader.member.uploaded(part.is_full, part.bytes);
-        uploader.marks.uploaded(tenant, part.revision);
-        Ok(*self.newest.insert(Newest {
-            id,
-            revision: part.revision,
-        }))
-    }
-
-    /// A compaction may hold the lock while it writes a file. `None` at shutdown.
-    async fn with_spool<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut Spool) -> T + Send + 'static,
-    ) -> Option<T> {
-        let spool = self.spool.clone();
-        tokio::task::spawn_blocking(move || work(&mut spool.lock()))
-            .await
-            .ok()
-    }
-}
-
-fn stopped() -> ArchiveError {
-    io::Error::other("the server is stopping").into()
 }

@@ -8,7 +8,7 @@ use crate::contents::{EachRow, RowCheck, invalid};
 use crate::encryption::{Cipher, KeyError, KeyId, KeySet};
 use crate::export::write_database;
 use crate::import::small_bucket;
-use crate::{Backup, BackupError, ChainPart, Contents, Format, Progress};
+use crate::{Backup, BackupError, Contents, Format, Progress};
 use bytes::Bytes;
 use holdfast_storage::{Revision, Row, TenantId};
 use holdfast_tenant::{Registry, TenantRecords, staging_id};
@@ -151,13 +151,9 @@ impl Platform<'_> {
         }
         let records = TenantRecords::decode(&stored, id).map_err(invalid)?;
         let (revision, file) = (records.revision, FileWriter::new(out));
-        write_database(
-            records,
-            self.cluster_id,
-            ChainPart::default(),
-            file,
-            |add| stream.rows(id, &mut |row| Ok(add(row)?)),
-        )?;
+        write_database(records, self.cluster_id, file, |add| {
+            stream.rows(id, &mut |row| Ok(add(row)?))
+        })?;
         Ok(revision)
     }
 

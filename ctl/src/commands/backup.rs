@@ -31,7 +31,7 @@ const ARCHIVE_FLAGS: [&str; 8] = [
     "backup-url",
     "exclude",
     "backup-key-file",
-    "cluster-id",
+    "timeline",
     "tenant",
     "revision",
     "at",
@@ -96,6 +96,7 @@ pub(super) async fn of_archive(line: &Read, what: &str, style: Style) -> Result<
     }
     let mut arguments = vec!["backup".into(), what.into()];
     arguments.extend(values(line, &ARCHIVE_FLAGS).chain(restore_flags(line)));
+    arguments.extend(switches(line, &["ignore-other-restores"]));
     arguments.extend((style.format == Format::Json).then(|| "--json".into()));
     let said = server_program::run(line.text("holdfast"), arguments).await?;
     output::write_stdout(said.as_bytes())

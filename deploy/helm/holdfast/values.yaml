@@ -74,9 +74,9 @@ backup:
   retentionAge: 168h
   retentionCount: 2
   restore:
-    # Fills empty volumes from the backups of this cluster. Remove it when all members are ready:
+    # Fills empty volumes from the backups of this timeline. Remove it when all members are ready:
     # while it is set, a new pod does not start on a volume that has data.
-    clusterId: ""
+    timeline: ""
     # A second such as 2026-01-31T23:59:59Z. Empty for the newest state.
     at: ""
 

@@ -1,26 +1,61 @@
 //! Starts the continuous backup, on the threads `hf-backup` and `hf-backup-marks`.
 
+use futures::future::BoxFuture;
 use holdfast_archive::{Archive, ArchiveError, Member, Retention, Uploader, UploaderOptions};
 use holdfast_config::Config;
-use holdfast_consensus::Status;
 use holdfast_metrics::BackupMetrics;
 use holdfast_node::Node;
+use holdfast_storage::TenantId;
+use holdfast_tenant::{Command, TenantChange, Timeline};
 use holdfast_threads::lower_thread_priority;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 /// Threads that write and list files for the uploads.
 const BLOCKING_THREADS_MAX: usize = 16;
 
 struct ThisMember {
-    status: Arc<Status>,
+    node: Arc<Node>,
+    started: Instant,
     metrics: BackupMetrics,
 }
 
 impl Member for ThisMember {
     fn leading_term(&self) -> Option<u64> {
-        self.status.leads().then(|| self.status.term())
+        // Until it is ready, a new cluster may lack its initial users.
+        (self.node.status.leads() && self.node.readiness.is_ready())
+            .then(|| self.node.status.term())
+    }
+
+    fn linearize(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            self.node
+                .linearizable()
+                .await
+                .map_err(|error| error.to_string())
+        })
+    }
+
+    fn begin_timeline(&self, term: u64, timeline: Timeline) -> BoxFuture<'_, Result<(), String>> {
+        let command = Command::Tenant(TenantChange::BeginTimeline(timeline));
+        Box::pin(async move {
+            let applied = self
+                .node
+                .propose_in_term(term, TenantId::DEFAULT, &command)
+                .await;
+            applied.map(drop).map_err(|error| error.to_string())
+        })
+    }
+
+    fn time_ms(&self) -> u64 {
+        SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |time| time.as_millis() as u64)
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
     }
 
     fn uploaded(&self, is_full: bool, bytes: u64) {
@@ -51,19 +86,18 @@ pub(crate) fn open_archive(config: &Config) -> Result<Option<Archive>, ArchiveEr
     Ok(Some(archive))
 }
 
-/// The threads end with the process: an interrupted upload leaves no object.
+/// The threads end after [`Uploader::stop`], or with the process: an
+/// interrupted upload leaves no object.
 pub(crate) fn start_uploads(
-    node: &Node,
+    node: &Arc<Node>,
     archive: Option<Archive>,
 ) -> io::Result<Option<Arc<Uploader>>> {
     let (Some(archive), Some(backup)) = (archive, &node.config.backup) else {
         return Ok(None);
     };
-    if let Err(error) = Archive::create_directory(&backup.url, node.identity.cluster) {
-        tracing::error!(url = backup.url, %error, "cannot create the directory for backups");
-    }
     let member = ThisMember {
-        status: node.status.clone(),
+        node: node.clone(),
+        started: Instant::now(),
         metrics: node.metrics.register_backups(),
     };
     let options = UploaderOptions {
@@ -82,15 +116,19 @@ pub(crate) fn start_uploads(
         .thread_name("hf-backup-file")
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()?;
+    let timers = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
     let (running, marking) = (uploader.clone(), uploader.clone());
     std::thread::Builder::new()
         .name("hf-backup-marks".to_owned())
-        .spawn(move || marking.record_marks())?;
+        .spawn(move || timers.block_on(marking.record_marks()))?;
     std::thread::Builder::new()
         .name("hf-backup".to_owned())
         .spawn(move || {
             lower_thread_priority();
             runtime.block_on(running.run());
+            runtime.shutdown_background();
         })?;
     Ok(Some(uploader))
 }

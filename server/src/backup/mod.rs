@@ -4,6 +4,7 @@
 mod continuous;
 mod directory;
 mod downloads;
+mod list;
 mod owner;
 mod platform;
 mod recover;
@@ -42,12 +43,12 @@ pub(crate) enum CommandError {
     Bump(#[from] BumpError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
+    #[error("the list of tenants: {0}. A single tenant can be restored without it: give --tenant")]
+    Registry(ArchiveError),
     #[error(
-        "tenant {name}: {source}. Try an earlier state with --at, or leave the tenant out with --exclude"
+        "cannot compare this restore with earlier ones, or record it: {0}. With --ignore-other-restores, it may repeat their cluster id and revisions"
     )]
-    Tenant { name: String, source: ArchiveError },
-    #[error("tenant {0} has no backup, or none from that time: see `holdfastctl backup list`")]
-    NoBackup(String),
+    OtherRestores(ArchiveError),
     #[error("the backups are incomplete:\n{0}")]
     Incomplete(String),
     #[error("{}: {source}", path.display())]
@@ -208,6 +209,7 @@ fn read_all(
     let mut restored = Restored {
         tenants: vec![(TenantId::DEFAULT, contents)],
         registry: others.registry,
+        id: 0,
     };
     for mut other in others.tenants {
         // An import can only continue with the revisions of its source.

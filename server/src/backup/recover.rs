@@ -3,17 +3,16 @@
 
 use super::directory::in_new_directory;
 use super::downloads::Downloads;
+use super::list::list;
 use super::owner::Owner;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
-use holdfast_archive::{Archive, Chain, Recovered, Recovery, Target};
-use holdfast_backup::{Progress, with_progress};
+use holdfast_archive::{Archive, Recovered, Recovery, Restore, Target, time_text};
+use holdfast_backup::{Contents, Progress, with_progress};
 use holdfast_config::Config;
 use holdfast_storage::TenantId;
 use holdfast_storage::datadir::DataDir;
-use holdfast_tenant::{Registry, registry_record_tenant};
-use serde_json::{Value, json};
-use std::fmt::Write;
+use holdfast_tenant::{Registry, TenantUid, Timeline, registry_record_tenant};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +23,8 @@ use time::format_description::well_known::Rfc3339;
 struct Selection {
     url: String,
     key_file: Option<PathBuf>,
-    cluster: Option<u64>,
+    timeline: Option<String>,
+    ignores_other_restores: bool,
     tenant: Option<String>,
     /// Tenants that are left out.
     excluded: Vec<String>,
@@ -68,13 +68,11 @@ impl Selection {
                 )
             }
         };
-        let cluster = take("--cluster-id")
-            .map(|id| u64::from_str_radix(&id, 16))
-            .transpose();
         Ok(Selection {
             url: take("--backup-url").ok_or(invalid("give --backup-url, as for the server"))?,
             key_file: take("--backup-key-file").map(PathBuf::from),
-            cluster: cluster.map_err(|_| invalid("--cluster-id needs a hexadecimal number"))?,
+            timeline: take("--timeline"),
+            ignores_other_restores: take("--ignore-other-restores").is_some(),
             tenant,
             excluded: take("--exclude")
                 .iter()
@@ -90,23 +88,27 @@ impl Selection {
     /// Temporary files go to `directory`.
     async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
         let archive = Archive::open(&self.url, self.key_file.as_deref())?;
-        Ok(Recovery::open(archive, self.cluster, directory.to_owned()).await?)
+        Ok(Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?)
     }
 
-    /// The tenant that is named, or all that existed at the target.
+    /// The tenant that is named; or all that existed at the target, with their registry.
     async fn tenants(
         &self,
         recovery: &Recovery,
-        registry: &Registry,
-    ) -> Result<Vec<TenantId>, CommandError> {
-        let mut all: Vec<TenantId> = match &self.tenant {
-            Some(name) => vec![recovery.find(name, self.target).await?],
-            None => registry.iter().map(|(id, _)| id).collect(),
-        };
+    ) -> Result<(Option<Registry>, Vec<TenantUid>), CommandError> {
+        if let Some(name) = &self.tenant {
+            return Ok((None, vec![recovery.find(name)?]));
+        }
+        let (registry, mut all) = recovery
+            .registry(self.target)
+            .await
+            .map_err(CommandError::Registry)?;
+        all.extend(registry.iter().map(|(_, record)| record.uid));
         for name in &self.excluded {
-            match recovery.find(name, self.target).await? {
-                TenantId::DEFAULT => return Err(invalid("tenant default cannot be excluded")),
-                excluded => all.retain(|id| *id != excluded),
+            let named = registry.named(name).map(|(_, record)| record.uid);
+            match named.map_or_else(|| recovery.find(name), Ok)? {
+                TenantUid(0) => return Err(invalid("tenant default cannot be excluded")),
+                excluded => all.retain(|uid| *uid != excluded),
             }
         }
         let needs_one = self.output.is_some() || matches!(self.target, Target::Revision(_));
@@ -115,7 +117,7 @@ impl Selection {
                 "the cluster has several tenants, so --revision and --output need --tenant",
             ));
         }
-        Ok(all)
+        Ok((Some(registry), all))
     }
 }
 
@@ -129,7 +131,11 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
         .build();
     let runtime = runtime.map_err(|error| failed_at(program, error))?;
     match (what.as_str(), &selection.output) {
-        ("list", None) if flags.is_empty() => runtime.block_on(list(&selection)),
+        ("list", None) if flags.is_empty() => {
+            let archive = Archive::open(&selection.url, selection.key_file.as_deref())?;
+            let filter = (selection.timeline.as_deref(), selection.tenant.as_deref());
+            runtime.block_on(list(&archive, filter, selection.is_json))
+        }
         ("verify", None) if flags.is_empty() => {
             let downloads = Downloads::new_in(&std::env::temp_dir())?;
             runtime.block_on(verify(&selection, &downloads))
@@ -152,160 +158,75 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
     }
 }
 
-fn name_of(registry: &Registry, id: TenantId) -> String {
-    registry.get(id).map_or_else(
-        || format!("{id} (removed)"),
-        |record| record.name.escape_debug().to_string(),
-    )
-}
-
-fn time_text(time_ms: u64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(time_ms.div_ceil(1_000) as i64).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok())
-        .unwrap_or_default()
-}
-
-async fn list(selection: &Selection) -> Result<String, CommandError> {
-    let recovery = selection.open(&std::env::temp_dir()).await?;
-    let (registry, _) = recovery.registry(Target::Newest).await?;
-    let tenants = match &selection.tenant {
-        Some(name) => vec![recovery.find(name, Target::Newest).await?],
-        None => recovery.tenants().await?,
-    };
-    let mut chains = Vec::new();
-    for id in tenants {
-        let all = recovery.chains(id).await?;
-        chains.extend(
-            all.iter()
-                .map(|chain| describe(&name_of(&registry, id), id, chain)),
+fn describe(recovered: &Recovered, is_deleted: bool) -> String {
+    let contents = &recovered.backup.contents;
+    let mut text = format!(
+        "revision {} with {} keys",
+        contents.records.revision, contents.keys
+    );
+    text.extend(
+        recovered
+            .time_ms
+            .map(|time| format!(", as of {}", time_text(time))),
+    );
+    if recovered.time_ms != Some(recovered.records_time_ms) {
+        text += &format!(
+            "; users, roles and leases as of {}",
+            time_text(recovered.records_time_ms)
         );
     }
-    let cluster = format!("{:016x}", recovery.cluster);
-    Ok(match selection.is_json {
-        true => format!("{}\n", json!({"cluster_id": cluster, "chains": chains})),
-        false => format!("cluster {cluster}\n{}", table(&chains)),
-    })
-}
-
-fn describe(name: &str, id: TenantId, chain: &Chain) -> Value {
-    json!({
-        "tenant": name,
-        "tenant_id": id.0,
-        "first_revision": chain.full.from.max(1),
-        "last_revision": chain.last().revision,
-        "first_time": time_text(chain.full.time_ms),
-        "last_time": time_text(chain.last().time_ms),
-        "files": chain.parts().count(),
-        "bytes": chain.parts().fold(0, |sum, part| part.bytes.saturating_add(sum)),
-        "is_broken": chain.is_broken,
-    })
-}
-
-fn table(chains: &[Value]) -> String {
-    let mut rows = vec![["TENANT", "REVISIONS", "FROM", "TO", "FILES", "MB"].map(str::to_owned)];
-    for chain in chains {
-        let text = |name: &str| chain[name].as_str().unwrap_or_default().to_owned();
-        let broken = if chain["is_broken"] == true {
-            ", then a gap"
-        } else {
-            ""
-        };
-        rows.push([
-            text("tenant"),
-            format!(
-                "{}-{}{broken}",
-                chain["first_revision"], chain["last_revision"]
-            ),
-            text("first_time"),
-            text("last_time"),
-            chain["files"].to_string(),
-            format!("{:.1}", chain["bytes"].as_f64().unwrap_or(0.0) / 1e6),
-        ]);
+    if recovered.is_importing {
+        text += "; its import was not finished, and must be started again";
     }
-    let widths =
-        [0, 1, 2, 3, 4, 5].map(|at| rows.iter().map(|row| row[at].len()).max().unwrap_or(0));
-    let line = |row: &[String; 6]| {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:width$}  "));
-        format!("{}\n", cells.collect::<String>().trim_end())
-    };
-    let plain: String = rows.iter().map(line).collect();
-    let width = holdfast_terminal::width_of(io::stdout());
-    if plain.lines().all(|line| line.chars().count() <= width) {
-        return plain;
+    if is_deleted {
+        text += "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`";
     }
-    let cells = rows[1..]
-        .iter()
-        .map(|row| row.iter().map(String::as_str).collect());
-    holdfast_terminal::table(&rows[0], &cells.collect::<Vec<_>>(), width)
+    format!("{text}.\n{}", super::notes(contents))
 }
 
-/// Makes the snapshots of the selected tenants, and describes each in `said`.
+/// Makes the snapshots of the selected tenants, and passes them on with their numbers in a restored
+/// cluster. Returns their registry, and a line for each. An error names all that are missing.
 async fn recover_each(
     selection: &Selection,
-    (recovery, registry): (&Recovery, &Registry),
-    said: &mut String,
-    mut each: impl FnMut(TenantId, Recovered),
-) -> Result<(), CommandError> {
-    for id in selection.tenants(recovery, registry).await? {
-        // The list of that second may not have a tenant that was just created.
-        let name = match selection
-            .tenant
-            .as_ref()
-            .filter(|_| registry.get(id).is_none())
-        {
-            Some(name) => name.escape_debug().to_string(),
-            None => name_of(registry, id),
-        };
-        let failed = |source| CommandError::Tenant {
-            name: name.clone(),
-            source,
-        };
-        let Some(recovered) = recovery
-            .recover(id, selection.target)
-            .await
-            .map_err(failed)?
-        else {
-            if selection.tenant.is_some() || id == TenantId::DEFAULT {
-                return Err(CommandError::NoBackup(name));
-            }
-            let _ = writeln!(
-                said,
-                "Warning: Tenant {name} is left out: it had no backup yet."
-            );
+    recovery: &Recovery,
+    mut each: impl FnMut(TenantId, TenantUid, Recovered),
+) -> Result<(Option<Registry>, String), CommandError> {
+    let (registry, tenants) = selection.tenants(recovery).await?;
+    let (mut said, mut missing) = (format!("Timeline {}\n", recovery.timeline), String::new());
+    for uid in tenants {
+        let (id, record) = registry.as_ref().and_then(|all| all.with_uid(uid)).unzip();
+        let name = record
+            .map_or(recovery.name_of(uid), |record| &record.name)
+            .escape_debug();
+        if registry.is_some() && record.is_none() {
+            missing += &format!("Tenant {name}: it was created, but had no backup yet.\n");
             continue;
-        };
-        let contents = &recovered.backup.contents;
-        // Writing to a string cannot fail.
-        let _ = writeln!(
-            said,
-            "Tenant {name}: revision {} with {} keys, from backups until {}.",
-            contents.records.revision,
-            contents.keys,
-            time_text(recovered.time_ms)
-        );
-        said.extend(
-            recovered
-                .warning
-                .iter()
-                .map(|warning| format!("Warning: {warning}\n")),
-        );
-        said.push_str(&super::notes(contents));
-        each(id, recovered);
+        }
+        match recovery.recover(uid, selection.target).await {
+            // Such a snapshot would empty the tenant that is rolled back to it.
+            Ok(recovered) if recovered.is_importing && registry.is_none() => {
+                missing += &format!("Tenant {name}: it has no backup of its unfinished import.\n");
+            }
+            Ok(recovered) => {
+                let is_deleted = record.is_some_and(|record| record.is_deleted());
+                said += &format!("Tenant {name}: {}", describe(&recovered, is_deleted));
+                each(id.unwrap_or(TenantId::DEFAULT), uid, recovered);
+            }
+            Err(error) => missing += &format!("Tenant {name}: {error}.\n"),
+        }
     }
-    Ok(())
+    match missing.is_empty() {
+        true => Ok((registry, said)),
+        false => Err(CommandError::Incomplete(
+            missing + "Choose another state with --at, or leave tenants out with --exclude",
+        )),
+    }
 }
 
 async fn verify(selection: &Selection, downloads: &Downloads) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
-    let (registry, mut said) = (recovery.registry(selection.target).await?.0, String::new());
-    recover_each(selection, (&recovery, &registry), &mut said, |_, _| {}).await?;
-    match said.contains("Warning: ") {
-        true => Err(CommandError::Incomplete(said.trim_end().to_owned())),
-        false => Ok(said + "The backups are intact and can be restored.\n"),
-    }
+    let (_, said) = recover_each(selection, &recovery, |_, _, _| {}).await?;
+    Ok(said + "These backups are intact and can be restored.\n")
 }
 
 /// The nearest directory above `path` that exists. It is probably on the same disk.
@@ -322,10 +243,8 @@ async fn write_snapshot(
     output: &Path,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
-    let (registry, mut said) = (recovery.registry(selection.target).await?.0, String::new());
     let mut all = Vec::new();
-    let keep = |_, one| all.push(one);
-    recover_each(selection, (&recovery, &registry), &mut said, keep).await?;
+    let (_, said) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
     for one in all {
         save(one, output).map_err(|error| failed_at(output, error))?;
     }
@@ -352,44 +271,98 @@ async fn restore_member(
     flags: &Flags,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(&data_dir.snap_dir()).await?;
-    let ((registry, mut records), mut said) =
-        (recovery.registry(selection.target).await?, String::new());
-    let (mut tenants, mut paths) = (Vec::new(), Vec::new());
-    let keep = |id, one: Recovered| {
-        tenants.push((
-            if selection.tenant.is_some() {
-                TenantId::DEFAULT
-            } else {
-                id
-            },
-            one.backup,
-        ));
-        paths.push(one.path);
-    };
-    recover_each(selection, (&recovery, &registry), &mut said, keep).await?;
-    for (_, backup) in &mut tenants {
-        backup
-            .contents
-            .bump_revision(flags.bump, flags.marks_compacted)?;
-    }
-    let is_restored = |id| tenants.binary_search_by_key(&id, |(id, _)| *id).is_ok();
-    records.retain(|(key, _)| {
-        selection.tenant.is_none() && registry_record_tenant(key).is_none_or(is_restored)
-    });
-    let read = |progress: &Progress, rows: &mut Rows| {
-        let mut restored = Restored {
-            tenants: Vec::new(),
-            registry: records,
-        };
-        for ((id, backup), path) in tenants.into_iter().zip(&paths) {
-            let read = backup.read_rows(progress, |row| rows.add(id, row));
-            read.map_err(|error| failed_at(path, error))?;
-            restored.tenants.push((id, backup.contents));
+    let mut tenants = Vec::new();
+    let keep = |id, uid, one| tenants.push((id, uid, one));
+    let (registry, mut said) = recover_each(selection, &recovery, keep).await?;
+    let request = request(config, &tenants);
+    let restore = match selection.ignores_other_restores {
+        true => Ok(Restore::default()),
+        false => {
+            recovery
+                .begin_restore(&request, &config.name, flags.bump)
+                .await
         }
-        Ok(restored)
     };
-    let restored = with_progress("restoring", |progress| {
-        restore::restore(config, data_dir, owner, |rows| read(progress, rows))
-    });
-    Ok(said + &restored?)
+    let restore = restore.map_err(CommandError::OtherRestores)?;
+    // An import can only begin at revision 1.
+    for (id, uid, one) in tenants
+        .iter_mut()
+        .filter(|(.., one)| flags.bump > 0 && !one.is_importing)
+    {
+        let new_uid = if *id == TenantId::DEFAULT {
+            TenantUid(0)
+        } else {
+            *uid
+        };
+        let (contents, least) = (
+            &mut one.backup.contents,
+            restore.revision(*uid).max(restore.revision(new_uid)),
+        );
+        let amount = flags
+            .bump
+            .max(least.saturating_sub(contents.records.revision));
+        contents.bump_revision(amount, flags.marks_compacted)?;
+        let name = recovery.name_of(*uid).escape_debug();
+        said += &format!(
+            "Tenant {name} continues at revision {}.\n",
+            contents.records.revision
+        );
+    }
+    let parent = u128::from_str_radix(&recovery.timeline, 16).unwrap_or(0);
+    let mut records = vec![Timeline { id: 0, parent }.record()];
+    if let Some(mut registry) = registry {
+        registry.keep_deleted();
+        records.extend(registry.to_records());
+        let is_restored = |id| tenants.binary_search_by_key(&id, |(id, ..)| *id).is_ok();
+        records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));
+        records.extend(
+            tenants
+                .iter()
+                .flat_map(|(.., one)| one.other_records.clone()),
+        );
+    }
+    said += &with_progress("restoring", |progress| {
+        restore::restore(config, data_dir, owner, |rows| {
+            Ok(Restored {
+                tenants: read_rows(tenants, progress, rows)?,
+                registry: records,
+                id: restore.id,
+            })
+        })
+    })?;
+    if !selection.ignores_other_restores {
+        let finished = recovery.finish_restore(&restore, &config.name).await;
+        finished.map_err(CommandError::OtherRestores)?;
+    }
+    Ok(said)
+}
+
+/// What the members of one restore have in common.
+fn request(config: &Config, tenants: &[(TenantId, TenantUid, Recovered)]) -> String {
+    let mut parts: Vec<String> = config
+        .initial_cluster
+        .iter()
+        .map(|member| member.name.clone())
+        .collect();
+    parts.sort_unstable();
+    parts.push(config.initial_cluster_token.clone());
+    parts.extend(
+        tenants
+            .iter()
+            .map(|(_, uid, one)| format!("{uid} {}", one.backup.contents.records.revision)),
+    );
+    parts.join(" ")
+}
+
+fn read_rows(
+    tenants: Vec<(TenantId, TenantUid, Recovered)>,
+    progress: &Progress,
+    rows: &mut Rows,
+) -> Result<Vec<(TenantId, Contents)>, CommandError> {
+    let read = |(id, _, one): (_, _, Recovered)| {
+        let read = one.backup.read_rows(progress, |row| rows.add(id, row));
+        read.map_err(|error| failed_at(&one.path, error))?;
+        Ok((id, one.backup.contents))
+    };
+    tenants.into_iter().map(read).collect()
 }

@@ -32,6 +32,8 @@ pub(super) struct Restored {
     pub(super) tenants: Vec<(TenantId, Contents)>,
     /// The state records with their names, limits, CAs and migrations. `default` alone needs none.
     pub(super) registry: Vec<(Bytes, Bytes)>,
+    /// Distinguishes restores of the same contents.
+    pub(super) id: u64,
 }
 
 impl Restored {
@@ -107,12 +109,13 @@ fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<Str
     // must not connect to members of the old cluster. Nor must members form a cluster that have
     // different backups, or different profiles, with which they apply commands differently.
     let token = format!(
-        "{} restored from {:x} with {} keys and records {:x}, strict: {}",
+        "{} restored from {:x} with {} keys and records {:x}, strict: {}, {:x}",
         config.initial_cluster_token,
         contents.cluster_id,
         contents.keys,
         checksum(restored),
-        config.profile == Profile::Strict
+        config.profile == Profile::Strict,
+        restored.id
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
     let (store, opened) = Store::open(&data_dir.store_dir(), StoreOptions::default())?;

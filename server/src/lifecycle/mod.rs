@@ -196,7 +196,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let listeners = client_sockets.listeners(tls.as_ref())?;
     tell_when_certificates_expire(&node, tls.as_deref());
     let uploader = crate::backup::start_uploads(&node, archive)?;
-    let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader, &failed)?;
+    let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader.clone(), &failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -226,9 +226,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         .await
     };
     let outcome = runtime.block_on(serving);
-    if let Some(traces) = &node.traces {
-        runtime.block_on(traces.stop());
-    }
+    runtime.block_on(flush(&node, uploader.as_deref()));
     runtime.shutdown_background();
     node.cluster.net.stop();
     let outcome = core_threads.stop(&node, outcome);
@@ -236,6 +234,16 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     node.logins.stop();
     tracing::info!("stopped");
     outcome
+}
+
+/// Sends the last backups and traces.
+async fn flush(node: &Node, uploader: Option<&holdfast_archive::Uploader>) {
+    if let Some(uploader) = uploader {
+        uploader.stop().await;
+    }
+    if let Some(traces) = &node.traces {
+        traces.stop().await;
+    }
 }
 
 fn tell_when_certificates_expire(node: &Node, tls: Option<&ListenerTls>) {

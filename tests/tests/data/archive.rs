@@ -1,7 +1,7 @@
 //! The continuous backup into a directory.
 
 use super::{all_keys, ctl};
-use holdfast_proto::etcdserverpb::CompactionRequest;
+use holdfast_proto::mvccpb::KeyValue;
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, eventually, free_port, holdfast_only, http_get, outcome,
     require_root,
@@ -17,11 +17,16 @@ use std::{
     process::Command,
 };
 
-/// The chains of `backup list`, once the newest has reached `revision`.
+/// In the order of [`Server::roots`].
+pub(super) const TENANTS: [&str; 3] = ["default", "inside", "neighbour"];
+
+/// The chains of the last timeline in `backup list`, once the last one has reached `revision`.
 pub(super) async fn wait_for_revision(list: impl Fn() -> Command, revision: i64) -> Vec<Value> {
     let listed = || async {
         let said = outcome(list().args(["-w", "json"])).ok()?;
-        let chains = serde_json::from_str::<Value>(&said).unwrap()["chains"]
+        let chains = serde_json::from_str::<Value>(&said).unwrap()["timelines"]
+            .as_array()?
+            .last()?["chains"]
             .as_array()?
             .clone();
         (chains.last()?["last_revision"].as_i64()? >= revision).then_some(chains)
@@ -33,7 +38,7 @@ pub(super) fn list(folder: &Path, flags: &str) -> impl Fn() -> Command {
     move || ctl(folder, &format!("backup list {flags}"))
 }
 
-/// Starts a server on what `backup restore` makes with these flags.
+/// Starts a server on what a restore makes, with profile `etcd`.
 pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, String> {
     let data = folder.join("restored");
     let _ = fs::remove_dir_all(&data);
@@ -41,24 +46,55 @@ pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, S
     Ok(Server::start_with(ServerOptions::etcd().data(data)))
 }
 
-pub(super) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for path in folder
+/// The same with profile `strict`.
+pub(super) fn restored_platform(folder: &Path, restore: &mut Command) -> Result<Server, String> {
+    let data = folder.join("restored");
+    let _ = fs::remove_dir_all(&data);
+    outcome(restore.arg("--data-dir").arg(&data))?;
+    Ok(Server::start_with(
+        ServerOptions::new().idle_neighbour().data(data),
+    ))
+}
+
+/// All files below a folder, which may be deleted meanwhile.
+pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    let below = |path: PathBuf| {
+        if path.is_file() {
+            vec![path]
+        } else {
+            files(&path)
+        }
+    };
+    entries.flat_map(|entry| below(entry.path())).collect()
+}
+
+/// The directory of the only timeline.
+pub(super) fn timeline(folder: &Path) -> PathBuf {
+    folder
+        .join("backups")
         .read_dir()
         .unwrap()
-        .map(|entry| entry.unwrap().path())
-    {
-        match path.is_dir() {
-            true => found.extend(files(&path, extension)),
-            false => found.extend(
-                path.extension()
-                    .is_some_and(|one| one == extension)
-                    .then_some(path),
-            ),
-        }
+        .next()
+        .unwrap()
+        .unwrap()
+        .path()
+}
+
+/// Writes a key in each tenant, and returns the keys of all.
+async fn write_all(server: &Server, key: &str) -> Vec<Vec<KeyValue>> {
+    for (raw, name) in server.roots().await.iter().zip(TENANTS) {
+        raw.put(put(key, name)).await.unwrap();
     }
-    found.sort();
-    found
+    read_all(server).await
+}
+
+async fn read_all(server: &Server) -> Vec<Vec<KeyValue>> {
+    let mut all = Vec::new();
+    for raw in server.roots().await {
+        all.push(all_keys(&raw).await);
+    }
+    all
 }
 
 async fn metric(server: &Server, name: &str) -> f64 {
@@ -68,14 +104,13 @@ async fn metric(server: &Server, name: &str) -> f64 {
         .unwrap()
 }
 
-fn backed_up(folder: &Path, more: &[&str]) -> (ServerOptions, String) {
+fn backed_up(folder: &Path, options: ServerOptions) -> (ServerOptions, String) {
     let url = format!("--backup-url=file://{}/backups", folder.display());
-    let options = ServerOptions::etcd()
-        .flag(&url)
-        .flag("--backup-interval=200ms");
     (
-        more.iter()
-            .fold(options, |options, flag| options.flag(*flag)),
+        options
+            .idle_neighbour()
+            .flag(&url)
+            .flag("--backup-interval=200ms"),
         url,
     )
 }
@@ -84,144 +119,173 @@ fn backed_up(folder: &Path, more: &[&str]) -> (ServerOptions, String) {
 async fn compactions_and_restarts_leave_no_gap() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
-    let mut server = Server::start_with(options);
-    wait_for_revision(list(folder, &url), 1).await;
-    let mut states = Vec::new();
-    for round in 0..3 {
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::new()),
+    );
+    let (mut server, inside) = (
+        Server::start_with(options),
+        format!("{url} --tenant=inside"),
+    );
+    let (endpoint, long_key) = (server.endpoint(), "k".repeat(3_000));
+    for arguments in [
+        "add large".to_owned(),
+        format!("grant-permission large read {long_key}"),
+    ] {
+        outcome(&mut ctl(
+            folder,
+            &format!("--endpoints={endpoint} role {arguments}"),
+        ))
+        .unwrap();
+    }
+    let (mut states, mut chains) = (Vec::new(), Vec::new());
+    for round in 0..2 {
         let raw = server.raw().await;
         // Once this has arrived, the member has found its chain.
         raw.put(put("round", &round.to_string())).await.unwrap();
-        wait_for_revision(list(folder, &url), raw.revision().await).await;
-        for _ in 0..2 {
-            let written = raw.put(put("short", "")).await.unwrap();
-            states.push((revision(&written.header), all_keys(&raw).await));
-            raw.delete(del("short")).await.unwrap();
-            let last = raw.put(put("k", "")).await.unwrap();
-            raw.compact(revision(&last.header)).await.unwrap();
-        }
-        let chains = wait_for_revision(list(folder, &url), raw.revision().await).await;
+        wait_for_revision(list(folder, &inside), raw.revision().await).await;
+        let written = raw.put(put("short", "")).await.unwrap();
+        states.push((revision(&written.header), all_keys(&raw).await));
+        raw.delete(del("short")).await.unwrap();
+        let last = revision(&raw.put(put("k", "")).await.unwrap().header);
+        raw.compact(last).await.unwrap();
+        chains = wait_for_revision(list(folder, &inside), last).await;
         assert_eq!(chains.len(), 1, "{chains:?}");
         server.kill();
         server.restart();
     }
+    server.terminate();
+    let objects = files(&timeline(folder).join(chains[0]["uid"].as_str().unwrap()));
+    let has_role =
+        |path: &&PathBuf| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(&long_key);
+    assert_eq!(objects.iter().filter(has_role).count(), 1);
+    let backup = |arguments: &str| ctl(folder, &format!("backup {arguments} {url}"));
     for (revision, keys) in states {
-        let restored = restored(
+        let mut restore = backup(&format!("restore --tenant=inside --revision={revision}"));
+        let restored = restored_platform(folder, &mut restore).unwrap();
+        assert_eq!(all_keys(&restored.admin().await).await, keys);
+    }
+
+    outcome(&mut backup("verify")).unwrap();
+    fs::remove_file(&objects[0]).unwrap();
+    let missing = format!(
+        "{}: it is missing",
+        objects[0].file_name().unwrap().display()
+    );
+    for command in ["verify", "restore --data-dir=data"] {
+        let said = outcome(&mut backup(command)).unwrap_err();
+        assert!(
+            said.contains("Tenant inside") && said.contains(&missing),
+            "{said}"
+        );
+        outcome(backup(command).arg("--exclude=inside")).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_clean_stop_uploads_the_last_writes() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (_, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::new()),
+    );
+    let options = ServerOptions::new().idle_neighbour().flag(&url);
+    let mut server = Server::start_with(options.flag("--backup-interval=1h"));
+    let verify = async || {
+        outcome(&mut ctl(
             folder,
-            &mut ctl(
-                folder,
-                &format!("backup restore {url} --revision={revision}"),
-            ),
+            &format!("backup verify {url} --tenant=default"),
+        ))
+        .ok()
+    };
+    eventually(3 * PATIENCE, "the first round is over", verify).await;
+    let keys = write_all(&server, "last").await;
+    server.terminate();
+    let restored = restored_platform(folder, &mut ctl(folder, &format!("backup restore {url}")));
+    assert_eq!(read_all(&restored.unwrap()).await, keys);
+}
+
+#[tokio::test]
+async fn each_restore_has_its_own_cluster_id_timeline_and_revisions() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::new()),
+    );
+    let mut server = Server::start_with(options);
+    let keys = write_all(&server, "k").await;
+    server.terminate();
+    let first = timeline(folder).file_name().unwrap().display().to_string();
+    let restore =
+        format!("backup restore {url} --timeline={first} --bump-revision=1000 --mark-compacted");
+    let mut headers = Vec::new();
+    for _ in 0..2 {
+        fs::remove_dir_all(server.data_dir()).unwrap();
+        outcome(
+            ctl(folder, &restore)
+                .arg("--data-dir")
+                .arg(server.data_dir()),
         )
         .unwrap();
-        assert_eq!(all_keys(&restored.raw().await).await, keys);
-    }
-
-    let verify = || outcome(&mut ctl(folder, &format!("backup verify {url}")));
-    verify().unwrap();
-    let (full, increment) = (&files(folder, "db")[0], &files(folder, "increment")[1]);
-    let snapshot = |path: &Path| outcome(ctl(folder, "snapshot verify").arg(path));
-    snapshot(full).unwrap();
-    assert!(snapshot(increment).unwrap_err().contains("is an increment"));
-    let mut bytes = fs::read(increment).unwrap();
-    bytes[9_000] ^= 1;
-    fs::write(increment, bytes).unwrap();
-    let damaged = verify().unwrap_err();
-    assert!(
-        damaged.contains(increment.file_name().unwrap().to_str().unwrap()),
-        "{damaged}"
-    );
-    for path in &files(folder, "increment")[..4] {
-        fs::remove_file(path).unwrap();
-    }
-    assert!(verify().unwrap_err().contains("is missing"));
-    let listed = outcome(&mut list(folder, &url)()).unwrap();
-    assert!(listed.contains("then a gap"), "{listed}");
-}
-
-#[tokio::test]
-async fn compactions_force_only_one_full_backup_an_hour() {
-    holdfast_only!();
-    let folder = tempfile::tempdir().unwrap();
-    let (folder, (_, url)) = (folder.path(), backed_up(folder.path(), &[]));
-    let server = Server::start_with(
-        ServerOptions::etcd()
-            .flag(&url)
-            .flag("--backup-interval=3s"),
-    );
-    let raw = server.raw().await;
-    raw.put(put("k", "")).await.unwrap();
-    wait_for_revision(list(folder, &url), 2).await;
-    // More compactions between two uploads than there may be waiting increments.
-    let is_paused = || async {
-        for _ in 0..20 {
-            raw.put(put("k", "")).await.unwrap();
-            let revision = revision(&raw.put(put("k", "")).await.unwrap().header);
-            let physical = true;
-            let request = CompactionRequest { revision, physical };
-            raw.compaction(request).await.unwrap();
+        server.restart();
+        assert_eq!(read_all(&server).await, keys);
+        for raw in server.roots().await {
+            headers.push(raw.put(put("lost", "")).await.unwrap().header.unwrap());
         }
-        // On a busy machine, the one permitted full backup may be just as late.
-        let chains = wait_for_revision(list(folder, &url), 2).await.len();
-        let age = metric(&server, "holdfast_backup_age_seconds").await;
-        (age > 7.0 && chains > 1).then_some(chains)
-    };
-    let chains = eventually(6 * PATIENCE, "the backups pause", is_paused).await;
-    assert_eq!(chains, 2);
+        server.terminate();
+    }
+    assert_ne!(headers[0].cluster_id, headers[3].cluster_id);
+    let revisions: Vec<i64> = headers.iter().map(|header| header.revision).collect();
+    assert_eq!(revisions, [1_003, 1_003, 1_003, 2_004, 2_004, 2_004]);
+    let listed = outcome(&mut list(folder, &url)()).unwrap();
+    assert_eq!(
+        listed.matches(&format!("from timeline {first}")).count(),
+        2,
+        "{listed}"
+    );
 }
 
 #[tokio::test]
-async fn another_history_or_key_begins_another_chain_and_old_ones_are_deleted() {
+async fn a_cluster_that_is_founded_again_or_forced_has_another_timeline() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
-    let mut server = Server::start_with(options.clone());
-    server.raw().await.put(put("k", "first")).await.unwrap();
-    wait_for_revision(list(folder, &url), 2).await;
-    // The same names and URLs give the same cluster id.
-    server.kill();
-    fs::remove_dir_all(server.data_dir()).unwrap();
-    server.restart_with(ServerOptions::etcd());
-    for value in ["second", "a secret"] {
-        server.raw().await.put(put("k", value)).await.unwrap();
-    }
-    server.kill();
-    server.restart_with(options);
-    assert_eq!(wait_for_revision(list(folder, &url), 3).await.len(), 2);
-
-    fs::write(folder.join("key"), "0f".repeat(32)).unwrap();
-    let key = format!("--backup-key-file={}/key", folder.display());
-    let flags = [
-        &key,
-        "--backup-full-interval=1s",
-        "--backup-retention-age=0s",
-        "--backup-retention-count=1",
-    ];
-    server.kill();
-    server.restart_with(backed_up(folder, &flags).0);
-    let is_secret =
-        |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"HFCRYPT2"));
-    let only_encrypted =
-        || async { matches!(&files(folder, "db")[..], [only] if is_secret(only)).then_some(()) };
-    eventually(PATIENCE, "only the encrypted chain is left", only_encrypted).await;
-    let restore = |flags: &str| {
-        restored(
-            folder,
-            &mut ctl(folder, &format!("backup restore {url} {flags}")),
-        )
-    };
-    assert!(restore("").is_err_and(|error| error.contains("give --backup-key-file")));
-    assert_eq!(
-        all_keys(&restore(&key).unwrap().raw().await).await[0].value,
-        "a secret"
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::new()),
     );
+    // The same names and URLs give the same cluster id, tenant numbers and revisions.
+    let mut lost = Server::start_with(options.clone());
+    let keys = write_all(&lost, "first").await;
+    lost.terminate();
+    let first = timeline(folder);
+    let mut server = Server::start_with(options.clone());
+    write_all(&server, "second").await;
+    server.terminate();
+    server.restart_with(options.flag("--force-new-cluster"));
+    server.terminate();
+    assert_eq!(folder.join("backups").read_dir().unwrap().count(), 3);
+
+    let restore = || ctl(folder, &format!("backup restore {url}"));
+    assert!(
+        restored_platform(folder, &mut restore()).is_err_and(|said| said.contains("--timeline"))
+    );
+    let restored = restored_platform(
+        folder,
+        restore().arg("--timeline").arg(first.file_name().unwrap()),
+    );
+    assert_eq!(read_all(&restored.unwrap()).await, keys);
 }
 
 #[tokio::test]
 async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::etcd()),
+    );
     fs::write(folder.join("backups"), "not a directory").unwrap();
     let server = Server::start_with(options);
     server.raw().await.put(put("k", "")).await.unwrap();
@@ -246,47 +310,22 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
 }
 
 #[tokio::test]
-async fn lost_backups_are_made_again_and_a_lost_cluster_replaces_none() {
+async fn lost_backups_are_made_again() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (
         folder.path(),
-        backed_up(folder.path(), &["--backup-full-interval=1s"]),
+        backed_up(folder.path(), ServerOptions::new()),
     );
-    let mut server = Server::start_with(options);
-    server.raw().await.put(put("k", "")).await.unwrap();
-    wait_for_revision(list(folder, &url), 2).await;
+    let server = Server::start_with(options.flag("--backup-full-interval=1s"));
+    write_all(&server, "k").await;
+    let has_all = async || {
+        let said = outcome(&mut ctl(folder, &format!("backup verify {url}"))).ok()?;
+        (said.matches("revision 2 with 1 keys").count() == TENANTS.len()).then_some(())
+    };
+    eventually(3 * PATIENCE, "all tenants have backups", has_all).await;
     fs::rename(folder.join("backups"), folder.join("gone")).unwrap();
-    wait_for_revision(list(folder, &url), 2).await;
-
-    server.kill();
-    fs::remove_dir_all(server.data_dir()).unwrap();
-    server.restart();
-    assert!(
-        server
-            .log()
-            .wait_after(0, "may have lost its data", PATIENCE)
-            .is_some()
-    );
-    let verified = outcome(&mut ctl(folder, &format!("backup verify {url}"))).unwrap();
-    assert!(verified.contains("revision 2 with 1 keys"), "{verified}");
-
-    server.kill();
-    let tenant = files(&folder.join("backups"), "db")[0]
-        .ancestors()
-        .nth(2)
-        .unwrap()
-        .to_owned();
-    let forged = tenant.join(u64::MAX.to_string());
-    fs::create_dir(&forged).unwrap();
-    fs::write(forged.join("0000000000001-0-1-0000000000000000.db"), "").unwrap();
-    server.restart();
-    assert!(
-        server
-            .log()
-            .wait_after(0, "far in the future", PATIENCE)
-            .is_some()
-    );
+    eventually(3 * PATIENCE, "all have backups again", has_all).await;
 }
 
 #[tokio::test]
@@ -297,7 +336,10 @@ async fn the_compacted_past_of_an_import_is_not_offered() {
         source.raw().await.put(put(key, "")).await.unwrap();
     }
     source.raw().await.compact(5).await.unwrap();
-    let (folder, (options, url)) = (source.folder(), backed_up(source.folder(), &[]));
+    let (folder, (options, url)) = (
+        source.folder(),
+        backed_up(source.folder(), ServerOptions::etcd()),
+    );
     let target = Server::start_with(options);
     wait_for_revision(list(folder, &url), 1).await;
     for (server, arguments) in [
@@ -339,7 +381,10 @@ async fn root_leaves_no_download_after_a_restore_for_another_user() {
     holdfast_only!();
     const SOMEBODY: u32 = 65_534;
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (options, url)) = (folder.path(), backed_up(folder.path(), &[]));
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::etcd()),
+    );
     let data = folder.join("lib/holdfast");
     fs::create_dir_all(&data).unwrap();
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();

@@ -2,14 +2,15 @@
 
 use super::{
     all_keys,
-    archive::{restored, wait_for_revision},
+    archive::{TENANTS, restored_platform, wait_for_revision},
     ctl,
     history::{Load, Watcher, Write, keys_at},
     random,
 };
+use holdfast_proto::mvccpb::Event;
 use holdfast_tests::{
     PATIENCE, Proxy, Route, Running,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     eventually, free_port, full_size, holdfast_only, http_get, outcome, require_program,
 };
 use rand::RngExt;
@@ -20,9 +21,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-const RESTORES: usize = 20;
-/// A follower that becomes the leader has recorded the seconds at which it applied the writes.
-const APPLY_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Random revisions that are restored of each tenant.
+const RESTORES: usize = 7;
+/// A second is restored from a reading of the revisions that may be this much older.
+const READING_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Starts MinIO with the bucket `backups`, and returns it with its port.
 async fn minio(folder: &Path) -> (Running, u16) {
@@ -63,7 +65,7 @@ fn variables(port: u16) -> [(&'static str, String); 4] {
 fn revisions_at(writes: &[Write], time: SystemTime) -> std::ops::RangeInclusive<i64> {
     let before = writes
         .iter()
-        .filter(|write| write.acknowledged + APPLY_DELAY_MAX < time);
+        .filter(|write| write.acknowledged + READING_AGE_MAX < time);
     let later = writes.iter().filter(|write| write.sent > time);
     // A delete of nothing is answered with the revision of an earlier write.
     before.map(|write| write.revision).max().unwrap_or(1)
@@ -74,7 +76,7 @@ fn revisions_at(writes: &[Write], time: SystemTime) -> std::ops::RangeInclusive<
 #[ignore = "needs MinIO"]
 async fn every_second_and_revision_is_restored_although_store_and_leader_failed() {
     holdfast_only!();
-    let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let (_minio, port) = minio(folder).await;
     let proxy = Proxy::start(Route::To(port));
@@ -83,7 +85,8 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         "--backup-url=s3://backups/cluster --backup-key-file={}/key",
         folder.display()
     );
-    let mut options = ClusterOptions::etcd()
+    let mut options = ClusterOptions::new()
+        .idle_neighbour()
         .flag("--backup-interval=500ms")
         .flag("--backup-full-interval=8s");
     options = flags.split(' ').fold(options, ClusterOptions::flag);
@@ -91,76 +94,128 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         .iter()
         .fold(options, |options, (name, value)| options.env(name, value));
     let mut cluster = Cluster::start(3, options);
-    let members = [0, 1, 2].map(|index| cluster.raw(index));
+    let tenants = [Tenant::Default, Tenant::Inside, Tenant::Neighbour];
+    let clients = tenants.map(|tenant| cluster.clients(tenant, "root"));
     let backup = |arguments: &str| {
         let mut command = ctl(folder, &format!("backup {arguments} {flags}"));
         command.envs(variables(port));
         command
     };
-    wait_for_revision(|| backup("list"), 1).await;
-
-    let (watcher, load) = (Watcher::start(&members, 2), Load::start(&members, 300));
-    let phase = Duration::from_secs(if full_size() { 6 } else { 2 });
-    for _ in 0..if full_size() { 5 } else { 1 } {
-        let uploaded = watcher.revision();
-        wait_for_revision(|| backup("list"), uploaded).await;
-        for route in [
-            Route::Slowly(port, Duration::from_millis(300)),
-            Route::Full(port),
-            Route::Nowhere,
-        ] {
-            proxy.set(route);
-            tokio::time::sleep(phase).await;
-        }
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        tokio::time::sleep(phase).await;
-        cluster.restart(leader);
-        proxy.set(Route::To(port));
-        cluster.wait_healthy().await;
-        eventually(PATIENCE, "a compaction", || async {
-            members[0].compact(uploaded).await.ok()
-        })
+    let wait_for = async |tenant: usize, revision| {
+        wait_for_revision(
+            || backup(&format!("list --tenant={}", TENANTS[tenant])),
+            revision,
+        )
         .await;
+    };
+    let watchers = clients.each_ref().map(|members| Watcher::start(members, 2));
+    let mut loads = Vec::new();
+    for (tenant, members) in clients.iter().enumerate() {
+        wait_for(tenant, 1).await;
+        loads.push(Load::start(members, 100));
+    }
+    let (begun, phase) = (
+        this_second(),
+        Duration::from_secs(if full_size() { 6 } else { 2 }),
+    );
+    for _ in 0..if full_size() { 5 } else { 1 } {
+        let uploaded = watchers.each_ref().map(Watcher::revision);
+        for (tenant, revision) in uploaded.into_iter().enumerate() {
+            wait_for(tenant, revision).await;
+        }
+        fail_store_and_leader(&mut cluster, (&proxy, port), phase).await;
+        for (members, revision) in clients.iter().zip(uploaded) {
+            eventually(PATIENCE, "a compaction", async || {
+                members[0].compact(revision).await.ok()
+            })
+            .await;
+        }
         tokio::time::sleep(phase).await;
     }
-    let writes = load.stop().await;
-    let last = cluster.same_hash().await.header.unwrap().revision;
-    let events = watcher.through(last).await;
-    let chains = wait_for_revision(|| backup("list"), last).await;
-    eprintln!("{last} revisions in {} chains", chains.len());
+    let (seconds, mut histories) = (begun + 1..this_second(), Vec::new());
+    for (tenant, load) in loads.into_iter().enumerate() {
+        let writes = load.stop().await;
+        let hash = cluster.same_hash_in(tenants[tenant]).await;
+        let last = hash.header.unwrap().revision;
+        histories.push((writes, watchers[tenant].through(last).await));
+        wait_for(tenant, last).await;
+    }
     drop(cluster);
-
     outcome(&mut backup("verify")).unwrap();
-    let seconds = |write: &Write| {
-        write
-            .sent
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap()
-            .as_secs()
-    };
-    let seconds = seconds(&writes[0]) + 1..=seconds(&writes[writes.len() - 1]);
-    for _ in 0..RESTORES {
-        let (revision, second) = (
-            random.random_range(1..=last),
-            random.random_range(seconds.clone()),
-        );
+    check_restores(folder, backup, &histories, seconds).await;
+}
+
+fn this_second() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
+}
+
+async fn fail_store_and_leader(
+    cluster: &mut Cluster,
+    (proxy, port): (&Proxy, u16),
+    phase: Duration,
+) {
+    for route in [
+        Route::Slowly(port, Duration::from_millis(300)),
+        Route::Full(port),
+        Route::Nowhere,
+    ] {
+        proxy.set(route);
+        tokio::time::sleep(phase).await;
+    }
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    tokio::time::sleep(phase).await;
+    cluster.restart(leader);
+    proxy.set(Route::To(port));
+    cluster.wait_healthy().await;
+}
+
+async fn check_restores(
+    folder: &Path,
+    backup: impl Fn(&str) -> Command,
+    histories: &[(Vec<Write>, Vec<Event>)],
+    seconds: std::ops::Range<u64>,
+) {
+    let (mut random, mut refused) = (random(), Vec::new());
+    for (name, (writes, events)) in TENANTS.iter().zip(histories) {
+        for _ in 0..RESTORES {
+            let revision = random.random_range(1..=writes.last().unwrap().revision);
+            let flags = format!("restore --tenant={name} --revision={revision}");
+            let server = restored_platform(folder, &mut backup(&flags)).unwrap();
+            let raw = server.admin().await;
+            assert_eq!(raw.revision().await, revision);
+            assert!(all_keys(&raw).await == keys_at(events, revision), "{flags}");
+        }
+    }
+    for second in seconds.clone() {
         let at =
             outcome(Command::new("date").args(["-u", "+%FT%TZ", &format!("--date=@{second}")]))
                 .unwrap();
-        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
-        for (flag, possible) in [
-            (format!("--revision={revision}"), revision..=revision),
-            (format!("--at={at}"), revisions_at(&writes, time)),
-        ] {
-            let server = restored(folder, &mut backup(&format!("restore {flag}"))).unwrap();
-            let raw = server.raw().await;
+        let restored = restored_platform(folder, &mut backup(&format!("restore --at={at}")));
+        assert_eq!(
+            outcome(&mut backup(&format!("verify --at={at}"))).is_ok(),
+            restored.is_ok()
+        );
+        let Ok(server) = restored.map_err(|said| refused.push(said)) else {
+            continue;
+        };
+        for (raw, (writes, events)) in server.roots().await.iter().zip(histories) {
+            let possible =
+                revisions_at(writes, SystemTime::UNIX_EPOCH + Duration::from_secs(second));
             let revision = raw.revision().await;
             assert!(
                 possible.contains(&revision),
-                "{flag}: {revision} is not in {possible:?}"
+                "{at}: {revision} is not in {possible:?}"
             );
-            assert!(all_keys(&raw).await == keys_at(&events, revision), "{flag}");
+            assert!(all_keys(raw).await == keys_at(events, revision), "{at}");
         }
     }
+    // Without a leader, no member can prove the revisions. The store failed for much longer.
+    eprintln!("refused of {seconds:?}: {refused:#?}");
+    assert!(
+        refused
+            .iter()
+            .all(|said| said.contains("no backup covers that second"))
+    );
+    assert!(refused.len() <= seconds.count() / 3);
 }

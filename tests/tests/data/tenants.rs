@@ -1,7 +1,7 @@
 //! A tenant moves to another cluster, by a snapshot and while it runs.
 
 use super::{
-    archive::{files, list, wait_for_revision},
+    archive::{files, list, timeline, wait_for_revision},
     ctl_of, run,
 };
 use holdfast_tests::{
@@ -221,6 +221,42 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
 }
 
 #[tokio::test]
+async fn a_restore_keeps_a_deleted_tenant_and_no_alarm_for_the_quota() {
+    holdfast_only!();
+    let site = Site::new();
+    let url = format!("--backup-url=file://{}", site.path("backups").display());
+    let mut server = site.strict(&[&url, "--backup-interval=100ms"]);
+    run(&site, &server, "default", "tenant create gone --out=gone");
+    run(&site, &server, "gone", "put k v");
+    run(
+        &site,
+        &server,
+        "default",
+        "tenant delete gone --force --grace=1h",
+    );
+    run(
+        &site,
+        &server,
+        "default",
+        "tenant create full --limit=bytes=1048576 --out=full",
+    );
+    let large = format!("put k {}", "v".repeat(120_000));
+    assert!((0..10).any(|_| outcome(&mut ctl_of(&site, &server, "full", &large)).is_err()));
+    let is_raised = async || run(&site, &server, "full", "alarm list").find("NOSPACE");
+    eventually(PATIENCE, "the alarm is raised", is_raised).await;
+    server.server.terminate();
+    std::fs::remove_dir_all(server.server.data_dir()).unwrap();
+    let mut restore = super::ctl(&site.path(""), &format!("backup restore {url} --data-dir"));
+    let said = outcome(restore.arg(server.server.data_dir())).unwrap();
+    server.server.restart();
+    assert_eq!(run(&site, &server, "full", "alarm list"), "");
+    assert!(said.contains("; deleted, and kept until"), "{said}");
+    assert!(run(&site, &server, "default", "tenant get gone").contains("9999-12-31"));
+    run(&site, &server, "default", "tenant undelete gone");
+    assert_eq!(run(&site, &server, "gone", "get k"), "k\nv\n");
+}
+
+#[tokio::test]
 async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     holdfast_only!();
     const AGE: Duration = Duration::from_secs(3);
@@ -234,16 +270,15 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     ]);
     run(&site, &server, "default", "tenant create acme --out=acme");
     let of_acme = format!("{url} --tenant=acme");
-    let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["tenant_id"];
-    let cluster = site.path("backups").read_dir().unwrap().next().unwrap();
-    let directory = cluster.unwrap().path().join(id.to_string());
+    let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["uid"];
+    let directory = timeline(&site.path("")).join(id.as_str().unwrap());
     // Its only backup becomes older than the retention.
     tokio::time::sleep(AGE).await;
-    assert_eq!(files(&directory, "db").len(), 1);
+    assert_eq!(files(&directory).len(), 1);
 
     let removed_at = Instant::now();
     run(&site, &server, "default", "tenant delete acme --grace=0s");
-    let is_deleted = || async { files(&directory, "db").is_empty().then_some(()) };
+    let is_deleted = || async { files(&directory).is_empty().then_some(()) };
     eventually(3 * PATIENCE, "the backup is deleted", is_deleted).await;
     assert!(removed_at.elapsed() >= AGE);
 }

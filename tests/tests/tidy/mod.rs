@@ -32,7 +32,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "holdfast-archive",
-        &["holdfast-backup", "holdfast-storage", "holdfast-tenant"],
+        &[
+            "holdfast-auth",
+            "holdfast-backup",
+            "holdfast-storage",
+            "holdfast-tenant",
+            "holdfast-threads",
+        ],
     ),
     ("holdfast-audit", &["holdfast-accounts"]),
     ("holdfast-auth", &[]),
@@ -311,6 +317,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         "prost",
         &[
             "holdfast-api",
+            "holdfast-archive",
             "holdfast-backup",
             "holdfast-bench",
             "holdfast-connections",

@@ -111,13 +111,13 @@ spec:
               {{- include "holdfast.memberLabels" $ | nindent 14 }}
         {{- end }}
       {{- end }}
-      {{- if $backup.restore.clusterId }}
+      {{- if $backup.restore.timeline }}
       initContainers:
         - name: restore
           command: [/usr/local/bin/holdfastctl, backup, restore]
           args:
             {{- include "holdfast.identityFlags" . | nindent 12 }}
-            - --cluster-id={{ $backup.restore.clusterId }}
+            - --timeline={{ $backup.restore.timeline }}
             {{- with $backup.restore.at }}
             - --at={{ . }}
             {{- end }}

@@ -23,11 +23,11 @@
 {{- end }}
 
 {{- with .Values.backup }}
-{{- if and .restore.clusterId (not .url) }}
-{{- fail "backup.restore.clusterId needs backup.url" }}
+{{- if and .restore.timeline (not .url) }}
+{{- fail "backup.restore.timeline needs backup.url" }}
 {{- end }}
-{{- if and .restore.at (not .restore.clusterId) }}
-{{- fail "backup.restore.at needs backup.restore.clusterId, which `holdfastctl backup list` prints" }}
+{{- if and .restore.at (not .restore.timeline) }}
+{{- fail "backup.restore.at needs backup.restore.timeline, which `holdfastctl backup list` prints" }}
 {{- end }}
 {{- end }}
 

@@ -1,0 +1,255 @@
+//! The manifest of a timeline. An object is part of a backup only if the manifest has its hash.
+
+use crate::clock::{Period, Stamp, time_text};
+use crate::{Archive, ArchiveError};
+use prost::Message;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// In place of a UID: the registry, which is backed up like a tenant without rows.
+pub(crate) const REGISTRY: &str = "tenants";
+/// More parts of a chain move to an index, because the manifest is written in every round.
+pub(crate) const LISTED_PARTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+/// How often a reader tries again, if a leader replaces the manifest meanwhile.
+const READ_ATTEMPTS: usize = 10;
+
+/// All that a timeline has.
+#[derive(Clone, Message)]
+pub struct Manifest {
+    /// The timeline that this one branched off; empty if there is none.
+    #[prost(string, tag = "1")]
+    pub parent: String,
+    /// The cluster. Others may have the same id.
+    #[prost(fixed64, tag = "2")]
+    pub cluster_id: u64,
+    /// A random number of the process that wrote it, that leader's term, and its applied index.
+    #[prost(fixed64, tag = "3")]
+    pub(crate) writer: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) term: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) index: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) periods: Vec<Period>,
+    /// By UID.
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub(crate) histories: BTreeMap<String, History>,
+}
+
+/// The backups of one tenant.
+#[derive(Clone, PartialEq, Message)]
+pub struct History {
+    /// Its last name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// In seconds since the epoch.
+    #[prost(uint64, tag = "2")]
+    pub(crate) created_at: u64,
+    /// When the leader found that the tenant was removed.
+    #[prost(uint64, optional, tag = "3")]
+    pub removed: Option<Stamp>,
+    /// The oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub chains: Vec<Chain>,
+}
+
+/// A full backup and its increments. An *index* is an object with an earlier state of this message.
+#[derive(Clone, PartialEq, Message)]
+pub struct Chain {
+    #[prost(string, tag = "1")]
+    pub(crate) directory: String,
+    /// The tenant's number in the keys of its state records.
+    #[prost(uint32, tag = "2")]
+    pub(crate) tenant_id: u32,
+    /// The id of its backup key, or 0.
+    #[prost(fixed64, tag = "3")]
+    pub key_id: u64,
+    /// The time of the full backup.
+    #[prost(uint64, tag = "4")]
+    pub first_time: Stamp,
+    /// The oldest revision that can be restored.
+    #[prost(int64, tag = "5")]
+    pub first_revision: i64,
+    /// The size of all parts.
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// Whether a leader has found one of its objects missing or changed.
+    #[prost(bool, tag = "7")]
+    pub is_damaged: bool,
+    /// Lists the parts before `earlier`.
+    #[prost(message, optional, tag = "8")]
+    pub(crate) index: Option<Object>,
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) earlier: Vec<Part>,
+    /// The newest part.
+    #[prost(message, required, tag = "10")]
+    pub last: Part,
+}
+
+/// A full backup or an increment, and the state of the tenant that it leads to.
+#[derive(Clone, PartialEq, Message)]
+pub struct Part {
+    #[prost(message, required, tag = "1")]
+    pub(crate) object: Object,
+    #[prost(uint64, tag = "2")]
+    pub(crate) time: Stamp,
+    /// The tenant was unchanged until then.
+    #[prost(uint64, tag = "3")]
+    pub until: Stamp,
+    /// The tenant's revision.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    #[prost(int64, tag = "5")]
+    pub(crate) compacted: i64,
+    /// A new leader compares these two hashes with its own state.
+    #[prost(fixed64, tag = "6")]
+    pub(crate) last_row_hash: u64,
+    #[prost(fixed64, tag = "7")]
+    pub(crate) records_hash: u64,
+    /// Otherwise it has only the state records that have changed.
+    #[prost(bool, tag = "8")]
+    pub(crate) has_all_records: bool,
+    /// The rows of an import are left out until it is finished.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_importing: bool,
+}
+
+/// An object in the directory of a chain.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Object {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) id: u64,
+    /// Its size in the archive.
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+    /// Of the plaintext.
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) sha256: Vec<u8>,
+}
+
+impl Object {
+    pub(crate) fn name(&self, directory: &str) -> String {
+        format!("{directory}/{:016x}", self.id)
+    }
+}
+
+impl Manifest {
+    /// The tenants with their UIDs, also removed ones.
+    pub fn tenants(&self) -> impl Iterator<Item = (&String, &History)> {
+        self.histories.iter().filter(|(uid, _)| *uid != REGISTRY)
+    }
+
+    /// When it was written.
+    pub fn time(&self) -> Stamp {
+        self.periods.last().map_or(0, |last| last.to)
+    }
+
+    pub(crate) fn newest_chain(&mut self, uid: &str) -> Option<&mut Chain> {
+        self.histories.get_mut(uid)?.chains.last_mut()
+    }
+
+    /// The moment `age` before its end, or 0. Clock steps and downtime do not count.
+    pub(crate) fn before(&self, age: Duration) -> Stamp {
+        let mut left = age.as_millis() as u64;
+        for period in self.periods.iter().rev() {
+            match left.checked_sub(period.to.saturating_sub(period.from)) {
+                Some(rest @ 1..) => left = rest,
+                _ => return period.to - left,
+            }
+        }
+        0
+    }
+
+    /// The only moment at which the leaders' clocks showed a second.
+    pub(crate) fn stamp(&self, second: u64) -> Result<Stamp, ArchiveError> {
+        let time_ms = second.saturating_mul(1_000);
+        let mut found = self
+            .periods
+            .iter()
+            .filter_map(|period| period.stamp(time_ms));
+        Err(ArchiveError::NotFound(match (found.next(), found.next()) {
+            (Some(only), None) => return Ok(only),
+            (Some(_), _) => "that second is ambiguous, because a clock was set back: give another one, or --revision".to_owned(),
+            (None, _) => {
+                let text = |period: &Period| format!("{} to {}", time_text(period.from.saturating_add(999)), time_text(period.to));
+                let all: Vec<String> = self.periods.iter().map(text).collect();
+                format!("no backup covers that second, only {}", all.join(", "))
+            }
+        }))
+    }
+}
+
+pub(crate) fn timeline_name(id: u128) -> String {
+    format!("{id:032x}")
+}
+
+pub(crate) fn manifests_of(timeline: &str) -> String {
+    format!("{timeline}/manifest")
+}
+
+pub(crate) fn numbered_name(directory: &str, number: u64) -> String {
+    format!("{directory}/{number:012}")
+}
+
+impl Archive {
+    /// The ids of all timelines.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn timelines(&self) -> Result<Vec<String>, ArchiveError> {
+        let mut names = self.list("").await?.directories;
+        names.retain(|name| {
+            u128::from_str_radix(name, 16).is_ok_and(|id| timeline_name(id) == *name)
+        });
+        Ok(names)
+    }
+
+    /// The numbers and sizes of the objects with a [`numbered_name`], in ascending order.
+    pub(crate) async fn numbered(&self, directory: &str) -> Result<Vec<(u64, u64)>, ArchiveError> {
+        let files = self.list(directory).await?.files.into_iter();
+        let files = files.filter(|(name, _)| name.len() == 12 && !name.starts_with('+'));
+        Ok(files
+            .filter_map(|(name, file)| Some((name.parse().ok()?, file.size)))
+            .collect())
+    }
+
+    /// The newest manifest of a timeline.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NotFound`] if it has none. An older one never replaces a damaged one.
+    pub async fn manifest(&self, timeline: &str) -> Result<Manifest, ArchiveError> {
+        let (directory, mut tried) = (manifests_of(timeline), None);
+        let mut failure = ArchiveError::NotFound(format!("{directory} is missing"));
+        for _ in 0..READ_ATTEMPTS {
+            let newest = self.numbered(&directory).await?.pop();
+            let Some((number, bytes)) = newest.filter(|_| newest != tried) else {
+                break;
+            };
+            match self
+                .message(&numbered_name(&directory, number), bytes)
+                .await
+            {
+                Ok(manifest) => return Ok(manifest),
+                Err(error) => (failure, tried) = (error, newest),
+            }
+        }
+        Err(failure)
+    }
+
+    /// All parts of a chain, in order. There is at least one.
+    pub(crate) async fn parts_of(&self, chain: &Chain) -> Result<Vec<Part>, ArchiveError> {
+        let (mut parts, mut listing) = (Vec::new(), chain.clone());
+        loop {
+            parts.push(listing.last);
+            parts.extend(listing.earlier.into_iter().rev());
+            let Some(index) = listing.index else {
+                parts.reverse();
+                return Ok(parts);
+            };
+            let mut bytes = Vec::new();
+            self.download(&chain.directory, &index, &mut bytes).await?;
+            let invalid = |error| ArchiveError::object(&index.name(&chain.directory), error);
+            listing = Chain::decode(&bytes[..]).map_err(invalid)?;
+        }
+    }
+}

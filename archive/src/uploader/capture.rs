@@ -1,0 +1,191 @@
+//! Writes the next file of a chain. All that the manifest says about it comes from the same view
+//! of the store.
+
+use super::leader::Shared;
+use super::spool::{Spool, copy_rows};
+use crate::clock::Mark;
+use crate::file::{Item, Writer};
+use crate::{ArchiveError, Part};
+use bytes::Bytes;
+use holdfast_storage::backend::StoreView;
+use holdfast_storage::{Revision, TenantId};
+use holdfast_tenant::{StoredTenant, TenantUid};
+use parking_lot::Mutex;
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The hashes of a tenant's state records at a log index, by their keys.
+#[derive(Clone)]
+pub(super) struct Records {
+    pub(super) index: u64,
+    hashes: Arc<BTreeMap<Vec<u8>, u64>>,
+}
+
+/// A file that waits for its upload.
+pub(super) struct Captured {
+    /// `None` if nothing has changed.
+    pub(super) file: Option<File>,
+    pub(super) part: Part,
+    pub(super) records: Records,
+    _units: Vec<OwnedSemaphorePermit>,
+}
+
+/// What is backed up: a tenant, or without a UID the registry.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) shared: Arc<Shared>,
+    pub(super) id: TenantId,
+    pub(super) uid: Option<TenantUid>,
+    pub(super) spool: Arc<Mutex<Spool>>,
+    /// Those of the last part, once this leader has compared it with its store.
+    pub(super) records: Option<Records>,
+}
+
+impl Source {
+    /// Writes the file that follows `last`. `None` if an increment cannot follow it.
+    pub(super) fn capture(
+        &self,
+        last: &Part,
+        is_full: bool,
+    ) -> Result<Option<Captured>, ArchiveError> {
+        let uploader = &self.shared.uploader;
+        let mut spool = self.spool.lock();
+        let view = uploader.tenants.store().view();
+        let mut part = self.describe(&view, last)?;
+        let saved = spool.restart(Some(part.revision));
+        drop(spool);
+        let (after, writer) = match saved.continues_after() {
+            _ if is_full => (0, None),
+            Some(after) if self.continues(&view, last, &part)? => (after, saved.writer),
+            _ => return Ok(None),
+        };
+        let mut writer = writer.map_or_else(|| Writer::create(&uploader.options.directory), Ok)?;
+        let add = |row: &Item| writer.add(row).map(|()| true);
+        if !copy_rows(&view, self.id, (after, part.revision), add)? && !is_full {
+            return Ok(None);
+        }
+        let records = self.write_records(&view, &mut part, is_full, &mut writer)?;
+        let state = |part: &Part| (part.revision, part.compacted, part.records_hash);
+        let has_changed = is_full || state(&part) != state(last);
+        let mut marks = uploader.clock.lock().marks(self.shared.alignment, self.id);
+        marks.retain(|mark| {
+            mark.to > last.until && (last.revision..=part.revision).contains(&mark.revision)
+        });
+        marks.push(Mark {
+            from: part.time,
+            to: part.time,
+            revision: part.revision,
+        });
+        for mark in marks {
+            writer.add(&Item::of_mark(mark))?;
+        }
+        let file = has_changed.then(|| writer.finish()).transpose()?;
+        Ok(Some(Captured {
+            file,
+            part,
+            records,
+            _units: saved.units,
+        }))
+    }
+
+    fn describe(&self, view: &StoreView, last: &Part) -> Result<Part, ArchiveError> {
+        let time = self.shared.now().max(last.until);
+        let mut stored = StoredTenant::read(view, self.id)?;
+        if stored.uid != self.uid || self.shared.is_outdated() {
+            return Err(ArchiveError::Conflict("the tenant was removed or replaced"));
+        }
+        if stored.is_importing {
+            if last.revision > 1 {
+                return Err(ArchiveError::Conflict("the tenant is being replaced"));
+            }
+            (stored.revision, stored.compacted) = (1, 0);
+        }
+        Ok(Part {
+            time,
+            until: time,
+            revision: stored.revision,
+            compacted: stored.compacted,
+            last_row_hash: self.last_row_hash(view, stored.revision)?,
+            records_hash: last.records_hash,
+            is_importing: stored.is_importing,
+            ..Part::default()
+        })
+    }
+
+    /// Whether `next` is a later state of the same history.
+    fn continues(&self, view: &StoreView, last: &Part, next: &Part) -> Result<bool, ArchiveError> {
+        // An import begins at revision 1, and its rows before the compaction are no history.
+        if last.is_importing != next.is_importing || (last.revision == 1 && next.compacted > 1) {
+            return Ok(false);
+        }
+        // All members may have been started on old copies of their disks.
+        Ok(
+            self.records.is_some()
+                || self.last_row_hash(view, last.revision)? == last.last_row_hash,
+        )
+    }
+
+    fn last_row_hash(&self, view: &StoreView, revision: i64) -> Result<u64, ArchiveError> {
+        let last = view
+            .scan(self.id, Revision::first(revision), revision)
+            .last()
+            .transpose()?;
+        Ok(last.map_or(0, |row| hash(&Item::of_row(row))))
+    }
+
+    /// Writes the state records that the chain lacks.
+    fn write_records(
+        &self,
+        view: &StoreView,
+        part: &mut Part,
+        is_full: bool,
+        writer: &mut Writer,
+    ) -> Result<Records, ArchiveError> {
+        let known = self.records.as_ref().filter(|_| !is_full);
+        let changed_at = self.shared.uploader.tenants.records_changed_at(self.id);
+        if let Some(known) = known.filter(|known| known.index >= changed_at) {
+            return Ok(known.clone());
+        }
+        let all = StoredTenant::records(view, self.id)?.into_iter();
+        let all: Vec<Item> = all
+            .map(|(key, value)| Item::of_record(key, Some(value)))
+            .collect();
+        let hashes: BTreeMap<_, _> = all
+            .iter()
+            .map(|item| (item.key.to_vec(), hash(item)))
+            .collect();
+        let joined: Vec<u8> = hashes
+            .values()
+            .flat_map(|hash| hash.to_be_bytes())
+            .collect();
+        let before = std::mem::replace(&mut part.records_hash, hash(&joined));
+        if is_full || before != part.records_hash {
+            part.has_all_records = known.is_none();
+            let old = known.map(|known| known.hashes.clone()).unwrap_or_default();
+            for item in all
+                .iter()
+                .filter(|item| old.get(&item.key[..]) != hashes.get(&item.key[..]))
+            {
+                writer.add(item)?;
+            }
+            for key in old.keys().filter(|key| !hashes.contains_key(*key)) {
+                writer.add(&Item::of_record(Bytes::copy_from_slice(key), None))?;
+            }
+        }
+        Ok(Records {
+            index: view.position().index,
+            hashes: Arc::new(hashes),
+        })
+    }
+}
+
+pub(super) fn hash(message: &impl Message) -> u64 {
+    let first = Sha256::digest(message.encode_to_vec())
+        .first_chunk()
+        .copied();
+    u64::from_be_bytes(first.unwrap_or_default())
+}

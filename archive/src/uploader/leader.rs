@@ -1,0 +1,388 @@
+//! The rounds of one leader: upload what has changed, then write the next manifest.
+
+use super::Uploader;
+use super::capture::hash;
+use super::tenant::TenantBackup;
+use crate::clock::{Alignment, READING_INTERVAL_MS, Stamp, unix_ms};
+use crate::manifest::{REGISTRY, manifests_of, numbered_name, timeline_name};
+use crate::{ArchiveError, Chain, Manifest};
+use holdfast_storage::TenantId;
+use holdfast_tenant::{REGISTRY_ID, TenantUid, Timeline};
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// The manifests before the newest one stay for readers, and in case it is damaged.
+const MANIFESTS_KEPT: usize = 3;
+/// Deletions of older ones in a round, so that a backlog does not delay the next round.
+const DELETIONS_MAX: usize = 8;
+/// How often old chains are deleted and the newest ones checked, unless full backups are more frequent.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+const SUPERSEDED: ArchiveError = ArchiveError::Conflict("another leader has written the manifest");
+
+/// What the tasks of a leader share.
+pub(super) struct Shared {
+    pub(super) uploader: Arc<Uploader>,
+    pub(super) timeline: String,
+    pub(super) term: u64,
+    pub(super) alignment: Alignment,
+    /// The next manifest. All its objects are uploaded.
+    pub(super) manifest: Mutex<Manifest>,
+    installed_at: u64,
+    /// Hashes of the names and ETags of the objects that the last check found intact.
+    checked: Mutex<HashSet<u64>>,
+}
+
+impl Shared {
+    /// The time of the applied state. A former leader may be cut off, and lack later writes.
+    pub(super) fn now(&self) -> Stamp {
+        let mut now = self.uploader.tick();
+        if self.uploader.member.leading_term() != Some(self.term) {
+            now = now.min(self.uploader.clock.lock().marked + READING_INTERVAL_MS);
+        }
+        self.alignment.convert(now)
+    }
+
+    /// Whether a snapshot has replaced the store, with compactions that were not reported.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.uploader.tenants.installed_at() != self.installed_at
+    }
+
+    /// Marks the newest chains that are damaged, so that they are replaced, and deletes old ones.
+    async fn check(&self, written: Manifest) {
+        let (uploader, mut intact) = (&self.uploader, HashSet::new());
+        for (uid, history) in &written.histories {
+            let Some(chain) = history.chains.last().filter(|chain| !chain.is_damaged) else {
+                continue;
+            };
+            let Err(error) = self.check_chain(chain, &mut intact).await else {
+                continue;
+            };
+            uploader.failed(&history.name, &error);
+            let mut manifest = self.manifest.lock();
+            if let Some(listed) = manifest
+                .newest_chain(uid)
+                .filter(|listed| listed.directory == chain.directory)
+            {
+                listed.is_damaged |= matches!(error, ArchiveError::Object { .. });
+            }
+        }
+        *self.checked.lock() = intact;
+        let deleted =
+            uploader
+                .archive
+                .delete_unlisted(&self.timeline, &written, uploader.options.retention);
+        if let Err(error) = deleted.await {
+            uploader.failed("all", &error);
+        }
+    }
+
+    /// Reads each object once, and again when its ETag has changed.
+    async fn check_chain(
+        &self,
+        chain: &Chain,
+        intact: &mut HashSet<u64>,
+    ) -> Result<(), ArchiveError> {
+        let archive = &self.uploader.archive;
+        let files = archive.list(&chain.directory).await?.files;
+        for part in archive.parts_of(chain).await? {
+            let name = format!("{:016x}", part.object.id);
+            let tag = files.get(&name).and_then(|file| file.e_tag.as_ref());
+            let version = tag.map(|tag| hash(&(name + tag)));
+            if version.is_none_or(|version| !self.checked.lock().contains(&version)) {
+                archive
+                    .download(&chain.directory, &part.object, std::io::sink())
+                    .await?;
+            }
+            intact.extend(version);
+        }
+        Ok(())
+    }
+}
+
+/// The state of a leader that has read the manifest.
+pub(crate) struct Leader {
+    shared: Arc<Shared>,
+    /// That of the newest manifest.
+    number: u64,
+    /// Whether the last attempt to write a manifest failed.
+    has_failed: bool,
+    /// By UID; `None` while a task has it.
+    backups: HashMap<String, Option<TenantBackup>>,
+    uploads: JoinSet<TenantBackup>,
+    /// At most one.
+    pub(crate) checks: JoinSet<()>,
+    pub(crate) check_at_ms: u64,
+}
+
+impl Uploader {
+    /// The newest intact manifest among `listed`.
+    async fn intact_manifest(
+        &self,
+        directory: &str,
+        listed: &[(u64, u64)],
+    ) -> Result<Option<Manifest>, ArchiveError> {
+        for (number, bytes) in listed.iter().rev().take(MANIFESTS_KEPT + DELETIONS_MAX) {
+            match self
+                .archive
+                .message(&numbered_name(directory, *number), *bytes)
+                .await
+            {
+                Err(error @ ArchiveError::Object { .. }) => self.failed("all", &error),
+                other => return other.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The manifest that this member continues, with its number. `None` if it cannot read the
+    /// timeline, or if that has a history that this cluster lacks.
+    async fn continued(
+        &self,
+        timeline: Timeline,
+        term: u64,
+    ) -> Result<Option<(u64, Manifest)>, ArchiveError> {
+        let directory = manifests_of(&timeline_name(timeline.id));
+        let listed = self.archive.numbered(&directory).await?;
+        let Some((number, _)) = listed.last() else {
+            return Ok((timeline.id != 0).then(Default::default));
+        };
+        let manifest = self.intact_manifest(&directory, &listed).await?;
+        // The previous leader may have applied an entry before this member.
+        let confirmed = self.confirm().await;
+        let index = self.tenants.store().staged_position().index;
+        let is_own = |found: &Manifest| {
+            found.index <= index && (found.term < term || found.writer == self.writer)
+        };
+        match manifest.filter(is_own) {
+            Some(manifest) => Ok(Some((*number, manifest))),
+            None => confirmed.map(|()| None),
+        }
+    }
+
+    fn check_interval_ms(&self) -> u64 {
+        CHECK_INTERVAL.min(self.options.full_interval).as_millis() as u64
+    }
+}
+
+impl Leader {
+    /// Continues the cluster's timeline, or else begins a new one.
+    pub(super) async fn new(uploader: &Arc<Uploader>, term: u64) -> Result<Leader, ArchiveError> {
+        let mut timeline = Timeline::read(&uploader.tenants.store().view())?;
+        let continued = uploader.continued(timeline, term).await?;
+        if continued.is_none() {
+            if uploader.member.leading_term() != Some(term) {
+                return Err(SUPERSEDED);
+            }
+            timeline = Timeline {
+                id: rand::random(),
+                ..timeline.child()
+            };
+            let begun = uploader.member.begin_timeline(term, timeline).await;
+            begun.map_err(ArchiveError::Cluster)?;
+            tracing::info!(
+                timeline = timeline_name(timeline.id),
+                "began a new timeline of backups"
+            );
+        }
+        let (number, mut manifest) = continued.unwrap_or_default();
+        uploader.tick();
+        let alignment = uploader
+            .clock
+            .lock()
+            .align(manifest.periods.last(), manifest.index);
+        (manifest.writer, manifest.term) = (uploader.writer, term);
+        manifest.cluster_id = uploader.options.cluster_id;
+        if timeline.parent != 0 {
+            manifest.parent = timeline_name(timeline.parent);
+        }
+        let shared = Shared {
+            uploader: uploader.clone(),
+            timeline: timeline_name(timeline.id),
+            term,
+            alignment,
+            manifest: Mutex::new(manifest),
+            installed_at: uploader.tenants.installed_at(),
+            checked: Mutex::default(),
+        };
+        Ok(Leader {
+            shared: Arc::new(shared),
+            number,
+            has_failed: false,
+            backups: HashMap::new(),
+            uploads: JoinSet::new(),
+            checks: JoinSet::new(),
+            // Leaders may change more often than the interval.
+            check_at_ms: uploader.member.monotonic_ms() + uploader.check_interval_ms() / 10,
+        })
+    }
+
+    /// Uploads that take longer than `patience` continue, and get into a later manifest. Returns
+    /// whether the manifest has all changes from before the call.
+    pub(super) async fn round(&mut self, patience: Duration) -> Result<bool, ArchiveError> {
+        let shared = self.shared.clone();
+        shared.uploader.archive.create_directory(&shared.timeline)?;
+        if self.has_failed {
+            // This is cheaper than files of all tenants that are written in vain.
+            self.commit().await?;
+        }
+        let (now, mut started) = (shared.now(), HashSet::new());
+        while let Some(Ok(backup)) = self.uploads.try_join_next() {
+            self.backups.insert(backup.uid.clone(), Some(backup));
+        }
+        // The registry comes first, so that each of its tenants gets a backup in this round.
+        shared
+            .manifest
+            .lock()
+            .histories
+            .entry(REGISTRY.to_owned())
+            .or_default();
+        started.extend(self.start(REGISTRY_ID, None, now));
+        self.wait(&mut started, patience).await;
+        for (id, uid) in self.update_tenants(now) {
+            started.extend(self.start(id, Some(uid), now));
+        }
+        self.wait(&mut started, patience).await;
+        let written = self.commit().await?;
+        let mut present = written
+            .histories
+            .values()
+            .filter(|history| history.removed.is_none());
+        let is_complete = present.all(|history| {
+            history
+                .chains
+                .last()
+                .is_some_and(|chain| chain.last.until >= now)
+        });
+        self.checks.try_join_next();
+        let now_ms = shared.uploader.member.monotonic_ms();
+        if self.checks.is_empty() && now_ms >= self.check_at_ms {
+            self.check_at_ms = now_ms + shared.uploader.check_interval_ms();
+            self.checks
+                .spawn(async move { shared.check(written).await });
+        }
+        Ok(is_complete)
+    }
+
+    /// Notes new, renamed and removed tenants, and returns the present ones.
+    fn update_tenants(&mut self, now: Stamp) -> Vec<(TenantId, TenantUid)> {
+        let Shared {
+            uploader, manifest, ..
+        } = &*self.shared;
+        let all: Vec<_> = uploader
+            .tenants
+            .registry()
+            .iter()
+            .map(|(id, record)| (id, record.clone()))
+            .collect();
+        let histories = &mut manifest.lock().histories;
+        for (_, history) in histories.iter_mut().filter(|(uid, _)| *uid != REGISTRY) {
+            history.removed.get_or_insert(now);
+        }
+        for (_, record) in &all {
+            let history = histories.entry(record.uid.to_string()).or_default();
+            history.name.clone_from(&record.name);
+            (history.created_at, history.removed) = (record.created_at, None);
+        }
+        self.backups.retain(|uid, _| {
+            histories
+                .get(uid)
+                .is_some_and(|history| history.removed.is_none())
+        });
+        uploader
+            .spools
+            .lock()
+            .retain(|_, spool| spool.strong_count() > 0);
+        all.iter().map(|(id, record)| (*id, record.uid)).collect()
+    }
+
+    /// Starts an upload if a tenant has changed, and returns its key in the manifest then.
+    fn start(&mut self, id: TenantId, uid: Option<TenantUid>, now: Stamp) -> Option<String> {
+        let (shared, key) = (
+            &self.shared,
+            uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
+        );
+        let new = || Some(TenantBackup::new(shared.clone(), id, uid));
+        let place = self.backups.entry(key.clone()).or_insert_with(new);
+        if place.as_ref()?.source.id != id {
+            *place = new();
+        }
+        let mut backup = place.take_if(|backup| !backup.confirm(now))?;
+        let renew_before = shared
+            .manifest
+            .lock()
+            .before(shared.uploader.options.full_interval);
+        self.uploads.spawn(async move {
+            backup.run(renew_before).await;
+            backup
+        });
+        Some(key)
+    }
+
+    async fn wait(&mut self, started: &mut HashSet<String>, patience: Duration) {
+        let deadline = tokio::time::Instant::now() + patience;
+        while !started.is_empty()
+            && let Ok(Some(Ok(backup))) =
+                tokio::time::timeout_at(deadline, self.uploads.join_next()).await
+        {
+            started.remove(&backup.uid);
+            self.backups.insert(backup.uid.clone(), Some(backup));
+        }
+    }
+
+    /// Writes the next manifest, unless another process has written one.
+    async fn commit(&mut self) -> Result<Manifest, ArchiveError> {
+        self.has_failed = true;
+        let (shared, uploader) = (&self.shared, &self.shared.uploader);
+        let directory = manifests_of(&shared.timeline);
+        let listed = uploader.archive.numbered(&directory).await?;
+        // A request that timed out may have written one of these.
+        let later = &listed[listed.partition_point(|(number, _)| *number <= self.number)..];
+        let found = uploader.intact_manifest(&directory, later).await?;
+        let timeline = timeline_name(Timeline::read(&uploader.tenants.store().view())?.id);
+        if found.is_some_and(|found| found.writer != uploader.writer) || timeline != shared.timeline
+        {
+            return Err(SUPERSEDED);
+        }
+        let manifest = {
+            let mut manifest = shared.manifest.lock();
+            uploader
+                .clock
+                .lock()
+                .extend(shared.alignment, &mut manifest.periods);
+            manifest.index = uploader.tenants.store().staged_position().index;
+            uploader.options.retention.expire(&mut manifest);
+            manifest.clone()
+        };
+        let number = later.last().map_or(self.number, |(number, _)| *number) + 1;
+        if !uploader
+            .archive
+            .create(&numbered_name(&directory, number), &manifest)
+            .await?
+        {
+            return Err(SUPERSEDED);
+        }
+        (self.number, self.has_failed) = (number, false);
+        let newest = manifest
+            .histories
+            .values()
+            .filter_map(|history| history.chains.last());
+        uploader.note_complete(
+            newest.map(|chain| (TenantId(chain.tenant_id), unix_ms(chain.last.until))),
+        );
+        let old = listed.len().saturating_sub(MANIFESTS_KEPT - 1);
+        for (number, _) in &listed[..old.min(DELETIONS_MAX)] {
+            if let Err(error) = uploader
+                .archive
+                .delete(&numbered_name(&directory, *number))
+                .await
+            {
+                uploader.failed("all", &error);
+                break;
+            }
+        }
+        Ok(manifest)
+    }
+}

@@ -1,0 +1,120 @@
+//! `holdfast backup list`: shows the manifests of the archive.
+
+use super::CommandError;
+use holdfast_archive::{Archive, Manifest, time_text};
+use serde_json::{Value, json};
+use std::io;
+
+/// Describes all timelines or one, the newest last. Fails if one cannot be read.
+pub(super) async fn list(
+    archive: &Archive,
+    (timeline, tenant): (Option<&str>, Option<&str>),
+    is_json: bool,
+) -> Result<String, CommandError> {
+    let ids = match timeline {
+        Some(id) => vec![id.to_owned()],
+        None => archive.timelines().await?,
+    };
+    let (mut timelines, mut failures) = (Vec::new(), Vec::new());
+    for id in ids {
+        match archive.manifest(&id).await {
+            Ok(manifest) => timelines.push((id, manifest)),
+            Err(error) => failures.push(error.to_string()),
+        }
+    }
+    timelines.sort_by_key(|(_, manifest)| holdfast_archive::unix_ms(manifest.time()));
+    let (mut text, mut all) = (String::new(), Vec::new());
+    for (id, manifest) in &timelines {
+        let (cluster, chains) = (
+            format!("{:x}", manifest.cluster_id),
+            chains(manifest, tenant),
+        );
+        let (parent, time) = (
+            manifest.parent.escape_debug().to_string(),
+            time_text(manifest.time()),
+        );
+        let origin = if parent.is_empty() {
+            ""
+        } else {
+            ", from timeline "
+        };
+        if !chains.is_empty() {
+            text += &format!(
+                "timeline {id} of cluster {cluster} until {time}{origin}{parent}\n{}",
+                table(&chains)
+            );
+            all.push(json!({"id": id, "parent": parent, "cluster_id": cluster, "time": time, "chains": chains}));
+        }
+    }
+    match is_json {
+        _ if !failures.is_empty() => Err(CommandError::Incomplete(text + &failures.join("\n"))),
+        _ if all.is_empty() => Err(CommandError::Flag(
+            "--backup-url has no backups, or none of --tenant",
+        )),
+        true => Ok(format!("{}\n", json!({"timelines": all}))),
+        false => Ok(text),
+    }
+}
+
+fn chains(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
+    let mut tenants: Vec<_> = manifest.tenants().collect();
+    tenants.retain(|(uid, history)| tenant.is_none_or(|name| name == *uid || name == history.name));
+    tenants.sort_by_key(|(_, history)| (history.name != "default", &history.name));
+    let mut chains = Vec::new();
+    for (uid, history) in tenants {
+        chains.extend(history.chains.iter().map(|chain| {
+            json!({
+                "tenant": history.name,
+                "uid": uid,
+                "key": format!("{:016x}", chain.key_id),
+                "first_revision": chain.first_revision,
+                "last_revision": chain.last.revision,
+                "first_time": time_text(chain.first_time.saturating_add(999)),
+                "last_time": time_text(chain.last.until),
+                "bytes": chain.bytes,
+                "is_removed": history.removed.is_some(),
+                "is_damaged": chain.is_damaged,
+            })
+        }));
+    }
+    chains
+}
+
+fn table(chains: &[Value]) -> String {
+    let mut rows = vec![["TENANT", "REVISIONS", "FROM", "TO", "MB"].map(str::to_owned)];
+    for chain in chains {
+        let text = |name: &str| {
+            chain[name]
+                .as_str()
+                .unwrap_or_default()
+                .escape_debug()
+                .to_string()
+        };
+        let note = |name: &str, note| if chain[name] == true { note } else { "" };
+        let (first, last) = (&chain["first_revision"], &chain["last_revision"]);
+        rows.push([
+            text("tenant") + note("is_removed", " (removed)"),
+            format!("{first}-{last}{}", note("is_damaged", " (damaged)")),
+            text("first_time"),
+            text("last_time"),
+            format!("{:.1}", chain["bytes"].as_f64().unwrap_or(0.0) / 1e6),
+        ]);
+    }
+    let widths = [0, 1, 2, 3, 4].map(|at| rows.iter().map(|row| row[at].len()).max().unwrap_or(0));
+    let line = |row: &[String; 5]| {
+        let cells = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
+        format!("{}\n", cells.collect::<String>().trim_end())
+    };
+    let plain: String = rows.iter().map(line).collect();
+    let width = holdfast_terminal::width_of(io::stdout());
+    if plain.lines().all(|line| line.chars().count() <= width) {
+        return plain;
+    }
+    let cells = rows[1..]
+        .iter()
+        .map(|row| row.iter().map(String::as_str).collect());
+    holdfast_terminal::table(&rows[0], &cells.collect::<Vec<_>>(), width)
+}
