@@ -140,7 +140,6 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
             _ => MetricsDetail::Basic,
         },
 
-        corrupt_check_time: settings.time_or_never(Key::CorruptCheckTime)?,
         compact_hash_check_time: settings.time(Key::CompactHashCheckTime)?,
         compaction_batch_limit: settings.number_or_default(Key::CompactionBatchLimit)?,
         compaction_sleep_interval: settings.time_or_default(Key::CompactionSleepInterval)?,

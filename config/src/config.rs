@@ -176,8 +176,6 @@ pub struct Config {
     /// Level of detail of metrics.
     pub metrics: MetricsDetail,
 
-    /// Interval between comparisons of the members' data; absent if disabled.
-    pub corrupt_check_time: Option<Duration>,
     /// Interval between comparisons of compaction hashes, if the feature gate `CompactHashCheck` is
     /// on.
     pub compact_hash_check_time: Duration,

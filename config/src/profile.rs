@@ -1,6 +1,7 @@
 //! The profile of a cluster, and the settings whose defaults depend on it.
 
 use std::num::{NonZeroU64, NonZeroUsize};
+use std::time::Duration;
 
 use crate::audit::{self, AuditSink};
 use crate::build::allowed;
@@ -46,6 +47,8 @@ pub struct ProfileSettings {
     /// Whether the data APIs over plaintext HTTP refuse host names that are not this member's. An
     /// explicit `--host-whitelist` replaces this check.
     pub only_own_hosts: bool,
+    /// Interval between verifications of the members' data; absent if disabled.
+    pub corrupt_check_time: Option<Duration>,
 }
 
 /// The settings for each profile.
@@ -147,6 +150,7 @@ pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfi
             max_deleted_keys: NonZeroU64::new(settings.number(Key::MaxDeletedKeys)?),
             max_key_bytes: NonZeroUsize::new(settings.number(Key::MaxKeyBytes)?),
             audit_sinks: audit::sinks(settings)?,
+            corrupt_check_time: settings.time_or_never(Key::CorruptCheckTime)?,
         })
     };
     let (strict, etcd) = (under(Profile::Strict)?, under(Profile::Etcd)?);

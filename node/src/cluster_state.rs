@@ -36,6 +36,8 @@ pub struct Cluster {
     pub given_up_by: OnceLock<String>,
     /// Warnings about expired or soon expiring certificates.
     pub certificate_endings: Mutex<Vec<String>>,
+    /// The results of verifications.
+    pub findings: Mutex<crate::cluster::Findings>,
     /// Audit log of the peer port.
     pub audit: Arc<PeerAudit>,
     /// Notifies about membership changes.
@@ -86,6 +88,7 @@ impl Cluster {
             revoked: AtomicBool::new(false),
             given_up_by: OnceLock::new(),
             certificate_endings: Mutex::default(),
+            findings: Mutex::default(),
             audit,
             member_changes,
             learner: AtomicBool::new(false),

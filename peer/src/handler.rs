@@ -94,6 +94,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Returns hashes of this member's state.
     fn hash(&self, from: u64, request: HashAt) -> Reply<'_, Hashes>;
 
+    /// Runs a step of the verification at a log index. Returns `None` if more steps are needed.
+    fn verify(&self, index: u64) -> Reply<'_, Option<VerifiedTenants>>;
+
     /// Describes the cluster, for new members.
     fn describe(&self) -> Description;
 
@@ -189,6 +192,9 @@ pub struct ChangeMembers {
     /// crate. At most 1 MiB.
     pub command: Bytes,
 }
+
+/// The hashes of tenants by their ids; `None` for a tenant that cannot be read.
+pub type VerifiedTenants = std::collections::BTreeMap<u32, Option<u32>>;
 
 /// The state to hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -339,6 +345,14 @@ impl ChangeMembers {
             MembershipChange::Remove => pb::MembershipChange::Remove,
         };
         change.into()
+    }
+}
+
+pub(crate) fn verify_response(step: Option<VerifiedTenants>) -> pb::VerifyResponse {
+    let tenant = |(id, hash)| pb::VerifiedTenant { id, hash };
+    pb::VerifyResponse {
+        is_done: step.is_some(),
+        tenants: step.into_iter().flatten().map(tenant).collect(),
     }
 }
 

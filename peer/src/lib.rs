@@ -35,7 +35,7 @@ pub use dial::CallError;
 pub use handler::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, KeepAlive, LeaseTimes,
     MembershipChange, OutOfBounds, PeerHandler, RefusedPeer, Reply, SnapshotSink, StoreState,
-    TimeToLive, snapshot_message,
+    TimeToLive, VerifiedTenants, snapshot_message,
 };
 pub use hello::{Hello, Known, Me, PeerVersion, Refusal};
 pub use metrics::PeerMetrics;

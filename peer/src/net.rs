@@ -7,6 +7,7 @@ use super::dial::{CallError, Connection, KeepAlive as Pings, Requests};
 use super::frames::{FrameError, bounded};
 use super::handler::{
     ChangeMembers, Description, HashAt, Hashes, KeepAlive, LeaseTimes, PeerHandler, TimeToLive,
+    VerifiedTenants,
 };
 use super::handshakes::Handshakes;
 use super::hello::{Me, PROTOCOL_VERSION, Refusal};
@@ -473,6 +474,27 @@ impl PeerNet {
             auth_hash: answer.auth_hash,
             applied_index: answer.applied_index,
         })
+    }
+
+    /// Asks a member for a step of a verification: see [`PeerHandler::verify`].
+    ///
+    /// # Errors
+    /// As for [`Self::hash`].
+    pub async fn verify(
+        &self,
+        to: u64,
+        index: u64,
+        stream_wait: Duration,
+        deadline: Duration,
+    ) -> Result<Option<VerifiedTenants>, CallError> {
+        let hello = Some(self.shared.me.hello(to));
+        let message = pb::VerifyRequest { hello, index };
+        let waited = tokio::time::sleep(stream_wait);
+        let answer: pb::VerifyResponse = self
+            .call_unless(waited, to, "Verify", &message, deadline)
+            .await?;
+        let hashes = answer.tenants.iter().map(|tenant| (tenant.id, tenant.hash));
+        Ok(answer.is_done.then(|| hashes.collect()))
     }
 
     /// Asks a member for the member list.

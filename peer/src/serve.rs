@@ -8,7 +8,9 @@ use super::bounds::{
 use super::connection_limits::ConnectionSlot;
 use super::dial::SERVICE;
 use super::frames::{Body, FrameError, Frames, answer};
-use super::handler::{ChangeMembers, HashAt, KeepAlive, OutOfBounds, RefusedPeer, TimeToLive};
+use super::handler::{
+    ChangeMembers, HashAt, KeepAlive, OutOfBounds, RefusedPeer, TimeToLive, verify_response,
+};
 use super::handshakes::Handshakes;
 use super::hello::{Hello, PROTOCOL_VERSION, Refusal};
 use super::interruptions::{Heeded, Interruptions};
@@ -293,6 +295,15 @@ impl Served {
             }
             _ => {}
         }
+        self.answer_unary(method, body).await
+    }
+
+    async fn answer_unary(
+        &self,
+        method: Option<&str>,
+        body: Incoming,
+    ) -> Result<Response<Body>, Status> {
+        let handler = self.shared.handler()?;
         let frames = Frames::new(body, REQUEST_BYTES_MAX);
         match method {
             Some("KeepAlive") => {
@@ -340,6 +351,13 @@ impl Served {
                     auth_hash: hashes.auth_hash,
                     applied_index: hashes.applied_index,
                 }))
+            }
+            Some("Verify") => {
+                let message: pb::VerifyRequest = one(frames).await?;
+                self.introduced(message.hello).await?;
+                Ok(answer(&verify_response(
+                    handler.verify(message.index).await?,
+                )))
             }
             Some("Prove") => {
                 let proof: pb::Proof = one(frames).await?;

@@ -126,6 +126,10 @@ impl PeerHandler for Recorder {
         })
     }
 
+    fn verify(&self, _: u64) -> Reply<'_, Option<VerifiedTenants>> {
+        Box::pin(async { Ok(None) })
+    }
+
     fn hash(&self, _: u64, at: HashAt) -> Reply<'_, Hashes> {
         Box::pin(async move {
             if at.tenant == NO_ANSWER {

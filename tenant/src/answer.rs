@@ -385,3 +385,13 @@ pub enum Refusal {
     #[error("etcdserver: storage: {0}")]
     Storage(String),
 }
+
+impl AlarmKind {
+    /// etcd's name of the alarm.
+    pub fn name(self) -> &'static str {
+        match self {
+            AlarmKind::NoSpace => "NOSPACE",
+            AlarmKind::Corrupt => "CORRUPT",
+        }
+    }
+}

@@ -94,7 +94,7 @@ fn is_kept(view: View<'_>, row: &Row, until: i64, none_lives: bool) -> bool {
 
 /// A row's key and value in etcd's table: `main BE | '_' | sub BE [| 't']`, and the encoded
 /// `mvccpb.KeyValue`, which for a tombstone has only the key.
-fn encode_as_etcd(row: &Row, out: &mut Vec<u8>) {
+pub(crate) fn encode_as_etcd(row: &Row, out: &mut Vec<u8>) {
     out.put_i64(row.revision.main);
     out.put_u8(b'_');
     out.put_i64(i64::from(row.revision.sub));

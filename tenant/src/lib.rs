@@ -51,7 +51,8 @@ pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
     ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
-    Outcome, PurgedData, RestoreError, TenantRecords, WriteCost, found_anew, stored_revision,
+    Outcome, PurgedData, RestoreError, TenantHashes, TenantRecords, Verification, WriteCost,
+    found_anew, stored_revision,
 };
 pub use machine::{REGISTRY_ID, StoredTenant, Timeline};
 pub use membership::{

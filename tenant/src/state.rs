@@ -327,15 +327,7 @@ impl Tenant {
     /// A checksum over the users and roles: the same on every member that applied the same changes.
     pub fn auth_hash(&self) -> u32 {
         let state = self.auth.read().clone();
-        let mut records: Vec<(Bytes, Bytes)> = state.records().collect();
-        records.sort_unstable();
-        records.into_iter().fold(0, |hash, (key, value)| {
-            [key, value].iter().fold(hash, |hash, part| {
-                // With its length, so that different lists of records never give the same input.
-                let hash = crc32c(hash, &(part.len() as u64).to_le_bytes());
-                crc32c(hash, part)
-            })
-        })
+        hash_of_auth(&state)
     }
 
     /// Whether a request that needs `cost` more bytes fits into the quota.
@@ -475,6 +467,18 @@ impl Tenant {
         let pruned = mvcc.loaded_mut().ok()?.prune_as_of(mark, max);
         Some((pruned.dropped, pruned.done))
     }
+}
+
+pub(crate) fn hash_of_auth(state: &AuthState) -> u32 {
+    let mut records: Vec<(Bytes, Bytes)> = state.records().collect();
+    records.sort_unstable();
+    records.into_iter().fold(0, |hash, (key, value)| {
+        [key, value].iter().fold(hash, |hash, part| {
+            // With its length, so that different lists of records never give the same input.
+            let hash = crc32c(hash, &(part.len() as u64).to_le_bytes());
+            crc32c(hash, part)
+        })
+    })
 }
 
 /// The requests that a tenant is served.

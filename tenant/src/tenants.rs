@@ -5,7 +5,9 @@ use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::index::Indexes;
 use crate::lease_shares::LeaseTotals;
-use crate::machine::{ChangeIndexes, ENTRY_KEPT_BYTES_MAX, PurgedTenants, check_admitted_reads};
+use crate::machine::{
+    ChangeIndexes, ENTRY_KEPT_BYTES_MAX, PurgedTenants, Verification, check_admitted_reads,
+};
 use crate::membership::Membership;
 use crate::read::{self, AnswerLimit, Rows};
 use crate::registry::Registry;
@@ -47,6 +49,7 @@ pub struct Tenants {
     pub(crate) auth_changes: AtomicU64,
     pub(crate) compactions: AtomicU64,
     pub(crate) newly_compacted: Mutex<BTreeSet<TenantId>>,
+    pub(crate) verification: Mutex<Option<Arc<Verification>>>,
 }
 
 impl Tenants {

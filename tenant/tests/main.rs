@@ -31,6 +31,7 @@ mod rollback;
 mod strategies;
 mod tenants;
 mod txn_duplicates;
+mod verification;
 mod world;
 
 /// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.

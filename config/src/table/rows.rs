@@ -449,7 +449,8 @@ rows! {
         "Feature gates: Name=true,Name=false. AllAlpha and AllBeta set all gates of a stage. Only \
          InitialCorruptCheck, CompactHashCheck and SetMemberLocalAddr have an effect.");
     CorruptCheckTime = Row::new(Maintenance, "corrupt-check-time", Time(0, EVER), "0s",
-        "Interval between comparisons of the members' data. 0 disables them.")
+        "Interval between verifications, in which the members read and compare all tenants. 0 disables them.")
+        .strict("6h")
         .older(&["experimental-corrupt-check-time"]);
     CompactHashCheckTime = Row::new(Maintenance, "compact-hash-check-time", Time(1, EVER), "1m",
         "Interval between comparisons of compaction hashes, if the feature gate CompactHashCheck is on.")

@@ -86,7 +86,10 @@ fn settings_of_a_cluster_apply() {
         ),
         (7, 8, 9)
     );
-    assert_eq!(config.corrupt_check_time, Some(Duration::from_secs(3600)));
+    assert_eq!(
+        config.for_profile(Profile::Strict).corrupt_check_time,
+        Some(Duration::from_secs(3600))
+    );
     assert_eq!(config.compact_hash_check_time, Duration::from_secs(120));
     assert!(
         config.feature_gates.enabled(Feature::InitialCorruptCheck)

@@ -151,7 +151,10 @@ fn a_full_file() {
         (config.metrics, config.max_learners),
         (MetricsDetail::Extensive, 2)
     );
-    assert_eq!(config.corrupt_check_time, Some(Duration::from_secs(3600)));
+    assert_eq!(
+        config.for_profile(Profile::Strict).corrupt_check_time,
+        Some(Duration::from_secs(3600))
+    );
     assert_eq!(
         (
             config.compaction_batch_limit,
@@ -372,7 +375,7 @@ fn zero_means_the_default_or_off_as_in_etcd() {
     assert_eq!(
         (
             config.grpc_keepalive.interval,
-            config.corrupt_check_time,
+            config.for_profile(Profile::Strict).corrupt_check_time,
             config.workers
         ),
         (None, None, None::<NonZeroUsize>)

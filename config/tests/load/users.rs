@@ -35,6 +35,7 @@ fn each_profile_has_its_defaults() {
                 audit_sinks: vec![AuditSink::File("/var/lib/h/audit/audit.log".into())],
                 cors: Allowed::Only(Vec::new()),
                 only_own_hosts: true,
+                corrupt_check_time: Some(Duration::from_secs(6 * 3600)),
             }
         );
         assert_eq!(
@@ -51,6 +52,7 @@ fn each_profile_has_its_defaults() {
                 audit_sinks: Vec::new(),
                 cors: Allowed::Any,
                 only_own_hosts: false,
+                corrupt_check_time: None,
             }
         );
     }
@@ -86,7 +88,7 @@ fn each_profile_has_its_defaults() {
 fn what_is_given_counts_in_every_profile() {
     let config = args(
         "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --max-key-bytes=8 --cors=* --host-whitelist=* --audit-log=none \
-         --listen-peer-urls=http://[::1]:7",
+         --corrupt-check-time=0 --listen-peer-urls=http://[::1]:7",
     );
     for profile in [Profile::Strict, Profile::Etcd] {
         assert_eq!(
@@ -101,6 +103,7 @@ fn what_is_given_counts_in_every_profile() {
                 audit_sinks: Vec::new(),
                 cors: Allowed::Any,
                 only_own_hosts: false,
+                corrupt_check_time: None,
             }
         );
     }

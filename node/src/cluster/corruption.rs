@@ -1,11 +1,9 @@
-//! Corruption check: compares hashes of the members' data.
+//! Decides by majority whose data is damaged, and checks a member's keys at its startup.
 
 use crate::Node;
-use crate::propose::ProposeError;
-use holdfast_config::Feature;
 use holdfast_peer::{HashAt, Hashes};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Alarm, AlarmKind, Command, Tenant};
+use holdfast_tenant::Tenant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
@@ -14,7 +12,7 @@ use tonic::Status;
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// How long a check of all tenants waits for connections to members that may be down.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(3);
 
 /// How long a start waits for members that may decide whose data is damaged.
 const DECISION_MAX: Duration = Duration::from_secs(30);
@@ -38,20 +36,19 @@ pub enum Corrupt {
 
 /// One member's data at the compared revision.
 #[derive(Clone, Copy, Debug)]
-struct Hashed {
-    member: u64,
-    hash: u32,
-    is_voter: bool,
+pub(super) struct Hashed {
+    pub(super) member: u64,
+    pub(super) hash: u32,
+    pub(super) is_voter: bool,
 }
 
 /// The members' data at one revision.
 #[derive(Debug)]
-struct Comparison {
-    revision: i64,
-    own: Hashed,
-    others: Vec<Hashed>,
+pub(super) struct Comparison {
+    pub(super) own: Hashed,
+    pub(super) others: Vec<Hashed>,
     /// Number of voters, including those that did not respond.
-    voters: usize,
+    pub(super) voters: usize,
 }
 
 impl Comparison {
@@ -84,7 +81,7 @@ impl Comparison {
 
     /// The members whose data is probably damaged. Without a majority, this is the leader, which
     /// compares, if it differs from half of the members.
-    fn suspects(&self) -> Vec<u64> {
+    pub(super) fn suspects(&self) -> Vec<u64> {
         if let Some(right) = self.of_majority() {
             let wrong = self.all().filter(|hashed| hashed.hash != right.hash);
             return wrong.map(|hashed| hashed.member).collect();
@@ -129,8 +126,12 @@ impl Node {
 
     /// Compares this member's data of a tenant with that of all others. Members that are not
     /// connected by `connect_end`, do not respond or have another compacted revision are left out.
-    /// `None` if this member's data cannot be hashed.
-    async fn compare(&self, tenant: &Arc<Tenant>, connect_end: Instant) -> Option<Comparison> {
+    /// Also returns the revision. `None` if this member's data cannot be hashed.
+    async fn compare(
+        &self,
+        tenant: &Arc<Tenant>,
+        connect_end: Instant,
+    ) -> Option<(i64, Comparison)> {
         let own = self.hashes_at(tenant.clone(), 0).await.ok()?;
         let at = HashAt {
             tenant: tenant.id.0,
@@ -164,8 +165,7 @@ impl Node {
                 });
             }
         }
-        Some(Comparison {
-            revision: own.hash_revision,
+        let compared = Comparison {
             own: Hashed {
                 member: self.identity.member,
                 hash: own.hash,
@@ -173,7 +173,8 @@ impl Node {
             },
             others,
             voters: members.iter().filter(|member| !member.is_learner).count(),
-        })
+        };
+        Some((own.hash_revision, compared))
     }
 
     /// Checks this member's data at startup, before it serves clients.
@@ -195,16 +196,15 @@ impl Node {
     ) -> Result<(), Corrupt> {
         let begun = Instant::now();
         loop {
-            let Some(compared) = self.compare(tenant, connect_end).await else {
+            let Some((revision, compared)) = self.compare(tenant, connect_end).await else {
                 return Ok(());
             };
             let Some(peer) = compared.different().next() else {
                 return Ok(());
             };
-            let revision = compared.revision;
             match compared.of_majority() {
                 Some(right) if right.hash == compared.own.hash => {
-                    log_suspects(tenant, &compared);
+                    log_suspects(tenant, revision, &compared);
                     return Ok(());
                 }
                 Some(right) => {
@@ -223,59 +223,14 @@ impl Node {
     }
 }
 
-fn log_suspects(tenant: &Tenant, compared: &Comparison) {
+fn log_suspects(tenant: &Tenant, revision: i64, compared: &Comparison) {
     for member in compared.suspects() {
         tracing::error!(
             tenant = %tenant.name(),
             member = format!("{member:x}"),
-            revision = compared.revision,
+            revision,
             "data corruption: a member's hash differs from the other members"
         );
-    }
-}
-
-/// Periodically compares all members with the leader and raises the CORRUPT alarm. Returns only if
-/// the check is disabled.
-pub async fn watch_for_corruption(node: &Node) {
-    let config = &node.config;
-    let by_gate = config
-        .feature_gates
-        .enabled(Feature::CompactHashCheck)
-        .then_some(config.compact_hash_check_time);
-    // Both settings start the same check, because hashes do not include compacted revisions.
-    let Some(every) = config.corrupt_check_time.into_iter().chain(by_gate).min() else {
-        return;
-    };
-    let mut interval = tokio::time::interval(every);
-    interval.tick().await;
-    loop {
-        interval.tick().await;
-        let connect_end = Instant::now() + CONNECT_MAX;
-        for tenant in node.tenants.all() {
-            if node.status.leads() {
-                look_for_corruption(node, &tenant, connect_end).await;
-            }
-        }
-    }
-}
-
-async fn look_for_corruption(node: &Node, tenant: &Arc<Tenant>, connect_end: Instant) {
-    let Some(compared) = node.compare(tenant, connect_end).await else {
-        return;
-    };
-    if compared.different().next().is_none() {
-        return;
-    }
-    log_suspects(tenant, &compared);
-    for member in compared.suspects() {
-        let command = Command::RaiseAlarm(Alarm {
-            member,
-            kind: AlarmKind::Corrupt,
-        });
-        match node.propose(tenant.id, &command).await {
-            Ok(_) | Err(ProposeError::Refused(_)) => {}
-            Err(error) => tracing::warn!(%error, "cannot raise the alarm CORRUPT"),
-        }
     }
 }
 
@@ -293,7 +248,6 @@ mod tests {
         let mut all = hashes.iter().enumerate().map(hashed);
         let own = all.next().unwrap();
         Comparison {
-            revision: 1,
             own,
             others: all.filter(|hashed| hashed.hash != 0).collect(),
             voters: hashes.len(),

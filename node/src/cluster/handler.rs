@@ -11,7 +11,7 @@ use holdfast_consensus::MemberChange;
 use holdfast_peer::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, Known,
     LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, Reply,
-    SnapshotSink, StoreState, TimeToLive,
+    SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
 };
 use holdfast_replica::{member_change, security_change};
 use holdfast_storage::TenantId;
@@ -262,6 +262,10 @@ impl PeerHandler for Handler {
             let tenant = self.tenant(request.tenant)?;
             self.node.hashes_at(tenant, request.revision).await
         })
+    }
+
+    fn verify(&self, index: u64) -> Reply<'_, Option<VerifiedTenants>> {
+        Box::pin(self.node.verify_step(index))
     }
 
     fn has_removed(&self, member: u64) -> bool {

@@ -10,16 +10,17 @@ mod links;
 mod publish;
 mod refusals;
 mod removals;
+mod verification;
 
 pub use auto_promote::promote_ready_learners;
 pub use changes::ChangeError;
 pub use contacts::keep_contacts;
-pub use corruption::watch_for_corruption;
 pub use handler::Handler;
 pub use leader::watch_leader;
 pub use links::Links;
 pub use publish::{keep_key_published, publish};
 pub use removals::remove_forced_members;
+pub use verification::{Findings, watch_for_corruption};
 
 use crate::Node;
 use crate::cluster_state::TimeoutCause;

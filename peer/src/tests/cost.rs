@@ -71,6 +71,10 @@ impl PeerHandler for Echo {
     fn change_members(&self, from: u64, request: ChangeMembers) -> Reply<'_, u64> {
         self.inner.change_members(from, request)
     }
+    fn verify(&self, _: u64) -> Reply<'_, Option<VerifiedTenants>> {
+        Box::pin(async { Ok(None) })
+    }
+
     fn hash(&self, from: u64, at: HashAt) -> Reply<'_, Hashes> {
         self.inner.hash(from, at)
     }

@@ -120,6 +120,7 @@ fn another_protocol_in_every_call() {
             pb::ChangeMembersResponse
         );
         refused!("Hash", HashRequest, pb::HashResponse);
+        refused!("Verify", VerifyRequest, pb::VerifyResponse);
         let mut connection = connect(&one).await;
         let request = pb::DescribeRequest {
             protocol: 2,

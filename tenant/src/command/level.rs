@@ -27,6 +27,7 @@ impl Command {
             Command::Import(_) => IMPORT_LEVEL,
             Command::EnableLeaseOwnership => LEASE_OWNERSHIP_LEVEL,
             Command::MemberKey { .. } => MEMBER_KEYS_LEVEL,
+            Command::Verify(_) => TENANT_UIDS_LEVEL,
             Command::Auth(
                 AuthChange::UserSetLimits { .. }
                 | AuthChange::RoleSetLimits { .. }

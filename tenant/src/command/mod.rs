@@ -79,6 +79,9 @@ pub enum Command {
     /// From now on leases of all tenants belong to their creators, as with
     /// [`crate::MachineOptions::lease_ownership`]. This cannot be undone.
     EnableLeaseOwnership,
+    /// Begin a [`crate::Verification`] of these tenants. It changes no state. Only the leader does
+    /// this.
+    Verify(std::ops::RangeInclusive<TenantId>),
     /// Raise an alarm.
     RaiseAlarm(Alarm),
     /// Clear an alarm.
@@ -205,6 +208,7 @@ impl RequiredAccess for Command {
             | Command::SetClientCas(_)
             | Command::Import(_) => RequiredRole::Admin,
             Command::EnableLeaseOwnership
+            | Command::Verify(_)
             | Command::PublishTokenKey { .. }
             | Command::MemberAdd { .. }
             | Command::MemberPromote { .. }
@@ -229,6 +233,7 @@ impl RequiredAccess for Command {
             | Command::LeaseRevoke { .. }
             | Command::LeaseCheckpoint(_)
             | Command::EnableLeaseOwnership
+            | Command::Verify(_)
             | Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)
             | Command::Auth(_)
@@ -283,9 +288,10 @@ const MEMBER_PUBLISH: u8 = 16;
 const MEMBER_KEY: u8 = 17;
 /// Since [`crate::LEASE_OWNERSHIP_LEVEL`].
 const ENABLE_LEASE_OWNERSHIP: u8 = 18;
-/// Since [`crate::TENANT_UIDS_LEVEL`], like the next one.
+/// Since [`crate::TENANT_UIDS_LEVEL`], like the next two.
 const TENANT: u8 = 19;
 const SET_CLIENT_CAS: u8 = 20;
+const VERIFY: u8 = 37;
 /// Since [`crate::IMPORT_LEVEL`].
 const IMPORT: u8 = 21;
 
@@ -324,6 +330,10 @@ impl Command {
                 }
             }
             Command::EnableLeaseOwnership => {}
+            Command::Verify(ids) => {
+                out.put_u32_le(ids.start().0);
+                out.put_u32_le(ids.end().0);
+            }
             Command::RaiseAlarm(alarm) | Command::ClearAlarm(alarm) => {
                 out.put_u64_le(alarm.member);
                 out.put_u8(match alarm.kind {
@@ -386,6 +396,7 @@ impl Command {
             Command::LeaseRevoke { .. } => LEASE_REVOKE,
             Command::LeaseCheckpoint(_) => LEASE_CHECKPOINT,
             Command::EnableLeaseOwnership => ENABLE_LEASE_OWNERSHIP,
+            Command::Verify(_) => VERIFY,
             Command::RaiseAlarm(_) => RAISE_ALARM,
             Command::ClearAlarm(_) => CLEAR_ALARM,
             Command::Auth(_) => AUTH,
@@ -460,7 +471,7 @@ impl Command {
         }
         let mut body = entry.split_to(length);
         let kind = take_u8(&mut body)?;
-        let tenant = TenantId(take_u32(&mut body)?);
+        let tenant = take_tenant(&mut body)?;
         let caller = if kind & WITH_CALLER == 0 {
             Caller::Server
         } else {
@@ -510,6 +521,7 @@ impl Command {
             MEMBER_PUBLISH => decode_publish(body_ref)?,
             MEMBER_KEY => decode_key(body_ref)?,
             ENABLE_LEASE_OWNERSHIP => Command::EnableLeaseOwnership,
+            VERIFY => Command::Verify(take_tenant(body_ref)?..=take_tenant(body_ref)?),
             TENANT => Command::Tenant(decode_tenant(body_ref)?),
             SET_CLIENT_CAS => Command::SetClientCas(decode_registration(body_ref)?),
             IMPORT => Command::Import(decode_import(body_ref)?),
@@ -520,6 +532,10 @@ impl Command {
         }
         Ok(Some((tenant, caller, command)))
     }
+}
+
+fn take_tenant(body: &mut Bytes) -> Result<TenantId, DecodeError> {
+    take_u32(body).map(TenantId)
 }
 
 #[cfg(test)]

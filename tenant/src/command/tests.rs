@@ -351,6 +351,7 @@ fn command() -> impl Strategy<Value = Command> {
         proptest::collection::vec((any::<i64>(), any::<i64>()), 0..4)
             .prop_map(Command::LeaseCheckpoint),
         Just(Command::EnableLeaseOwnership),
+        any::<(u32, u32)>().prop_map(|(a, b)| Command::Verify(TenantId(a)..=TenantId(b))),
         alarm.clone().prop_map(Command::RaiseAlarm),
         alarm.prop_map(Command::ClearAlarm),
         auth_change().prop_map(Command::Auth),

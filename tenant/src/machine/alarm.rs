@@ -85,6 +85,7 @@ pub(super) fn check_alarms(alarms: u8, command: &Command) -> Result<(), Refusal>
             Command::RaiseAlarm(_)
                 | Command::ClearAlarm(_)
                 | Command::LeaseCheckpoint(_)
+                | Command::Verify(_)
                 // Changes of permissions must not wait until the data is repaired. etcd accepts
                 // these, too.
                 | Command::Auth(_)

@@ -42,6 +42,7 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
             | Command::MemberKey { .. }
             | Command::Tenant(TenantChange::Purge { .. } | TenantChange::BeginTimeline(_))
             | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
+            | Command::Verify(_)
     ) {
         // A caller who could publish a key could impersonate everyone, in every tenant. One who
         // could publish a member could lock it out. Only the server itself does this.

@@ -62,6 +62,7 @@ impl Machine {
                 self.replace_index(tenant, copy);
             }
         }
+        self.begin_verification();
         let deferred = self.announce(&tenants, &touched);
         drop(applying);
         if let Some(deferred) = deferred {

@@ -22,6 +22,7 @@ mod tenant_records;
 mod tenants;
 mod timeline;
 mod unload;
+mod verification;
 
 pub use alarm::ALARMS_MAX;
 pub use cost::WriteCost;
@@ -33,6 +34,7 @@ pub use tenants::PurgedData;
 pub(crate) use tenants::PurgedTenants;
 pub(crate) use timeline::ChangeIndexes;
 pub use timeline::{REGISTRY_ID, StoredTenant, Timeline};
+pub use verification::{TenantHashes, Verification};
 
 use crate::answer::{Alarm, Answer, Refusal};
 use crate::command::{Command, DecodeError};
@@ -148,6 +150,8 @@ pub struct Machine {
     costs: Vec<u64>,
     /// The cost of the rows that the current command has read and written so far.
     command_cost: u64,
+    /// The tenants whose verification begins after the current entry.
+    to_verify: Option<std::ops::RangeInclusive<TenantId>>,
 }
 
 impl Machine {
@@ -210,6 +214,7 @@ impl Machine {
         let touched = self.commands(position, entry, now, outcomes)?;
         let changes = self.take_changes(&touched);
         self.tenants.store.stage(position, changes);
+        self.begin_verification();
         let deferred = self.announce(&tenants, &touched);
         drop(applying);
         if let Some(deferred) = deferred {
@@ -364,6 +369,10 @@ impl Machine {
             Command::LeaseRevoke { id } => self.revoke(tenant, *id),
             Command::LeaseCheckpoint(items) => self.checkpoint(tenant, items),
             Command::EnableLeaseOwnership => self.enable_lease_ownership(tenant),
+            Command::Verify(ids) => {
+                self.to_verify = Some(ids.clone());
+                Ok(self.done(tenant, Vec::new()))
+            }
             Command::RaiseAlarm(alarm) => self.raise(tenant, caller, *alarm),
             Command::ClearAlarm(alarm) => self.clear(tenant, *alarm),
             Command::Auth(change) => self.change_auth(tenant, change),

@@ -92,6 +92,7 @@ impl Machine {
             auth_changes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),
             newly_compacted: Mutex::default(),
+            verification: Mutex::default(),
         });
         let (mut index_bytes, mut has_unloaded) = (0, false);
         for (id, record) in registry.iter() {
@@ -130,6 +131,7 @@ impl Machine {
             decoded: Default::default(),
             costs: Vec::new(),
             command_cost: 0,
+            to_verify: None,
         })
     }
 }

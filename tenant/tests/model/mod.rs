@@ -207,6 +207,10 @@ impl Model {
                 },
                 revision: self.revision,
             }),
+            Command::Verify(_) => Ok(Answer::Done {
+                alarms: vec![],
+                revision: self.revision,
+            }),
             Command::EnableLeaseOwnership => {
                 self.lease_ownership = true;
                 Ok(Answer::Done {

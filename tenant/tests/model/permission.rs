@@ -32,6 +32,7 @@ impl Model {
                 | Command::Compact { .. }
                 | Command::LeaseCheckpoint(_)
                 | Command::EnableLeaseOwnership
+                | Command::Verify(_)
                 | Command::RaiseAlarm(_)
                 | Command::ClearAlarm(_)
                 | Command::PublishTokenKey { .. }

@@ -1,0 +1,325 @@
+//! Periodic verification: each member reads all tenants from its store, and the leader compares
+//! their hashes. The leader asks for one step at a time, which limits the rate on all members.
+
+use super::corruption::{CONNECT_MAX, Comparison, Hashed};
+use crate::Node;
+use holdfast_config::Feature;
+use holdfast_peer::VerifiedTenants;
+use holdfast_storage::TenantId;
+use holdfast_tenant::{Alarm, AlarmKind, Command};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+/// Together, these limit the reads of a member to 20 MiB a second.
+const STEP_BYTES: u64 = 1 << 20;
+const STEP_PAUSE: Duration = Duration::from_millis(50);
+/// A member releases its view of the store if the leader asks for no step during this time.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Steps beyond those that the data needs, in which a member can catch up.
+const SPARE_STEPS: u64 = 1_000;
+/// A batch ends at one of these, because members keep their old state until it is read.
+const BATCH_TENANTS: usize = 256;
+const BATCH_BYTES: u64 = 64 << 20;
+/// The first verification of a process, and the one after a failure, do not wait a whole interval.
+const RETRY_DELAY: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What this member knows from verifications.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// When it last compared all tenants on all members, as the leader.
+    pub completed_at: Option<Instant>,
+    /// Why its last attempt was incomplete.
+    pub failure: Option<String>,
+    /// The members whose copy of a tenant differs or cannot be read, until the tenant is verified
+    /// again. Unlike an alarm, the tenant can neither raise nor clear this.
+    pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
+    /// The number of steps that it was asked for.
+    steps: u64,
+}
+
+/// Tenants with consecutive ids, which one log entry covers.
+#[derive(Debug, PartialEq, Eq)]
+struct Batch {
+    first: TenantId,
+    last: TenantId,
+    tenants: usize,
+    bytes: u64,
+}
+
+fn batches(sizes: BTreeMap<TenantId, u64>) -> Vec<Batch> {
+    let mut all: Vec<Batch> = Vec::new();
+    for (id, bytes) in sizes {
+        match all.last_mut() {
+            Some(open) if open.tenants < BATCH_TENANTS && open.bytes + bytes <= BATCH_BYTES => {
+                open.last = id;
+                open.tenants += 1;
+                open.bytes += bytes;
+            }
+            _ => all.push(Batch {
+                first: id,
+                last: id,
+                tenants: 1,
+                bytes,
+            }),
+        }
+    }
+    all
+}
+
+impl Node {
+    /// The time between two verifications; `None` if they are disabled.
+    pub fn verification_interval(&self) -> Option<Duration> {
+        let has_gate = self.config.feature_gates.enabled(Feature::CompactHashCheck);
+        let by_gate = has_gate.then_some(self.config.compact_hash_check_time);
+        by_gate
+            .into_iter()
+            .chain(self.settings().corrupt_check_time)
+            .min()
+    }
+
+    /// Continues the verification at a log index. Returns `None` if more steps are needed.
+    pub(super) async fn verify_step(&self, index: u64) -> Result<Option<VerifiedTenants>, Status> {
+        if self.status.applied() < index {
+            return Ok(None);
+        }
+        let Some(verification) = self.tenants.verification().filter(|v| v.index == index) else {
+            return Err(Status::failed_precondition(
+                "it has restarted, received a snapshot or lacks disk space",
+            ));
+        };
+        self.cluster.findings.lock().steps += 1;
+        // The semaphore is never closed.
+        let _turn = self.hashes.acquire().await;
+        let step = tokio::task::spawn_blocking(move || verification.step(STEP_BYTES)).await;
+        let step = step.map_err(|_| Status::internal("a background computation failed"))?;
+        if self.store_condition.is_stopped.load(Ordering::Relaxed) {
+            // Reads of a closed store fail without any damage.
+            return Err(Status::failed_precondition("its disk is full"));
+        }
+        let Some(hashes) = step else {
+            return Ok(None);
+        };
+        for (id, hash) in &hashes {
+            match hash {
+                Ok(_) => drop(self.cluster.findings.lock().damaged.remove(id)),
+                Err(reason) => self.note_damage(*id, self.identity.member, reason),
+            }
+        }
+        Ok(Some(
+            hashes
+                .into_iter()
+                .map(|(id, hash)| (id.0, hash.ok()))
+                .collect(),
+        ))
+    }
+
+    fn note_damage(&self, id: TenantId, member: u64, reason: &str) {
+        let Some(tenant) = self.tenants.get(id) else {
+            return;
+        };
+        if self
+            .cluster
+            .findings
+            .lock()
+            .damaged
+            .entry(id)
+            .or_default()
+            .insert(member)
+        {
+            tracing::error!(
+                tenant = %tenant.name(),
+                member = format!("{member:x}"),
+                reason,
+                "data corruption: a member's copy of a tenant is damaged; replace the member"
+            );
+        }
+    }
+
+    /// Asks a member for steps until it has read the batch.
+    async fn hashes_of(
+        &self,
+        member: u64,
+        index: u64,
+        bytes: u64,
+    ) -> Result<VerifiedTenants, String> {
+        // A step covers less than its size if rows are small, or not pruned yet.
+        for _ in 0..SPARE_STEPS + 8 * bytes / STEP_BYTES {
+            tokio::time::sleep(STEP_PAUSE).await;
+            let step = if member == self.identity.member {
+                self.verify_step(index)
+                    .await
+                    .map_err(|status| status.message().to_owned())
+            } else {
+                let step = self
+                    .cluster
+                    .net
+                    .verify(member, index, CONNECT_MAX, STEP_TIMEOUT);
+                step.await.map_err(|error| error.to_string())
+            };
+            if let Some(hashes) = step? {
+                return Ok(hashes);
+            }
+        }
+        Err("it is too far behind".to_owned())
+    }
+
+    /// Verifies all tenants. A member that fails is left out from then on, and named in the error.
+    async fn verify_all(&self) -> Result<(), String> {
+        let term = self.status.term();
+        let mut members: Vec<u64> = self.tenants.members().iter().map(|m| m.id).collect();
+        let mut outcome = Ok(());
+        let sizes = self
+            .tenants
+            .all()
+            .into_iter()
+            .map(|t| (t.id, t.size_bytes()))
+            .collect();
+        for batch in batches(sizes) {
+            let ids = batch.first..=batch.last;
+            // The tenants may have grown while earlier batches were read.
+            let tenants = self
+                .tenants
+                .all()
+                .into_iter()
+                .filter(|t| ids.contains(&t.id));
+            let bytes: u64 = tenants.map(|tenant| tenant.size_bytes()).sum();
+            let command = Command::Verify(ids);
+            let proposed = self.propose_in_term(term, TenantId::DEFAULT, &command);
+            proposed.await.map_err(|error| error.to_string())?;
+            let index = self
+                .tenants
+                .verification()
+                .ok_or("the leader lacks disk space")?
+                .index;
+            let asked = members.iter().map(|id| self.hashes_of(*id, index, bytes));
+            let answers = futures::future::join_all(asked).await;
+            let mut hashes = BTreeMap::new();
+            for (member, answer) in members.into_iter().zip(answers) {
+                match answer {
+                    Ok(answer) => drop(hashes.insert(member, answer)),
+                    Err(reason) => outcome = Err(format!("member {member:x}: {reason}")),
+                }
+            }
+            let Some(own) = hashes.get(&self.identity.member) else {
+                return outcome;
+            };
+            for id in own.keys() {
+                self.judge(term, TenantId(*id), &hashes).await;
+            }
+            members = hashes.into_keys().collect();
+        }
+        outcome
+    }
+
+    /// Only different data raises CORRUPT. A member that cannot read gives no wrong answers, so it
+    /// is no reason to stop the tenant's writes.
+    async fn judge(&self, term: u64, id: TenantId, hashes: &BTreeMap<u64, VerifiedTenants>) {
+        let members = self.tenants.members();
+        let mut others = Vec::new();
+        for member in members.iter() {
+            match hashes
+                .get(&member.id)
+                .map(|all| all.get(&id.0).copied().flatten())
+            {
+                Some(Some(hash)) => others.push(Hashed {
+                    member: member.id,
+                    hash,
+                    is_voter: !member.is_learner,
+                }),
+                Some(None) => self.note_damage(id, member.id, "it cannot be read"),
+                None => {}
+            }
+        }
+        others.sort_by_key(|hashed| hashed.member == self.identity.member);
+        let Some(own) = others.pop() else {
+            return;
+        };
+        let voters = members.iter().filter(|member| !member.is_learner).count();
+        for member in (Comparison {
+            own,
+            others,
+            voters,
+        })
+        .suspects()
+        {
+            self.note_damage(id, member, "its hash differs from the other members");
+            let command = Command::RaiseAlarm(Alarm {
+                member,
+                kind: AlarmKind::Corrupt,
+            });
+            if let Err(error) = self.propose_in_term(term, id, &command).await {
+                tracing::warn!(%error, "cannot raise the alarm CORRUPT");
+            }
+        }
+    }
+}
+
+/// Verifies all members periodically while this one leads. Never returns.
+pub async fn watch_for_corruption(node: &Node) {
+    tokio::join!(verify_when_due(node), release_unused_views(node));
+}
+
+async fn verify_when_due(node: &Node) {
+    let Some(interval) = node.verification_interval() else {
+        return;
+    };
+    let (mut since, mut wait) = (Instant::now(), interval.min(RETRY_DELAY));
+    loop {
+        tokio::time::sleep(interval.min(POLL_INTERVAL)).await;
+        let may_retry = since.elapsed() >= RETRY_DELAY
+            && node.cluster.findings.lock().failure.is_some()
+            && node.cluster.net.connected().len() + 1 >= node.tenants.members().iter().count();
+        if !node.status.leads() || (since.elapsed() < wait && !may_retry) {
+            continue;
+        }
+        let failure = node.verify_all().await.err();
+        (since, wait) = (Instant::now(), interval);
+        let mut findings = node.cluster.findings.lock();
+        if let Some(reason) = &failure {
+            tracing::warn!(reason, "cannot verify the data of all members");
+        } else {
+            tracing::info!("compared all tenants on all members");
+            findings.completed_at = Some(since);
+        }
+        findings.failure = failure;
+    }
+}
+
+/// A view keeps replaced files on the disk, and a stopped store from being reopened.
+async fn release_unused_views(node: &Node) {
+    let (mut seen, mut seen_at) = ((0, 0), Instant::now());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(verification) = node.tenants.verification() else {
+            continue;
+        };
+        let progress = (verification.index, node.cluster.findings.lock().steps);
+        if progress != seen {
+            (seen, seen_at) = (progress, Instant::now());
+        }
+        let is_stopped = node.store_condition.is_stopped.load(Ordering::Relaxed);
+        if is_stopped || node.disks.is_low() || seen_at.elapsed() > STEP_TIMEOUT {
+            node.tenants.end_verification(verification.index);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_tenants_share_log_entries_and_a_large_one_has_its_own() {
+        let size = |id| (TenantId(id), if id == 2 { BATCH_BYTES } else { 100 });
+        let all = batches((1..=10_000).map(size).collect());
+        assert_eq!((all.len(), all[1].first.0, all[1].last.0), (42, 2, 2));
+        assert!(
+            all.windows(2)
+                .all(|two| two[0].last.0 + 1 == two[1].first.0)
+        );
+        assert_eq!((all[0].first.0, all[41].last.0), (1, 10_000));
+    }
+}

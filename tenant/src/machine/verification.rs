@@ -1,0 +1,168 @@
+//! Reads and hashes the stored data of tenants as of one log entry.
+//!
+//! [`crate::Command::Verify`] makes each member keep a view of its state at that entry, as
+//! CockroachDB's consistency checker does. So later commands and a member's lag change no hash.
+
+use super::{Machine, RestoreError, TenantRecords};
+use crate::hash::encode_as_etcd;
+use crate::index::build_index;
+use crate::state::hash_of_auth;
+use crate::tenants::Tenants;
+use holdfast_storage::backend::StoreView;
+use holdfast_storage::mvcc::{Mvcc, Snapshot};
+use holdfast_storage::{Revision, TenantId, crc32c};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What a row or lease counts for in a step besides its bytes, so that steps take similar times.
+const ROW_COST_BYTES: u64 = 256;
+/// The same for the lookups of a tenant's records.
+const TENANT_COST_BYTES: u64 = 16 << 10;
+
+/// The hash of each tenant's keys, users, roles and leases, or why they cannot be read. A hash
+/// would confirm guesses about the data, so only members may see it.
+pub type TenantHashes = BTreeMap<TenantId, Result<u32, String>>;
+
+/// The work for one [`crate::Command::Verify`].
+pub struct Verification {
+    /// The log index of the command.
+    pub index: u64,
+    progress: Mutex<Progress>,
+}
+
+struct Progress {
+    /// Released after the last step, because it keeps old files of the store.
+    view: Option<StoreView>,
+    pending: Vec<TenantScan>,
+    hashes: TenantHashes,
+}
+
+struct TenantScan {
+    id: TenantId,
+    /// `None` if the index was not loaded, until the scan begins.
+    index: Option<Snapshot>,
+    /// The next row; `None` until the records are hashed.
+    next: Option<Revision>,
+    hash: u32,
+}
+
+impl Verification {
+    /// Reads about `bytes` more. Returns the hashes when all tenants are read.
+    pub fn step(&self, mut bytes: u64) -> Option<TenantHashes> {
+        let progress = &mut *self.progress.lock();
+        while let (Some(view), Some(scan)) = (&progress.view, progress.pending.last_mut()) {
+            if bytes == 0 {
+                return None;
+            }
+            let hash = scan.advance(view, &mut bytes).transpose()?;
+            progress.hashes.insert(scan.id, hash.map_err(describe));
+            progress.pending.pop();
+        }
+        progress.view = None;
+        Some(progress.hashes.clone())
+    }
+}
+
+/// Other errors than those of the store may quote a key or a user's name.
+fn describe(error: RestoreError) -> String {
+    match error {
+        RestoreError::Read(error) => error.to_string(),
+        _ => "its rows or state records are invalid".to_owned(),
+    }
+}
+
+impl TenantScan {
+    fn begin(&mut self, view: &StoreView, budget: &mut u64) -> Result<Revision, RestoreError> {
+        let records = TenantRecords::read(view, self.id)?;
+        let compacted = records.compacted.unwrap_or(-1);
+        let add =
+            |hash, numbers: [i64; 2]| crc32c(hash, numbers.map(i64::to_le_bytes).as_flattened());
+        self.hash = add(hash_of_auth(&records.auth), [records.revision, compacted]);
+        for (id, lease) in &records.leases {
+            let owner = lease.owner.as_ref().map(|owner| owner.as_bytes());
+            self.hash = crc32c(
+                add(self.hash, [*id, lease.ttl_secs]),
+                owner.unwrap_or_default(),
+            );
+        }
+        let cost = TENANT_COST_BYTES + ROW_COST_BYTES * records.leases.len() as u64;
+        *budget = budget.saturating_sub(cost);
+        if self.index.is_none() {
+            // Only small indexes are unloaded.
+            let headers = view.row_headers(self.id);
+            let (mvcc, _) = build_index(self.id, records.revision, compacted, headers)?;
+            self.index = Some(mvcc.snapshot());
+        }
+        Ok(Revision::first(0))
+    }
+
+    /// Returns the hash, or `None` if the budget ends before the rows.
+    fn advance(&mut self, view: &StoreView, budget: &mut u64) -> Result<Option<u32>, RestoreError> {
+        let from = match self.next {
+            Some(next) => next,
+            None => self.begin(view, budget)?,
+        };
+        let mut encoded = Vec::new();
+        for row in view.scan(self.id, from, i64::MAX) {
+            let row = row?;
+            if *budget == 0 {
+                self.next = Some(row.revision);
+                return Ok(None);
+            }
+            encoded.clear();
+            encode_as_etcd(&row, &mut encoded);
+            *budget = budget.saturating_sub(ROW_COST_BYTES + encoded.len() as u64);
+            // Each member removes compacted rows at its own pace.
+            let is_compacted = self.index.as_ref().is_some_and(|index| {
+                let kept = || index.get_at(&row.key, index.compacted());
+                row.revision.main <= index.compacted()
+                    && kept().is_none_or(|version| version.modified != row.revision)
+            });
+            if !is_compacted {
+                self.hash = crc32c(self.hash, &encoded);
+            }
+        }
+        Ok(Some(self.hash))
+    }
+}
+
+impl Machine {
+    /// Keeps the state for a verification, if the entry asks for one. Index and store must have the
+    /// whole entry.
+    pub(super) fn begin_verification(&mut self) {
+        let Some(ids) = self.to_verify.take() else {
+            return;
+        };
+        let all = self.tenants.by_id.read();
+        let chosen = all.values().filter(|tenant| ids.contains(&tenant.id));
+        let chosen: Vec<_> = chosen.cloned().collect();
+        drop(all);
+        let scans = chosen.iter().map(|tenant| TenantScan {
+            id: tenant.id,
+            index: tenant.mvcc.read().loaded().map(Mvcc::snapshot),
+            next: None,
+            hash: 0,
+        });
+        let progress = Mutex::new(Progress {
+            view: Some(self.tenants.store.view()),
+            pending: scans.collect(),
+            hashes: TenantHashes::new(),
+        });
+        let index = self.position.index;
+        *self.tenants.verification.lock() = Some(Arc::new(Verification { index, progress }));
+    }
+}
+
+impl Tenants {
+    /// The verification that began last, unless it was ended.
+    pub fn verification(&self) -> Option<Arc<Verification>> {
+        self.verification.lock().clone()
+    }
+
+    /// Releases what the verification at this log index holds.
+    pub fn end_verification(&self, index: u64) {
+        // Dropped after the lock, for which applying waits.
+        let _ended = self.verification.lock().take_if(|last| last.index == index);
+    }
+}
