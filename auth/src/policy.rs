@@ -93,6 +93,8 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/GetUserLimits",
         Policy::Authenticated,
     ),
+    // Only administrators of the platform get more than the name of their tenant.
+    ("/holdfast.admin.v1.Admin/Health", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/ListTokenKeys",
         Policy::PlatformAdmin,

@@ -291,7 +291,7 @@ impl From<Status> for Problem {
             Code::PermissionDenied => "Your user is not permitted to do this.".to_owned(),
             Code::Unimplemented => "Only Holdfast offers this; this server does not.".to_owned(),
             _ if is_stale(message) || message.contains("authentication failed") => format!(
-                "The cluster does not accept your login ({said}). Start the console again, \
+                "The cluster does not accept your login ({said}). Run the command again, \
                  with --user or with the certificate of a user."
             ),
             _ if is_unanswered(&status) => format!("There is no answer: {said}."),

@@ -1,7 +1,9 @@
-//! Is the cluster well, and if not, which command acts on it?
+//! Is the cluster healthy, and if not, which command acts on it?
 //!
 //! People paste these commands into a shell. So they contain numbers from a server, but never its
 //! text.
+
+use holdfast_proto::admin::HealthProblem;
 
 use crate::{
     Certificate, format, names,
@@ -17,17 +19,138 @@ const FAR_BEHIND_ENTRIES: u64 = 5_000;
 /// The forecast warns if the quota lasts less than the first, measured over at least the second.
 const FULL_SOON_SECONDS: f64 = 4.0 * 3_600.0;
 const FORECAST_BASIS_SECONDS: f64 = 300.0;
+/// Tenants that a sentence names.
+const NAMED_TENANTS: usize = 10;
 
 const STATUS_COMMAND: &str = "holdfastctl endpoint status --cluster -w table";
 const LOG_COMMAND: &str = "journalctl -u holdfast -u etcd -n 100";
 
 /// Something that a person should act on.
 pub(crate) struct Warning {
-    /// Requests fail now.
+    /// Requests fail now, or data is at risk.
     pub(crate) is_critical: bool,
     pub(crate) title: String,
     pub(crate) advice: String,
     pub(crate) command: String,
+    /// Its source, if that is a member's health report.
+    pub(crate) reported: Option<HealthProblem>,
+}
+
+/// How urgent the worst problem is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Severity {
+    /// There is no problem.
+    Healthy,
+    /// The cluster works, but a member or a tenant needs attention.
+    Warning,
+    /// Requests fail now, or data is at risk.
+    Critical,
+}
+
+impl Severity {
+    pub(crate) fn of(warnings: &[Warning]) -> Self {
+        match warnings {
+            [] => Self::Healthy,
+            [first, ..] if first.is_critical => Self::Critical,
+            _ => Self::Warning,
+        }
+    }
+}
+
+pub(crate) fn verdict(warnings: &[Warning]) -> String {
+    let plural = if warnings.len() == 1 { "" } else { "s" };
+    match Severity::of(warnings) {
+        Severity::Healthy => "Healthy".to_owned(),
+        Severity::Warning => format!("Warning: {} problem{plural}", warnings.len()),
+        Severity::Critical => format!("Critical: {} problem{plural}", warnings.len()),
+    }
+}
+
+/// What the verdict covers, as names with their texts.
+pub(crate) fn facts(sample: &Sample) -> Vec<(&'static str, String)> {
+    let Some(all) = sample.platform() else {
+        let only = |name| format!("only {} is checked", names::shown(name));
+        return Vec::from_iter(sample.only_tenant().map(|name| ("Tenants", only(name))));
+    };
+    let size = |bytes: u64| format::bytes(bytes as f64);
+    let tenants = format!("{}, with {} of data", all.tenants, size(all.data_bytes));
+    let reports = sample.members.iter().filter_map(Member::platform);
+    let rooms = reports.filter_map(|m| m.disk_free_bytes?.checked_add(m.store_bytes));
+    let room = rooms.min().map_or("unknown".to_owned(), size);
+    let mut disk = format!(
+        "{room} on the smallest, for quotas of {}",
+        size(all.quota_bytes)
+    );
+    if all.tenants_without_quota > 0 {
+        disk += &format!("; tenants without a quota: {}", all.tenants_without_quota);
+    }
+    let verified = match sample.verified_age_seconds() {
+        Some(age) => format!("{} ago", format::seconds(age as f64)),
+        None if all.verifies => "not yet since the members started".to_owned(),
+        None => "never, --corrupt-check-time is 0".to_owned(),
+    };
+    vec![
+        ("Tenants", tenants),
+        ("Disk space", disk),
+        ("Data verified", verified),
+    ]
+}
+
+/// A problem of a health report as a sentence, with the first of its tenants.
+pub fn describe(problem: &HealthProblem) -> String {
+    let summary = names::message(&problem.summary);
+    let named = Vec::from_iter(problem.tenants.iter().take(NAMED_TENANTS).map(names::shown));
+    let (list, count) = (named.join(", "), problem.count);
+    match named.len() as u64 {
+        0 => format!("{summary}."),
+        1 => format!("{summary} in tenant {list}."),
+        shown if shown < count => format!("{summary} in {count} tenants, such as {list}."),
+        _ => format!("{summary} in tenants {list}."),
+    }
+}
+
+/// The problems in the members' reports. Those that a tenant can cause are not critical.
+fn of_platform(sample: &Sample) -> Vec<Warning> {
+    let mut all: Vec<Warning> = Vec::new();
+    let reports = sample.members.iter().filter_map(Member::platform);
+    for problem in reports.flat_map(|report| &report.problems) {
+        if all.iter().any(|w| w.reported.as_ref() == Some(problem)) {
+            continue;
+        }
+        let (advice, command) = match problem.kind.as_str() {
+            "damaged" => (
+                "Replace that member. Its log and the leader's have the details:",
+                LOG_COMMAND,
+            ),
+            "corrupt" => (
+                "Writes are refused. Unless a member is damaged, the tenant's root can run:",
+                "holdfastctl alarm disarm",
+            ),
+            "no_space" | "near_quota" => (
+                "Puts are refused at the quota. Tell the owner, or raise it:",
+                "holdfastctl tenant update NAME --limit bytes=SIZE",
+            ),
+            "importing" => (
+                "Writes are refused until it is. The tenant's root sees the progress:",
+                "holdfastctl migrate status --help",
+            ),
+            "ca_expires" => (
+                "The tenant's root must renew or remove it:",
+                "holdfastctl tenant set-client-ca --help",
+            ),
+            "no_backup_key" => (
+                "Snapshots cannot include them. Give all members the same --backup-key-file:",
+                "(umask 077; set -C; openssl rand -hex 32 > backup.key)",
+            ),
+            _ => ("The leader's log has the details:", LOG_COMMAND),
+        };
+        all.push(Warning {
+            is_critical: problem.kind == "damaged",
+            reported: Some(problem.clone()),
+            ..warning(describe(problem), advice, command)
+        });
+    }
+    all
 }
 
 fn warning(title: impl Into<String>, advice: impl Into<String>, command: &str) -> Warning {
@@ -36,6 +159,7 @@ fn warning(title: impl Into<String>, advice: impl Into<String>, command: &str) -
         title: title.into(),
         advice: advice.into(),
         command: command.to_owned(),
+        reported: None,
     }
 }
 
@@ -47,18 +171,21 @@ fn critical(title: impl Into<String>, advice: impl Into<String>, command: &str) 
 }
 
 /// All warnings, the critical ones first.
-pub(crate) fn warnings(history: &History, own: &[Certificate], is_auth_off: bool) -> Vec<Warning> {
-    let Some(sample) = history.latest() else {
-        return Vec::new();
-    };
+pub(crate) fn warnings(
+    history: &History,
+    sample: &Sample,
+    own: &[Certificate],
+    is_auth_off: bool,
+) -> Vec<Warning> {
     let mut all = Vec::from_iter(leadership(sample));
     for member in &sample.members {
         all.extend(of_member(history, sample, member));
     }
     all.extend(reported(sample));
+    all.extend(of_platform(sample));
     all.extend(quota(history, sample));
     if let Some(age) = backup_age_seconds(sample).filter(|age| *age > OLD_BACKUP_SECONDS) {
-        all.push(warning(
+        all.push(critical(
             format!("The last backup is {} old.", format::seconds(age)),
             "The leader's log says why uploads fail. Until they work, take a snapshot:",
             "holdfastctl snapshot save backup.db",
@@ -119,6 +246,13 @@ fn of_member(history: &History, sample: &Sample, member: &Member) -> Vec<Warning
         }
     };
     let mut all = Vec::new();
+    if let Err(problem) = &member.health {
+        all.push(warning(
+            format!("Member {name} gives no health report."),
+            format!("{} On its machine, see the log:", problem.0),
+            LOG_COMMAND,
+        ));
+    }
     if status.leader == 0 && sample.leader().is_some() {
         all.push(warning(
             format!("Member {name} knows no leader."),
@@ -205,7 +339,7 @@ pub(crate) fn seconds_until_full(history: &History) -> Option<f64> {
 }
 
 fn quota(history: &History, sample: &Sample) -> Option<Warning> {
-    let share = sample.size_bytes()? / sample.quota_bytes()?;
+    let share = sample.own_size_bytes()? / sample.own_quota_bytes()?;
     let title = if alarms(sample).contains(&"NOSPACE") {
         return None;
     } else if share > QUOTA_SHARE {
@@ -224,9 +358,7 @@ fn quota(history: &History, sample: &Sample) -> Option<Warning> {
 
 /// Only the leader uploads backups; the others report 0.
 pub(crate) fn backup_age_seconds(sample: &Sample) -> Option<f64> {
-    let leader = sample.leader()?;
-    let leader = sample.members.iter().find(|member| member.id == leader)?;
-    leader.metrics.as_ref().ok()?.backup_age_seconds
+    Some(sample.of_leader()?.backup_age_seconds? as f64)
 }
 
 /// The certificate that expires first, with its end in seconds since 1970.
@@ -235,14 +367,15 @@ pub(crate) fn first_certificate(sample: &Sample, own: &[Certificate]) -> Option<
         .iter()
         .map(|c| (c.name.clone(), format::unix(c.not_after)));
     let of_members = sample.members.iter().flat_map(|member| {
-        let metrics = member.metrics.as_ref().ok();
-        let ends = [
-            ("server", member.certificate_end.map(format::unix)),
-            ("peer", metrics.and_then(|m| m.peer_certificate_end)),
-        ];
-        ends.into_iter().filter_map(|(kind, end)| {
-            Some((format!("the {kind} certificate of {}", member.name), end?))
-        })
+        let name = format!("the server certificate of {}", member.name);
+        let seen = member.certificate_end.map(|end| (name, format::unix(end)));
+        let report = member.platform().filter(|all| !all.certificate.is_empty());
+        seen.into_iter().chain(report.map(|all| {
+            (
+                names::message(&all.certificate),
+                all.certificate_expires_at_unix as f64,
+            )
+        }))
     });
     own.chain(of_members).min_by(|a, b| a.1.total_cmp(&b.1))
 }

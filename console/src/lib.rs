@@ -27,7 +27,11 @@ mod rights;
 mod sampler;
 mod session;
 mod span;
+mod status;
 mod value;
+
+pub use health::{Severity, describe};
+pub use status::ClusterStatus;
 
 use std::{
     io,

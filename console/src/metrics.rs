@@ -63,8 +63,6 @@ pub(crate) struct Metrics {
     pub(crate) holdfast_version: Option<String>,
     pub(crate) started_at: Option<f64>,
     pub(crate) quota_bytes: Option<f64>,
-    pub(crate) backup_age_seconds: Option<f64>,
-    pub(crate) peer_certificate_end: Option<f64>,
     pub(crate) is_disk_low: bool,
     pub(crate) denied: Option<f64>,
     pub(crate) sync: Histogram,
@@ -98,12 +96,7 @@ impl Metrics {
             }
             "process_start_time_seconds" => self.started_at = Some(value),
             "etcd_server_quota_backend_bytes" => self.quota_bytes = Some(value),
-            "holdfast_backup_age_seconds" => self.backup_age_seconds = Some(value),
             "holdfast_disk_low" => self.is_disk_low = value > 0.0,
-            "holdfast_peer_certificate_not_after_seconds" if value > 0.0 => {
-                let end = self.peer_certificate_end.get_or_insert(value);
-                *end = end.min(value);
-            }
             "grpc_server_handled_total" => {
                 let is_denied = value > 0.0
                     && ["PermissionDenied", "Unauthenticated"]

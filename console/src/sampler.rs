@@ -7,13 +7,14 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use holdfast_proto::{admin, etcdserverpb as pb};
 use tokio::{sync::watch, time::timeout};
+use tonic::Code;
 
 use crate::{
     App,
-    cluster::{Endpoint, Problem, ask},
+    cluster::{Cluster, Endpoint, Problem, ask},
     metrics::{self, Histogram, Metrics},
     names,
 };
@@ -40,6 +41,8 @@ pub(crate) struct Member {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) status: Result<pb::StatusResponse, Problem>,
     pub(crate) metrics: Result<Metrics, Problem>,
+    /// Empty for etcd, which has no such report.
+    pub(crate) health: Result<admin::HealthResponse, Problem>,
     pub(crate) certificate_end: Option<SystemTime>,
     /// `None` if the user is no administrator.
     pub(crate) top: Option<Result<admin::TopResponse, Problem>>,
@@ -75,13 +78,70 @@ impl Sample {
         headers.map(|header| header.revision).max()
     }
 
+    /// The leader's report about all tenants.
+    pub(crate) fn of_leader(&self) -> Option<&admin::PlatformHealth> {
+        let leader = self.leader()?;
+        self.members.iter().find(|m| m.id == leader)?.platform()
+    }
+
+    /// A report about all tenants, if the user may see them.
+    pub(crate) fn platform(&self) -> Option<&admin::PlatformHealth> {
+        self.of_leader()
+            .or_else(|| self.members.iter().find_map(Member::platform))
+    }
+
+    /// The user's tenant, if the user may see no other.
+    pub(crate) fn only_tenant(&self) -> Option<&str> {
+        let health = self.members.iter().find_map(|m| m.health.as_ref().ok())?;
+        (self.platform().is_none() && !health.tenant.is_empty()).then_some(&health.tenant)
+    }
+
+    pub(crate) fn verified_age_seconds(&self) -> Option<u64> {
+        self.members
+            .iter()
+            .filter_map(|m| m.platform()?.verified_age_seconds)
+            .min()
+    }
+
+    pub(crate) fn state_of(&self, member: &Member) -> &'static str {
+        match &member.status {
+            Err(_) => "no answer",
+            Ok(_) if self.leader() == Some(member.id) => "leader",
+            Ok(status) if status.leader == 0 => "no leader",
+            Ok(_) if member.is_learner => "learner",
+            Ok(_) => "follower",
+        }
+    }
+
+    /// This and the next two cover all tenants that the user may see.
+    fn writes_since(&self, before: &Sample) -> Option<i64> {
+        match (self.platform(), before.platform()) {
+            (Some(now), Some(before)) => Some(now.revisions.wrapping_sub(before.revisions)),
+            (None, None) => Some(self.revision()?.saturating_sub(before.revision()?)),
+            _ => None,
+        }
+    }
+
     pub(crate) fn size_bytes(&self) -> Option<f64> {
+        self.platform()
+            .map(|all| all.data_bytes as f64)
+            .or(self.own_size_bytes())
+    }
+
+    pub(crate) fn quota_bytes(&self) -> Option<f64> {
+        match self.platform() {
+            Some(all) => (all.tenants_without_quota == 0).then_some(all.quota_bytes as f64),
+            None => self.own_quota_bytes(),
+        }
+    }
+
+    pub(crate) fn own_size_bytes(&self) -> Option<f64> {
         let largest = self.statuses().map(|status| status.db_size).max();
         largest.map(|bytes| bytes as f64)
     }
 
     /// etcd has the quota in its status since 3.6.
-    pub(crate) fn quota_bytes(&self) -> Option<f64> {
+    pub(crate) fn own_quota_bytes(&self) -> Option<f64> {
         (self.statuses().map(|status| status.db_size_quota as f64))
             .chain(self.metrics().filter_map(|metrics| metrics.quota_bytes))
             .filter(|quota| *quota > 0.0)
@@ -147,8 +207,9 @@ impl History {
         };
         if let Some(before) = self.latest() {
             let seconds = (sample.at - before.at).as_secs_f64();
-            point.writes_per_second = (sample.revision().zip(before.revision()))
-                .map(|(now, before)| now.saturating_sub(before).max(0) as f64 / seconds);
+            point.writes_per_second = sample
+                .writes_since(before)
+                .map(|writes| writes.max(0) as f64 / seconds);
             point.p99_seconds = durations_between(before, &sample).p99();
         }
         if self.samples.len() == MAX_SAMPLES {
@@ -188,8 +249,10 @@ impl Samples {
     }
 }
 
-struct Sampler<'a> {
-    app: &'a App,
+pub(crate) struct Sampler<'a> {
+    cluster: &'a Cluster,
+    /// Time for each answer of a member.
+    limit: Duration,
     /// The last list that a member gave. It stays when none answers.
     listed: Vec<pb::Member>,
     /// The member that answered last at each given endpoint.
@@ -198,14 +261,10 @@ struct Sampler<'a> {
 }
 
 pub(crate) async fn run(app: &App) {
-    let mut sampler = Sampler {
-        app,
-        listed: Vec::new(),
-        given: HashMap::new(),
-        advertised: HashMap::new(),
-    };
+    let mut sampler = Sampler::new(&app.cluster, MEMBER_TIMEOUT);
     for count in 0_usize.. {
-        let sample = sampler.sample().await;
+        let is_operator = app.rights.last().is_some_and(|rights| rights.is_operator());
+        let sample = sampler.sample(is_operator).await;
         app.samples.0.send_modify(|history| history.add(sample));
         let is_early = count < FIRST_SAMPLES;
         tokio::time::sleep(if is_early { FIRST_INTERVAL } else { INTERVAL }).await;
@@ -213,16 +272,27 @@ pub(crate) async fn run(app: &App) {
 }
 
 async fn in_time<T, E: Into<Problem>>(
+    limit: Duration,
     request: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Problem> {
-    match timeout(MEMBER_TIMEOUT, request).await {
+    match timeout(limit, request).await {
         Ok(outcome) => outcome.map_err(Into::into),
-        Err(_) => Err("There is no answer within 2 seconds.".into()),
+        Err(_) => Err("There is no answer in time.".into()),
     }
 }
 
-impl Sampler<'_> {
-    async fn sample(&mut self) -> Sample {
+impl<'a> Sampler<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, limit: Duration) -> Self {
+        Self {
+            cluster,
+            limit,
+            listed: Vec::new(),
+            given: HashMap::new(),
+            advertised: HashMap::new(),
+        }
+    }
+
+    pub(crate) async fn sample(&mut self, with_top: bool) -> Sample {
         let problem = self.list_members().await;
         let mut members = join_all(self.listed.iter().map(|listed| {
             let urls = listed.client_ur_ls.iter();
@@ -233,11 +303,11 @@ impl Sampler<'_> {
                 .into_iter()
                 .chain(advertised)
                 .next();
-            ask_member(self.app, listed, endpoint.cloned())
+            ask_member(self, listed, endpoint.cloned(), with_top)
         }))
         .await;
         if let Some(problem) = problem.filter(|_| members.is_empty()) {
-            let endpoint = self.app.cluster.endpoints.first();
+            let endpoint = self.cluster.endpoints.first();
             let name = endpoint.map(|e| e.target.to_string()).unwrap_or_default();
             members.push(Member::unanswered(0, name, problem));
         }
@@ -251,10 +321,13 @@ impl Sampler<'_> {
 
     /// Updates the list of members from the given endpoints. Returns the error of one of them.
     async fn list_members(&mut self) -> Option<Problem> {
-        let cluster = &self.app.cluster;
+        let cluster = self.cluster;
         let lists = join_all(cluster.endpoints.iter().map(|endpoint| {
             let request = pb::MemberListRequest::default();
-            in_time(ask!(cluster, endpoint, cluster.member_list, request))
+            in_time(
+                self.limit,
+                ask!(cluster, endpoint, cluster.member_list, request),
+            )
         }));
         let mut problem = None;
         for (endpoint, list) in cluster.endpoints.iter().zip(lists.await) {
@@ -280,7 +353,7 @@ impl Sampler<'_> {
 
     /// Spares the pages the timeout of an endpoint that is down, or that serves no keys.
     fn prefer_working_endpoint(&self, members: &[Member]) {
-        let cluster = &self.app.cluster;
+        let cluster = self.cluster;
         let works = |endpoint: &Endpoint| {
             members.iter().any(|member| {
                 (member.endpoint.as_ref()).is_some_and(|e| e.target == endpoint.target)
@@ -296,6 +369,10 @@ impl Sampler<'_> {
 }
 
 impl Member {
+    pub(crate) fn platform(&self) -> Option<&admin::PlatformHealth> {
+        self.health.as_ref().ok()?.platform.as_ref()
+    }
+
     fn unanswered(id: u64, name: String, problem: Problem) -> Self {
         Self {
             id,
@@ -303,6 +380,7 @@ impl Member {
             is_learner: false,
             endpoint: None,
             status: Err(problem.clone()),
+            health: Err(problem.clone()),
             metrics: Err(problem),
             certificate_end: None,
             top: None,
@@ -310,8 +388,13 @@ impl Member {
     }
 }
 
-async fn ask_member(app: &App, listed: &pb::Member, endpoint: Option<Endpoint>) -> Member {
-    let cluster = &app.cluster;
+async fn ask_member(
+    sampler: &Sampler<'_>,
+    listed: &pb::Member,
+    endpoint: Option<Endpoint>,
+    with_top: bool,
+) -> Member {
+    let (cluster, limit) = (sampler.cluster, sampler.limit);
     let name = match listed.name.is_empty() {
         true => format!("{:x}", listed.id),
         false => names::shown(&listed.name),
@@ -323,7 +406,7 @@ async fn ask_member(app: &App, listed: &pb::Member, endpoint: Option<Endpoint>) 
         return member;
     };
     let status = ask!(cluster, &endpoint, maintenance.status, pb::StatusRequest {});
-    member.status = in_time(status).await;
+    member.status = in_time(limit, status).await;
     if let Ok(status) = &mut member.status {
         status.errors.truncate(MAX_ROWS);
         if status.header.as_ref().map(|header| header.member_id) != Some(listed.id) {
@@ -340,7 +423,10 @@ async fn ask_member(app: &App, listed: &pb::Member, endpoint: Option<Endpoint>) 
                     Problem(format!("The console cannot read /metrics: {reason}."))
                 })
             };
-            (member.metrics, member.top) = tokio::join!(in_time(page), top(app, &endpoint));
+            let top = OptionFuture::from(with_top.then(|| top(cluster, &endpoint)));
+            let health = in_time(limit, health(cluster, &endpoint));
+            (member.metrics, member.health, member.top) =
+                tokio::join!(in_time(limit, page), health, top);
         }
         Err(problem) => member.metrics = Err(problem.clone()),
     }
@@ -348,16 +434,26 @@ async fn ask_member(app: &App, listed: &pb::Member, endpoint: Option<Endpoint>) 
     member
 }
 
-async fn top(app: &App, endpoint: &Endpoint) -> Option<Result<admin::TopResponse, Problem>> {
-    app.rights.last().filter(|rights| rights.is_operator())?;
+async fn health(cluster: &Cluster, endpoint: &Endpoint) -> Result<admin::HealthResponse, Problem> {
+    let mut health = match ask!(cluster, endpoint, admin.health, admin::HealthRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => admin::HealthResponse::default(),
+        answer => answer?,
+    };
+    if let Some(all) = &mut health.platform {
+        all.problems.truncate(MAX_ROWS);
+    }
+    Ok(health)
+}
+
+async fn top(cluster: &Cluster, endpoint: &Endpoint) -> Result<admin::TopResponse, Problem> {
     let request = admin::TopRequest {
         order: admin::TopOrder::Units.into(),
         limit: MAX_ROWS as u32,
     };
-    let answer = in_time(ask!(app.cluster, endpoint, admin.top, request)).await;
-    Some(answer.map(|mut top| {
+    let answer = in_time(MEMBER_TIMEOUT, ask!(cluster, endpoint, admin.top, request)).await;
+    answer.map(|mut top| {
         top.accounts.truncate(MAX_ROWS);
         top.tenants.truncate(MAX_ROWS);
         top
-    }))
+    })
 }

@@ -23,6 +23,8 @@ pub enum Exit {
     Io = 6,
     /// An audit log is valid up to its last checkpoint, but has unsigned lines after it.
     NotAllSigned = 7,
+    /// `status` found problems, none of which is critical.
+    Warnings = 8,
     /// Wrong number or type of arguments.
     BadArguments = 128,
     /// The reader of standard output has closed it. Shells report this code for a program killed by

@@ -440,6 +440,7 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
         mode: TenantMode::ReadOnly.into(),
         created_at_unix: 1_767_225_600,
         purged_at_unix: 0,
+        alarms: Vec::new(),
         limits: limits.map(|(name, value)| (name.to_owned(), value)).into(),
         client_ca_pem: ca.repeat(2),
         uid: format!("{:032x}", 0xacce),

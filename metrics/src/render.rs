@@ -79,6 +79,8 @@ pub struct Gauges {
     pub tenants: Vec<TenantGauges>,
     /// The client CAs of tenants that expire first.
     pub client_cas: Vec<ClientCaExpiry>,
+    /// The problems of the health report.
+    pub problems: Vec<crate::ProblemGauges>,
     /// Users, logins and the audit log.
     pub security: SecurityGauges,
     /// What the accounts of clients hold and do.
@@ -299,6 +301,7 @@ impl ScrapeGauges {
         let mut families = registry.gather();
         families.extend(now.accounts.families());
         families.extend(expiry_families(&now.client_cas));
+        families.extend(crate::health::families(&now.problems));
         if !now.tenants.is_empty() {
             families.extend(self.other_tenants.families(now.tenants.clone()));
         }

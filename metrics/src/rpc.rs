@@ -141,6 +141,7 @@ mod table {
         GetRoleLimits = Unary "holdfast.admin.v1.Admin" "GetRoleLimits";
         SetRoleLimits = Unary "holdfast.admin.v1.Admin" "SetRoleLimits";
         Top = Unary "holdfast.admin.v1.Admin" "Top";
+        Health = Unary "holdfast.admin.v1.Admin" "Health";
         TenantCreate = Unary "holdfast.admin.v1.Tenants" "TenantCreate";
         TenantList = Unary "holdfast.admin.v1.Tenants" "TenantList";
         TenantUpdate = Unary "holdfast.admin.v1.Tenants" "TenantUpdate";

@@ -8,7 +8,7 @@ use holdfast_storage::TenantId;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The same as in the alert `HoldfastTenantCaEnds`: 30 days.
-const NOTICE_SECS: u64 = 30 * 86_400;
+pub(crate) const NOTICE_SECS: u64 = 30 * 86_400;
 /// Maximum tenants that are named in the metrics, and in the log each hour.
 pub(crate) const NAMED_MAX: usize = 100;
 

@@ -15,6 +15,7 @@ mod clock_watch;
 mod compaction;
 mod gateway;
 mod grpc;
+mod health_report;
 mod http;
 mod idle_tenants;
 mod initial_setup;

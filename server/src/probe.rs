@@ -200,13 +200,7 @@ impl Probe for TenantProbe {
             alarms: tenant
                 .alarms()
                 .into_iter()
-                .map(|alarm| {
-                    let kind = match alarm.kind {
-                        AlarmKind::NoSpace => "NOSPACE",
-                        AlarmKind::Corrupt => "CORRUPT",
-                    };
-                    (alarm.member, kind)
-                })
+                .map(|alarm| (alarm.member, alarm.kind.name()))
                 .collect(),
             defragmenting: false,
             staged_bytes: node.tenants.store().staged_bytes() as u64,
@@ -224,6 +218,7 @@ impl Probe for TenantProbe {
                 false => Vec::new(),
             },
             client_cas: client_ca_expiry::earliest(node, named),
+            problems: crate::health_report::gauges(node, self.sees_tenants),
             accounts: node.accounts.gauges(),
             security: SecurityGauges {
                 auth_revision: tenant.auth().revision(),

@@ -72,6 +72,7 @@ fn callers(rpc: Rpc, policy: Policy) -> &'static str {
             "a tenant administrator; for the platform's role, a platform administrator"
         }
         ("Alarm", _) => "any user may list alarms; a tenant administrator may change them",
+        ("Health", _) => "any user; only a platform administrator gets the report",
         ("Top", _) => "a tenant administrator; in the tenant `default`, a platform administrator",
         (_, Policy::Public) => "anyone",
         (_, Policy::Authenticated) => "any user",

@@ -150,6 +150,7 @@ const CASES: &[&str] = &[
     "Floods of a user or tenant",
     "Tenants: users and roles that fill the memory",
     "Tenants: the metrics of others",
+    "Tenants: the health of others",
 ];
 
 fn root() -> PathBuf {

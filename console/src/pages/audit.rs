@@ -110,7 +110,12 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
     let search = audit::search(&context.app, request, |record| {
         if key.is_empty() {
             // Monitors, and the console itself, ask for these every few seconds.
-            let polls = ["Maintenance/Status", "Cluster/MemberList", "Admin/Top"];
+            let polls = [
+                "Maintenance/Status",
+                "Cluster/MemberList",
+                "Admin/Top",
+                "Admin/Health",
+            ];
             if record.class != "ok" || !polls.contains(&record.rpc.as_str()) {
                 newest.add(record);
             }
@@ -142,7 +147,7 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
             }
             @for gap in &gaps { p.problem { (gap) } }
             (note(match key.is_empty() {
-                true => "Successful calls of Status, MemberList and Top are left out.",
+                true => "Successful calls of Status, MemberList, Top and Health are left out.",
                 false => "A transaction is listed if it names the key, even only to compare it. \
                           Records have keys only at the audit level keys, as in profile strict.",
             }))

@@ -1,4 +1,4 @@
-//! The overview: is the cluster well, and if not, what is to be done?
+//! The overview: is the cluster healthy, and if not, what is to be done?
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use super::FIRST_PAGE_WAIT;
 use crate::{
     Certificate, format,
-    health::{self, Warning},
+    health::{self, Severity, Warning},
     html::{self, Section, card, note, table},
     names::shown,
     request::Context,
@@ -33,7 +33,8 @@ pub(super) async fn show(context: Context) -> Response {
         }
         div #live data-refresh="overview" data-proof=(app.session.proof()) {
             @if let Some(sample) = history.latest() {
-                (verdict(sample, &health::warnings(&history, &app.certificates, is_auth_off)))
+                @let warnings = health::warnings(&history, sample, &app.certificates, is_auth_off);
+                (verdict(sample, &warnings))
                 div.columns.three {
                     (writes(&history)) (latency(&history, sample)) (quota(&history, sample))
                 }
@@ -58,21 +59,18 @@ pub(super) async fn show(context: Context) -> Response {
 }
 
 fn verdict(sample: &Sample, warnings: &[Warning]) -> Markup {
-    let (class, sentence) = match warnings {
-        [] => ("good", "The cluster is well.".to_owned()),
-        [first, ..] if first.is_critical => ("bad", "The cluster needs help now.".to_owned()),
-        [_] => ("warn", "One thing needs attention.".to_owned()),
-        _ => ("warn", format!("{} things need attention.", warnings.len())),
+    let class = match Severity::of(warnings) {
+        Severity::Healthy => "good",
+        Severity::Warning => "warn",
+        Severity::Critical => "bad",
     };
     html! {
         section.verdict.(class) {
-            h2 #verdict { (sentence) }
+            h2 #verdict { (health::verdict(warnings)) }
             p.muted {
                 "Members that answer: " (sample.statuses().count()) " of " (sample.members.len())
                 "."
-                @if let Some(revision) = sample.revision() {
-                    " Revision " (format::number(revision)) "."
-                }
+                @for (name, text) in health::facts(sample) { " " (name) ": " (text) "." }
             }
             @for warning in warnings {
                 div.warning {
@@ -204,16 +202,13 @@ fn member(history: &History, sample: &Sample, member: &Member) -> Markup {
             @match &member.status {
                 Err(_) => td colspan="6" { span.tag.bad { "no answer" } },
                 Ok(status) => {
-                    td {
-                        @if sample.leader() == Some(member.id) { span.tag.good { "leader" } }
-                        @else if status.leader == 0 { span.tag.bad { "no leader" } }
-                        @else if member.is_learner { span.tag { "learner" } }
-                        @else { span.tag { "follower" } }
-                    }
+                    @let state = sample.state_of(member);
+                    td { span.tag.good[state == "leader"].bad[status.leader == 0] { (state) } }
                     td.number { (duration(sync)) }
                     td.number { (format::number(sample.entries_behind(status))) }
                     td.number { (duration(uptime)) }
-                    td.number { (format::bytes(status.db_size as f64)) }
+                    @let size = member.platform().map(|all| all.data_bytes as f64);
+                    td.number { (format::bytes(size.unwrap_or(status.db_size as f64))) }
                     td {
                         @match metrics.and_then(|m| m.holdfast_version.as_ref()) {
                             Some(version) => { "Holdfast " (shown(version)) }
@@ -232,12 +227,13 @@ fn backup(sample: &Sample) -> Markup {
         let sentence = note("The continuous backup has all older changes.");
         return tile("Last backup", &figure, &sentence);
     }
-    let sentence = match sample.metrics().any(|m| m.holdfast_version.is_some()) {
+    let sentence = match sample.of_leader().is_some() {
+        _ if sample.only_tenant().is_some() => "Only administrators of the platform see backups.",
         _ if sample.leader().is_none() => "Only a leader reports backups, and there is none.",
         true => "No continuous backup runs. The setting --backup-url starts one.",
         false => "This server does not report backups.",
     };
-    tile("Last backup", "–", &note(without_metrics(sample, sentence)))
+    tile("Last backup", "–", &note(sentence))
 }
 
 fn certificate(sample: &Sample, own: &[Certificate]) -> Markup {
@@ -254,7 +250,13 @@ fn certificate(sample: &Sample, own: &[Certificate]) -> Markup {
 }
 
 fn alarms(sample: &Sample) -> Markup {
-    let raised = health::alarms(sample);
+    let mut raised = health::alarms(sample);
+    for (kind, name) in [("no_space", "NOSPACE"), ("corrupt", "CORRUPT")] {
+        let mut problems = sample.platform().into_iter().flat_map(|all| &all.problems);
+        if problems.any(|problem| problem.kind == kind) && !raised.contains(&name) {
+            raised.push(name);
+        }
+    }
     let (figure, sentence) = match raised.is_empty() {
         _ if sample.statuses().next().is_none() => ("–".to_owned(), "No member answers."),
         true => ("None".to_owned(), "No member reports NOSPACE or CORRUPT."),

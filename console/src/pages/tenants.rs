@@ -50,7 +50,7 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
     let defaults = read!(context.cluster(), tenants.tenant_list, request).await;
     let defaults = defaults.ok().and_then(|d| d.tenants.into_iter().next());
     let history = context.app.samples.history(Default::default()).await;
-    let own_quota = history.latest().and_then(|sample| sample.quota_bytes());
+    let own_quota = history.latest().and_then(|sample| sample.own_quota_bytes());
     let headings = [
         "Tenant",
         "State",
@@ -98,11 +98,13 @@ fn row(tenant: &Tenant, defaults: Option<&Tenant>, own_quota: Option<f64>) -> Ma
             td {
                 @match TenantMode::try_from(tenant.mode) {
                     _ if tenant.purged_at_unix != 0 => span.tag.bad { "deleted" },
+                    Ok(TenantMode::Active) if !tenant.alarms.is_empty() => {},
                     Ok(TenantMode::Active) => span.tag.good { "active" },
                     Ok(TenantMode::ReadOnly) => span.tag { "read-only" },
                     Ok(TenantMode::Frozen) => span.tag.bad { "frozen" },
                     _ => span.tag { "unknown" },
                 }
+                @for alarm in tenant.alarms.iter().take(2) { " " span.tag.bad { (shown(alarm)) } }
             }
             td.number { (format::number(usage.keys)) }
             td {

@@ -65,7 +65,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
 }
 
 /// Fails at the terminal if no server answers. What a server refuses, the pages say.
-async fn probe(link: Link) -> Result<Response<Link>, Status> {
+pub(super) async fn probe(link: Link) -> Result<Response<Link>, Status> {
     match link.maintenance().status(StatusRequest {}).await {
         Err(status) if status.source().is_some() || status.code() == Code::Unimplemented => {
             Err(status)
@@ -91,7 +91,7 @@ async fn log_in(client: &Client<'_>) -> Result<Option<holdfast_console::Token>, 
     Ok(client.renewed(&link).await?.token())
 }
 
-fn settings(client: &Client<'_>, link: &Link) -> Settings {
+pub(super) fn settings(client: &Client<'_>, link: &Link) -> Settings {
     let globals = client.globals();
     let files = &globals.tls;
     let read = |path: &Option<String>| {

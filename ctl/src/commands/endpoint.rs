@@ -131,7 +131,8 @@ pub(super) async fn hash_kv(context: &Context<'_>) -> Result<(), Failure> {
         |link: Link| async move { link.maintenance().hash_kv(HashKvRequest { revision }).await };
     let (answers, failed) = ask_each(context, "hash", ask).await?;
     context.show(Answer::HashKv(&answers))?;
-    failed.map_or(Ok(()), Err)
+    failed.map_or(Ok(()), Err)?;
+    super::status::check_other_tenants(context, &["corrupt", "damaged"]).await
 }
 
 /// Queries the endpoints in turn, prints the errors, and returns the responses and the last error.

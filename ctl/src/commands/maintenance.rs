@@ -18,7 +18,8 @@ pub(super) async fn alarm_list(context: &Context<'_>) -> Result<(), Failure> {
     if !context.line.positional().is_empty() {
         return bad_arguments("alarm list command accepts no arguments");
     }
-    context.show(Answer::Alarms(&alarms(context).await?))
+    context.show(Answer::Alarms(&alarms(context).await?))?;
+    super::status::check_other_tenants(context, &["corrupt", "no_space"]).await
 }
 
 /// Disarms the alarms one by one. The printed response has no header, as it combines several

@@ -19,6 +19,7 @@ mod profile;
 mod recover;
 mod role;
 mod snapshot;
+mod status;
 mod support_bundle;
 mod tenant;
 mod tenant_cas;
@@ -143,6 +144,7 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Action::RoleRevokePermission => role::revoke_permission(&context).await,
         Action::UserLimit | Action::RoleLimit => limit::run(&context, *action).await,
         Action::Top => top::run(&context).await,
+        Action::Status => Box::pin(status::run(&context)).await,
         Action::Console => Box::pin(console::run(&context)).await,
         Action::TokenKeyRotate => token_key::rotate(&context).await,
         Action::TokenKeyList => token_key::list(&context).await,
@@ -209,7 +211,8 @@ fn has_fields(action: Action, line: &Read) -> bool {
         Action::DevCluster | Action::SnapshotVerify | Action::SnapshotRestore => false,
         Action::RecoverRoot | Action::RecoverStatus | Action::Backup(_) => false,
         Action::Migrate(_) | Action::Member(_) | Action::SupportBundle => false,
-        Action::ProfileUpgrade | Action::Top | Action::TenantRollback => false,
+        Action::TenantRollback => false,
+        Action::ProfileUpgrade | Action::Status | Action::Top => false,
         Action::UserGet => line.flag("detail"),
         Action::Cert(_) => line.is_given("tenant"),
         _ => true,
@@ -235,6 +238,7 @@ fn has_table(action: Action, line: &Read) -> bool {
         | Action::RoleLimit
         | Action::Top
         | Action::Console
+        | Action::Status
         | Action::TokenKeyList
         | Action::Tenant(_)
         | Action::Completion

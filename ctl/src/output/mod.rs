@@ -8,6 +8,7 @@ mod json;
 mod migration;
 mod rows;
 mod simple;
+pub(crate) mod status;
 mod table;
 mod tenant;
 pub(crate) mod top;

@@ -35,10 +35,12 @@ pub(super) const USAGE_COLUMNS: &[&str] = &[
     "units",
 ];
 
-/// The mode, or `deleted`.
+/// The mode and the alarms, or `deleted`.
 pub(super) fn state(tenant: &Tenant) -> Cow<'static, str> {
     match tenant.purged_at_unix {
-        0 => mode(tenant),
+        0 if tenant.alarms.is_empty() => mode(tenant),
+        0 if tenant.mode() == TenantMode::Active => tenant.alarms.join(" ").into(),
+        0 => format!("{} {}", mode(tenant), tenant.alarms.join(" ")).into(),
         _ => "deleted".into(),
     }
 }
@@ -124,6 +126,7 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
     o.number("id", tenant.id);
     o.text_unless_empty("uid", &tenant.uid);
     o.text("mode", &mode(tenant));
+    o.texts_unless_empty("alarms", &tenant.alarms);
     o.number("created_at_unix", tenant.created_at_unix);
     o.number_unless_zero("purged_at_unix", tenant.purged_at_unix);
     o.object("limits", |o| {

@@ -1,8 +1,9 @@
 //! The Admin service: functions that etcd's API does not have.
 
+use super::maintenance::Whole;
 use super::{Connection, off_runtime};
-use crate::profile_upgrade;
-use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
+use crate::{health_report, profile_upgrade};
+use holdfast_auth::{KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
 use holdfast_authn::TokensError;
 use holdfast_authn::unix_now;
 use holdfast_connections::answer_body::Reply;
@@ -10,6 +11,7 @@ use holdfast_metrics::Rpc;
 use holdfast_node::errors::unanswered;
 use holdfast_node::worker::Worker;
 use holdfast_proto::admin as pb;
+use holdfast_storage::TenantId;
 use holdfast_tenant::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +83,33 @@ impl Connection {
                         retires_at_unix: key.retires_at.map_or(0, seconds),
                     })
                     .collect(),
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(super) async fn health_report(
+        self: &Arc<Self>,
+        request: Request<pb::HealthRequest>,
+    ) -> Result<Reply<pb::HealthResponse>, Status> {
+        let (mut call, _) = self.begin(Rpc::Health, request).await;
+        // It must work when the cluster does not.
+        call.reads_locally();
+        call.run(async {
+            let authorized = call.authorize(Whole).await?;
+            let auth = self.tenant.auth().clone();
+            let sees_all = self.tenant.id == TenantId::DEFAULT
+                && auth
+                    .authorize(authorized.caller(), Some(Policy::PlatformAdmin), Whole)
+                    .is_ok();
+            let node = self.worker.node.clone();
+            Ok(pb::HealthResponse {
+                tenant: self.tenant.name().to_string(),
+                platform: match sees_all {
+                    true => Some(off_runtime(move || health_report::report(&node)).await?),
+                    false => None,
+                },
             })
         })
         .await

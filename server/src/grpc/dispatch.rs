@@ -188,6 +188,7 @@ impl Connection {
             Rpc::GetRoleLimits => unary!(get_role_limits),
             Rpc::SetRoleLimits => unary!(set_role_limits),
             Rpc::Top => unary!(top),
+            Rpc::Health => unary!(health_report),
             Rpc::TenantCreate => unary!(tenant_create),
             Rpc::TenantList => unary!(tenant_list),
             Rpc::TenantUpdate => unary!(tenant_update),

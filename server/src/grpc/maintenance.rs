@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Status};
 
-struct Whole;
+pub(super) struct Whole;
 
 impl RequiredAccess for Whole {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
@@ -109,13 +109,7 @@ impl Connection {
                 .tenant
                 .alarms()
                 .into_iter()
-                .map(|alarm| {
-                    let kind = match alarm.kind {
-                        AlarmKind::NoSpace => "NOSPACE",
-                        AlarmKind::Corrupt => "CORRUPT",
-                    };
-                    format!("memberID:{} alarm:{kind}", alarm.member)
-                })
+                .map(|alarm| format!("memberID:{} alarm:{}", alarm.member, alarm.kind.name()))
                 .collect();
             if status.leader() == 0 {
                 errors.push("etcdserver: no leader".to_owned());

@@ -17,6 +17,7 @@ use holdfast_tenant::{
     Answer, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit, TenantLimits,
     TenantMode, TenantRecord, TenantUid,
 };
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -377,7 +378,10 @@ impl Connection {
         let (connections, counts) = traffic
             .map(|traffic| (traffic.connections(), traffic.counts()))
             .unwrap_or_default();
-        let usage = self.node().tenants.get(id).map(|tenant| pb::TenantUsage {
+        let tenant = self.node().tenants.get(id);
+        let alarms = tenant.iter().flat_map(|tenant| tenant.alarms());
+        let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
+        let usage = tenant.map(|tenant| pb::TenantUsage {
             keys: tenant.keys() as i64,
             bytes: tenant.size_bytes() as i64,
             revision: tenant.revision(),
@@ -414,6 +418,7 @@ impl Connection {
                 .map(|ca| holdfast_certs::certificate_pem(&ca.certificate))
                 .collect(),
             usage,
+            alarms: alarms.into_iter().map(str::to_owned).collect(),
             uid,
             challenge,
             accepts_platform_ca: record.accepts_platform_ca,

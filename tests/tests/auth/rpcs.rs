@@ -381,6 +381,7 @@ fn rows() -> Vec<Row> {
         Root,
         admin::TopRequest::default(),
     ));
+    rows.push(row("/holdfast.admin.v1.Admin/Health", User, ()));
     rows.push(row(
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Root,

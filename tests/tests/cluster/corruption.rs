@@ -15,7 +15,7 @@ use holdfast_tests::{
 use std::{fs, path::Path};
 
 /// Backups of one server at the same position of the log, whose data differs in one value.
-async fn different_backups<const COUNT: usize>(folder: &Path, values: [&str; COUNT]) {
+pub(super) async fn different_backups<const COUNT: usize>(folder: &Path, values: [&str; COUNT]) {
     let mut server = Server::start_with(ServerOptions::new().idle_neighbour());
     server.raw().await.put(put("a", "same")).await.unwrap();
     server.terminate();

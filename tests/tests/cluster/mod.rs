@@ -9,6 +9,7 @@ mod ctl;
 mod discovery;
 mod errors;
 mod force;
+mod health;
 mod leases;
 mod long_apply;
 mod lost_data;

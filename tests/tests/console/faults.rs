@@ -2,7 +2,11 @@
 
 use super::{Browser, Console, ServerKind, etcd, holdfast, kinds, open_as_root, put, root};
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-use holdfast_tests::{Guarded, ROOT_PASSWORD, free_port, outcome, rss_bytes};
+use holdfast_tests::{
+    Guarded, PATIENCE, ROOT_PASSWORD,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    eventually, free_port, outcome, rss_bytes,
+};
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
@@ -22,7 +26,7 @@ async fn the_overview_names_a_fault_and_its_command_and_outlives_a_restart() {
         };
         guarded.root.alarm(alarm).await.unwrap();
         browser.sees(&[
-            "needs help now",
+            "Critical: ",
             "NOSPACE is raised",
             "holdfastctl alarm disarm",
         ]);
@@ -37,6 +41,32 @@ async fn the_overview_names_a_fault_and_its_command_and_outlives_a_restart() {
         browser.click("Overview");
         browser.sees(&["Members that answer: 1 of 1"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_overview_has_the_alarms_and_the_size_of_all_tenants() {
+    let cluster = Cluster::start(1, ClusterOptions::new().steady().idle_neighbour());
+    put(&cluster.raw(0), "k", vec![0; 1 << 20]).await;
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    cluster.raw(0).alarm(alarm).await.unwrap();
+    let mut command = Console::command(&cluster.member(0).endpoint(), "", "");
+    command
+        .env_remove("ETCDCTL_USER")
+        .args(cluster.certificates().client_flags(Tenant::Default, "root"));
+    let console = Console::start(&mut command);
+    let session = console.sign_in();
+    let text = "CORRUPT is raised in tenant inside";
+    let sampled = async || Some(session.get("overview")).filter(|page| page.contains(text));
+    let page = eventually(PATIENCE, text, sampled).await;
+    assert!(
+        page.contains("\"figure\">1 MiB") && !page.contains("Healthy"),
+        "{page}"
+    );
+    assert!(session.get("tenants").contains(">CORRUPT<"));
 }
 
 #[tokio::test]

@@ -119,6 +119,7 @@ pub(crate) enum Action {
     Tenant(TenantAction),
     Top,
     Console,
+    Status,
     Cert(CertAction),
     AuditVerify,
     AuditTail,
@@ -297,19 +298,19 @@ pub(crate) static ROOT: Command = group(
                 ],
             )
         },
-        leaf(
-            "status",
-            "",
-            Action::EndpointStatus,
-            STATUS_ABOUT,
-            &[CLUSTER],
-        ),
+        console::STATUS,
         group(
             "alarm",
             "Manage alarms.",
             &[
                 leaf("disarm", "", Action::AlarmDisarm, "Disarm all alarms.", &[]),
-                leaf("list", "", Action::AlarmList, "List all alarms.", &[]),
+                leaf(
+                    "list",
+                    "",
+                    Action::AlarmList,
+                    "List the alarms of your tenant.",
+                    &[],
+                ),
             ],
         ),
         leaf(

@@ -1,0 +1,239 @@
+//! `holdfastctl status`, its metrics, and the periodic verification.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+use super::{corruption::different_backups, restore::restore};
+use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
+use holdfast_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
+use holdfast_tests::{
+    PATIENCE,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    eventually, holdfast_only,
+    security::holdfastctl,
+    wire::put,
+};
+use std::{fs, os::unix::fs::FileExt, path::Path, process::Command};
+
+fn options() -> ClusterOptions {
+    ClusterOptions::new()
+        .steady()
+        .flag("--corrupt-check-time=200ms")
+}
+
+/// The exit code and all output of a command of a tenant's root.
+fn ctl(cluster: &Cluster, tenant: Tenant, line: &str) -> (i32, String) {
+    let ended = Command::new(holdfastctl())
+        .args(cluster.certificates().client_flags(tenant, "root"))
+        .args([
+            "--endpoints",
+            &cluster.member(cluster.running()[0]).endpoint(),
+        ])
+        .args(["--dial-timeout=60s", "--command-timeout=60s"])
+        .args(line.split(' '))
+        .output()
+        .unwrap();
+    let text = String::from_utf8([ended.stdout, ended.stderr].concat());
+    (ended.status.code().unwrap(), text.unwrap())
+}
+
+async fn logged(cluster: &Cluster, text: &str) {
+    let has = |index| cluster.member(index).log().contains(text);
+    eventually(PATIENCE, text, async || {
+        cluster.all().into_iter().any(has).then_some(())
+    })
+    .await;
+}
+
+#[track_caller]
+fn check((code, text): (i32, String), expected: i32, parts: &[&str]) {
+    assert!(
+        code == expected && parts.iter().all(|part| text.contains(part)),
+        "{code}: {text}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_platform_sees_the_alarms_of_tenants_and_other_users_do_not() {
+    holdfast_only!();
+    let cluster = Cluster::start(
+        1,
+        ClusterOptions::new()
+            .steady()
+            .idle_neighbour()
+            .flag("--backup-key-file="),
+    );
+    for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let request = pb::AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: 1,
+            alarm: alarm.into(),
+        };
+        cluster.raw(0).alarm(request).await.unwrap();
+    }
+    let platform = |line| ctl(&cluster, Tenant::Default, line);
+    let alarms = [
+        "CORRUPT is raised in tenant inside",
+        "NOSPACE is raised in tenant inside",
+    ];
+    check(platform("alarm list"), 1, &alarms);
+    check(platform("endpoint hashkv --cluster"), 1, &alarms[..1]);
+    check(
+        platform("tenant get inside"),
+        0,
+        &["state: CORRUPT NOSPACE"],
+    );
+    let rest = [
+        "Tenants: 3",
+        "no backup key",
+        "verified: not yet",
+        "Next expiry: 2",
+    ];
+    check(platform("status"), 8, &[&alarms[..], &rest].concat());
+    check(
+        platform("status -w json"),
+        8,
+        &[r#""status":"warning""#, r#""tenants":["inside"]"#],
+    );
+    let page = cluster.page(0, "/metrics").await.unwrap();
+    assert!(
+        page.body()
+            .contains(r#"holdfast_health_problems{kind="corrupt",tenant="inside"} 1"#)
+    );
+    assert_eq!(cluster.page(0, "/readyz").await.unwrap().status, 200);
+
+    check(
+        ctl(&cluster, Tenant::Inside, "status"),
+        1,
+        &["CORRUPT is raised"],
+    );
+    // Certificates of tests are valid for a day.
+    check(
+        ctl(&cluster, Tenant::Neighbour, "status"),
+        8,
+        &["Warning: 1 problem", "valid only until", "only neighbour"],
+    );
+    cluster
+        .admin(0)
+        .user_add_without_password("alice")
+        .await
+        .unwrap();
+    for (tenant, user) in [(Tenant::Neighbour, "root"), (Tenant::Default, "alice")] {
+        let mut admin = AdminClient::new(cluster.client(tenant, 0, user).carrier);
+        let health = admin.health(HealthRequest {}).await.unwrap();
+        assert_eq!(health.into_inner().platform, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for many verifications"]
+async fn changes_and_lag_are_no_damage_and_a_stopped_member_is_not_verified() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, options());
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    logged(&cluster, "compared all tenants").await;
+    let (raw, mut id) = (cluster.raw(leader), 0);
+    let rounds = |cluster: &Cluster| {
+        let lines = (0..3).flat_map(|index| cluster.member(index).log().lines());
+        lines
+            .filter(|line| line.contains("compared all tenants"))
+            .count()
+    };
+    while rounds(&cluster) < 15 {
+        assert!(id < 20_000, "verifications do not complete");
+        cluster.pause(follower);
+        for _ in 0..5 {
+            id += 1;
+            raw.put(put("k", &id.to_string())).await.unwrap();
+            raw.grant(pb::LeaseGrantRequest { id, ttl: 1 })
+                .await
+                .unwrap();
+            raw.compact(raw.revision().await).await.unwrap();
+        }
+        raw.role_add("r").await.unwrap();
+        cluster.resume(follower);
+        cluster.raw(follower).role_delete("r").await.unwrap();
+    }
+    assert!(!(0..3).any(|index| cluster.member(index).log().contains("data corruption")));
+    cluster.terminate(follower);
+    logged(&cluster, "cannot verify the data").await;
+    let expected = ["does not answer", "verification was incomplete"];
+    check(ctl(&cluster, Tenant::Default, "status"), 8, &expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restores a cluster"]
+async fn a_member_with_another_value_gets_the_alarm_corrupt() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    different_backups(folder.path(), ["right", "wrong"]).await;
+    let mut cluster = Cluster::start(3, options().missing(3));
+    for (member, name) in ["right", "right", "wrong"].into_iter().enumerate() {
+        let file = folder.path().join(name);
+        restore(&cluster, member, file.to_str().unwrap())
+            .await
+            .unwrap();
+    }
+    cluster.restart_all(&[0, 1, 2]);
+    logged(&cluster, "compared all tenants").await;
+    let alarms = cluster
+        .admin(0)
+        .alarm(pb::AlarmRequest::default())
+        .await
+        .unwrap()
+        .alarms;
+    let expected = pb::AlarmMember {
+        member_id: cluster.id(2).await,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    assert_eq!(alarms, [expected]);
+}
+
+/// Damages five blocks of each large table. Returns the number of these tables.
+fn damage_tables(path: &Path) -> usize {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries
+            .flatten()
+            .map(|entry| damage_tables(&entry.path()))
+            .sum();
+    }
+    let length = fs::metadata(path).map_or(0, |found| found.len());
+    if !path.parent().unwrap().ends_with("tables") || length < 1 << 20 {
+        return 0;
+    }
+    let file = fs::File::options().write(true).open(path).unwrap();
+    (1..=5).for_each(|n| file.write_all_at(&[0x55; 64], length / 7 * n).unwrap());
+    1
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes more than the store's caches hold"]
+async fn damaged_blocks_of_a_follower_are_reported_and_do_not_stop_the_tenant() {
+    holdfast_only!();
+    let cluster = Cluster::start(3, options().idle_neighbour());
+    let (raw, follower) = (
+        cluster.raw(cluster.leader().await),
+        cluster.follower().await,
+    );
+    let mut value = vec![0_u8; 256 << 10];
+    rand::fill(&mut value[..]);
+    for key in 0..88 {
+        let request = pb::PutRequest {
+            value: value.clone().into(),
+            ..put(&key.to_string(), "")
+        };
+        raw.put(request).await.unwrap();
+    }
+    let member = cluster.member(follower);
+    let damaged = async || (damage_tables(member.data_dir()) >= 2).then_some(());
+    eventually(PATIENCE, "the rows are in tables", damaged).await;
+    logged(&cluster, "data corruption").await;
+    let expected = format!(
+        "Data is damaged on member {} in tenant inside.",
+        member.name()
+    );
+    check(ctl(&cluster, Tenant::Default, "status"), 1, &[&expected]);
+    raw.put(put("still", "writable")).await.unwrap();
+}
