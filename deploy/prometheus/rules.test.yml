@@ -130,7 +130,7 @@ tests:
         values: '2147483648x300'
       - series: 'etcd_debugging_server_alarms{job="holdfast", instance="n1"}'
         values: '_x300'
-      - series: 'holdfast_tenant_no_space{job="holdfast", instance="n1", tenant="acme"}'
+      - series: 'holdfast_health_problems{job="holdfast", kind="no_space", tenant="acme"}'
         values: '0x300'
       - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n1"}'
         values: '10x300'
@@ -769,10 +769,10 @@ tests:
   - name: a tenant has used up its quota
     interval: 1m
     input_series:
-      - series: 'holdfast_tenant_no_space{job="holdfast", instance="n1", tenant="acme"}'
+      - series: 'holdfast_health_problems{job="holdfast", kind="no_space", tenant="acme"}'
         values: '1x10'
-      - series: 'holdfast_tenant_no_space{job="holdfast", instance="n1", tenant="default"}'
-        values: '1x10'
+      - series: 'holdfast_health_problems{job="holdfast", kind="no_space"}'
+        values: '0x10'
     alert_rule_test:
       - alertname: HoldfastTenantQuotaUsed
         eval_time: 5m
@@ -784,6 +784,56 @@ tests:
                 Its puts are refused, and other tenants are not affected. Ask its owner to compact
                 or delete keys, or raise its limit.
               runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantquotaused
+
+  - name: the health report has problems
+    interval: 1m
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="corrupt"}'
+        values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="damaged"}'
+        values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="not_verified"}'
+        values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="no_backup_key"}'
+        values: '1x60'
+    alert_rule_test:
+      - alertname: HoldfastTenantCorrupt
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The alarm CORRUPT is raised in tenant (other).
+              description: >-
+                Its writes are refused. Run "holdfastctl status" to see whether a member is damaged.
+              runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcorrupt
+      - alertname: HoldfastDataDamaged
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast}
+            exp_annotations:
+              summary: A member of holdfast has damaged data.
+              description: >-
+                It cannot read a tenant, or its copy differs. Replace the member that "holdfastctl
+                status" names.
+              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatadamaged
+      - alertname: HoldfastDataNotVerified
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The data of holdfast could not be verified on all members.
+              description: >-
+                Damage would go unnoticed. Run "holdfastctl status" for the reason.
+              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatanotverified
+      - alertname: HoldfastBackupKeyMissing
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: A member of holdfast has tenants, but no backup key.
+              description: >-
+                Its snapshots cannot include them. Give all members the same --backup-key-file.
+              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupkeymissing
 
   - name: uploads of backups fail
     interval: 1m

@@ -375,18 +375,53 @@ groups:
             members differs, so all writes are refused. Find the member that differs, and replace
             it.{{ end }}
           runbook_url: https://holdfast.example/docs/runbooks.md#holdfastalarm
-      # Needs a scrape of --listen-metrics-urls: see prometheus.yml.
+      # The names of tenants need a scrape of --listen-metrics-urls: see prometheus.yml.
       - alert: HoldfastTenantQuotaUsed
-        expr: |
-          max by (job, tenant) (holdfast_tenant_no_space{job="holdfast", tenant!="default"}) == 1
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="no_space"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The tenant {{ $labels.tenant }} of {{ $labels.job }} has used up its quota.'
+          summary: >-
+            The tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }} has used up its quota.
           description: >-
             Its puts are refused, and other tenants are not affected. Ask its owner to compact or
             delete keys, or raise its limit.
           runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantquotaused
+      - alert: HoldfastTenantCorrupt
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="corrupt"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The alarm CORRUPT is raised in tenant {{ or $labels.tenant "(other)" }}.'
+          description: >-
+            Its writes are refused. Run "holdfastctl status" to see whether a member is damaged.
+          runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcorrupt
+      - alert: HoldfastDataDamaged
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="damaged"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'A member of {{ $labels.job }} has damaged data.'
+          description: >-
+            It cannot read a tenant, or its copy differs. Replace the member that "holdfastctl
+            status" names.
+          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatadamaged
+      - alert: HoldfastDataNotVerified
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="not_verified"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The data of {{ $labels.job }} could not be verified on all members.'
+          description: >-
+            Damage would go unnoticed. Run "holdfastctl status" for the reason.
+          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatanotverified
+      - alert: HoldfastBackupKeyMissing
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="no_backup_key"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A member of {{ $labels.job }} has tenants, but no backup key.'
+          description: >-
+            Its snapshots cannot include them. Give all members the same --backup-key-file.
+          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupkeymissing
 
   # The members export these series only with --backup-url.
   - name: holdfast-backup
