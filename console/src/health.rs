@@ -134,6 +134,10 @@ fn of_platform(sample: &Sample) -> Vec<Warning> {
                 "Writes are refused until it is. The tenant's root sees the progress:",
                 "holdfastctl migrate status --help",
             ),
+            "fenced" => (
+                "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
+                "holdfastctl migrate unfence --help",
+            ),
             "ca_expires" => (
                 "The tenant's root must renew or remove it:",
                 "holdfastctl tenant set-client-ca --help",

@@ -57,7 +57,7 @@ fn damage(node: &Node) -> pb::HealthProblem {
 /// in etcd's status and metrics instead.
 fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     let mut tenants = node.tenants.all();
-    let lacks_key = tenants.len() > 1 && node.config.backup_key_file.is_none();
+    let lacks_key = tenants.len() > 1 && node.config.lacks_backup_key();
     let registry = node.tenants.registry();
     tenants.retain(|t| {
         t.id != TenantId::DEFAULT && registry.get(t.id).is_some_and(|r| !r.is_deleted())
@@ -101,6 +101,11 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             "importing",
             "An import is not finished",
             those(&Tenant::is_importing),
+        ),
+        of_tenants(
+            "fenced",
+            "A migration has fenced the tenant",
+            those(&Tenant::is_fenced),
         ),
         of_tenants(
             "ca_expires",
