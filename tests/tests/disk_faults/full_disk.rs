@@ -306,8 +306,11 @@ async fn the_log_is_cut_while_the_store_stops_again_and_again() {
 #[ignore = "slow: writes hundreds of megabytes"]
 async fn a_backup_that_fills_the_disk_costs_no_member() {
     let disk = FaultDisk::new();
-    let server = Server::start_with(disk.options());
+    let mut server = Server::start_with(disk.options());
     let (taken, _) = fill(&server, vec![], BACKUP_VALUES).await;
+    // A shutdown writes the staged rows. Otherwise they would take the space that the backup frees.
+    server.terminate();
+    server.restart();
     let raw = server.raw().await;
     // The snapshot file occupies space until the client has read it.
     let before = disk.used();
