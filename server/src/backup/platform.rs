@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 /// The flags that choose and decrypt tenants.
 #[derive(Default)]
@@ -59,7 +58,7 @@ impl TenantFlags {
         progress: &Progress,
         each: impl FnMut(TenantId, Row) -> Result<(), BackupError>,
     ) -> Result<Others, BackupError> {
-        let Some((platform, selected)) = self.select(backup)? else {
+        let Some((mut platform, selected)) = self.select(backup)? else {
             return Ok(Others::default());
         };
         let mut others = Others::default();
@@ -78,6 +77,7 @@ impl TenantFlags {
             others.report += &format!("Tenant {name}: {text}");
         }
         let is_kept = |id| id == TenantId::DEFAULT || selected.contains(&id);
+        platform.registry.keep_deleted();
         others.registry = platform.registry.to_records();
         others
             .registry
@@ -170,14 +170,8 @@ fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> 
     } else if !tenant.migration.is_empty() {
         text += "; fenced by a migration";
     }
-    if let Some(at) = record
-        .purged_at
-        .and_then(|at| UNIX_EPOCH.checked_add(Duration::from_secs(at)))
-    {
-        text += &format!(
-            "; deleted: a cluster removes it from {} on, but --tenant with --output saves its data",
-            holdfast_certs::utc(at)
-        );
+    if record.is_deleted() {
+        text += "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`";
     }
     format!("{text}.\n{}", notes(contents))
 }

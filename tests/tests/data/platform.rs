@@ -140,6 +140,10 @@ async fn suspended_deleted_and_importing_tenants_are_restored_as_such() {
         assert_has(&said, text);
     }
     assert!(!run(&site, &server, "default", "tenant list").contains("unwanted"));
+    assert_has(
+        &run(&site, &server, "default", "tenant get gone"),
+        "9999-12-31",
+    );
     for (tenant, action) in [("frozen", "resume"), ("gone", "undelete")] {
         run(
             &site,
