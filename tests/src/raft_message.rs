@@ -1,4 +1,4 @@
-//! The wire format of peer messages, as in `consensus/src/message.rs`. It is implemented again
+//! The wire format of peer messages, as in `cluster/consensus/src/message.rs`. It is implemented again
 //! here, so that invalid messages can be encoded too.
 
 /// The state of the receiver, to create messages with similar values.

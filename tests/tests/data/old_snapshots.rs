@@ -11,7 +11,7 @@ use std::path::Path;
 #[tokio::test]
 async fn snapshots_of_earlier_releases_are_served() {
     holdfast_only!();
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/tests/files");
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/backup/file/tests/files");
     for (commit, has_users) in [("f6fffd8", false), ("3ae632b", true), ("278899b", true)] {
         let folder = tempfile::tempdir().unwrap();
         let mut restore = ctl(&files, &format!("snapshot restore {commit}.hfsnap"));

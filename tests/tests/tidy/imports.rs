@@ -13,7 +13,7 @@ const TIED_MAX: usize = 4;
 
 #[test]
 fn few_files_of_the_server_import_each_other() {
-    for folder in ["node/src", "server/src"] {
+    for folder in ["server/node/src", "server/src"] {
         let modules = Modules::of(folder);
         assert!(modules.texts.len() > 25, "the files were not found");
         none(

@@ -1,4 +1,4 @@
-//! The permitted differences between the two servers. `fuzz/README.md` lists them by name.
+//! The permitted differences between the two servers. `tests/fuzz/README.md` lists them by name.
 //!
 //! Sections are those of RFC 9113. "Left out" refers to the documentation of `holdfast-http2`.
 

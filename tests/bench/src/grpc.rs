@@ -1,6 +1,6 @@
 //! A minimal gRPC client on top of `h2`, without buffering, load balancing, extra tasks or full
 //! decoding. The client runs on the same machine as the server, so its cost limits the measurable
-//! throughput (bench/README.md, "What the client costs").
+//! throughput (tests/bench/README.md, "What the client costs").
 
 use crate::{
     answer::{Malformed, Pieces},

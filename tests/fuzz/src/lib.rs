@@ -3,7 +3,7 @@
 //!
 //! A target is a function that accepts any bytes and must return. It panics if the tested code
 //! violates one of the properties listed in the target's module. libFuzzer runs the targets through
-//! the programs in `fuzz_targets/` (see `fuzz/README.md`). `tests/smoke.rs` runs them on the
+//! the programs in `fuzz_targets/` (see `tests/fuzz/README.md`). `tests/smoke.rs` runs them on the
 //! committed inputs, with every toolchain.
 
 #![expect(clippy::expect_used, reason = "a target reports by panicking")]
