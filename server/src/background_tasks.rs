@@ -2,16 +2,16 @@
 //! removal of deleted tenants.
 
 use crate::auto_compaction::AutoCompaction;
-use holdfast_authn::unix_now;
 use holdfast_consensus::Failure;
+use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_node::propose::ProposeError;
 use holdfast_node::worker::Worker;
 use holdfast_replica::Expiry;
-use holdfast_storage::TenantId;
-use holdfast_tenant::{
+use holdfast_state::{
     Answer, Command, ImportStep, Refusal, RollbackPhase, RollbackStep, Tenant, TenantChange,
 };
+use holdfast_storage::TenantId;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

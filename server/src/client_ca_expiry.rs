@@ -1,7 +1,7 @@
 //! Reports when the client CAs of tenants expire, which locks out their clients.
 
-use holdfast_authn::unix_now;
 use holdfast_certs::utc;
+use holdfast_login::unix_now;
 use holdfast_metrics::ClientCaExpiry;
 use holdfast_node::Node;
 use holdfast_storage::TenantId;

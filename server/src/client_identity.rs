@@ -2,15 +2,15 @@
 //! name to which it connects.
 
 use crate::tenant_domain::tenant_label;
-use holdfast_accounts::Account;
 use holdfast_auth::Caller;
-use holdfast_authn::ConnectionIdentity;
-use holdfast_authn::tenant_identity::certified_tenant;
 use holdfast_certs::CertificateIdentity;
 use holdfast_config::Profile;
+use holdfast_login::ConnectionIdentity;
+use holdfast_login::tenant_identity::certified_tenant;
 use holdfast_node::Node;
+use holdfast_shares::Account;
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
-use holdfast_tenant::Tenant;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

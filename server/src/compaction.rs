@@ -1,12 +1,12 @@
 //! Deletes compacted revisions in small batches between writes. Tenants take turns.
 
-use holdfast_accounts::{FairQueue, Flow};
-use holdfast_archive::Uploader;
+use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
+use holdfast_shares::{FairQueue, Flow};
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Reclaimed;
-use holdfast_tenant::Tenant;
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -2,12 +2,12 @@
 //! series `holdfast_health_problems`. It loads no index and needs no quorum.
 
 use crate::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
-use holdfast_authn::unix_now;
+use holdfast_login::unix_now;
 use holdfast_metrics::ProblemGauges;
 use holdfast_node::Node;
 use holdfast_proto::admin as pb;
+use holdfast_state::{AlarmKind, Tenant};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{AlarmKind, Tenant};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

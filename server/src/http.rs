@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use holdfast_config::{Allowed, Config};
 use holdfast_connections::headers::{allowed_origin, host_permitted};
 use holdfast_metrics::{Metrics, fd_limit};
-use holdfast_tenant::AlarmKind;
+use holdfast_state::AlarmKind;
 use serde_json::json;
 use std::fmt::Write;
 use std::time::Duration;

@@ -2,12 +2,12 @@
 //! gets a root user and authentication; every member publishes its token key.
 
 use holdfast_auth::{AuthChange, Caller, ROOT};
-use holdfast_authn::login::LoginError;
-use holdfast_authn::{TokensError, unix_now};
 use holdfast_config::ConfigError;
 use holdfast_consensus::{Failure, Submission, Ticket};
+use holdfast_login::login::LoginError;
+use holdfast_login::{TokensError, unix_now};
 use holdfast_node::Node;
-use holdfast_tenant::{Command, Refusal};
+use holdfast_state::{Command, Refusal};
 use std::time::{Duration, Instant};
 
 /// Why the initial setup failed.

@@ -12,7 +12,7 @@ use holdfast_connections::listen::{Purpose, Stream, Throttle};
 use holdfast_connections::metered::Metered;
 use holdfast_connections::scheduler::Tasks;
 use holdfast_node::Node;
-use holdfast_transport::Coalesce;
+use holdfast_streams::Coalesce;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Clears the alarm NOSPACE of tenants that have space again.
 
 use holdfast_node::Node;
+use holdfast_state::{AlarmKind, Command, Tenant};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{AlarmKind, Command, Tenant};
 use std::collections::HashMap;
 use std::error::Error;
 use std::sync::Arc;

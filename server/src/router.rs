@@ -92,7 +92,7 @@ impl Router {
             self.grpc(request)
         } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
             self.counted(request, Router::gateway)
-        } else if !is_grpc && self.has_v2() && holdfast_v2::serves(request.uri().path()) {
+        } else if !is_grpc && self.has_v2() && holdfast_v2_api::serves(request.uri().path()) {
             self.v2(request)
         } else if self.surfaces.http && !is_grpc {
             self.counted(request, Router::http)

@@ -10,7 +10,6 @@ use crate::protocols;
 use crate::router::{Router, Surfaces};
 use crate::tenants::{self, TenantConnections};
 use crate::tls::ListenerTls;
-use holdfast_accounts::Resource;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::listen::{
@@ -22,6 +21,7 @@ use holdfast_node::audit;
 use holdfast_node::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::worker::Worker;
 use holdfast_node::{Node, request_timeout};
+use holdfast_shares::Resource;
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;

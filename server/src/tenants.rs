@@ -2,11 +2,11 @@
 //! connections must end.
 
 use crate::client_identity::ClientIdentity;
-use holdfast_authn::tenant_identity::owned_ca;
 use holdfast_certs::{CaError, OwnedCas};
+use holdfast_login::tenant_identity::owned_ca;
 use holdfast_node::Node;
+use holdfast_state::{ClientCa, TenantRecord};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{ClientCa, TenantRecord};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

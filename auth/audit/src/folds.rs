@@ -1,6 +1,6 @@
 //! Folds repetitions of a record into one line with a count.
 
-use holdfast_accounts::Flow;
+use holdfast_shares::Flow;
 use std::{hash::BuildHasher, ops::Range, time::SystemTime};
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::{fmt, hash::BuildHasher, sync::Arc};
 
 use aws_lc_rs::hmac;
-use holdfast_accounts::Flow;
+use holdfast_shares::Flow;
 
 use crate::{
     Delivery, KeySpan, Keys, Level, ShownKeys,

@@ -1,6 +1,6 @@
 //! The classes of records that floods must not displace, and fair shares of the room for each.
 
-use holdfast_accounts::{Flow, Threshold, Weight};
+use holdfast_shares::{Flow, Threshold, Weight};
 use std::{
     collections::HashMap,
     hash::{BuildHasher, RandomState},

@@ -2,8 +2,8 @@
 
 use holdfast_config::{ClusterState, Config, ConfigError, InitialMember, ListenUrl, Profile};
 use holdfast_peer::{self, CallError, Description, PeerAddress, Security};
+use holdfast_state::Member;
 use holdfast_storage::datadir::{self, DataDir, IdentityError};
-use holdfast_tenant::Member;
 use sha2::{Digest, Sha256};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller};
 use holdfast_consensus::Admission;
-use holdfast_tenant::{Command, ImportStep, RollbackStep, Tenant, TenantChange, Tenants};
+use holdfast_state::{Command, ImportStep, RollbackStep, Tenant, TenantChange, Tenants};
 use std::sync::Arc;
 
 /// Called for each forwarded security change, with the sending member, the tenant, the caller

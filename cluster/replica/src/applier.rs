@@ -3,13 +3,13 @@
 use crate::admission::LogAdmission;
 use bytes::Bytes;
 use holdfast_consensus::{LONG_ENTRY_COST, Members, StateMachine};
+use holdfast_state::{
+    APPLIED_ROWS_MAX, ApplyError, Command, IncomingState, Machine, Membership, Outcome,
+};
 use holdfast_storage::LogPosition;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{
-    APPLIED_ROWS_MAX, ApplyError, Command, IncomingState, Machine, Membership, Outcome,
-};
 
 /// Notified of changes to the state, on the thread that applies them. Also provides the time.
 pub trait Observer: Send + 'static {

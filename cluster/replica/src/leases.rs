@@ -1,12 +1,12 @@
 //! The leader's work for leases: renewals, expiry, and checkpoints of their remaining time.
 
-use holdfast_accounts::FairQueue;
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Status;
+use holdfast_shares::FairQueue;
+use holdfast_state::{AlarmKind, Command, LeaseUse, Tenant, Tenants};
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::{Millis, OwnerId};
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{AlarmKind, Command, LeaseUse, Tenant, Tenants};
 use std::collections::HashSet;
 
 /// The number of leases and of their keys after which an entry is full. Writes of clients wait

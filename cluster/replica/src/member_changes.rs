@@ -1,7 +1,7 @@
 //! The leader's checks before a membership change.
 
 use holdfast_consensus::{MemberChange, Progress};
-use holdfast_tenant::{Command, Membership, Refusal};
+use holdfast_state::{Command, Membership, Refusal};
 
 /// How much of the leader's log a learner must have to be promoted, in tenths (as in etcd).
 const READY_TENTHS: u64 = 9;

@@ -1,9 +1,9 @@
 //! Removes compacted versions in small batches, between writes.
 
+use holdfast_state::{RowBytes, Tenant, Tenants};
 use holdfast_storage::Revision;
 use holdfast_storage::backend::ReadError;
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{RowBytes, Tenant, Tenants};
 
 /// A batch ends when its rows have this size. They must be read, since the index has no sizes.
 pub const PRUNE_BATCH_BYTES: u64 = 8 << 20;
@@ -27,7 +27,7 @@ pub struct Pruned {
 /// Removes at most `max` compacted versions of a tenant, fewer if they are large.
 ///
 /// `drop_rows` passes them and their size to
-/// [`holdfast_tenant::Machine::drop_rows`], and may wait for the entry that is being applied.
+/// [`holdfast_state::Machine::drop_rows`], and may wait for the entry that is being applied.
 /// Meanwhile, nothing else of this tenant is pruned. Call this from one thread only.
 pub fn prune(
     tenants: &Tenants,

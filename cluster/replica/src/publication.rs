@@ -1,7 +1,7 @@
 //! The information that a member publishes about itself through the log.
 
+use holdfast_state::{Command, MemberVersion, Membership};
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_tenant::{Command, MemberVersion, Membership};
 
 /// The information that a member publishes about itself.
 #[derive(Clone, Debug)]

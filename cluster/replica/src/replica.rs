@@ -4,12 +4,12 @@ use crate::admission::{LogAdmission, NoteForwarded};
 use crate::applier::{Applier, Observer};
 use crate::checkpointer::{CheckpointOptions, Checkpointer};
 use holdfast_consensus::{Core, CoreError, CoreOptions};
+use holdfast_state::watch::{EncodeEvent, Hub, HubLimits, Wake};
+use holdfast_state::{Machine, Tenants};
 use holdfast_storage::backend::Opened;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
-use holdfast_tenant::watch::{EncodeEvent, Hub, HubLimits, Wake};
-use holdfast_tenant::{Machine, Tenants};
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_consensus::Admission;
 use holdfast_replica::LogAdmission;
+use holdfast_state::{
+    Command, LEASE_OWNERSHIP_LEVEL, MEMBER_LEVEL, Machine, MachineOptions, Member, MemberVersion,
+};
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::{
-    Command, LEASE_OWNERSHIP_LEVEL, MEMBER_LEVEL, Machine, MachineOptions, Member, MemberVersion,
-};
 use std::sync::Arc;
 
 /// Checks a forwarded command in a cluster whose oldest member has this level.

@@ -6,16 +6,16 @@ use holdfast_consensus::{Core, CoreOptions, Io, Ticket};
 use holdfast_replica::{
     Applier, CheckpointOptions, DiskRoom, Observer, Replica, ReplicaHooks, ReplicaOptions,
 };
+use holdfast_state::request::{Order, Put, Range, RevisionFilter};
+use holdfast_state::watch::{
+    Delivery, DeliveryKind, HubLimits, Message, StreamId, Wake, WatchRequest, WatchSink,
+};
+use holdfast_state::{Command, Machine, MachineOptions, Member, Outcome};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::disk::{DiskSpace, RealDisk};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::request::{Order, Put, Range, RevisionFilter};
-use holdfast_tenant::watch::{
-    Delivery, DeliveryKind, HubLimits, Message, StreamId, Wake, WatchRequest, WatchSink,
-};
-use holdfast_tenant::{Command, Machine, MachineOptions, Member, Outcome};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_backup::{Backup, HashCheck};
+use holdfast_backup_file::{Backup, HashCheck};
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
     etcdserverpb::SnapshotRequest,

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_backup::{Backup, BackupError, HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, with_progress};
+use holdfast_backup_file::{
+    Backup, BackupError, HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, with_progress,
+};
 use holdfast_proto::admin::ImportStatusResponse;
 use serde_json::Value;
 

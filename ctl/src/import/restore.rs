@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use holdfast_backup::{Backup, HashCheck};
+use holdfast_backup_file::{Backup, HashCheck};
 use holdfast_proto::admin::ImportPhase;
 
 use super::{

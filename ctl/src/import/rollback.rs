@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_backup::{Backup, BackupError, HashCheck, encryption::KeySet, with_progress};
+use holdfast_backup_file::{Backup, BackupError, HashCheck, encryption::KeySet, with_progress};
 use holdfast_proto::admin::{
     ImportCommitRequest, ImportPhase, ImportRow, ImportStageRequest, ImportStatusResponse,
 };
@@ -223,7 +223,7 @@ async fn stage(
             leases.extend(
                 unsent
                     .remove(&key.lease)
-                    .map(|old| holdfast_backup::LeaseTimes { id: lease, ..old }),
+                    .map(|old| holdfast_backup_file::LeaseTimes { id: lease, ..old }),
             );
             let mut value = vec![0; key.value_bytes];
             values

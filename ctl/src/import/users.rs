@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use holdfast_backup::{Role, User, Users};
+use holdfast_backup_file::{Role, User, Users};
 use holdfast_proto::{admin::SetLimitsRequest, authpb::UserAddOptions, etcdserverpb as pb};
 
 use super::{failed, say, side::Side};

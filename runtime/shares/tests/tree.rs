@@ -1,6 +1,6 @@
 //! Properties of the account tree and of the fair queue.
 
-use holdfast_accounts::{
+use holdfast_shares::{
     Account, Charge, Class, FairQueue, Flow, Ledger, Pool, Resource, SteppedCharge, Take,
     TenantAccount, Weight,
 };

@@ -8,7 +8,7 @@
 use crate::long_answers::Share;
 use crate::unread::UnreadBytes;
 use bytes::Bytes;
-use holdfast_accounts::{Account, OverShare, Resource, SteppedCharge};
+use holdfast_shares::{Account, OverShare, Resource, SteppedCharge};
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -572,7 +572,7 @@ impl Drop for CountedRequest {
 /// The only account of a server with this much memory.
 #[cfg(test)]
 pub(crate) fn lone_account(bytes: u64) -> Arc<Account> {
-    use holdfast_accounts::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{Class, Ledger, TenantAccount};
     let tenant = TenantAccount::new(Ledger::new(|_| bytes, Duration::default));
     Account::new(tenant, Class::User, "alice".into())
 }
@@ -664,7 +664,7 @@ mod tests {
 
     #[test]
     fn a_user_takes_over_no_connection_beyond_its_share() {
-        use holdfast_accounts::{Class, Ledger, TenantAccount};
+        use holdfast_shares::{Class, Ledger, TenantAccount};
         let ledger = Ledger::new(|_| 40 << 20, Duration::default);
         let [address, user] = ["address", "user"]
             .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));

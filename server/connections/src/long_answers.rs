@@ -5,7 +5,7 @@
 //! So may those whose account holds little, unless it waits itself.
 
 use crate::connection_memory::ConnectionMemory;
-use holdfast_accounts::{Account, Charge, Pool, Resource};
+use holdfast_shares::{Account, Charge, Pool, Resource};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -210,7 +210,7 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_accounts::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{Class, Ledger, TenantAccount};
 
     const EVENTS: Resource = Resource::LongEvents;
 

@@ -2,8 +2,8 @@
 
 use crate::connection_memory::ConnectionMemory;
 use crate::scheduler;
-use holdfast_accounts::units;
 use holdfast_metrics::Metrics;
+use holdfast_shares::units;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 //! used: for TLS, HTTP/2, decoding, short reads and encoding alike.
 
 use async_task::{Runnable, Task};
-use holdfast_accounts::{Account, FairQueue, Flow};
+use holdfast_shares::{Account, FairQueue, Flow};
 use holdfast_threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -196,7 +196,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_accounts::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{Class, Ledger, TenantAccount};
 
     #[tokio::test]
     async fn a_stream_of_short_and_slow_messages_yields_after_each_turn() {

@@ -6,7 +6,7 @@
 //! connection count that arrive while a stream has unread data, less those read from that stream.
 
 use crate::connection_memory::INCLUDED_BYTES;
-use holdfast_accounts::{Account, Resource, SteppedCharge};
+use holdfast_shares::{Account, Resource, SteppedCharge};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

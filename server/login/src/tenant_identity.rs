@@ -4,10 +4,10 @@
 use holdfast_certs::{
     CaCertificate, CaError, CertificateIdentity, Challenge, Consent, ProofError, ServerTls,
 };
-use holdfast_storage::TenantId;
-use holdfast_tenant::{
+use holdfast_state::{
     ClientCa, DEFAULT_TENANT, Registration, Registry, TenantError, TenantRecord, TenantUid,
 };
+use holdfast_storage::TenantId;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Who asks for a registration.

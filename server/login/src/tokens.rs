@@ -14,7 +14,7 @@ use holdfast_auth::token::{
 };
 use holdfast_config::{Config, ExternalIssuerConfig, Profile, parse_duration};
 use holdfast_peer::MemberClocks;
-use holdfast_tenant::{Membership, Tenants, TokenKeyRecord};
+use holdfast_state::{Membership, Tenants, TokenKeyRecord};
 use parking_lot::{Mutex, RwLock};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -577,7 +577,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TokensError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_tenant::Command;
+    use holdfast_state::Command;
 
     #[test]
     fn keys_are_taken_of_members_under_their_own_ids() {

@@ -10,15 +10,15 @@ mod identity;
 use bytes::Bytes;
 use holdfast_auth::token::Claims;
 use holdfast_auth::{AuthChange, Caller, Denied};
-use holdfast_authn::{ConnectionIdentity, TokenScope, Tokens, unix_now};
 use holdfast_config::{Config, Outcome, Profile};
+use holdfast_login::{ConnectionIdentity, TokenScope, Tokens, unix_now};
 use holdfast_peer::MemberClocks;
+use holdfast_state::{
+    Command, Machine, MachineOptions, Member, Tenant, TenantChange, TenantLimits, TenantUid,
+};
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::{
-    Command, Machine, MachineOptions, Member, Tenant, TenantChange, TenantLimits, TenantUid,
-};
 use http::{HeaderMap, HeaderValue};
 use std::io;
 use std::path::Path;

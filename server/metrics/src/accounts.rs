@@ -1,6 +1,6 @@
 //! The series of accounts, by resource and by class. No label has a name that a client chooses.
 
-use holdfast_accounts::{Account, Class, Resource, Usage};
+use holdfast_shares::{Account, Class, Resource, Usage};
 use holdfast_telemetry::Registrar;
 use prometheus::Registry;
 use prometheus::proto::MetricFamily;

@@ -1,7 +1,7 @@
 //! Counters and durations of applied commands, by kind of operation.
 
+use holdfast_state::{Answer, Outcome, StepAnswer};
 use holdfast_telemetry::{Registrar, doubling};
-use holdfast_tenant::{Answer, Outcome, StepAnswer};
 use prometheus::{Histogram, IntCounter};
 use std::time::Duration;
 

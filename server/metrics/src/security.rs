@@ -2,7 +2,7 @@
 
 use holdfast_audit::Stats as AuditStats;
 use holdfast_auth::Denied;
-use holdfast_authn::login::LoginStats;
+use holdfast_login::login::LoginStats;
 use holdfast_telemetry::{Registrar, doubling};
 use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 

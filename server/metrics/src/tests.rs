@@ -1,6 +1,6 @@
 use super::*;
 use holdfast_consensus::Observer;
-use holdfast_tenant::{Answer, PutAnswer, Refusal, StepAnswer, TxnAnswer};
+use holdfast_state::{Answer, PutAnswer, Refusal, StepAnswer, TxnAnswer};
 use std::collections::HashMap;
 
 /// Exported series and their types: those of etcd 3.7 that this member can fill

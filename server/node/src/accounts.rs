@@ -1,12 +1,12 @@
 //! The accounts of this member's clients (docs/admission-control.md).
 
-use holdfast_accounts::{Account, Class, Ledger, Pool, TenantAccount, Usage, Weight};
 use holdfast_auth::{Caller, UserId};
 use holdfast_config::Config;
 use holdfast_metrics::AccountGauges;
+use holdfast_shares::{Account, Class, Ledger, Pool, TenantAccount, Usage, Weight};
+use holdfast_state::{Tenant, TenantLimit, Tenants};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Tenant, TenantLimit, Tenants};
-use holdfast_transport::Source;
+use holdfast_streams::Source;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::SocketAddr;

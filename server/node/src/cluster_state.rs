@@ -4,7 +4,7 @@ use crate::audit::PeerAudit;
 use crate::discovered_peers::DiscoveredPeers;
 use holdfast_certs::PeerTls;
 use holdfast_peer::{PeerAddress, PeerNet};
-use holdfast_tenant::{MachineOptions, Membership};
+use holdfast_state::{MachineOptions, Membership};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};

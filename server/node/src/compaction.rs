@@ -1,8 +1,8 @@
 //! Coordinates requests to delete compacted rows, tasks that wait for it, and the thread that does
 //! it.
 
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
-use holdfast_tenant::Tenant;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! backlog of other requests or, on a stream, by not reading. So a handler should not hold what other
 //! accounts wait for, nor wait for it. docs/admission-control.md, "What is not shared", lists the exceptions.
 
-use holdfast_accounts::{Account, Charge, Resource};
+use holdfast_shares::{Account, Charge, Resource};
 use holdfast_traces::Timeline;
 use std::sync::Arc;
 use std::task::Poll;
@@ -53,7 +53,7 @@ pub async fn start_with<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_accounts::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{Class, Ledger, TenantAccount};
     use std::pin::pin;
     use std::time::Duration;
     use tokio::sync::oneshot;

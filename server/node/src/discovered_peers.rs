@@ -1,7 +1,7 @@
 //! Members or peer URLs that other members reported and that are missing in the local membership.
 
 use holdfast_peer::{DescribedMember, Hello, Known, PeerAddress};
-use holdfast_tenant::Membership;
+use holdfast_state::Membership;
 use parking_lot::Mutex;
 
 /// Reported members that are missing in the local membership or have other URLs there.

@@ -3,9 +3,9 @@
 use crate::Node;
 use crate::cluster_state::TimeoutCause;
 use crate::propose::ProposeError;
-use holdfast_api::status::{failed, refused, too_large};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
+use holdfast_grpc_api::status::{failed, refused, too_large};
 use tonic::Status;
 
 /// Converts a proposal error to the status that the client gets.

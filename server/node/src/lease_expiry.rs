@@ -1,7 +1,7 @@
 //! Synchronizes requests that wait for lease expiry with the task that revokes leases.
 
 use holdfast_consensus::Status;
-use holdfast_tenant::Tenant;
+use holdfast_state::Tenant;
 use std::time::Duration;
 use tokio::sync::Notify;
 

@@ -2,11 +2,11 @@
 
 use crate::Node;
 use crate::errors;
-use holdfast_api::status;
 use holdfast_auth::Caller;
 use holdfast_consensus::Failure;
+use holdfast_grpc_api::status;
 use holdfast_replica::{Renewal, RenewalError};
-use holdfast_tenant::Tenant;
+use holdfast_state::Tenant;
 use tonic::Status;
 
 /// Renews leases as the leader. Returns the remaining TTL of each in seconds; 0 if the lease does

@@ -42,17 +42,17 @@ use crate::tenant_traffic::AllTraffic;
 use bytes::Bytes;
 use holdfast_audit::{Auditor, NodeKey};
 use holdfast_auth::Caller;
-use holdfast_authn::Tokens;
-use holdfast_authn::login::Logins;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
 use holdfast_connections::long_answers::LongAnswers;
 use holdfast_consensus::{Condition, Group, Status, Submission};
+use holdfast_login::Tokens;
+use holdfast_login::login::Logins;
 use holdfast_metrics::Metrics;
 use holdfast_replica::Applier;
+use holdfast_state::{Answer, Command, Tenant, Tenants};
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::RealDisk;
-use holdfast_tenant::{Answer, Command, Tenant, Tenants};
 use holdfast_traces::{Activity, Exporter};
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -101,7 +101,7 @@ pub struct Node {
     pub auth_changes: tokio::sync::watch::Receiver<u64>,
     /// What the clients of each tenant do.
     pub traffic: AllTraffic,
-    /// Notifies about changed tenants: [`holdfast_tenant::Registry::changes`].
+    /// Notifies about changed tenants: [`holdfast_state::Registry::changes`].
     pub tenant_changes: tokio::sync::watch::Receiver<u64>,
     /// The changes of tenants that this member's listeners know. Until then, they refuse
     /// certificates of a new CA.

@@ -7,7 +7,7 @@
 //! A command keeps its place until it is applied. So when the store, the apply or a follower of the
 //! quorum falls behind, the window stays full, and the backlog grows here instead of in the log.
 
-use holdfast_accounts::{FairQueue, Flow};
+use holdfast_shares::{FairQueue, Flow};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -213,7 +213,7 @@ impl Drop for Place {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_accounts::Weight;
+    use holdfast_shares::Weight;
     use std::collections::VecDeque;
 
     const ALICE: Flow = Flow::new(1, 1);

@@ -389,7 +389,7 @@ impl Completions<Applied> for Mailboxes {
     }
 }
 
-impl holdfast_tenant::watch::Wake for Mailboxes {
+impl holdfast_state::watch::Wake for Mailboxes {
     fn wake(&self) {
         for mailbox in &self.all {
             mailbox.ring();
@@ -401,7 +401,7 @@ impl holdfast_tenant::watch::Wake for Mailboxes {
 mod tests {
     use super::*;
     use crate::log_window::{Lane, LogWindow};
-    use holdfast_accounts::Flow;
+    use holdfast_shares::Flow;
 
     #[tokio::test]
     async fn a_handler_that_never_runs_again_keeps_no_place_in_the_window() {

@@ -1,9 +1,9 @@
 //! Results of proposals and reads.
 
 use crate::mailbox::Completion;
-use holdfast_accounts::OverShare;
 use holdfast_consensus::{Done, Failure};
-use holdfast_tenant::{Answer, Refusal};
+use holdfast_shares::OverShare;
+use holdfast_state::{Answer, Refusal};
 
 /// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! One first-in, first-out queue for each account.
 
-use holdfast_accounts::Account;
+use holdfast_shares::Account;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -5,9 +5,9 @@ use crate::compaction::Compaction;
 use bytes::Bytes;
 use holdfast_metrics::Metrics;
 use holdfast_replica::Observer;
+use holdfast_state::{Machine, Membership, Outcome};
 use holdfast_storage::LogPosition;
 use holdfast_storage::lease::Millis;
-use holdfast_tenant::{Machine, Membership, Outcome};
 use holdfast_traces::Activity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,16 +24,16 @@ pub struct StateObserver {
     /// Entries that take longer to apply are logged.
     pub slow_apply: Duration,
     /// Notified when users or roles of any tenant have changed:
-    /// [`holdfast_tenant::Tenants::auth_changes`].
+    /// [`holdfast_state::Tenants::auth_changes`].
     pub auth_changes: watch::Sender<u64>,
     /// Notified when a tenant was created, changed or removed:
-    /// [`holdfast_tenant::Registry::changes`].
+    /// [`holdfast_state::Registry::changes`].
     pub tenant_changes: watch::Sender<u64>,
     /// Notified when the membership has changed.
     pub member_changes: watch::Sender<Arc<Membership>>,
     /// Notified when a compaction was applied.
     pub compaction: Arc<Compaction>,
-    /// The last known value of [`holdfast_tenant::Tenants::compactions`].
+    /// The last known value of [`holdfast_state::Tenants::compactions`].
     pub compactions: u64,
     /// When the current entry or snapshot was started.
     pub begun: Instant,

@@ -2,12 +2,12 @@
 //! checks on its own.
 
 use crate::queues::Queues;
-use holdfast_accounts::Account;
 use holdfast_auth::AuthChange;
 use holdfast_connections::metered::ByteCounts;
 use holdfast_metrics::{CODES, TenantCounts};
+use holdfast_shares::Account;
+use holdfast_state::{Refusal, Tenant, TenantLimit};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Refusal, Tenant, TenantLimit};
 use holdfast_traces::RateLimit;
 use parking_lot::Mutex;
 use std::collections::HashMap;

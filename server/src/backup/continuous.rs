@@ -1,12 +1,14 @@
 //! Starts the continuous backup, on the threads `hf-backup` and `hf-backup-marks`.
 
 use futures::future::BoxFuture;
-use holdfast_archive::{Archive, ArchiveError, Member, Retention, Uploader, UploaderOptions};
 use holdfast_config::Config;
+use holdfast_continuous_backup::{
+    Archive, ArchiveError, Member, Retention, Uploader, UploaderOptions,
+};
 use holdfast_metrics::BackupMetrics;
 use holdfast_node::Node;
+use holdfast_state::{Command, TenantChange, Timeline};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Command, TenantChange, Timeline};
 use holdfast_threads::lower_thread_priority;
 use std::io;
 use std::sync::Arc;

@@ -13,17 +13,17 @@ mod restore;
 pub(crate) use continuous::{open_archive, start_uploads};
 pub(crate) use recover::run as run_on_archive;
 
-use holdfast_archive::ArchiveError;
-use holdfast_backup::{
+use holdfast_backup_file::{
     Backup, BackupError, BumpError, Contents, Format, HashCheck, Progress, with_progress,
 };
 use holdfast_config::{Config, ConfigError, Outcome};
+use holdfast_continuous_backup::ArchiveError;
+use holdfast_state::{RestoreError, Rollback, TenantRecords};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
 use holdfast_storage::snapshot::InstallError;
-use holdfast_tenant::{RestoreError, Rollback, TenantRecords};
 use platform::TenantFlags;
 use restore::{Restored, Rows};
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ pub(crate) enum CommandError {
     )]
     ForeignPath { path: PathBuf, part: PathBuf },
     #[error(transparent)]
-    Key(#[from] holdfast_backup::encryption::KeyError),
+    Key(#[from] holdfast_backup_file::encryption::KeyError),
     #[error(transparent)]
     Downloads(#[from] downloads::DownloadsError),
     #[error(transparent)]

@@ -3,10 +3,10 @@
 use super::downloads::Downloads;
 use super::{CommandError, failed_at, notes};
 use bytes::Bytes;
-use holdfast_backup::encryption::KeySet;
-use holdfast_backup::{Backup, BackupError, OtherTenant, Platform, Progress};
+use holdfast_backup_file::encryption::KeySet;
+use holdfast_backup_file::{Backup, BackupError, OtherTenant, Platform, Progress};
+use holdfast_state::{Rollback, TenantMode, TenantRecord, TenantRecords, registry_record_tenant};
 use holdfast_storage::{Row, TenantId};
-use holdfast_tenant::{Rollback, TenantMode, TenantRecord, TenantRecords, registry_record_tenant};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
@@ -110,7 +110,7 @@ impl TenantFlags {
         let revision = platform.extract(keys, id, progress, &file);
         let revision = revision.map_err(|error| failed_at(path, error))?;
         // Unlike a rename, a link replaces no file.
-        holdfast_backup::append_hash(&file)
+        holdfast_backup_file::append_hash(&file)
             .and_then(|()| file.sync_all())
             .and_then(|()| fs::hard_link(&part, output))
             .map_err(unwritten)?;

@@ -7,12 +7,12 @@ use super::list::list;
 use super::owner::Owner;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
-use holdfast_archive::{Archive, Recovered, Recovery, Restore, Target, time_text};
-use holdfast_backup::{Contents, Progress, with_progress};
+use holdfast_backup_file::{Contents, Progress, with_progress};
 use holdfast_config::Config;
+use holdfast_continuous_backup::{Archive, Recovered, Recovery, Restore, Target, time_text};
+use holdfast_state::{Registry, TenantUid, Timeline, registry_record_tenant};
 use holdfast_storage::TenantId;
 use holdfast_storage::datadir::DataDir;
-use holdfast_tenant::{Registry, TenantUid, Timeline, registry_record_tenant};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -253,7 +253,7 @@ async fn write_snapshot(
 
 fn save(recovered: Recovered, output: &Path) -> io::Result<()> {
     let file = recovered.open_writable()?;
-    holdfast_backup::append_hash(&file)?;
+    holdfast_backup_file::append_hash(&file)?;
     file.sync_all()?;
     recovered.path.persist_noclobber(output)?;
     match File::open(directory_for(output)) {

@@ -4,7 +4,7 @@ use super::owner::Owner;
 use super::{CommandError, failed_at};
 use crate::boot::FOUNDING_INDEX;
 use bytes::Bytes;
-use holdfast_backup::{BackupError, Contents};
+use holdfast_backup_file::{BackupError, Contents};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
@@ -119,7 +119,7 @@ fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<Str
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
     let (store, opened) = Store::open(&data_dir.store_dir(), StoreOptions::default())?;
-    holdfast_tenant::found_anew(&store, opened.applied, &founding)?;
+    holdfast_state::found_anew(&store, opened.applied, &founding)?;
     // These come last, because the previous step removes alarms.
     let records = restored
         .records()

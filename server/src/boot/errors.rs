@@ -1,15 +1,15 @@
 //! Startup errors.
 
 use crate::tls::TlsSetupError;
-use holdfast_authn::TokensError;
-use holdfast_authn::seed_file::SeedFileError;
 use holdfast_bootstrap::BootstrapError;
 use holdfast_config::ConfigError;
 use holdfast_consensus::CoreError;
+use holdfast_login::TokensError;
+use holdfast_login::seed_file::SeedFileError;
+use holdfast_state::RestoreError;
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
-use holdfast_tenant::RestoreError;
 use std::io;
 use std::path::PathBuf;
 
@@ -91,5 +91,5 @@ pub(crate) enum BootError {
     #[error("cannot store the members of the cluster: {0}")]
     Founding(#[from] PersistError),
     #[error("cannot apply --force-new-cluster: {0}")]
-    Force(holdfast_tenant::Refusal),
+    Force(holdfast_state::Refusal),
 }

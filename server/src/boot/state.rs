@@ -5,12 +5,12 @@ use super::errors::BootError;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, Profile};
 use holdfast_node::clock::Clock;
+use holdfast_state::{Machine, MachineOptions, Member};
 use holdfast_storage::backend::{Opened, Store};
 use holdfast_storage::datadir;
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
-use holdfast_tenant::{Machine, MachineOptions, Member};
 use std::sync::Arc;
 
 /// How often the remaining TTL of leases is checkpointed, in milliseconds. A restart extends a
@@ -49,7 +49,7 @@ impl Directory {
         if self.known.is_none() {
             // An earlier first start may have ended before it wrote the identity. Its settings may
             // have named other initial members, which the store still has.
-            holdfast_tenant::found_anew(&store, opened.applied, &options.founding)?;
+            holdfast_state::found_anew(&store, opened.applied, &options.founding)?;
             store.persist()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;

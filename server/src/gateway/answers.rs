@@ -3,10 +3,10 @@
 use crate::grpc::Connection;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use holdfast_accounts::Resource;
 use holdfast_connections::answer_body::{AnswerBody, counted_translation};
 use holdfast_connections::long_answers::Share;
-use holdfast_gateway::{Encoder, Route, error_line};
+use holdfast_json_api::{Encoder, Route, error_line};
+use holdfast_shares::Resource;
 use hyper::body::{Body, Frame, SizeHint};
 use std::mem::take;
 use std::pin::Pin;

@@ -20,7 +20,7 @@ use holdfast_config::Profile;
 use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::CountedRequest;
 use holdfast_connections::request_body::{CountedBody, Input, RequestBody};
-use holdfast_gateway::{Route, error_body, error_line, http_status};
+use holdfast_json_api::{Route, error_body, error_line, http_status};
 use holdfast_metrics::Rpc;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::request::Parts;
@@ -64,7 +64,7 @@ const NOT_FOUND: &str = r#"{"error":"Not Found","code":5,"message":"Not Found","
 
 /// Whether a request for this path is the gateway's.
 pub(crate) fn serves(path: &str) -> bool {
-    holdfast_gateway::without_prefix(path).is_some()
+    holdfast_json_api::without_prefix(path).is_some()
         || path == OPENAPI_PATH
         || clean_path(path).is_some()
 }
@@ -80,7 +80,7 @@ fn clean_path(path: &str) -> Option<String> {
     };
     // Flow control does not apply to headers, so `Location` must not repeat what a client chose.
     let rest = rest.join("/");
-    (rest.is_empty() || holdfast_gateway::route(&rest).is_some())
+    (rest.is_empty() || holdfast_json_api::route(&rest).is_some())
         .then(|| format!("/{version}/{rest}"))
 }
 
@@ -147,9 +147,9 @@ fn find(parts: &Parts, is_upgrade: bool) -> Result<(Rpc, &'static Route), Box<Re
     }
     let is_description = path == OPENAPI_PATH;
     if is_description && parts.method == Method::GET {
-        return Err(json(Bytes::from_static(holdfast_gateway::openapi().as_bytes())).into());
+        return Err(json(Bytes::from_static(holdfast_json_api::openapi().as_bytes())).into());
     }
-    let route = holdfast_gateway::without_prefix(path).and_then(holdfast_gateway::route);
+    let route = holdfast_json_api::without_prefix(path).and_then(holdfast_json_api::route);
     match route.and_then(|route| Some((Rpc::from_path(route.rpc)?, route))) {
         Some(found) if parts.method == Method::POST || is_upgrade => Ok(found),
         None if !is_description => Err(failure(&Status::not_found(""), NOT_FOUND.into()).into()),
@@ -175,7 +175,7 @@ fn refuse_certificate(
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
         return Some(plain_text(StatusCode::BAD_REQUEST, text));
     }
-    let has_token = holdfast_authn::token_of(metadata).is_ok_and(|token| token.is_some());
+    let has_token = holdfast_login::token_of(metadata).is_ok_and(|token| token.is_some());
     browsers::refuse_certificate(connection, parts, has_token)
 }
 

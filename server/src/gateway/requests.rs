@@ -4,10 +4,10 @@ use crate::grpc::Connection;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::BoxStream;
-use holdfast_accounts::Resource;
 use holdfast_connections::framing::check_length;
 use holdfast_connections::request_body::CountedBody;
-use holdfast_gateway::{InvalidJson, Route, Splitter, decode};
+use holdfast_json_api::{InvalidJson, Route, Splitter, decode};
+use holdfast_shares::Resource;
 use std::sync::Arc;
 use tonic::Status;
 

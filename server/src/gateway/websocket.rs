@@ -11,7 +11,7 @@ use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
 use holdfast_connections::request_body::{COMPLETE_MAX, incomplete};
-use holdfast_gateway::{error_body, error_line};
+use holdfast_json_api::{error_body, error_line};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,

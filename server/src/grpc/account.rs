@@ -1,11 +1,11 @@
 //! Which account is charged for a connection and its calls.
 
 use super::{Connection, background_failed};
-use holdfast_accounts::{Account, Charge, OverRate, Resource};
 use holdfast_auth::Caller;
-use holdfast_authn::{How, Identified};
 use holdfast_connections::connection_memory::{over_share, retry_after};
+use holdfast_login::{How, Identified};
 use holdfast_node::detached::start_with;
+use holdfast_shares::{Account, Charge, OverRate, Resource};
 use holdfast_traces::{Phase, Timeline, enter};
 use std::sync::Arc;
 use std::time::Instant;

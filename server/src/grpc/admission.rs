@@ -5,10 +5,10 @@ use super::Connection;
 use super::commit::RowsShare;
 use super::kv::refuse;
 use super::work::returns_rows;
-use holdfast_accounts::{Account, Resource};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_connections::connection_memory;
-use holdfast_tenant::{
+use holdfast_shares::{Account, Resource};
+use holdfast_state::{
     Command, GrantReservation, ImportStep, KeyReservation, LEASE_QUOTA_BYTES, LeaseReservation,
     ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, check_key_lengths, put_quota_bytes,
     txn_quota_bytes, validate_put, validate_txn,

@@ -1,9 +1,9 @@
 //! Audit records of the calls on a connection.
 
 use super::Connection;
-use holdfast_api::status::is_denial;
 use holdfast_audit::{AuthMethod, Code, End, Outcome, Subject};
-use holdfast_authn::{How, Identified};
+use holdfast_grpc_api::status::is_denial;
+use holdfast_login::{How, Identified};
 use holdfast_metrics::Rpc;
 use holdfast_node::audit::{Entry, Plans, short_name};
 use std::sync::Arc;

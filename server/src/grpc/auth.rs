@@ -5,20 +5,20 @@ use super::kv::{refuse, unexpected};
 use super::work::Work;
 use super::{Connection, background_failed};
 use bytes::Bytes;
-use holdfast_api::status;
 use holdfast_auth::token::Claims;
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, Denied, KeyRange, PLATFORM_ADMIN, PasswordHash, Permission,
     PermissionKind, ROOT, RequiredAccess, RequiredRole, Role, User, Verb,
 };
-use holdfast_authn::login::{Checked, LoginError};
-use holdfast_authn::token_of;
-use holdfast_authn::{How, Identified, unix_now};
 use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::status;
+use holdfast_login::login::{Checked, LoginError};
+use holdfast_login::token_of;
+use holdfast_login::{How, Identified, unix_now};
 use holdfast_metrics::Rpc;
 use holdfast_node::detached::detached;
 use holdfast_proto::{authpb, etcdserverpb as pb};
-use holdfast_tenant::{Answer, Command, Refusal};
+use holdfast_state::{Answer, Command, Refusal};
 use std::sync::Arc;
 use tonic::{Code, Request, Status};
 

@@ -2,19 +2,19 @@
 
 use super::report::Ended;
 use super::{Connection, Payer, StreamGuard};
-use holdfast_accounts::{Account, Charge, Resource, units};
-use holdfast_api::status;
 use holdfast_auth::{
     AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy,
 };
-use holdfast_authn::{How, Identified, token_of};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
+use holdfast_grpc_api::status;
+use holdfast_login::{How, Identified, token_of};
 use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::audit::Entry;
 use holdfast_node::tenant_traffic::OpenStream;
 use holdfast_proto::MIGRATION_HEADER;
-use holdfast_tenant::{ImportError, IndexPin, TenantError};
+use holdfast_shares::{Account, Charge, Resource, units};
+use holdfast_state::{ImportError, IndexPin, TenantError};
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
 use std::future::Future;

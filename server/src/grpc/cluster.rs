@@ -3,16 +3,16 @@
 use super::Connection;
 use super::call::Call;
 use super::kv::refuse;
-use holdfast_api::status::refusal_of;
 use holdfast_auth::{Authorized, KeyRange, RequiredAccess, Verb};
 use holdfast_bootstrap::{member_id, texts};
 use holdfast_config::ListenUrl;
 use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::status::refusal_of;
 use holdfast_metrics::Rpc;
 use holdfast_node::cluster::ChangeError;
 use holdfast_proto::etcdserverpb as pb;
+use holdfast_state::{Answer, Command, Member, Membership, Refusal};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Answer, Command, Member, Membership, Refusal};
 use std::sync::Arc;
 use std::time::SystemTime;
 use tonic::{Code, Request, Status};

@@ -4,8 +4,8 @@
 //! It runs in a task of its own, because a response is not polled while its client does not read.
 
 use super::{AnswerStream, StreamGuard};
-use holdfast_accounts::{Charge, Resource};
 use holdfast_connections::connection_memory::over_share;
+use holdfast_shares::{Charge, Resource};
 use parking_lot::Mutex;
 use prost::Message;
 use std::sync::Arc;

@@ -2,12 +2,12 @@
 //! server.
 
 use super::{AnswerStream, Connection};
-use holdfast_accounts::Resource;
-use holdfast_api::status;
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::over_share;
+use holdfast_grpc_api::status;
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use holdfast_shares::Resource;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};

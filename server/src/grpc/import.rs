@@ -9,12 +9,12 @@ use holdfast_auth::RequiredRole;
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
-use holdfast_storage::lease::LeaseRecord;
-use holdfast_storage::{Revision, Row};
-use holdfast_tenant::{
+use holdfast_state::{
     Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, RollbackPart,
     RollbackStep, TenantLimit,
 };
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::{Revision, Row};
 use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Status};

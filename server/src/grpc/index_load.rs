@@ -1,11 +1,11 @@
 //! Loads the index of a tenant that was idle, off the connections' runtime.
 
 use super::{Connection, background_failed, off_runtime};
-use holdfast_api::status;
+use holdfast_grpc_api::status;
 use holdfast_metrics::Rpc;
 use holdfast_node::detached::detached;
+use holdfast_state::IndexPin;
 use holdfast_storage::TenantId;
-use holdfast_tenant::IndexPin;
 use tonic::Status;
 
 impl Connection {

@@ -2,11 +2,11 @@
 
 use super::{Connection, boxed};
 use bytes::Bytes;
-use holdfast_accounts::Resource;
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::over_share;
 use holdfast_connections::request_body::decode;
 use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::Resource;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};

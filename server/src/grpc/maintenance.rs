@@ -4,16 +4,16 @@ use super::call::Call;
 use super::kv::{refuse, unexpected};
 use super::{AnswerStream, Connection, snapshot};
 use crate::probe::cluster_version;
-use holdfast_accounts::{Resource, units};
-use holdfast_api::{status, to_wire};
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
-use holdfast_authn::Identified;
 use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::{status, to_wire};
+use holdfast_login::Identified;
 use holdfast_metrics::Rpc;
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::{Resource, units};
+use holdfast_state::{Alarm, AlarmKind, Answer, Command, Refusal};
 use holdfast_storage::TenantId;
-use holdfast_tenant::{Alarm, AlarmKind, Answer, Command, Refusal};
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Status};
@@ -303,7 +303,7 @@ impl Connection {
         self: &Arc<Self>,
         who: &Identified,
         revision: i64,
-    ) -> Result<holdfast_tenant::KvHash, Status> {
+    ) -> Result<holdfast_state::KvHash, Status> {
         self.memory
             .spend(self.tenant.size_bytes() / units::TRANSFERRED_BYTES);
         let connection = self.clone();

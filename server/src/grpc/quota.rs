@@ -2,11 +2,11 @@
 //! so this runs after authorization.
 
 use super::Connection;
-use holdfast_accounts::Account;
-use holdfast_api::status;
 use holdfast_auth::{AuthChange, Authorized};
+use holdfast_grpc_api::status;
 use holdfast_node::errors;
-use holdfast_tenant::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation};
+use holdfast_shares::Account;
+use holdfast_state::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation};
 use std::time::Duration;
 use tonic::Status;
 

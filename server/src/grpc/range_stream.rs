@@ -2,17 +2,17 @@
 
 use super::work::LONG_RANGE_KEYS;
 use super::{Connection, background_failed};
-use holdfast_accounts::Resource;
-use holdfast_api::{status, to_wire};
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy};
-use holdfast_authn::Identified;
 use holdfast_connections::connection_memory::Kind;
 use holdfast_connections::long_answers::Share;
+use holdfast_grpc_api::{status, to_wire};
+use holdfast_login::Identified;
 use holdfast_node::detached::detached;
 use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::Resource;
+use holdfast_state::Refusal;
+use holdfast_state::request::Range;
 use holdfast_storage::mvcc::Snapshot;
-use holdfast_tenant::Refusal;
-use holdfast_tenant::request::Range;
 use parking_lot::Mutex;
 use prost::Message;
 use std::sync::Arc;

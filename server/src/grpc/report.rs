@@ -5,7 +5,7 @@ use holdfast_audit::{OutcomeClass, ShownKeys};
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::{CODES, Rpc};
 use holdfast_node::audit::Entry;
-use holdfast_tenant::{StepAnswer, TxnAnswer};
+use holdfast_state::{StepAnswer, TxnAnswer};
 use holdfast_traces::{Phase, Timeline, Timings, Trace, TraceContext, count};
 use std::time::{Instant, SystemTime};
 use tonic::metadata::MetadataMap;
@@ -41,7 +41,7 @@ impl Ended<'_> {
         let audited = self.entry.0.as_ref()?;
         let class = match self.error {
             None => OutcomeClass::Ok,
-            Some(status) if holdfast_api::status::is_denial(status) => OutcomeClass::Denied,
+            Some(status) if holdfast_grpc_api::status::is_denial(status) => OutcomeClass::Denied,
             Some(_) => OutcomeClass::Failed,
         };
         audited.shown_keys(class)

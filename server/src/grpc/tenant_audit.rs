@@ -3,14 +3,14 @@
 use super::file_stream::{self, Sender};
 use super::snapshot::check;
 use super::{AnswerStream, Connection};
-use holdfast_accounts::Resource;
 use holdfast_audit::read::{self, Filter, FilterError, Grep, ReadError, TimePrefix};
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
-use holdfast_authn::Identified;
 use holdfast_config::AuditSink;
+use holdfast_login::Identified;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
-use holdfast_tenant::DEFAULT_TENANT;
+use holdfast_shares::Resource;
+use holdfast_state::DEFAULT_TENANT;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tonic::{Request, Status};

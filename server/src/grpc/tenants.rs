@@ -3,20 +3,20 @@
 use super::Connection;
 use super::call::Call;
 use super::kv::unexpected;
-use holdfast_api::status;
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
-use holdfast_authn::tenant_identity::{
+use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::status;
+use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge,
 };
-use holdfast_authn::unix_now;
-use holdfast_connections::answer_body::Reply;
+use holdfast_login::unix_now;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
-use holdfast_storage::TenantId;
-use holdfast_tenant::{
+use holdfast_state::{
     Answer, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit, TenantLimits,
     TenantMode, TenantRecord, TenantUid,
 };
+use holdfast_storage::TenantId;
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;

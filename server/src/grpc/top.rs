@@ -1,15 +1,15 @@
 //! The Top RPC: who uses what on this member.
 
 use super::Connection;
-use holdfast_accounts::{Pool, Resource};
 use holdfast_auth::{Caller, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
 use holdfast_node::Node;
 use holdfast_node::accounts::{Entry, UNAUTHENTICATED};
 use holdfast_proto::admin as pb;
+use holdfast_shares::{Pool, Resource};
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
-use holdfast_tenant::Tenant;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use tonic::{Request, Status};

@@ -9,7 +9,7 @@ use holdfast_auth::{
 use holdfast_connections::answer_body::Reply;
 use holdfast_metrics::Rpc;
 use holdfast_proto::admin as pb;
-use holdfast_tenant::Refusal;
+use holdfast_state::Refusal;
 use std::sync::Arc;
 use tonic::{Request, Status};
 

@@ -4,17 +4,17 @@
 use super::watch_sink::Sink;
 use super::{AnswerStream, Connection, StreamEnd, StreamGuard};
 use futures::stream::FuturesUnordered;
-use holdfast_accounts::{Account, Charge, units};
-use holdfast_api::{from_wire, status};
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
-use holdfast_authn::{How, Identified};
 use holdfast_connections::long_answers::Share;
 use holdfast_connections::request_body::Requests;
+use holdfast_grpc_api::{from_wire, status};
+use holdfast_login::{How, Identified};
 use holdfast_metrics::Rpc;
 use holdfast_node::audit::Entry;
 use holdfast_proto::{encoded, etcdserverpb as pb};
-use holdfast_tenant::Refusal;
-use holdfast_tenant::watch::{
+use holdfast_shares::{Account, Charge, units};
+use holdfast_state::Refusal;
+use holdfast_state::watch::{
     Delivery, DeliveryKind, INTERRUPTED, Message, SharedSink, StreamId, WatchRequest,
 };
 use std::future::Future;

@@ -1,10 +1,10 @@
 //! The queue between the watch hub and one watch stream.
 
-use holdfast_accounts::{Account, Charge, Resource, SteppedCharge};
 use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_connections::long_answers::{LongAnswers, Share};
 use holdfast_node::mailbox::Mailbox;
-use holdfast_tenant::watch::{Delivery, DeliveryKind, Inbox, Message, StreamId, WatchSink};
+use holdfast_shares::{Account, Charge, Resource, SteppedCharge};
+use holdfast_state::watch::{Delivery, DeliveryKind, Inbox, Message, StreamId, WatchSink};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;

@@ -2,8 +2,8 @@
 
 use super::Connection;
 use holdfast_auth::KeyRange;
-use holdfast_tenant::request::{Op, Order, Range, RevisionFilter, Txn};
-use holdfast_tenant::{Command, OwnPuts};
+use holdfast_state::request::{Op, Order, Range, RevisionFilter, Txn};
+use holdfast_state::{Command, OwnPuts};
 
 /// Ranges of more keys are read and encoded off the connections' runtime, because that takes
 /// milliseconds.

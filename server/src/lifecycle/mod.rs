@@ -17,7 +17,7 @@ use crate::startup::get_ready;
 use crate::tenants::TenantConnections;
 use crate::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
-use holdfast_backup::encryption::KeySet;
+use holdfast_backup_file::encryption::KeySet;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
 use holdfast_metrics::Metrics;
 use holdfast_node::Node;
@@ -237,7 +237,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
 }
 
 /// Sends the last backups and traces.
-async fn flush(node: &Node, uploader: Option<&holdfast_archive::Uploader>) {
+async fn flush(node: &Node, uploader: Option<&holdfast_continuous_backup::Uploader>) {
     if let Some(uploader) = uploader {
         uploader.stop().await;
     }

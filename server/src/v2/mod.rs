@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
 use holdfast_connections::request_body::{CountedBody, RequestBody};
-use holdfast_v2::Body;
+use holdfast_v2_api::Body;
 use http::Response;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -39,7 +39,7 @@ pub(crate) async fn respond(
         return refusal.map(|page| AnswerBody::page(memory, page));
     }
     let response = translate(connection, last_login, prefix, parts, body).await;
-    let response = response.unwrap_or_else(holdfast_v2::refusal);
+    let response = response.unwrap_or_else(holdfast_v2_api::refusal);
     let (head, body) = response.into_parts();
     let lines = match body {
         Body::Whole(page) => match reserved(&memory, page) {
@@ -47,7 +47,7 @@ pub(crate) async fn respond(
             // A write has been executed, so its status must not say otherwise.
             Err(status) if !parts.method.is_safe() => stream::iter([Err(status)]).boxed(),
             Err(status) => {
-                return holdfast_v2::refusal(status).map(|body| match body {
+                return holdfast_v2_api::refusal(status).map(|body| match body {
                     Body::Whole(page) => AnswerBody::page(memory, page),
                     Body::Events(_) => AnswerBody::page(memory, Bytes::new()),
                 });
@@ -78,7 +78,7 @@ async fn translate(
     prefix: &str,
     parts: &Parts,
     body: RequestBody,
-) -> Result<holdfast_v2::Response, Status> {
+) -> Result<holdfast_v2_api::Response, Status> {
     let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
     inbound.begin(&parts.headers)?;
     inbound.add(
@@ -99,14 +99,14 @@ async fn translate(
     if let Some(authorization) = parts.headers.get(AUTHORIZATION) {
         login::authorize(&mut handlers, last_login, authorization).await?;
     }
-    Ok(Box::pin(holdfast_v2::respond(handlers, prefix, parts, &form)).await)
+    Ok(Box::pin(holdfast_v2_api::respond(handlers, prefix, parts, &form)).await)
 }
 
 async fn read_form(mut body: CountedBody, bytes_max: usize) -> Result<Vec<u8>, Status> {
     let mut form = Vec::new();
     while let Some(bytes) = body.next_bytes().await? {
         if form.len() + bytes.len() > bytes_max {
-            return Err(holdfast_api::status::too_large());
+            return Err(holdfast_grpc_api::status::too_large());
         }
         form.extend_from_slice(&bytes);
     }

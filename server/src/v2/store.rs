@@ -3,13 +3,13 @@
 use crate::grpc::Connection;
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
-use holdfast_api::status;
 use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
 use holdfast_connections::request_body::Input;
+use holdfast_grpc_api::status;
 use holdfast_metrics::Rpc;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_v2::{Store, WatchStream};
+use holdfast_v2_api::{Store, WatchStream};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use http_body_util::BodyExt;

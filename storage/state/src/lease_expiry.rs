@@ -2,8 +2,8 @@
 
 use crate::answer::AlarmKind;
 use crate::state::Tenant;
-use holdfast_accounts::Flow;
 use holdfast_auth::{Caller, UserId};
+use holdfast_shares::Flow;
 use holdfast_storage::lease::{DueLeases, Millis, OwnerId};
 
 /// Maximum owners of a tenant that one search finds for each kind of work, since the table is

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use holdfast_auth::Caller;
+use holdfast_state::{Alarm, AlarmKind, Command, Machine, MachineOptions, Refusal};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::{Alarm, AlarmKind, Command, Machine, MachineOptions, Refusal};
 use std::sync::Arc;
 
 #[test]

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_state::request::{Op, Order, Put, Range, RevisionFilter, SortTarget, Txn};
+use holdfast_state::{Command, Machine, MachineOptions, RangeAnswer, StepAnswer, Tenant, Tenants};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::request::{Op, Order, Put, Range, RevisionFilter, SortTarget, Txn};
-use holdfast_tenant::{Command, Machine, MachineOptions, RangeAnswer, StepAnswer, Tenant, Tenants};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -171,7 +171,7 @@ fn write(machine: &mut Machine, tenant: &Tenant, round: i64) {
         .unwrap();
     assert!(outcomes.iter().all(Result::is_ok));
     let (dropped, _) = tenant.prune(usize::MAX);
-    machine.drop_rows(tenant, dropped, holdfast_tenant::RowBytes::default());
+    machine.drop_rows(tenant, dropped, holdfast_state::RowBytes::default());
     if round % 50 == 0 {
         machine.tenants().store().persist().unwrap();
     }

@@ -3,10 +3,10 @@
 use crate::group::{Group, founder, publish};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_state::request::{DeleteRange, Put};
+use holdfast_state::{Answer, Command, MEMBER_LEVEL, MemberVersion, Outcome, Refusal};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::request::{DeleteRange, Put};
-use holdfast_tenant::{Answer, Command, MEMBER_LEVEL, MemberVersion, Outcome, Refusal};
 
 const VALUE_BYTES: usize = 1 << 20;
 

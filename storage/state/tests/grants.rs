@@ -7,11 +7,11 @@ use crate::strategies::auth::{Who, auth_change, set_up, who};
 use crate::strategies::{LEASES, command, compare, put, range};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind, Policy, Verb};
-use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::request::{Op, Range, Txn};
-use holdfast_tenant::{
+use holdfast_state::request::{Op, Range, Txn};
+use holdfast_state::{
     Answer, Command, Outcome, RangeAnswer, StepAnswer, TxnAnswer, validate_put, validate_txn,
 };
+use holdfast_storage::{Revision, Row, TenantId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

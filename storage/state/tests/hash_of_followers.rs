@@ -3,9 +3,9 @@
 
 use crate::group::{Group, founder};
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_state::request::{DeleteRange, Put};
+use holdfast_state::{Command, KvHash, Refusal};
 use holdfast_storage::TenantId;
-use holdfast_tenant::request::{DeleteRange, Put};
-use holdfast_tenant::{Command, KvHash, Refusal};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -78,7 +78,7 @@ fn a_revision_has_one_hash_on_all_members_while_they_go_on() {
                     follower.machine().drop_rows(
                         &tenant,
                         dropped,
-                        holdfast_tenant::RowBytes::default(),
+                        holdfast_state::RowBytes::default(),
                     );
                     tenants.store().persist().unwrap();
                 }

@@ -2,11 +2,11 @@
 
 use crate::world::{World, delete, put, put_of, span, watch};
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_state::Command;
+use holdfast_state::request::{DeleteRange, Op, Txn};
+use holdfast_state::watch::{DeliveryKind, Event, Inbox, Message, Transaction, WatchRequest};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Row, TenantId};
-use holdfast_tenant::Command;
-use holdfast_tenant::request::{DeleteRange, Op, Txn};
-use holdfast_tenant::watch::{DeliveryKind, Event, Inbox, Message, Transaction, WatchRequest};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

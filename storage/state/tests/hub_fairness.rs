@@ -2,13 +2,13 @@
 //! does not delay another.
 
 use bytes::Bytes;
-use holdfast_accounts::{Account, Class, Ledger, Pool, TenantAccount};
 use holdfast_auth::{Caller, Denied, KeyRange};
-use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::watch::{
+use holdfast_shares::{Account, Class, Ledger, Pool, TenantAccount};
+use holdfast_state::watch::{
     Delivery, DeliveryKind, Event, History, Hub, HubLimits, Inbox, Message, StreamId, Transaction,
     Wake, WatchRequest, WatchSink,
 };
+use holdfast_storage::{Revision, Row, TenantId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

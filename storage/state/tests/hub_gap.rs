@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
-use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::watch::{
+use holdfast_state::watch::{
     Delivery, DeliveryKind, History, Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest,
     WatchSink,
 };
+use holdfast_storage::{Revision, Row, TenantId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

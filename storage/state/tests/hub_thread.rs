@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_state::request::Put;
+use holdfast_state::watch::{
+    Delivery, DeliveryKind, Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest, WatchSink,
+};
+use holdfast_state::{Command, Machine, MachineOptions};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, Revision, Row, TenantId};
-use holdfast_tenant::request::Put;
-use holdfast_tenant::watch::{
-    Delivery, DeliveryKind, Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest, WatchSink,
-};
-use holdfast_tenant::{Command, Machine, MachineOptions};
 use parking_lot::{Condvar, Mutex};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

@@ -3,14 +3,14 @@
 use crate::replica::{received, replica, store_options};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
-use holdfast_storage::backend::{MemoryStore, Store};
-use holdfast_storage::lease::{Millis, NotPrimary};
-use holdfast_storage::{LogPosition, TenantId};
-use holdfast_tenant::request::{DeleteRange, Order, Put, Range, RevisionFilter};
-use holdfast_tenant::{
+use holdfast_state::request::{DeleteRange, Order, Put, Range, RevisionFilter};
+use holdfast_state::{
     Alarm, AlarmKind, Answer, Command, DeferredAnswer, InstallFault, Machine, MachineOptions,
     Member, Outcome, Refusal, Tenant,
 };
+use holdfast_storage::backend::{MemoryStore, Store};
+use holdfast_storage::lease::{Millis, NotPrimary};
+use holdfast_storage::{LogPosition, TenantId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -259,12 +259,12 @@ fn what_was_removed_from_the_state_before_is_not_removed_from_the_one_received()
 
     let (dropped, _) = tenant.prune(1);
     assert_eq!(dropped.len(), 1);
-    machine.drop_rows(&tenant, dropped, holdfast_tenant::RowBytes::default());
+    machine.drop_rows(&tenant, dropped, holdfast_state::RowBytes::default());
     let (dropped, done) = tenant.prune(1);
     assert!(done && dropped.len() == 1);
     let incoming = received(machine.tenants().store(), ahead.tenants().store());
     machine.install(incoming, Millis(0)).unwrap();
-    machine.drop_rows(&tenant, dropped, holdfast_tenant::RowBytes::default());
+    machine.drop_rows(&tenant, dropped, holdfast_state::RowBytes::default());
     machine.tenants().store().persist().unwrap();
     drop((machine, tenant));
 
@@ -344,7 +344,7 @@ fn readers_see_the_state_before_or_the_state_after() {
     });
 }
 
-fn read(kind: usize, tenants: &holdfast_tenant::Tenants, tenant: &Tenant) {
+fn read(kind: usize, tenants: &holdfast_state::Tenants, tenant: &Tenant) {
     match kind {
         // Short and long reads of the current state: never an error.
         0 => {
@@ -387,7 +387,7 @@ fn read(kind: usize, tenants: &holdfast_tenant::Tenants, tenant: &Tenant) {
     }
 }
 
-fn check_rows(answer: holdfast_tenant::RangeAnswer) {
+fn check_rows(answer: holdfast_state::RangeAnswer) {
     assert_eq!(answer.rows.len(), KEYS);
     for row in &answer.rows {
         assert!(row.revision.main <= answer.revision);
@@ -414,7 +414,7 @@ fn how_long_a_million_rows_take() {
         let incoming = received(machine.tenants().store(), ahead.tenants().store());
         let begun = Instant::now();
         let state =
-            holdfast_tenant::IncomingState::read(incoming, machine.options(), Millis(0)).unwrap();
+            holdfast_state::IncomingState::read(incoming, machine.options(), Millis(0)).unwrap();
         println!("{round}: building took {:?}", begun.elapsed());
         let (tenants, tenant) = (machine.tenants().clone(), tenant(&machine));
         let stop = AtomicBool::new(false);

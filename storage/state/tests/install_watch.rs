@@ -3,8 +3,8 @@
 
 use crate::world::{World, delete, put, watch};
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind};
-use holdfast_tenant::Command;
-use holdfast_tenant::watch::{DeliveryKind, Message, WatchRequest};
+use holdfast_state::Command;
+use holdfast_state::watch::{DeliveryKind, Message, WatchRequest};
 
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const UNSURE: &str =

@@ -6,12 +6,12 @@ use crate::node::{NOW, Node, TENANTS, row_bytes};
 use crate::strategies::auth::{Who, auth_change, set_up, who};
 use crate::strategies::{LEASES, command, compare, range, revision};
 use holdfast_auth::{Caller, Denied};
-use holdfast_storage::mvcc::Snapshot;
-use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::request::{Op, Range, Txn};
-use holdfast_tenant::{
+use holdfast_state::request::{Op, Range, Txn};
+use holdfast_state::{
     Answer, Command, LeaseUse, Outcome, Refusal, TokenKeyRecord, validate_put, validate_txn,
 };
+use holdfast_storage::mvcc::Snapshot;
+use holdfast_storage::{Revision, Row, TenantId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

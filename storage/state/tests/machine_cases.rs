@@ -3,12 +3,12 @@
 use crate::node::{NOW, Node, TENANTS, position};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
-use holdfast_storage::lease::Millis;
-use holdfast_storage::{Change, Revision, TenantId};
-use holdfast_tenant::request::{
+use holdfast_state::request::{
     DeleteRange, Op, Order, Put, Range, RevisionFilter, SortTarget, Txn,
 };
-use holdfast_tenant::{APPLIED_ROWS_MAX, Answer, Command, Refusal};
+use holdfast_state::{APPLIED_ROWS_MAX, Answer, Command, Refusal};
+use holdfast_storage::lease::Millis;
+use holdfast_storage::{Change, Revision, TenantId};
 
 /// etcd accepts any id but 0.
 const LEASES: [i64; 6] = [1, 2, 3, -4, i64::MIN, i64::MAX];

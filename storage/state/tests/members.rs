@@ -4,12 +4,12 @@
 use crate::group::{Group, add, founder, publish};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, UserId};
-use holdfast_storage::{Change, TenantId};
-use holdfast_tenant::request::Put;
-use holdfast_tenant::{
+use holdfast_state::request::Put;
+use holdfast_state::{
     Alarm, AlarmKind, Answer, Command, MEMBER_LEVEL, Member, MemberVersion, MembershipFault,
     Refusal, RestoreError, TokenKeyRecord,
 };
+use holdfast_storage::{Change, TenantId};
 
 const OTHER: TenantId = TenantId(7);
 

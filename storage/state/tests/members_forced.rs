@@ -2,9 +2,9 @@
 
 use crate::group::{Group, add, founder, publish};
 use bytes::Bytes;
+use holdfast_state::request::Put;
+use holdfast_state::{Alarm, AlarmKind, Command, Refusal, TokenKeyRecord};
 use holdfast_storage::Change;
-use holdfast_tenant::request::Put;
-use holdfast_tenant::{Alarm, AlarmKind, Command, Refusal, TokenKeyRecord};
 
 /// Members 1 to 3, of which 1 continues alone. The log has entries up to term 4, none of them
 /// applied.

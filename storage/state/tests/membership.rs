@@ -2,7 +2,7 @@
 //! joins.
 
 use crate::group::{Group, founder};
-use holdfast_tenant::{Answer, Command, Member, MemberVersion, Membership, Refusal};
+use holdfast_state::{Answer, Command, Member, MemberVersion, Membership, Refusal};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -4,9 +4,9 @@ use crate::world::{World, main_of, put, span, watch};
 use holdfast_auth::{
     Affected, AuthChange, AuthState, Caller, KeyRange, Permission, PermissionKind, UserId,
 };
+use holdfast_state::Command;
+use holdfast_state::watch::{AuthNotice, DeliveryKind, Inbox, Message, Rights};
 use holdfast_storage::TenantId;
-use holdfast_tenant::Command;
-use holdfast_tenant::watch::{AuthNotice, DeliveryKind, Inbox, Message, Rights};
 use std::sync::Arc;
 
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";

@@ -1,11 +1,11 @@
 //! Rollbacks and fences, with a restart after each command.
 
 use crate::node::{Node, TENANTS};
-use holdfast_storage::lease::{LeaseRecord, Millis};
-use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::{
+use holdfast_state::{
     Command, ImportError, ImportStep, Refusal, RollbackPart, RollbackStep, TenantChange,
 };
+use holdfast_storage::lease::{LeaseRecord, Millis};
+use holdfast_storage::{Revision, Row, TenantId};
 
 const ID: TenantId = TENANTS[1];
 

@@ -4,13 +4,13 @@ use crate::group;
 use crate::group::{Group, founder};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
-use holdfast_storage::lease::Millis;
-use holdfast_storage::{Change, LogPosition, Revision, TenantId};
-use holdfast_tenant::request::{Order, Put, Range, RevisionFilter};
-use holdfast_tenant::{
+use holdfast_state::request::{Order, Put, Range, RevisionFilter};
+use holdfast_state::{
     Answer, Command, Refusal, Registration, TenantChange, TenantError, TenantLimit, TenantLimits,
     TenantMode, TenantUid,
 };
+use holdfast_storage::lease::Millis;
+use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 
 fn create(name: &str) -> Command {
     Command::Tenant(TenantChange::Create {

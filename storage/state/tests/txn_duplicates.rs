@@ -2,8 +2,8 @@
 
 use crate::strategies::{op, txn_of};
 use holdfast_auth::KeyRange;
-use holdfast_tenant::request::{Op, Put, Txn};
-use holdfast_tenant::{Refusal, validate_put, validate_txn};
+use holdfast_state::request::{Op, Put, Txn};
+use holdfast_state::{Refusal, validate_put, validate_txn};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

@@ -2,9 +2,9 @@
 
 use crate::node::{Node, TENANTS};
 use holdfast_auth::{AuthChange, KeyRange};
+use holdfast_state::request::{DeleteRange, Put};
+use holdfast_state::{Command, TenantHashes};
 use holdfast_storage::{Change, TenantId};
-use holdfast_tenant::request::{DeleteRange, Put};
-use holdfast_tenant::{Command, TenantHashes};
 
 const OTHER: TenantId = TENANTS[1];
 const VERIFY: (TenantId, Command) = (TENANTS[0], Command::Verify(TENANTS[0]..=OTHER));

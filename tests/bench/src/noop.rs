@@ -15,7 +15,7 @@ use holdfast_proto::{
     },
     mvccpb,
 };
-use holdfast_transport::Coalesce;
+use holdfast_streams::Coalesce;
 use hyper::{body::Incoming, server::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use std::{

@@ -1,7 +1,7 @@
 //! Connects to a server over plain TCP, or over TLS with holdfast-certs.
 
 use holdfast_certs::{ClientTls, ClientTlsSettings, TlsError};
-use holdfast_transport::Coalesce;
+use holdfast_streams::Coalesce;
 use std::{io, net::Ipv4Addr, path::PathBuf, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, TokenEpochs};
 use holdfast_consensus::{Done, Failure};
 use holdfast_replica::Applied;
+use holdfast_state::request::{Order, Range, RevisionFilter};
+use holdfast_state::{Command, Outcome, Refusal};
 use holdfast_storage::TenantId;
-use holdfast_tenant::request::{Order, Range, RevisionFilter};
-use holdfast_tenant::{Command, Outcome, Refusal};
 use std::collections::VecDeque;
 
 /// A client. It has one request at a time, and sends several to the same member.

@@ -4,7 +4,7 @@ use crate::node::{Input, Waiting};
 use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_replica::{ChangeValidator, member_change};
-use holdfast_tenant::Command;
+use holdfast_state::Command;
 
 /// The administrator, who adds, promotes and removes members.
 pub(crate) struct Admin {

@@ -6,9 +6,9 @@ use crate::node::{Input, Waiting};
 use crate::plan::SECOND;
 use crate::world::{Event, World};
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_state::request::DeleteRange;
+use holdfast_state::{Command, TenantChange, TenantError, TenantLimits, TenantMode, TenantUid};
 use holdfast_storage::TenantId;
-use holdfast_tenant::request::DeleteRange;
-use holdfast_tenant::{Command, TenantChange, TenantError, TenantLimits, TenantMode, TenantUid};
 use std::collections::BTreeMap;
 
 /// All of them have this name, one after the other.

@@ -12,14 +12,14 @@ use holdfast_consensus::{
 use holdfast_replica::{
     Applier, DiskRoom, Expiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, of_raft,
 };
+use holdfast_state::watch::{HubLimits, Wake};
+use holdfast_state::{Machine, MachineOptions, Member, Outcome, Tenant};
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions, StoreView};
 use holdfast_storage::disk::{DiskSpace, MemDisk};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::snapshot::SnapshotReader;
 use holdfast_storage::{LogPosition, TenantId, crc32c};
-use holdfast_tenant::watch::{HubLimits, Wake};
-use holdfast_tenant::{Machine, MachineOptions, Member, Outcome, Tenant};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::io;

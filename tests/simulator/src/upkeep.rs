@@ -6,8 +6,8 @@ use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_auth::Caller;
 use holdfast_replica::{Publication, Replica, Unpublished};
+use holdfast_state::{MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
 use holdfast_storage::crc32c;
-use holdfast_tenant::{MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
 use std::sync::Arc;
 
 /// All tenants, in the same order in each run.

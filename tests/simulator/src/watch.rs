@@ -3,10 +3,10 @@
 use crate::truth::{AuthPoint, Truth};
 use bytes::{BufMut, Bytes};
 use holdfast_auth::{Caller, KeyRange};
-use holdfast_storage::Row;
-use holdfast_tenant::watch::{
+use holdfast_state::watch::{
     Delivery, DeliveryKind, Inbox, Message, StreamId, WatchRequest, WatchSink,
 };
+use holdfast_storage::Row;
 use parking_lot::Mutex;
 use std::sync::Arc;
 

@@ -6,8 +6,8 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::watch::{Ended, Sink, Watch, request};
 use crate::world::{Event, World};
 use holdfast_auth::Caller;
+use holdfast_state::watch::{Delivery, DeliveryKind, Message, StreamId};
 use holdfast_storage::TenantId;
-use holdfast_tenant::watch::{Delivery, DeliveryKind, Message, StreamId};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +142,7 @@ impl World {
         self.create(at, wanted, caller);
     }
 
-    fn create(&mut self, at: usize, wanted: holdfast_tenant::watch::WatchRequest, caller: Caller) {
+    fn create(&mut self, at: usize, wanted: holdfast_state::watch::WatchRequest, caller: Caller) {
         let Some(stream) = &mut self.watchers[at].stream else {
             return;
         };

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_consensus::Completed;
 use holdfast_replica::Renewal;
+use holdfast_state::{IncomingState, MachineOptions, Tenants};
 use holdfast_storage::lease::Millis;
-use holdfast_tenant::{IncomingState, MachineOptions, Tenants};
 
 /// Typical duration of a background apply.
 const LONG_APPLY: Micros = 400 * MILLISECOND;

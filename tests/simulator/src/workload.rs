@@ -4,8 +4,8 @@ use crate::clients::{key, range};
 use crate::world::World;
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, KeyRange, Permission, PermissionKind, ROOT};
-use holdfast_tenant::request::{Compare, DeleteRange, Op, Operand, Put, Relation, Txn};
-use holdfast_tenant::{Alarm, AlarmKind, Command};
+use holdfast_state::request::{Compare, DeleteRange, Op, Operand, Put, Relation, Txn};
+use holdfast_state::{Alarm, AlarmKind, Command};
 use std::collections::VecDeque;
 
 const ROLES: [&str; 3] = ["low", "middle", "high"];
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    fn some_range(&mut self) -> holdfast_tenant::request::Range {
+    fn some_range(&mut self) -> holdfast_state::request::Range {
         let mut wanted = range(self.key_range());
         if self.random.percent(20) {
             wanted.limit = 1 + self.random.below(3);

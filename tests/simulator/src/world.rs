@@ -8,7 +8,7 @@ use crate::plan::{MILLISECOND, Micros, Plan, SECOND, TICK};
 use crate::random::Random;
 use crate::truth::Truth;
 use crate::watchers::Watcher;
-use holdfast_tenant::Member;
+use holdfast_state::Member;
 use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -346,7 +346,7 @@ pub(crate) fn member(id: u64) -> Member {
 }
 
 /// Encodes a command that the server itself proposes.
-pub(crate) fn server_command(command: &holdfast_tenant::Command) -> Vec<u8> {
+pub(crate) fn server_command(command: &holdfast_state::Command) -> Vec<u8> {
     let mut out = Vec::new();
     command.encode(
         holdfast_storage::TenantId::DEFAULT,

@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tenant::Refusal;
-use holdfast_tenant::request::{
+use holdfast_state::Refusal;
+use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, RevisionFilter, SortTarget, Txn,
 };
-use holdfast_tenant::validate_put;
-use holdfast_tenant::watch::WatchRequest;
+use holdfast_state::validate_put;
+use holdfast_state::watch::WatchRequest;
 
 /// Converts and validates a range request.
 ///

@@ -3,7 +3,7 @@
 
 use holdfast_auth::{AuthError, Denied};
 use holdfast_consensus::Failure;
-use holdfast_tenant::{ImportError, Refusal, TenantError};
+use holdfast_state::{ImportError, Refusal, TenantError};
 use std::error::Error;
 use std::sync::Arc;
 use tonic::metadata::MetadataValue;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use holdfast_proto::{etcdserverpb as pb, mvccpb};
+use holdfast_state::{Alarm, AlarmKind, RangeAnswer, StepAnswer, TxnAnswer};
 use holdfast_storage::Row;
-use holdfast_tenant::{Alarm, AlarmKind, RangeAnswer, StepAnswer, TxnAnswer};
 use prost::Message;
 
 /// Converts a key-value pair.

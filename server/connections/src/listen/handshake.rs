@@ -11,7 +11,7 @@ use super::stream::{Socket, Stream};
 use super::throttle::Throttle;
 use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, accept};
 use holdfast_metrics::Metrics;
-use holdfast_transport::Source;
+use holdfast_streams::Source;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};

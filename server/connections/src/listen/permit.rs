@@ -1,7 +1,7 @@
 //! Connection limits: in total and per source. Also the connection count of each worker.
 
 use holdfast_metrics::Metrics;
-use holdfast_transport::Source;
+use holdfast_streams::Source;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

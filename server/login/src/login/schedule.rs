@@ -1,6 +1,6 @@
 //! Decides whose password is hashed next, and whose leaves a full queue.
 //!
-//! This is start-time fair queueing, like [`holdfast_accounts::FairQueue`]. It has more levels and
+//! This is start-time fair queueing, like [`holdfast_shares::FairQueue`]. It has more levels and
 //! does not hold the jobs, because the pool must skip, expire and return them.
 
 use holdfast_storage::TenantId;

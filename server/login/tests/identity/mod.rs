@@ -3,17 +3,17 @@
 mod model;
 
 use holdfast_auth::Caller;
-use holdfast_authn::tenant_identity::{
+use holdfast_certs::testing::{TestCa, TestLeaf, verdict_of};
+use holdfast_certs::{ProofError, ServerTls, ServerTlsSettings};
+use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, certified_tenant,
     challenge, owned_ca,
 };
-use holdfast_certs::testing::{TestCa, TestLeaf, verdict_of};
-use holdfast_certs::{ProofError, ServerTls, ServerTlsSettings};
-use holdfast_storage::{LogPosition, TenantId, lease::Millis};
-use holdfast_tenant::{
+use holdfast_state::{
     Answer, Command, Machine, Refusal, TenantChange, TenantError, TenantLimits, TenantRecord,
     TenantUid,
 };
+use holdfast_storage::{LogPosition, TenantId, lease::Millis};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 

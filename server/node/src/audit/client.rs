@@ -3,7 +3,7 @@
 use super::event::record;
 use holdfast_audit::{Auditor, AuthMethod, Code, Outcome, Subject, Writer};
 use holdfast_certs::CertificateIdentity;
-use holdfast_tenant::DEFAULT_TENANT;
+use holdfast_state::DEFAULT_TENANT;
 use std::net::SocketAddr;
 
 /// RPC name of these records in audit rules.

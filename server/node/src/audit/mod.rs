@@ -14,7 +14,7 @@ use ids::next_id;
 
 use holdfast_audit::{KeySpan, Keys, OutcomeClass, Plan, Record, ShownKeys};
 use holdfast_auth::{KeyRange, Policy, RequiredAccess};
-use holdfast_authn::Identified;
+use holdfast_login::Identified;
 use holdfast_metrics::Rpc;
 use parking_lot::Mutex;
 use std::sync::Arc;

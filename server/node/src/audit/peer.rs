@@ -5,7 +5,7 @@ use super::event;
 use holdfast_audit::{Auditor, AuthMethod, Code, Outcome, Subject, Writer};
 use holdfast_auth::Caller;
 use holdfast_peer::RefusedPeer;
-use holdfast_tenant::{DEFAULT_TENANT, Tenant};
+use holdfast_state::{DEFAULT_TENANT, Tenant};
 use std::net::SocketAddr;
 
 /// RPC names of these records in audit rules.

@@ -7,7 +7,7 @@ use super::ChangeError;
 use crate::Node;
 use crate::propose::ProposeError;
 use holdfast_auth::Caller;
-use holdfast_tenant::{Command, Refusal};
+use holdfast_state::{Command, Refusal};
 use std::time::Duration;
 
 /// How often learners are checked for having caught up.

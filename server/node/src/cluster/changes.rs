@@ -3,12 +3,12 @@
 use crate::Node;
 use crate::propose::{ProposeError, applied};
 use bytes::Bytes;
-use holdfast_api::status;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, MemberChange};
+use holdfast_grpc_api::status;
 use holdfast_peer::{CallError, ChangeMembers, MembershipChange};
 use holdfast_replica::{ChangeValidator, member_change, of_raft};
-use holdfast_tenant::{Command, Membership, Refusal};
+use holdfast_state::{Command, Membership, Refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

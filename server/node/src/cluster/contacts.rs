@@ -11,7 +11,7 @@ use futures::future::join_all;
 use holdfast_certs::MemberPublicKey;
 use holdfast_config::{ClusterState, ListenUrl};
 use holdfast_peer::{DescribedMember, Description};
-use holdfast_tenant::{MEMBERS_MAX, Member, Membership};
+use holdfast_state::{MEMBERS_MAX, Member, Membership};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -145,7 +145,7 @@ fn may_introduce(
 mod tests {
     use super::*;
 
-    use holdfast_tenant::Command;
+    use holdfast_state::Command;
 
     fn member(id: u64, url: &str) -> DescribedMember {
         DescribedMember {

@@ -2,8 +2,8 @@
 
 use crate::Node;
 use holdfast_peer::{HashAt, Hashes};
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
-use holdfast_tenant::Tenant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;

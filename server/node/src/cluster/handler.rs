@@ -5,18 +5,18 @@ use crate::Node;
 use crate::errors::unanswered;
 use crate::lease_renewal::renew_leases;
 use bytes::Bytes;
-use holdfast_api::status;
 use holdfast_auth::Caller;
 use holdfast_consensus::MemberChange;
+use holdfast_grpc_api::status;
 use holdfast_peer::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, Known,
     LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, Reply,
     SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
 };
 use holdfast_replica::{member_change, security_change};
+use holdfast_state::{Command, IncomingState, MEMBER_KEYS_LEVEL, Tenant, caller_of_bytes};
 use holdfast_storage::TenantId;
 use holdfast_storage::snapshot::Installer;
-use holdfast_tenant::{Command, IncomingState, MEMBER_KEYS_LEVEL, Tenant, caller_of_bytes};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

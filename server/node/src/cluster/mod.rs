@@ -27,7 +27,7 @@ use crate::cluster_state::TimeoutCause;
 use crate::propose::ProposeError;
 use holdfast_consensus::Failure;
 use holdfast_peer::{PeerAddress, PeerVersion};
-use holdfast_tenant::{MEMBER_LEVEL, MemberVersion, Membership};
+use holdfast_state::{MEMBER_LEVEL, MemberVersion, Membership};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

@@ -4,8 +4,8 @@ use super::version;
 use crate::Node;
 use crate::propose::ProposeError;
 use holdfast_replica::{Publication, Unpublished};
+use holdfast_state::Refusal;
 use holdfast_storage::TenantId;
-use holdfast_tenant::Refusal;
 use std::time::Duration;
 
 /// Why a member cannot publish its attributes.

@@ -10,7 +10,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_auth::Caller;
 use holdfast_certs::MemberPublicKey;
 use holdfast_peer::Description;
-use holdfast_tenant::{Command, Membership};
+use holdfast_state::{Command, Membership};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Why the archive cannot be read or written.
 
-use holdfast_backup::BackupError;
-use holdfast_backup::encryption::KeyError;
+use holdfast_backup_file::BackupError;
+use holdfast_backup_file::encryption::KeyError;
+use holdfast_state::RestoreError;
 use holdfast_storage::backend::ReadError;
-use holdfast_tenant::RestoreError;
 use std::io;
 
 /// Why the archive cannot be read or written.

@@ -3,7 +3,7 @@
 
 use crate::clock::Mark;
 use bytes::Bytes;
-use holdfast_backup::{ReadAt, check_room};
+use holdfast_backup_file::{ReadAt, check_room};
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};
 use prost::Message;

@@ -4,9 +4,9 @@ use crate::ArchiveError;
 use crate::file::Download;
 use crate::manifest::Part;
 use bytes::Bytes;
+use holdfast_state::TenantRecords;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::TenantRecords;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
@@ -89,7 +89,7 @@ pub(crate) fn merge(
                 .get(&row.key[..])
                 .is_some_and(|(kept, _)| *kept == Some(row.revision))
     };
-    holdfast_backup::write_rows(head, cluster_id, out, |add| {
+    holdfast_backup_file::write_rows(head, cluster_id, out, |add| {
         read_rows(&mut |row| if is_kept(&row) { add(row) } else { Ok(()) })
     })?;
     Ok(stored)

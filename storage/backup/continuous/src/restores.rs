@@ -3,7 +3,7 @@
 
 use crate::manifest::numbered_name;
 use crate::{ArchiveError, Recovery};
-use holdfast_tenant::TenantUid;
+use holdfast_state::TenantUid;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 use crate::ArchiveError;
 use crate::manifest::Object;
 use bytes::Bytes;
-use holdfast_backup::ReadAt;
-use holdfast_backup::encryption::{
+use holdfast_backup_file::ReadAt;
+use holdfast_backup_file::encryption::{
     CHUNK_BYTES, Cipher, HEADER_BYTES, KeyError, KeyId, KeySet, TAG_BYTES,
 };
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};

@@ -5,11 +5,11 @@ use crate::import::Head;
 use crate::rows::{KeptRows, RowReader, kept_rows};
 use crate::{BackupError, Progress, buckets, stream_file};
 use holdfast_auth::bounds::STATE_BYTES;
+use holdfast_state::TenantRecords;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::mvcc::{self, KeySpan, Mvcc, Restore, RestoreError};
 use holdfast_storage::snapshot::SnapshotItem;
 use holdfast_storage::{Row, TenantId, crc32c};
-use holdfast_tenant::TenantRecords;
 use std::collections::BTreeSet;
 
 /// The highest revision and version in a backup. The other half of what the store permits stays for

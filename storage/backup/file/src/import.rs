@@ -5,8 +5,8 @@ use crate::buckets::{self, ALARM, LEASE, LEASE_OWNERS, META, OWN, parse_revision
 use crate::{BackupError, users};
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
+use holdfast_state::{ALARMS_MAX, Alarm, AlarmKind, TenantRecords};
 use holdfast_storage::lease::{LeaseRecord, Owner};
-use holdfast_tenant::{ALARMS_MAX, Alarm, AlarmKind, TenantRecords};
 use prost::Message;
 use std::collections::BTreeMap;
 

@@ -30,7 +30,7 @@ pub use error::BackupError;
 pub use export::{ExportError, write, write_rows};
 pub use file::{Backup, HashCheck, append_hash};
 pub use for_import::{LeaseTimes, Role, User, Users};
-pub use holdfast_tenant::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
+pub use holdfast_state::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use in_order::Layout;
 pub use platform::{OtherTenant, Platform, PlatformError};
 pub use progress::{Progress, with_progress};

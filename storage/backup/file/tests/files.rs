@@ -10,9 +10,9 @@
 )]
 
 use holdfast_auth::{PLATFORM_ADMIN, PermissionKind, UserLimits};
-use holdfast_backup::bolt::FileWriter;
-use holdfast_backup::wal::{WalCheck, WalError};
-use holdfast_backup::{Backup, BackupError, Format, HashCheck, Progress};
+use holdfast_backup_file::bolt::FileWriter;
+use holdfast_backup_file::wal::{WalCheck, WalError};
+use holdfast_backup_file::{Backup, BackupError, Format, HashCheck, Progress};
 use holdfast_proto::{authpb, mvccpb::KeyValue};
 use holdfast_storage::Row;
 use prost::Message;
@@ -236,8 +236,8 @@ fn rows_do_not_keep_their_pages_in_memory() {
 
 #[test]
 fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
+    use holdfast_state::{self as tenant, Command, ImportStep, RollbackStep};
     use holdfast_storage::{LogPosition, TenantId, backend, lease::Millis};
-    use holdfast_tenant::{self as tenant, Command, ImportStep, RollbackStep};
     let (store, _) = backend::Store::in_memory(&Default::default(), Default::default()).unwrap();
     let (store, id) = (std::sync::Arc::new(store), TenantId(2));
     let options = tenant::MachineOptions {
@@ -266,7 +266,7 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
         lease_keys_max: 0,
     };
     let step = |step| Command::Import(ImportStep::Rollback(step));
-    let keys = holdfast_backup::encryption::KeySet::parse(&"a".repeat(64)).unwrap();
+    let keys = holdfast_backup_file::encryption::KeySet::parse(&"a".repeat(64)).unwrap();
     for (index, of, command) in [
         (1, TenantId::DEFAULT, Command::Tenant(create)),
         (2, id, step(RollbackStep::Stage(part))),
@@ -288,7 +288,7 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
             .unwrap();
         let save = |of| {
             let mut out = Cursor::new(Vec::new());
-            holdfast_backup::write(&store.view(), of, 7, Some(&keys), &mut out)
+            holdfast_backup_file::write(&store.view(), of, 7, Some(&keys), &mut out)
                 .map(|_| Box::new(out.into_inner()))
         };
         assert_eq!(save(id).is_err(), is_committed);

@@ -6,12 +6,12 @@
 )]
 
 use bytes::Bytes;
-use holdfast_backup::bolt::{Database, FileWriter};
-use holdfast_backup::encryption::KeySet;
-use holdfast_backup::{Backup, BackupError, HashCheck, Layout, Progress};
+use holdfast_backup_file::bolt::{Database, FileWriter};
+use holdfast_backup_file::encryption::KeySet;
+use holdfast_backup_file::{Backup, BackupError, HashCheck, Layout, Progress};
+use holdfast_state::{Registry, TenantRecords};
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
-use holdfast_tenant::{Registry, TenantRecords};
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Write};
 

@@ -28,8 +28,8 @@ pub(crate) use permission::may_watch;
 pub use permission::{AuthNotice, INTERRUPTED, Rights, denial_reason};
 
 use bytes::Bytes;
-use holdfast_accounts::Account;
 use holdfast_auth::{Caller, Denied, KeyRange};
+use holdfast_shares::Account;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
 

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use holdfast_auth::Caller;
+use holdfast_state::{
+    Command, Machine, MachineOptions, Member, MemberVersion, Membership, Outcome, RestoreError,
+};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::snapshot::{SnapshotDecoder, SnapshotItem, SnapshotReader};
 use holdfast_storage::{Change, LogPosition, TenantId};
-use holdfast_tenant::{
-    Command, Machine, MachineOptions, Member, MemberVersion, Membership, Outcome, RestoreError,
-};
 use std::path::Path;
 use std::sync::Arc;
 

@@ -9,14 +9,14 @@ pub(crate) use auth::{AuthModel, all_keys};
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
-use holdfast_storage::{Revision, Row};
-use holdfast_tenant::request::{
+use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, SortTarget, Txn,
 };
-use holdfast_tenant::{
+use holdfast_state::{
     Alarm, AlarmKind, Answer, Command, DeleteAnswer, Outcome, PutAnswer, RangeAnswer, Refusal,
     StepAnswer, TxnAnswer,
 };
+use holdfast_storage::{Revision, Row};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]

@@ -3,8 +3,8 @@
 use super::Model;
 use super::auth::Who;
 use holdfast_auth::{AuthChange, Caller, Denied, Verb};
-use holdfast_tenant::request::{Op, Put, Txn};
-use holdfast_tenant::{Command, LeaseUse};
+use holdfast_state::request::{Op, Put, Txn};
+use holdfast_state::{Command, LeaseUse};
 
 impl Model {
     pub(super) fn permit(&self, caller: &Caller, command: &Command) -> Result<(), Denied> {

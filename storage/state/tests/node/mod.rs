@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use holdfast_auth::Caller;
+use holdfast_state::{
+    Answer, Command, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant,
+};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Row, TenantId};
-use holdfast_tenant::{
-    Answer, Command, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant,
-};
 use std::sync::Arc;
 
 pub(crate) const TENANTS: [TenantId; 2] = [TenantId::DEFAULT, TenantId(7)];

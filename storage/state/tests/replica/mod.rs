@@ -1,9 +1,9 @@
 //! Another member's machine, and the transfer of its state.
 
+use holdfast_state::Machine;
 use holdfast_storage::backend::{IncomingStore, MemoryStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::snapshot::SnapshotReader;
-use holdfast_tenant::Machine;
 use std::sync::Arc;
 
 const CLUSTER: u64 = 7;

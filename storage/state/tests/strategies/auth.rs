@@ -5,7 +5,7 @@ use crate::model::AuthModel;
 use holdfast_auth::{
     AuthChange, Caller, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId,
 };
-use holdfast_tenant::Command;
+use holdfast_state::Command;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::sync::Arc;

@@ -4,10 +4,10 @@ pub(crate) mod auth;
 
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
-use holdfast_tenant::request::{
+use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, RevisionFilter, SortTarget, Txn,
 };
-use holdfast_tenant::{Alarm, AlarmKind, Command};
+use holdfast_state::{Alarm, AlarmKind, Command};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -3,10 +3,10 @@
 use crate::replica::{received, replica};
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
+use holdfast_state::watch::History;
+use holdfast_state::{Command, Machine, Outcome, Tenants};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, Revision, Row, TenantId};
-use holdfast_tenant::watch::History;
-use holdfast_tenant::{Command, Machine, Outcome, Tenants};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -127,7 +127,7 @@ impl Applier {
         let theirs = ahead.tenants().get(TenantId::DEFAULT).unwrap();
         if prune {
             let (dropped, _) = theirs.prune(usize::MAX);
-            ahead.drop_rows(&theirs, dropped, holdfast_tenant::RowBytes::default());
+            ahead.drop_rows(&theirs, dropped, holdfast_state::RowBytes::default());
         }
         let incoming = received(self.tenants.store(), ahead.tenants().store());
         machine.install(incoming, Millis(0)).unwrap();

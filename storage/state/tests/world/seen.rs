@@ -3,7 +3,7 @@
 use super::{Gap, Truth, encode, main_of};
 use crate::model::Model;
 use holdfast_auth::{Caller, Denied};
-use holdfast_tenant::watch::{WatchRequest, denial_reason};
+use holdfast_state::watch::{WatchRequest, denial_reason};
 use std::collections::HashSet;
 
 const UNSURE: &str =

@@ -1,6 +1,6 @@
 //! The receiving end of a stream.
 
-use holdfast_tenant::watch::{Delivery, DeliveryKind, Inbox, Message, StreamId, WatchSink};
+use holdfast_state::watch::{Delivery, DeliveryKind, Inbox, Message, StreamId, WatchSink};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -6,7 +6,7 @@ use super::{FRAGMENT_BYTES, Truth, WATCHES_PER_STREAM, main_of};
 use crate::model::AuthModel;
 use bytes::Bytes;
 use holdfast_auth::Caller;
-use holdfast_tenant::watch::{Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
+use holdfast_state::watch::{Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 

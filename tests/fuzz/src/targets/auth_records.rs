@@ -8,7 +8,7 @@
 use crate::input::Input;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, Caller, RecordChange, Verb};
-use holdfast_tenant::Command;
+use holdfast_state::Command;
 use std::collections::BTreeMap;
 
 type Records = BTreeMap<Bytes, Bytes>;

@@ -5,11 +5,11 @@
 //! zeros left out (see [`pack`]). Mode 2: a file of the log.
 
 use crate::input::Input;
-use holdfast_backup::bolt::FileWriter;
-use holdfast_backup::wal::WalCheck;
-use holdfast_backup::{Backup, BackupError, HashCheck, Progress};
+use holdfast_backup_file::bolt::FileWriter;
+use holdfast_backup_file::wal::WalCheck;
+use holdfast_backup_file::{Backup, BackupError, HashCheck, Progress};
+use holdfast_state::TenantRecords;
 use holdfast_storage::TenantId;
-use holdfast_tenant::TenantRecords;
 use std::io::Cursor;
 
 const PAGE_BYTES: usize = 4_096;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_auth::RequiredAccess;
-use holdfast_tenant::Command;
+use holdfast_state::Command;
 
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut entry = Bytes::copy_from_slice(data);

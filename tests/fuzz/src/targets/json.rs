@@ -5,7 +5,7 @@
 //! bounded length. A transaction means the same after it is translated back.
 
 use crate::input::Input;
-use holdfast_gateway::{Encoder, MessageType, Splitter, decode, route};
+use holdfast_json_api::{Encoder, MessageType, Splitter, decode, route};
 use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;
 

@@ -10,14 +10,14 @@ pub(crate) use auth::ModelAuth;
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
-use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_tenant::request::{
+use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, Txn,
 };
-use holdfast_tenant::{
+use holdfast_state::{
     Alarm, AlarmKind, Answer, Command, DeleteAnswer, Outcome, PutAnswer, RangeAnswer, Refusal,
     StepAnswer, TxnAnswer,
 };
+use holdfast_storage::{Revision, Row, TenantId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

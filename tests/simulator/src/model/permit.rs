@@ -3,8 +3,8 @@
 use super::Model;
 use super::auth::Rights;
 use holdfast_auth::{Caller, Denied, KeyRange, Verb};
-use holdfast_tenant::Command;
-use holdfast_tenant::request::{DeleteRange, Op, Put, Txn};
+use holdfast_state::Command;
+use holdfast_state::request::{DeleteRange, Op, Put, Txn};
 
 impl Model {
     pub(super) fn permit(&self, caller: &Caller, command: &Command) -> Result<(), Denied> {

@@ -5,8 +5,8 @@ mod world;
 
 use crate::{ArchiveError, Target};
 use holdfast_auth::AuthChange;
+use holdfast_state::{Command, ImportStep, RollbackPart, RollbackStep, TenantUid};
 use holdfast_storage::{Change, TenantId};
-use holdfast_tenant::{Command, ImportStep, RollbackPart, RollbackStep, TenantUid};
 use std::time::Duration;
 use world::{State, World};
 

@@ -8,15 +8,15 @@ use crate::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use holdfast_auth::Caller;
-use holdfast_backup::encryption::KeySet;
-use holdfast_backup::{BackupError, Progress};
+use holdfast_backup_file::encryption::KeySet;
+use holdfast_backup_file::{BackupError, Progress};
+use holdfast_state::request::Put;
+use holdfast_state::{
+    Command, Machine, MachineOptions, TenantChange, TenantRecords, TenantUid, Tenants, Timeline,
+};
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
-use holdfast_tenant::request::Put;
-use holdfast_tenant::{
-    Command, Machine, MachineOptions, TenantChange, TenantRecords, TenantUid, Tenants, Timeline,
-};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use parking_lot::Mutex;

@@ -3,9 +3,9 @@
 use super::Uploader;
 use crate::ArchiveError;
 use crate::file::{Item, Writer};
+use holdfast_state::Tenant;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
-use holdfast_tenant::Tenant;
 use holdfast_threads::CpuYielder;
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -6,9 +6,9 @@ use super::{
 use crate::ExportError;
 use crate::bolt::{BucketWriter, FileWriter};
 use crate::encryption::{Cipher, KeySet};
+use holdfast_state::{Registry, Rollback, TenantRecords, staging_id, stored_revision};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
-use holdfast_tenant::{Registry, Rollback, TenantRecords, staging_id, stored_revision};
 use holdfast_threads::CpuYielder;
 use prost::Message;
 use std::io::{self, Seek, Write};

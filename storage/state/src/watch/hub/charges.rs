@@ -1,8 +1,8 @@
 //! What the watches of a shard cost their account.
 
 use crate::read::key_bytes;
-use holdfast_accounts::{Account, Charge, OverShare, Resource};
 use holdfast_auth::KeyRange;
+use holdfast_shares::{Account, Charge, OverShare, Resource};
 use std::sync::Arc;
 
 /// The memory of a watch that stays in the shard's tables when it ends, until another watch takes
