@@ -3,9 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use crate::config::{
-    Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, Http2Engine, MetricsDetail,
-};
+use crate::config::{Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
 use crate::error::ConfigError;
 use crate::feature::FeatureGates;
 use crate::profile::{self, Profile};
@@ -86,10 +84,6 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
             min_time: settings.time(Key::GrpcKeepaliveMinTime)?,
             interval: settings.time_or_never(Key::GrpcKeepaliveInterval)?,
             timeout: settings.time_or_never(Key::GrpcKeepaliveTimeout)?,
-        },
-        http2_engine: match settings.text(Key::Http2Engine) {
-            "h2" => Http2Engine::H2,
-            _ => Http2Engine::Holdfast,
         },
         raft_read_timeout: raft_timeout(settings, Key::RaftReadTimeout, heartbeat_interval)?,
         raft_write_timeout: raft_timeout(settings, Key::RaftWriteTimeout, heartbeat_interval)?,

@@ -93,8 +93,6 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Keep-alive pings on client connections.
     pub grpc_keepalive: GrpcKeepalive,
-    /// The implementation of HTTP/2 for clients.
-    pub http2_engine: Http2Engine,
     /// Read timeout for connections to other members; at least two heartbeat intervals.
     pub raft_read_timeout: Duration,
     /// Write timeout for connections to other members; at least two heartbeat intervals.
@@ -218,15 +216,6 @@ pub struct GrpcKeepalive {
     pub interval: Option<Duration>,
     /// Timeout for the response to a ping; absent for none.
     pub timeout: Option<Duration>,
-}
-
-/// An implementation of HTTP/2.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Http2Engine {
-    /// The crate `holdfast-http2`.
-    Holdfast,
-    /// The library `h2`, which earlier releases used. Tests compare the two.
-    H2,
 }
 
 /// Whether a cluster is bootstrapped or joined.

@@ -111,8 +111,7 @@ fn common(width: usize) -> String {
 }
 
 fn rows_of(section: Section) -> impl Iterator<Item = &'static Row> {
-    ROWS.iter()
-        .filter(move |row| row.section == section && !row.is_hidden)
+    ROWS.iter().filter(move |row| row.section == section)
 }
 
 fn all(width: usize) -> String {

@@ -44,9 +44,7 @@ mod value;
 pub use audit::{AuditConfig, AuditSink, AuditSync};
 pub use backup::BackupConfig;
 pub use bootstrap::{DiscoverySrv, InitialMember, MAX_MEMBERS};
-pub use config::{
-    Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, Http2Engine, MetricsDetail,
-};
+pub use config::{Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
 pub use discovery_service::DiscoveryService;
 pub use error::ConfigError;
 pub use feature::{Feature, FeatureGates, Stage};

@@ -7,10 +7,8 @@ use crate::table::{Key, Standing};
 
 /// All effective values, and all given values, each with its origin.
 pub(crate) fn values(settings: &Settings, notices: &[String]) -> String {
-    let shown = |key: &&Key| {
-        settings.is_given(**key)
-            || matches!(key.row().standing, Standing::Applies) && !key.row().is_hidden
-    };
+    let shown =
+        |key: &&Key| settings.is_given(**key) || matches!(key.row().standing, Standing::Applies);
     let rows: Vec<_> = Key::ALL
         .iter()
         .filter(shown)

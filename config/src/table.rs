@@ -32,8 +32,6 @@ pub(crate) struct Row {
     /// Whether etcd has this setting, which determines the prefix of the variable.
     pub(crate) etcd: bool,
     pub(crate) standing: Standing,
-    /// Whether the help and the reference leave it out.
-    pub(crate) is_hidden: bool,
 }
 
 /// Format of a value. Ranges are inclusive.
@@ -159,7 +157,6 @@ impl Row {
             section,
             older: &[],
             file_keys: &[],
-            is_hidden: false,
             etcd: !matches!(
                 section,
                 Section::Holdfast | Section::Users | Section::Audit | Section::Backup
@@ -194,13 +191,6 @@ impl Row {
 
     const fn standing(self, standing: Standing) -> Self {
         Self { standing, ..self }
-    }
-
-    const fn hidden(self) -> Self {
-        Self {
-            is_hidden: true,
-            ..self
-        }
     }
 
     /// Whether the flag can be given without a value. It then never takes the next argument.

@@ -49,7 +49,7 @@ impl hyper::service::Service<http::Request<Incoming>> for Router {
     type Future = Map<PendingResponse, fn(Self::Response) -> HyperResult>;
 
     fn call(&self, request: http::Request<Incoming>) -> Self::Future {
-        let response = self.route(request.map(RequestBody::Hyper));
+        let response = self.route(request.map(RequestBody::Http1));
         response.map(|response| Ok(AnswerBody::with_content_type(response)))
     }
 }

@@ -11,20 +11,6 @@ use std::{
 const OTHER_SERVER: &str = "HOLDFAST_TEST_SERVER";
 /// Environment variable with the path of a Holdfast binary.
 const OUR_BINARY: &str = "HOLDFAST_BIN";
-/// Environment variable with the value of `--http2-engine` for the servers under test.
-const HTTP2_ENGINE: &str = "HOLDFAST_TEST_HTTP2_ENGINE";
-
-/// Whether the servers under test speak HTTP/2 through the library `h2`.
-pub fn is_h2_engine() -> bool {
-    env::var(HTTP2_ENGINE).as_deref() == Ok("h2")
-}
-
-/// The flag that selects the HTTP/2 engine, if one was asked for. Only the Holdfast binary under
-/// test gets it: etcd and the previous release do not know it.
-pub(crate) fn engine_flag(binary: &Path) -> Option<String> {
-    let engine = env::var(HTTP2_ENGINE).ok()?;
-    (!is_reference() && binary == server_binary()).then(|| format!("--http2-engine={engine}"))
-}
 
 /// Whether the server under test is a real etcd instead of Holdfast.
 pub fn is_reference() -> bool {

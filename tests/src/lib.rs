@@ -46,7 +46,7 @@ pub mod security;
 pub mod wire;
 
 pub use anything::all_methods;
-pub use binary::{is_h2_engine, is_reference, reference_etcd, server_binary};
+pub use binary::{is_reference, reference_etcd, server_binary};
 pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;
 pub use cpu::{cpu_time, put_delay};

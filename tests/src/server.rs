@@ -1,8 +1,8 @@
 //! Runs a single server process.
 
 use crate::{
-    Exit, Log, PATIENCE, Raw, ServerOptions, binary::engine_flag, free_port, process::Process,
-    server_binary, tenancy::Tenancy,
+    Exit, Log, PATIENCE, Raw, ServerOptions, free_port, process::Process, server_binary,
+    tenancy::Tenancy,
 };
 use rustix::process::Signal;
 use std::{
@@ -97,7 +97,7 @@ impl Server {
         let client = self.endpoint();
         let peer = format!("http://127.0.0.1:{}", self.peer_port);
         let binary = self.options.binary.clone().unwrap_or_else(server_binary);
-        let mut command = Command::new(&binary);
+        let mut command = Command::new(binary);
         command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -117,9 +117,7 @@ impl Server {
                 .arg(format!("--initial-advertise-peer-urls={peer}"))
                 .arg(format!("--initial-cluster=default={peer}")),
         };
-        command
-            .args(engine_flag(&binary))
-            .args(&self.options.arguments);
+        command.args(&self.options.arguments);
         command
     }
 

@@ -1,5 +1,5 @@
-//! Calls that a client cancels, leaves unfinished or does not read. With either HTTP/2 engine, the
-//! server's memory is limited, and a well-behaved client is still served.
+//! Calls that a client cancels, leaves unfinished or does not read. The server's memory is limited,
+//! and a well-behaved client is still served.
 
 use crate::http2::{
     client::{Client, PUT, RANGE, WATCH, cancel, open, stream_id},

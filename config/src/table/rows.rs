@@ -68,8 +68,6 @@ rows! {
          under the name etcd.");
     Workers = Row::new(Holdfast, "workers", Int(0, 1024), "0",
         "Number of threads that serve connections. 0 means one per core.");
-    Http2Engine = Row::new(Holdfast, "http2-engine", Choice(&["holdfast", "h2"]), "holdfast",
-        "Implementation of HTTP/2 for clients. The next release removes 'h2', and this setting.").hidden();
     AllowPlaintext = Row::new(Holdfast, "allow-plaintext", Bool, "false",
         "Permit http:// URLs on addresses that other machines can reach.");
     CoreFiles = Row::new(Holdfast, "core-files", Bool, "false",

@@ -3,7 +3,6 @@
 //! This crate must not know RPCs, tenants or raft.
 
 pub mod answer_body;
-pub mod authority;
 pub mod connection_memory;
 pub mod framing;
 pub mod hang_up;

@@ -25,8 +25,8 @@ use tonic::{Request, Status};
 
 /// The body of a request, as it arrives.
 pub enum RequestBody {
-    /// Of HTTP/1, or of `--http2-engine=h2`.
-    Hyper(Incoming),
+    /// Of HTTP/1.
+    Http1(Incoming),
     /// Of HTTP/2.
     Http2(StreamBody),
 }
@@ -40,7 +40,7 @@ impl Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match self.get_mut() {
-            RequestBody::Hyper(body) => {
+            RequestBody::Http1(body) => {
                 let frame = Pin::new(body).poll_frame(context);
                 frame.map_err(|error| Status::from_error(error.into()))
             }
@@ -50,7 +50,7 @@ impl Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            RequestBody::Hyper(body) => body.is_end_stream(),
+            RequestBody::Http1(body) => body.is_end_stream(),
             RequestBody::Http2(body) => body.is_end_stream(),
         }
     }
@@ -370,12 +370,7 @@ pub async fn read_one(input: Input, max_bytes: usize) -> Result<Request<Bytes>, 
         && body.body.is_end_stream()
     {
         body.inbound.add(first.len())?;
-        let message = match body.body {
-            // A small request must not keep the connection's whole buffer.
-            RequestBody::Hyper(_) => Bytes::copy_from_slice(message),
-            RequestBody::Http2(_) => first.slice_ref(message),
-        };
-        return Ok(request.map(|_| message));
+        return Ok(request.map(|_| first.slice_ref(message)));
     }
     let request = request.map(|body| MessageReader::new(body, first, max_bytes));
     Box::pin(read_one_in_parts(request, is_gzip)).await

@@ -187,12 +187,6 @@ impl Tasks {
     }
 }
 
-impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks {
-    fn execute(&self, future: F) {
-        self.spawn(future).detach();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

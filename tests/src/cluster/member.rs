@@ -2,9 +2,7 @@
 
 use super::Certificates;
 use crate::{
-    Exit, Log, ServerOptions,
-    binary::engine_flag,
-    free_port,
+    Exit, Log, ServerOptions, free_port,
     options::Setup,
     process::{Process, Started},
     server_binary,
@@ -120,7 +118,7 @@ impl Member {
         let client = self.endpoint();
         let listen = format!("{}://127.0.0.1:{}", self.scheme, self.peer_port);
         let binary = options.binary.clone().unwrap_or_else(server_binary);
-        let mut command = Command::new(&binary);
+        let mut command = Command::new(binary);
         if setup == Setup::Etcd {
             // The name selects the profile.
             command.arg0("etcd");
@@ -146,7 +144,6 @@ impl Member {
                     .map(|found| found.flags(&self.name))
                     .unwrap_or_default(),
             )
-            .args(engine_flag(&binary))
             .args(&options.arguments);
         self.state = State::Running;
         self.process.spawn(command)

@@ -1,5 +1,5 @@
-//! The known attacks on HTTP/2 servers. With either engine, each costs limited memory and CPU time,
-//! and another client is served. How the attacker is stopped is checked for Holdfast's own engine.
+//! The known attacks on HTTP/2 servers. Each costs limited memory and CPU time, the attacker is
+//! stopped, and another client is served.
 
 use super::{
     client::{
@@ -10,7 +10,6 @@ use super::{
         ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, PING,
         SETTINGS, call_headers, data, field, frame, grpc, unary,
     },
-    is_own_engine,
     target::{Cost, Target},
 };
 use holdfast_tests::{ServerOptions, holdfast_only, soon, wire::get};
@@ -61,12 +60,10 @@ async fn flood_is_ended(target: &Target, cost: Cost, first: &[u8], step: impl Fn
         client.send(first).await;
         let attack = flood(client, reads, FLOOD_STEPS, &step);
         let mut client = target.withstands(cost, attack).await;
-        if is_own_engine() {
-            if reads == Reads::Everything {
-                assert_eq!(client.goaway, Some(ENHANCE_YOUR_CALM));
-            }
-            client.closed().await;
+        if reads == Reads::Everything {
+            assert_eq!(client.goaway, Some(ENHANCE_YOUR_CALM));
         }
+        client.closed().await;
     }
 }
 
@@ -100,10 +97,8 @@ async fn rapid_reset_is_slowed_down() {
         (client, begun.elapsed())
     };
     let (mut client, took) = target.withstands(Cost::CALLS, attack).await;
-    if is_own_engine() {
-        assert!(took > Duration::from_secs(1), "{took:?}");
-        client.assert_served(stream_id(CALLS)).await;
-    }
+    assert!(took > Duration::from_secs(1), "{took:?}");
+    client.assert_served(stream_id(CALLS)).await;
 }
 
 /// CVE-2025-8671: the client sends no RST_STREAM, but frames for which the server must send one.
@@ -191,7 +186,7 @@ async fn a_settings_flood_ends_the_connection() {
 /// A frame of 16 KiB has room for 2,730 changes of the initial window, each for all open streams.
 #[tokio::test]
 async fn settings_do_not_cost_time_for_each_open_stream() {
-    own_engine_only!();
+    holdfast_only!();
     let target = Target::start().await;
     let changes = (0..2_730).flat_map(|size| setting(INITIAL_WINDOW_SIZE, size).split_off(9));
     let long = frame(SETTINGS, 0, 0, &changes.collect::<Vec<_>>());
@@ -305,7 +300,7 @@ async fn window_updates_of_one_byte_are_slowed_down() {
             (flood(client, reads, UPDATES, step).await, begun.elapsed())
         };
         let (mut client, took) = target.withstands(Cost::FRAMES, attack).await;
-        if is_own_engine() && reads == Reads::Everything {
+        if reads == Reads::Everything {
             assert!(took > Duration::from_secs(1), "{took:?}");
             assert!(client.barrier().await.is_some(), "{:?}", client.goaway);
         }
@@ -317,7 +312,7 @@ async fn window_updates_of_one_byte_are_slowed_down() {
 async fn a_client_that_reads_nothing_is_not_read_either() {
     /// The requests, and the errors that name their path, are far more than socket buffers hold.
     const CALLS: u32 = 40_000;
-    own_engine_only!();
+    holdfast_only!();
     let target = Target::start().await;
     let headers = call_headers(&format!("/etcdserverpb.KV/{}", "%".repeat(2_000)));
     let attack = async {
@@ -348,11 +343,7 @@ async fn a_slow_preface_ends_at_the_handshake_timeout() {
     let target = Target::start_with(ServerOptions::etcd().flag("--tls-handshake-timeout=2s")).await;
     // Unknown settings, for which a byte at each interval needs ten minutes.
     let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[0xee; 6_000])].concat();
-    // The library `h2` has no time limit after the preface's 24 bytes.
-    let lengths: &[usize] = match is_own_engine() {
-        true => &[0, 1, 23, 24, 25, 33, 100],
-        false => &[0, 1, 23],
-    };
+    let lengths = [0, 1, 23, 24, 25, 33, 100];
     let stopping = async {
         let mut clients = Vec::new();
         for &length in lengths.iter().cycle().take(100) {
@@ -365,13 +356,11 @@ async fn a_slow_preface_ends_at_the_handshake_timeout() {
         }
     };
     let dripping = async {
-        if is_own_engine() {
-            let mut client = Client::silent(target.port).await;
-            client.send(PREFACE).await;
-            let mut rest = greeting[PREFACE.len()..].chunks(1);
-            while client.offer(rest.next().unwrap()).await {
-                tokio::time::sleep(DRIP_INTERVAL).await;
-            }
+        let mut client = Client::silent(target.port).await;
+        client.send(PREFACE).await;
+        let mut rest = greeting[PREFACE.len()..].chunks(1);
+        while client.offer(rest.next().unwrap()).await {
+            tokio::time::sleep(DRIP_INTERVAL).await;
         }
     };
     let attack = async { tokio::join!(stopping, soon("the slow sender is closed", dripping)) };

@@ -1,6 +1,8 @@
 //! The conformance suite h2spec, in its strict mode. `tests/h2spec` names its version.
 
-use holdfast_tests::{PATIENCE, Server, ServerOptions, free_port, go_build, security::Site};
+use holdfast_tests::{
+    PATIENCE, Server, ServerOptions, free_port, go_build, holdfast_only, security::Site,
+};
 use std::process::Command;
 
 /// Many cases need a stream that stays open until the request has ended, also for GET. Other paths
@@ -34,7 +36,7 @@ fn run(port: u16, arguments: &[&str]) {
 #[test]
 #[ignore = "needs Go and its module proxy"]
 fn h2spec_passes_in_plaintext() {
-    own_engine_only!();
+    holdfast_only!();
     let server = Server::start_with(options());
     run(server.port(), &[]);
 }
@@ -42,7 +44,7 @@ fn h2spec_passes_in_plaintext() {
 #[test]
 #[ignore = "needs Go and its module proxy"]
 fn h2spec_passes_with_tls() {
-    own_engine_only!();
+    holdfast_only!();
     let site = Site::new();
     let port = free_port();
     // h2spec cannot show a client certificate.

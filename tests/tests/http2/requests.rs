@@ -267,7 +267,7 @@ async fn headers_over_32_kib_get_status_431() {
 #[tokio::test]
 async fn a_client_that_cancels_thousands_of_calls_keeps_its_others() {
     const CALLS: u32 = 5_000;
-    own_engine_only!();
+    holdfast_only!();
     let server = Server::start();
     let mut client = Client::connect(server.port(), &[]).await;
     client.send(&window_update(0, 1 << 20)).await;

@@ -261,14 +261,4 @@ pub(crate) const SUITES: &[Suite] = &[
         action: Repeat(blackbox("console::size::")),
         variable: FULL_SIZE,
     },
-    Suite {
-        name: "h2-engine",
-        about: "black-box tests with the library h2 as the servers' HTTP/2 engine",
-        tools: &[TIER_2],
-        action: Repeat(blackbox(
-            "abuse:: api:: auth:: cluster:: differential:: errors:: expensive_requests:: \
-             extremes:: gateway:: hogs:: http2:: node:: security:: tenants:: watch_memory::",
-        )),
-        variable: Some(("HOLDFAST_TEST_HTTP2_ENGINE", "h2")),
-    },
 ];
