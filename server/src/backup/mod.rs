@@ -237,7 +237,6 @@ fn description(path: &Path, contents: &Contents) -> String {
     let origin = match contents.format {
         Format::Holdfast => "Holdfast",
         Format::Etcd => "etcd",
-        Format::Stream => "an earlier release of Holdfast; etcd cannot read it",
     };
     let compacted = records
         .compacted

@@ -97,11 +97,6 @@ impl SnapshotDecoder {
         self.info.as_ref()
     }
 
-    /// Whether the stream's end was read: nothing may follow.
-    pub fn has_ended(&self) -> bool {
-        self.ended
-    }
-
     /// Accepts the next piece of the stream and appends its records to `out`.
     ///
     /// # Errors

@@ -10,14 +10,12 @@
 //!   | main i64 | sub u32 | length u32 | row record` (as in [`crate::backend`])
 //! * the end: `3 | state records u64 | rows u64`. Nothing may follow.
 
-mod blocks;
 mod decode;
 mod install;
 mod reader;
 #[cfg(test)]
 mod tests;
 
-pub use blocks::SnapshotBlocks;
 pub use decode::{RECORD_MAX_BYTES, SnapshotDecoder, SnapshotError, SnapshotInfo, SnapshotItem};
 pub use install::{InstallError, Installer, StoreBuilder};
 pub use reader::SnapshotReader;

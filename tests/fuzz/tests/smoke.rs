@@ -179,6 +179,7 @@ fn of_the_seeds_only_these_are_refused() {
         .map(|(target, name, _)| format!("{target}/{name}"))
         .collect();
     let expected = [
+        "backup/meta_page",
         // Its entries are newer than the empty database.
         "backup/log",
         "headers/rebound",

@@ -6,7 +6,6 @@ mod history;
 mod import;
 mod interruptions;
 mod migrate;
-mod old_snapshots;
 mod platform;
 mod point_in_time;
 mod rollback;

@@ -3,13 +3,12 @@
 use crate::bolt::{Database, ReadAt};
 use crate::import::Head;
 use crate::rows::{KeptRows, RowReader, kept_rows};
-use crate::{BackupError, Progress, buckets, stream_file};
+use crate::{BackupError, Progress, buckets};
 use holdfast_auth::bounds::STATE_BYTES;
 use holdfast_state::TenantRecords;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::mvcc::{self, KeySpan, Mvcc, Restore, RestoreError};
-use holdfast_storage::snapshot::SnapshotItem;
-use holdfast_storage::{Row, TenantId, crc32c};
+use holdfast_storage::{Row, crc32c};
 use std::collections::BTreeSet;
 
 /// The highest revision and version in a backup. The other half of what the store permits stays for
@@ -19,20 +18,18 @@ pub const REVISION_MAX: i64 = mvcc::REVISION_MAX / 2;
 /// Receives the rows during the verification.
 pub(crate) type EachRow<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
 
-/// Who wrote a backup, and how.
+/// Who wrote a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// Holdfast, as an etcd database.
     Holdfast,
     /// etcd.
     Etcd,
-    /// An earlier release of Holdfast, in its own format.
-    Stream,
 }
 
 /// What a backup contains. The first five fields are those of `etcdutl snapshot status`.
 pub struct Contents {
-    /// CRC-32C of all buckets. For [`Format::Stream`], the first bytes of the SHA-256.
+    /// CRC-32C of all buckets.
     pub hash: u32,
     /// The revision of the last row. A compaction can leave it below the store's revision.
     pub last_revision: i64,
@@ -159,33 +156,6 @@ impl Contents {
             members: head.members,
             kept_rows,
             hash_around_rows,
-        })
-    }
-
-    pub(crate) fn of_stream(
-        source: &dyn ReadAt,
-        progress: &Progress,
-        each: EachRow<'_>,
-    ) -> Result<Contents, BackupError> {
-        let (mut check, mut records) = (RowCheck::new(), Vec::new());
-        let info = stream_file::read(source, progress, |item| match item {
-            SnapshotItem::Meta(key, value) => {
-                records.push((key, value));
-                Ok(())
-            }
-            SnapshotItem::Row(TenantId::DEFAULT, row) => {
-                check.add(&row).map_err(invalid)?;
-                each(row)
-            }
-            // No release has sent such a snapshot to a client.
-            SnapshotItem::Row(tenant, _) => Err(invalid(format!("it has rows of tenant {tenant}"))),
-        })?;
-        records.sort_unstable();
-        let records = TenantRecords::decode(&records, TenantId::DEFAULT).map_err(invalid)?;
-        Ok(Contents {
-            bytes: source.length()?,
-            format: Format::Stream,
-            ..check.into_contents(records, info.cluster_id)?
         })
     }
 }

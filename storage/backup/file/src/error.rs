@@ -2,7 +2,6 @@
 
 use crate::bolt::{BoltError, Element};
 use crate::wal::WalError;
-use holdfast_storage::snapshot::SnapshotError;
 use std::fmt::Display;
 use std::io;
 
@@ -15,9 +14,6 @@ pub enum BackupError {
     /// The pages are invalid.
     #[error(transparent)]
     Pages(#[from] BoltError),
-    /// A snapshot in the format of earlier releases is invalid.
-    #[error(transparent)]
-    Stream(#[from] SnapshotError),
     /// A key or value of a bucket is invalid.
     #[error("bucket {bucket} is damaged in page {page}: {reason}")]
     Record {

@@ -1,18 +1,17 @@
-//! A backup in any format that can be restored.
+//! A backup that Holdfast or etcd wrote.
 
 use crate::bolt::{Database, ReadAt};
 use crate::contents::EachRow;
 use crate::rows::{RowReader, kept_rows};
-use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory, stream_file};
-use holdfast_storage::snapshot::SnapshotItem;
-use holdfast_storage::{Row, TenantId, crc32c};
+use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory};
+use holdfast_storage::{Row, crc32c};
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// A file has a checksum if its length exceeds a multiple of this by that of the checksum.
-pub(crate) const SECTOR_BYTES: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 pub(crate) const HASH_BYTES: u64 = 32;
 /// Bytes that are hashed at once.
 const HASH_STEP_BYTES: u64 = 256 << 10;
@@ -97,24 +96,16 @@ impl Backup {
             let check = || check_hash(&*source, length);
             let hash = is_hashed.then(|| std::thread::Builder::new().spawn_scoped(scope, check));
             let hash = hash.transpose()?;
-            let contents = match stream_file::is_stream(&*source) {
-                true => Contents::of_stream(&*source, progress, each),
-                false => Contents::of_database(&*source, progress, each),
-            };
+            let contents = Contents::of_database(&*source, progress, each);
             let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
             Ok::<_, BackupError>((contents, hash))
         })?;
         // An error in the contents comes first, because it has a place.
-        let mut backup = Backup {
-            source,
-            contents: contents?,
-        };
-        match hash.transpose()? {
-            None if check == HashCheck::Required => return Err(BackupError::NoHash),
-            Some(hash) if backup.contents.format == Format::Stream => backup.contents.hash = hash,
-            _ => {}
+        let contents = contents?;
+        if hash.transpose()?.is_none() && check == HashCheck::Required {
+            return Err(BackupError::NoHash);
         }
-        Ok(backup)
+        Ok(Backup { source, contents })
     }
 
     /// From now on, rows that the last compaction had yet to remove are not read.
@@ -141,13 +132,6 @@ impl Backup {
         mut each: impl FnMut(Row) -> Result<(), E>,
     ) -> Result<(), E> {
         progress.begin(self.contents.bytes);
-        if self.contents.format == Format::Stream {
-            let each = |item| match item {
-                SnapshotItem::Row(TenantId::DEFAULT, row) => each(row),
-                _ => Ok(()),
-            };
-            return stream_file::read(&*self.source, progress, each).map(drop);
-        }
         let database = Database::open(&*self.source).map_err(BackupError::from)?;
         let is_own = self.contents.format == Format::Holdfast;
         let mut rows = RowReader::new(&database, is_own, &self.contents.kept_rows);
@@ -185,12 +169,11 @@ pub(crate) fn sha256(source: &dyn ReadAt, end: u64) -> std::io::Result<[u8; HASH
     Ok(hash.finalize().into())
 }
 
-/// Returns the first bytes of the SHA-256.
-pub(crate) fn check_hash(source: &dyn ReadAt, length: u64) -> Result<u32, BackupError> {
+fn check_hash(source: &dyn ReadAt, length: u64) -> Result<(), BackupError> {
     let (end, mut found) = (length - HASH_BYTES, [0; HASH_BYTES as usize]);
     source.fill(&mut found, end)?;
     match sha256(source, end)? == found {
-        true => Ok(u32::from_be_bytes([found[0], found[1], found[2], found[3]])),
+        true => Ok(()),
         false => Err(BackupError::OtherHash),
     }
 }

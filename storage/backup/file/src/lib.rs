@@ -20,7 +20,6 @@ mod platform;
 mod progress;
 mod rows;
 mod spare_file;
-mod stream_file;
 mod users;
 pub mod wal;
 

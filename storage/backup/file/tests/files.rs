@@ -1,8 +1,6 @@
-//! Files that etcd and earlier releases wrote, and files with unusual histories.
+//! Files that etcd and Holdfast wrote, and files with unusual histories.
 //!
-//! `files/etcd-*.snap` were saved from those releases of etcd. `holdfast.snap` and
-//! `holdfast.hfsnap` have the same data, in the present format and in that of earlier releases.
-//! The other `.hfsnap` files are for `tests/tests/data/old_snapshots.rs`.
+//! `files/etcd-*.snap` were saved from those releases of etcd.
 
 #![expect(
     clippy::unwrap_used,
@@ -104,25 +102,19 @@ fn snapshots_of_each_etcd_have_its_status() {
 }
 
 #[test]
-fn both_formats_of_holdfast_have_the_same_contents() {
-    let (new, old) = (open("holdfast.snap"), open("holdfast.hfsnap"));
-    assert_eq!(
-        (new.contents.format, old.contents.format),
-        (Format::Holdfast, Format::Stream)
+fn a_snapshot_of_holdfast_is_read() {
+    let backup = &open("holdfast.snap");
+    assert_eq!(backup.contents.format, Format::Holdfast);
+    let records = &backup.contents.records;
+    assert_eq!((records.revision, records.compacted), (6, Some(3)));
+    let changes = rows(backup).into_iter().map(|row| (row.key, row.version));
+    let expected = [("a", 2), ("b", 1), ("b", 0), ("leased", 1)];
+    assert!(changes.eq(expected.map(|(key, version)| (key.into(), version))));
+    assert_eq!(records.leases[0].0, rows(backup)[3].lease);
+    assert_ne!(
+        records.auth.user("alice").unwrap().limits,
+        UserLimits::default()
     );
-    for backup in [&new, &old] {
-        let records = &backup.contents.records;
-        assert_eq!((records.revision, records.compacted), (6, Some(3)));
-        let changes = rows(backup).into_iter().map(|row| (row.key, row.version));
-        let expected = [("a", 2), ("b", 1), ("b", 0), ("leased", 1)];
-        assert!(changes.eq(expected.map(|(key, version)| (key.into(), version))));
-        assert_eq!(records.leases[0].0, rows(backup)[3].lease);
-        assert_ne!(
-            records.auth.user("alice").unwrap().limits,
-            UserLimits::default()
-        );
-    }
-    assert_eq!(new.contents.records.auth, old.contents.records.auth);
 }
 
 #[test]

@@ -467,7 +467,8 @@ pub(super) fn backups() -> Vec<(&'static str, Vec<u8>)> {
         ("etcd_3_4", pack(file!("etcd-3.4.23.snap"))),
         ("etcd_3_7", pack(file!("etcd-3.7.4.snap"))),
         ("holdfast", pack(file!("holdfast.snap"))),
-        ("stream", [&[0], file!("holdfast.hfsnap")].concat()),
+        // Mode 0 reads the meta pages, which packed inputs lack.
+        ("meta_page", [&[0], &file!("holdfast.snap")[..80]].concat()),
         ("log", [&[2], file!("etcd-3.4.23.wal")].concat()),
     ]
 }
