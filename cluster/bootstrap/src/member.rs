@@ -87,8 +87,7 @@ pub enum BootstrapError {
 pub struct Bootstrap {
     /// Identity of the member.
     pub identity: Identity,
-    /// The initial members of a new cluster, or of one created by a version that did not store
-    /// members. Otherwise empty.
+    /// The initial members of a new cluster. Otherwise empty.
     pub founding: Vec<Member>,
     /// To be written to the data directory once the store has the initial members.
     pub to_write: Option<datadir::Identity>,
@@ -111,7 +110,7 @@ pub fn identify(
     security: &Security,
 ) -> Result<Bootstrap, BootstrapError> {
     if let Some(stored) = data_dir.identity()? {
-        return Ok(restart(config, stored));
+        return Ok(restart(stored));
     }
     let discovered;
     let members = match (&config.discovery_srv, &config.discovery_service) {
@@ -168,44 +167,26 @@ pub fn tell_if_founded_otherwise(config: &Config, identity: &Identity) {
     }
 }
 
-fn restart(config: &Config, stored: datadir::Identity) -> Bootstrap {
+fn restart(stored: datadir::Identity) -> Bootstrap {
     tracing::info!(
         cluster = format!("{:x}", stored.cluster_id),
         member = format!("{:x}", stored.member_id),
         profile = stored.profile.as_str(),
         "restarting member"
     );
-    let is_old = stored.instance == 0;
     let identity = Identity {
         cluster: stored.cluster_id,
         member: stored.member_id,
-        instance: if is_old {
-            fresh_instance()
-        } else {
-            stored.instance
-        },
+        instance: stored.instance,
         profile: match stored.profile {
             datadir::Profile::Strict => Profile::Strict,
             datadir::Profile::Etcd => Profile::Etcd,
         },
     };
-    if !is_old {
-        return Bootstrap {
-            identity,
-            founding: Vec::new(),
-            to_write: None,
-            contacts: Vec::new(),
-        };
-    }
-    // Created by a version without clusters: a single member, and no stored member list.
-    let own = alone(config, &identity);
     Bootstrap {
-        founding: vec![own],
-        to_write: Some(datadir::Identity {
-            instance: identity.instance,
-            ..stored
-        }),
         identity,
+        founding: Vec::new(),
+        to_write: None,
         contacts: Vec::new(),
     }
 }

@@ -124,8 +124,7 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
     if !config.quick_start {
         return Ok(None);
     }
-    // Earlier versions also used the quick start with some more settings, and created this
-    // directory then.
+    // An earlier start with settings of its own may have created this directory.
     let other = PathBuf::from(format!("{}.etcd", config.name));
     if !DataDir::is_founded(&config.data_dir) && DataDir::is_founded(&other) {
         let other = other.display();
@@ -136,6 +135,7 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
         .into());
     }
     quickstart::claim(&config.data_dir)?;
+    DataDir::check_format(&config.data_dir)?;
     let quick_start = quickstart::prepare(config)?;
     for warning in &quick_start.warnings {
         tracing::warn!("{warning}");

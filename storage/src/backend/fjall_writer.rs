@@ -8,10 +8,7 @@ use super::{
     engine::FjallEngine,
     errors::PersistError,
     journal_sync::{JournalSync, SyncFault},
-    keys::{
-        FORMAT_KEY, FORMAT_VERSION, FORMAT_VERSION_PENDING, PENDING_KEY, applied_key, meta_key,
-        row_key,
-    },
+    keys::{PENDING_KEY, applied_key, meta_key, row_key},
     mark::{JournalMark, Mark},
     persist::{Batch, BatchRow},
 };
@@ -126,11 +123,6 @@ impl FjallWriter {
         self.wait_until_ready()?;
         let engine = Arc::clone(&self.engine);
         let mut batch = engine.db.batch();
-        batch.insert(
-            &engine.meta,
-            FORMAT_KEY,
-            FORMAT_VERSION_PENDING.to_be_bytes(),
-        );
         batch.insert(&engine.meta, PENDING_KEY, rows.pending_record());
         self.commit(batch, self.applied)?;
         (self.is_pending, self.has_new_tables) = (true, true);
@@ -170,7 +162,6 @@ impl FjallWriter {
             }
         }
         if self.is_pending {
-            batch.insert(&engine.meta, FORMAT_KEY, FORMAT_VERSION.to_be_bytes());
             batch.remove(&engine.meta, PENDING_KEY);
         }
         self.commit(batch, changes.position)?;

@@ -28,9 +28,6 @@ pub(super) const PENDING_KEY: [u8; 1] = [3];
 
 /// The version of the store's format: keys, records, applied records.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// The version while there is a pending record. Releases that do not know it must not open the store
-/// then, but can after a clean stop.
-pub(super) const FORMAT_VERSION_PENDING: u32 = 2;
 
 /// fjall's keys are at most 65,535 bytes, one of which is [`META_PREFIX`].
 pub(super) const META_KEY_MAX_BYTES: usize = 65_534;

@@ -10,10 +10,7 @@ use super::{
     generations::{self, Current, ENGINE_DIR, ENGINE_DIR_NEW, MARK_FILE, Unreadable},
     home::Home,
     journal_sync::JournalSync,
-    keys::{
-        APPLIED_PREFIX, FORMAT_KEY, FORMAT_VERSION, FORMAT_VERSION_PENDING, PENDING_KEY,
-        applied_key,
-    },
+    keys::{APPLIED_PREFIX, FORMAT_KEY, FORMAT_VERSION, PENDING_KEY, applied_key},
     manifests::check_manifests,
     mark::Mark,
     repair::{check_journals, cut_to_mark, make_durable},
@@ -217,7 +214,7 @@ fn open_generation(
         }
         Err(error) => return Err(classify(&engine_dir, error)),
     };
-    let format = check_format(dir, &engine)?;
+    check_format(dir, &engine)?;
     let (batch, applied) = read_applied(&engine)?;
     if let Some(mark) = &mark
         && applied.index < mark.position.index
@@ -237,7 +234,10 @@ fn open_generation(
             "cut an incomplete, unsynced tail off the store's journal; the raft log still has its entries"
         );
     }
-    let is_pending = format == FORMAT_VERSION_PENDING;
+    let is_pending = engine
+        .meta
+        .contains_key(PENDING_KEY)
+        .map_err(|e| classify(&engine_dir, e))?;
     let has_unflushed_removals = is_pending && remove_pending_rows(&engine)?;
     let journals = JournalSync::new(&engine_dir, walked).map_err(OpenError::io(&engine_dir))?;
     let mut writer = FjallWriter {
@@ -300,21 +300,21 @@ fn create(home: &Path, options: &StoreOptions, anchor: &Arc<Anchor>) -> Result<(
     sync_dir(home)
 }
 
-/// Returns the version. A store of a newer format is left unchanged.
-fn check_format(dir: &Path, engine: &FjallEngine) -> Result<u32, Failure> {
+/// A store of a newer format is left unchanged.
+fn check_format(dir: &Path, engine: &FjallEngine) -> Result<(), Failure> {
     let format = engine
         .meta
         .get(FORMAT_KEY)
         .map_err(|e| classify(engine.dir(), e))?
         .and_then(|v| Some(u32::from_be_bytes(v.as_ref().try_into().ok()?)));
     match format {
-        Some(found) if found > FORMAT_VERSION_PENDING => Err(OpenError::NewerFormat {
+        Some(found) if found > FORMAT_VERSION => Err(OpenError::NewerFormat {
             path: dir.to_owned(),
             found,
-            supported: FORMAT_VERSION_PENDING,
+            supported: FORMAT_VERSION,
         }
         .into()),
-        Some(found @ (FORMAT_VERSION | FORMAT_VERSION_PENDING)) => Ok(found),
+        Some(FORMAT_VERSION) => Ok(()),
         _ => Err(damaged(engine.dir(), "has no format version")),
     }
 }

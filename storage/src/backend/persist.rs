@@ -244,13 +244,6 @@ impl Persister {
             position: self.persisted,
             ..Persisted::default()
         };
-        if let Writer::Fjall(writer) = &mut self.writer
-            && writer.is_pending
-            && segments.is_empty()
-        {
-            // An idle member must not keep the format that older releases refuse.
-            writer.write(&Batch::without_rows(&[], writer.applied), options)?;
-        }
         let mut rest = segments.as_slice();
         while !rest.is_empty() {
             let (count, rows) = match self.write_directly(rest, cache, options)? {

@@ -74,7 +74,7 @@ pub enum DataDirError {
         supported: u32,
     },
     /// The directory was written by a build from before the first release.
-    #[error("data directory {} has format {found}, this program reads only format {supported}; save a snapshot of each tenant with the program that wrote it, and restore them into a new cluster", path.display())]
+    #[error("data directory {} has format {found}, this program reads only format {supported}; it was not changed. Start the program that wrote it, and run `holdfastctl snapshot save`. Then use this release's `holdfastctl snapshot restore` with a new directory. Tenants that `snapshot status` does not list need snapshots of their own", path.display())]
     OlderFormat {
         /// The directory.
         path: PathBuf,

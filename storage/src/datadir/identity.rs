@@ -9,8 +9,6 @@ use std::{
 };
 
 const FIRST_LINE: &str = "holdfast-identity 2";
-/// The first line in directories that were created before instances existed.
-const OLD_FIRST_LINE: &str = "holdfast-identity 1";
 
 /// The rule set chosen at the cluster's bootstrap. It never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +58,7 @@ pub struct Identity {
     /// The cluster's profile.
     pub profile: Profile,
     /// A random number from the creation of the directory. It distinguishes this directory from
-    /// another one of the same member. 0 in directories from before instances existed.
+    /// another one of the same member.
     pub instance: u64,
 }
 
@@ -138,11 +136,9 @@ impl Identity {
             return Err("its checksum does not match");
         }
         let mut lines = body.lines();
-        let has_instance = match lines.next() {
-            Some(FIRST_LINE) => true,
-            Some(OLD_FIRST_LINE) => false,
-            _ => return Err("its version is unknown"),
-        };
+        if lines.next() != Some(FIRST_LINE) {
+            return Err("its version is unknown");
+        }
         let mut field = |name: &str| {
             lines
                 .next()
@@ -158,11 +154,7 @@ impl Identity {
             profile: field("profile")?
                 .parse()
                 .map_err(|_| "its profile is unknown")?,
-            instance: if has_instance {
-                id(field("instance")?)?
-            } else {
-                0
-            },
+            instance: id(field("instance")?)?,
         })
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! The lock is a `flock` on the directory itself. A lock on a file in it is not enough: someone may
 //! delete the file as stale. The next process would then lock a new file of that name while the
-//! first one still writes. The file `LOCK` is locked as well, because older builds know no other
-//! lock. Network file systems may also limit directory locks to one machine.
+//! first one still writes. The file `LOCK` is locked as well, because network file systems may
+//! limit directory locks to one machine.
 
 use super::errors::{DataDirError, io_error};
 use rustix::{fs::FlockOperation, io::Errno};

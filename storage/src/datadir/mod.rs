@@ -35,7 +35,8 @@ use std::{
 };
 
 /// The version of the directory's layout. A directory of another version is refused unchanged.
-pub const FORMAT_VERSION: u32 = 2;
+/// Builds before the first release used 1 and 2.
+pub const FORMAT_VERSION: u32 = 3;
 
 const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_WORD: &str = "holdfast-data";
@@ -84,12 +85,21 @@ impl DataDir {
         Ok(())
     }
 
+    /// Checks the version of the directory, if it has one. Changes nothing.
+    ///
+    /// # Errors
+    /// The version is not [`FORMAT_VERSION`], or cannot be read.
+    pub fn check_format(path: &Path) -> Result<(), DataDirError> {
+        read_format(path).map(drop)
+    }
+
     /// Returns the member's identity and the directory of its raft log. Changes nothing.
     ///
     /// # Errors
     /// The directory is in use, belongs to no member, or cannot be read.
     pub fn look(path: &Path) -> Result<(Identity, PathBuf), LookError> {
         Self::check_free(path)?;
+        Self::check_format(path)?;
         let identity = Identity::read(&path.join(IDENTITY_FILE))?;
         let identity = identity.ok_or_else(|| LookError::Nobodys {
             path: path.to_owned(),

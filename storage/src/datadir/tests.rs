@@ -167,13 +167,13 @@ fn a_newer_a_damaged_and_a_missing_format_are_refused() {
     set_mode(&path, 0o750);
     let error = open(&path).unwrap_err().to_string();
     assert!(
-        error.contains("has format 9") && error.contains("up to 2"),
+        error.contains("has format 9") && error.contains("up to 3"),
         "{error}"
     );
-    fs::write(&format, "holdfast-data 1\n").unwrap();
+    fs::write(&format, "holdfast-data 2\n").unwrap();
     assert!(matches!(
         open(&path),
-        Err(DataDirError::OlderFormat { found: 1, .. })
+        Err(DataDirError::OlderFormat { found: 2, .. })
     ));
     assert_eq!(mode(&path), 0o750, "a refused directory was touched");
     for bad in ["", "holdfast-data", "holdfast-data 0", "x 1"] {

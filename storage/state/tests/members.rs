@@ -59,17 +59,6 @@ fn the_founding_members_are_in_the_store_from_the_beginning() {
     assert_eq!(group.members().get(2), Some(&founder(2)));
 }
 
-#[test]
-fn a_data_directory_from_before_gets_its_member() {
-    let old = [revision_record(TenantId::DEFAULT)];
-    let mut group = Group::with_store(&old, &[founder(1)]).unwrap();
-    assert_eq!(group.members().voters(), [1]);
-    assert!(has_member_record(&group.snapshot(), 1));
-    assert!(group.apply(&publish(1, 5)).is_ok());
-    group.restart(&[founder(1)]);
-    assert_eq!(group.members().get(1).unwrap().instance, 5);
-}
-
 /// It knows no members until it receives a snapshot.
 #[test]
 fn a_member_that_joins_begins_without_members() {

@@ -295,6 +295,18 @@ fn a_second_process_on_the_directory_is_refused() {
 }
 
 #[test]
+fn a_directory_of_an_older_version_is_refused_untouched() {
+    holdfast_only!();
+    let mut server = Server::etcd();
+    server.terminate();
+    fs::write(server.data_dir().join("FORMAT"), "holdfast-data 2\n").unwrap();
+    let before = contents(&server.data_dir());
+    let exit = server.try_restart().expect_err("an older format");
+    assert!(exit.failed() && exit.says("snapshot restore"), "{exit:#?}");
+    assert_eq!(contents(&server.data_dir()), before);
+}
+
+#[test]
 fn a_directory_of_a_newer_version_is_refused_untouched() {
     holdfast_only!();
     let mut server = Server::etcd();

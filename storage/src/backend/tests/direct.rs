@@ -43,8 +43,8 @@ fn persist_when_idle(store: &Store) -> Persisted {
     store.persist().unwrap()
 }
 
-fn format(store: &Store) -> u8 {
-    fjall(store).meta.get(FORMAT_KEY).unwrap().unwrap()[3]
+fn is_pending(store: &Store) -> bool {
+    fjall(store).meta.contains_key(keys::PENDING_KEY).unwrap()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn many_rows_skip_the_journal() {
     stage(&store, 21..=2_000);
     let moved = persist_when_idle(&store);
     assert_eq!((moved.position, moved.rows), (at(2_000), 2 * 1_980));
-    assert_eq!((store.staged_bytes(), format(&store)), (0, 1));
+    assert_eq!((store.staged_bytes(), is_pending(&store)), (0, false));
     check(&store, 2_000);
     store.checkpoint().unwrap();
     with_writer(&store, |writer| {
@@ -80,7 +80,7 @@ fn rows_without_their_position_are_removed_and_can_be_written_again() {
         store.persist().unwrap();
         stage(&store, 21..=500);
         write_pending_table(&store);
-        assert_eq!(format(&store), 2);
+        assert!(is_pending(&store));
         drop(store);
 
         for _ in 0..2 {
@@ -93,7 +93,7 @@ fn rows_without_their_position_are_removed_and_can_be_written_again() {
         store.persist().unwrap();
         stage(&store, 26..=last);
         persist_when_idle(&store);
-        assert_eq!(format(&store), 1);
+        assert!(!is_pending(&store));
         drop(store);
 
         let (store, _) = open(&ground);
@@ -117,7 +117,6 @@ fn removing_them_needs_no_disk_space_until_the_next_batch() {
     let (store, _) = open(&ground);
     assert_eq!(fjall(&store).rows.disk_space(), bytes);
     store.persist().unwrap();
-    assert_eq!(format(&store), 1);
     drop(store);
     check(&open(&ground).0, 20);
 }

@@ -318,7 +318,7 @@ fn a_second_opener_and_a_newer_format_are_refused() {
         Store::open(&path, small()),
         Err(OpenError::NewerFormat {
             found: 3,
-            supported: 2,
+            supported: 1,
             ..
         })
     ));

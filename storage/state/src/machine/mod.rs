@@ -110,10 +110,9 @@ pub struct MachineOptions {
     /// setting is part of the cluster's profile and must be equal on all members, because it
     /// decides about commands.
     pub lease_ownership: bool,
-    /// The initial members, used if the store has none: in a new cluster, and with a data directory
-    /// from before records of members existed. They must be equal on all initial members, and must
-    /// not change as long as the store may be rebuilt from the log's first entry. Empty for a
-    /// member that joins: a snapshot has its members.
+    /// The initial members, used if the store has none. They must be equal on all initial members,
+    /// and must not change as long as the store may be rebuilt from the log's first entry. Empty
+    /// for a member that joins: a snapshot has its members.
     pub founding: Vec<Member>,
 }
 
