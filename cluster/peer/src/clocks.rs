@@ -24,7 +24,7 @@ const SET: u64 = 2_000;
 
 impl MemberClocks {
     /// Records a member's clock, which showed `shown` (milliseconds since 1970) during a round trip
-    /// that took `took` and has just ended. If `shown` is 0, the member does not support it.
+    /// that took `took` and has just ended. 0 means that the message had no time.
     pub(super) fn measured(&self, member: u64, shown: u64, took: Duration) {
         self.measured_at(member, shown, took, unix_millis());
     }

@@ -38,12 +38,6 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// of the log. `are_late` means that they were delayed for longer than an election takes.
     fn receive(&self, from: u64, messages: Vec<Bytes>, are_late: bool);
 
-    /// Whether this member is known to have a key. A connection without a proof of the key is then
-    /// refused.
-    fn has_key(&self, _member: u64) -> bool {
-        false
-    }
-
     /// Called when a member's key was learned at its own address, before it is in the member list.
     fn met(&self, member: u64, name: &str);
 

@@ -7,8 +7,9 @@ use holdfast_proto::peer as pb;
 use std::fmt;
 use tonic::{Code, Status};
 
-/// Version of the peer protocol. It increases with incompatible changes.
-pub(crate) const PROTOCOL_VERSION: u32 = 1;
+/// Version of the peer protocol. It increases with incompatible changes. Builds before the first
+/// release used 1, with other format levels.
+pub(crate) const PROTOCOL_VERSION: u32 = 2;
 
 /// The trailer with the reason of a refusal, in one word.
 const REFUSAL: &str = "holdfast-refusal";
@@ -69,8 +70,6 @@ pub struct Known {
     pub named_elsewhere: bool,
     /// Key of the member, if it is published.
     pub key: Option<MemberPublicKey>,
-    /// Whether the member is known to run a version that has keys.
-    pub must_have_key: bool,
 }
 
 /// Why a member is refused.
@@ -350,8 +349,8 @@ mod tests {
         type Case = (fn(&mut pb::Hello), Refusal);
         let refused: [Case; 11] = [
             (|h| h.profile = 2, Refusal::OtherCluster),
-            (|h| h.protocol = 2, Refusal::Protocol),
-            (|h| h.protocol = 0, Refusal::Protocol),
+            (|h| h.protocol = 3, Refusal::Protocol),
+            (|h| h.protocol = 1, Refusal::Protocol),
             (|h| h.cluster_id = 8, Refusal::OtherCluster),
             (|h| h.to_member = 3, Refusal::OtherMember),
             (|h| h.from_member = 0, Refusal::Malformed),

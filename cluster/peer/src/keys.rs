@@ -17,13 +17,12 @@ use std::collections::HashMap;
 /// Keys of members that have not published them yet.
 #[derive(Default)]
 pub(super) struct LearnedKeys {
-    /// `None` for members with a version that has no keys.
-    keys: Mutex<HashMap<u64, Option<MemberPublicKey>>>,
+    keys: Mutex<HashMap<u64, MemberPublicKey>>,
 }
 
 impl LearnedKeys {
     /// Stores a key. Returns whether it is new.
-    fn learn(&self, member: u64, key: Option<MemberPublicKey>) -> bool {
+    fn learn(&self, member: u64, key: MemberPublicKey) -> bool {
         self.keys.lock().insert(member, key) != Some(key)
     }
 
@@ -42,17 +41,11 @@ impl LearnedKeys {
         known: &Known,
         proven: Option<MemberPublicKey>,
     ) -> Result<(), Refusal> {
-        let expected = match known.key {
-            Some(key) => Some(key),
-            None => match self.keys.lock().get(&member) {
-                None => return Err(Refusal::NotMet),
-                Some(learned) => *learned,
-            },
-        };
+        let expected = known.key.or_else(|| self.keys.lock().get(&member).copied());
         match expected {
+            None => Err(Refusal::NotMet),
             Some(_) if proven == expected => Ok(()),
-            None if !known.must_have_key => Ok(()),
-            _ => Err(Refusal::Key),
+            Some(_) => Err(Refusal::Key),
         }
     }
 }
@@ -76,8 +69,7 @@ impl From<(Refusal, String)> for ProofError {
     }
 }
 
-/// Proves this member's key on a new connection to member `to`, and learns that member's key.
-/// Returns it, or `None` for a version without keys.
+/// Proves this member's key on a new connection to member `to`, and returns that member's key.
 ///
 /// # Errors
 /// [`ProofError`]
@@ -86,17 +78,11 @@ pub(super) async fn exchange(
     handler: &dyn PeerHandler,
     connection: &mut Connection,
     to: u64,
-) -> Result<Option<MemberPublicKey>, ProofError> {
+) -> Result<MemberPublicKey, ProofError> {
     let channel = connection.holder.channel();
     let proof = shared.me.prove(to, channel, true);
     let answer = connection.requests.call("Prove", &proof, |_| Ok(())).await;
     let answer: pb::Proof = match answer {
-        Err(CallError::Answered(status)) if status.code() == tonic::Code::Unimplemented => {
-            if handler.has_key(to) {
-                return Err((Refusal::Key, "the other end does not support it".to_owned()).into());
-            }
-            return Ok(None);
-        }
         // Ignore these: they would stop this member permanently, but their sender is unproven.
         Err(CallError::Refused(Refusal::Removed | Refusal::Wiped)) => {
             let error = "a refusal before the other end has proven its identity".to_owned();
@@ -105,12 +91,11 @@ pub(super) async fn exchange(
         answer => answer?,
     };
     let (hello, key) = shared.me.read_proof(answer, channel, false)?;
-    answered_by(shared, handler, connection, to, &hello, Some(key))?;
-    Ok(Some(key))
+    answered_by(shared, handler, connection, to, &hello, key)?;
+    Ok(key)
 }
 
-/// Requests a proof of the key from the member that described itself on a connection. Returns
-/// `None` for a version without keys.
+/// Requests a proof of the key from the member that described itself on a connection.
 ///
 /// # Errors
 /// The identity differs from the description, or is not proven.
@@ -118,21 +103,18 @@ pub(super) async fn of_described(
     shared: &Shared,
     connection: &mut Connection,
     described: &Description,
-) -> Result<Option<MemberPublicKey>, CallError> {
+) -> Result<MemberPublicKey, CallError> {
     let channel = connection.holder.channel();
     let proof = shared.me.prove(described.member, channel, true);
-    let answer = connection.requests.call("Prove", &proof, |_| Ok(())).await;
-    let answer: pb::Proof = match answer {
-        Err(CallError::Answered(status)) if status.code() == tonic::Code::Unimplemented => {
-            return Ok(None);
-        }
-        answer => answer?,
-    };
+    let answer = connection
+        .requests
+        .call("Prove", &proof, |_| Ok(()))
+        .await?;
     let proven = shared.me.read_proof(answer, channel, false);
     let (hello, key) = proven.map_err(|(refusal, _)| CallError::Refused(refusal))?;
     let is_it = hello.from == described.member && hello.name == described.name;
     is_it
-        .then_some(Some(key))
+        .then_some(key)
         .ok_or(CallError::Refused(Refusal::OtherMember))
 }
 
@@ -146,7 +128,7 @@ pub(super) fn answered_by(
     connection: &Connection,
     to: u64,
     hello: &Hello,
-    proven: Option<MemberPublicKey>,
+    proven: MemberPublicKey,
 ) -> Result<(), (Refusal, String)> {
     if hello.from != to {
         return Err((Refusal::OtherMember, format!("{:x}", hello.from)));
@@ -157,12 +139,12 @@ pub(super) fn answered_by(
         .holder
         .may_speak_for(&hello.name, &known)
         .map_err(|why| (Refusal::Certificate, why))?;
-    if known.key.is_none() && shared.learned_keys.learn(to, proven) && proven.is_some() {
+    if known.key.is_none() && shared.learned_keys.learn(to, proven) {
         handler.met(to, &hello.name);
     }
     shared
         .learned_keys
-        .check(to, &known, proven)
+        .check(to, &known, Some(proven))
         .map_err(without_detail)?;
     connection.holder.speaks_for(&hello.name);
     Ok(())
@@ -180,10 +162,6 @@ mod tests {
             key: Some([1; 32]),
             ..Known::default()
         };
-        let upgraded = Known {
-            must_have_key: true,
-            ..Known::default()
-        };
         let check = |known, proven: Option<u8>| {
             let proven = proven.map(|byte| [byte; 32]);
             learned.check(7, known, proven).err()
@@ -192,11 +170,7 @@ mod tests {
         assert_eq!(check(&published, Some(1)), None);
         assert_eq!(check(&published, Some(2)), Some(Refusal::Key));
         assert_eq!(check(&published, None), Some(Refusal::Key));
-        // A member with an older version has no key.
-        assert!(learned.learn(7, None));
-        assert_eq!(check(&unpublished, None), None);
-        assert_eq!(check(&upgraded, None), Some(Refusal::Key));
-        assert!(learned.learn(7, Some([2; 32])) && !learned.learn(7, Some([2; 32])));
+        assert!(learned.learn(7, [2; 32]) && !learned.learn(7, [2; 32]));
         assert_eq!(check(&unpublished, Some(2)), None);
         assert_eq!(check(&unpublished, Some(1)), Some(Refusal::Key));
         assert_eq!(check(&unpublished, None), Some(Refusal::Key));

@@ -517,7 +517,7 @@ impl PeerNet {
     }
 
     /// Asks the member at a URL for the member list, and whether member `about` was removed (0 for
-    /// none). Also returns the key that it has proven; `None` for a version without keys.
+    /// none). Also returns the key that it has proven.
     ///
     /// # Errors
     /// No response, another cluster, or an identity that is not proven.
@@ -525,7 +525,7 @@ impl PeerNet {
         &self,
         url: String,
         about: u64,
-    ) -> Result<(Description, Option<MemberPublicKey>), CallError> {
+    ) -> Result<(Description, MemberPublicKey), CallError> {
         let shared = self.shared.clone();
         let own_cluster = shared.me.cluster;
         // Connections must run on this runtime.

@@ -69,13 +69,13 @@ impl Publication {
         })
     }
 
-    /// A command that publishes the member's key, if the list has none and all members support it.
+    /// A command that publishes the member's key, if the list lacks it.
     /// If the key file is lost, a single member creates a new key; in a larger cluster, the others
     /// refuse the new key.
-    pub fn unpublished_key(&self, members: &Membership) -> Option<Command> {
+    fn unpublished_key(&self, members: &Membership) -> Option<Command> {
         let own = members.get(self.id)?;
         let is_new = own.instance == self.instance && own.key != Some(self.key);
         let (id, key) = (self.id, self.key);
-        (is_new && members.have_keys()).then_some(Command::MemberKey { id, key })
+        is_new.then_some(Command::MemberKey { id, key })
     }
 }

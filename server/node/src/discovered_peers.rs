@@ -24,7 +24,6 @@ impl DiscoveredPeers {
             name: has_published.then(|| reported.name.clone()),
             named_elsewhere: members.iter().any(|member| member.name == hello.name),
             key: reported.key,
-            must_have_key: members.have_keys(),
         })
     }
 

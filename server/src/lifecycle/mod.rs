@@ -329,13 +329,12 @@ async fn serve_clients(
 /// The background tasks of the main thread.
 fn tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send>>> {
     let (members, leader, corruption) = (node.clone(), node.clone(), node.clone());
-    let (contacts, keys, votes) = (node.clone(), node.clone(), node.clone());
+    let (contacts, votes) = (node.clone(), node.clone());
     let forced = node.clone();
     vec![
         Box::pin(async move { members.follow_members().await }),
         Box::pin(async move { cluster::watch_leader(&leader).await }),
         Box::pin(async move { cluster::keep_contacts(&contacts).await }),
-        Box::pin(async move { cluster::keep_key_published(&keys).await }),
         Box::pin(async move { cluster::promote_ready_learners(&votes).await }),
         Box::pin(async move { cluster::remove_forced_members(&forced).await }),
         Box::pin(async move { cluster::watch_for_corruption(&corruption).await }),

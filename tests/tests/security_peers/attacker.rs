@@ -245,7 +245,7 @@ impl Target {
             let described = eventually(PATIENCE, "all are published", async || {
                 let mut line = target.line(index, &own).await.ok()?;
                 let request = pb::DescribeRequest {
-                    protocol: 1,
+                    protocol: 2,
                     about: 0,
                 };
                 let described: pb::DescribeResponse =
@@ -328,7 +328,7 @@ impl Target {
     /// A valid Hello from one member to another.
     pub(crate) fn hello(&self, from: usize, to: usize) -> pb::Hello {
         pb::Hello {
-            protocol: 1,
+            protocol: 2,
             cluster_id: self.cluster_id,
             from_member: self.ids[from],
             from_name: format!("m{from}"),

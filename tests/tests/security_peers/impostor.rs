@@ -103,7 +103,7 @@ async fn nobody_without_the_key_introduces_members() {
         };
         let described = pb::DescribeResponse {
             was_removed: false,
-            protocol: 1,
+            protocol: 2,
             cluster_id: target.cluster_id,
             member_id: invented.id,
             name: invented.name.clone(),

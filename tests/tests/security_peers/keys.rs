@@ -72,7 +72,7 @@ fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 4] {
 
 async fn described(line: &mut Line) -> pb::DescribeResponse {
     let request = pb::DescribeRequest {
-        protocol: 1,
+        protocol: 2,
         about: 0,
     };
     line.ask("Describe", &request).await.message()
@@ -214,7 +214,7 @@ async fn a_joiner_hears_only_the_cluster_that_it_was_told_of() {
     eventually(PATIENCE, "the joiner answers", async || {
         let mut line = target.line(joiner, &one).await.ok()?;
         let request = frame(&pb::DescribeRequest {
-            protocol: 1,
+            protocol: 2,
             about: 0,
         });
         let answer = line.call("Describe", request).await.ok()?;

@@ -22,7 +22,7 @@ async fn is_kept_out(target: &Target, dial: &Dial, what: &str) {
     if let Ok(mut line) = Line::open(dial).await {
         // With TLS 1.3, the rejection may arrive after the handshake has completed on the client.
         let request = super::attacker::frame(&pb::DescribeRequest {
-            protocol: 1,
+            protocol: 2,
             about: 0,
         });
         let answer = line.call("Describe", request).await;

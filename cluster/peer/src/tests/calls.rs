@@ -157,7 +157,7 @@ fn descriptions_are_bounded() {
         ..pb::Member::default()
     };
     let bad: [fn(&mut pb::DescribeResponse); 5] = [
-        |d| d.protocol = 2,
+        |d| d.protocol = 3,
         |d| d.cluster_id = 0,
         |d| d.member_id = 0,
         |d| d.name = "a\u{7}".to_owned(),

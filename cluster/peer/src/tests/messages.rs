@@ -260,7 +260,7 @@ fn nonsense_instead_of_a_beginning_is_refused() {
             .call(
                 "Describe",
                 &pb::DescribeRequest {
-                    protocol: 1,
+                    protocol: 2,
                     about: 0,
                 },
                 |_| Ok(()),

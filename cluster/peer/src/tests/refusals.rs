@@ -93,7 +93,7 @@ fn the_one_who_dials_judges_as_well() {
 fn another_protocol_in_every_call() {
     let one = Node::new(me(1), plain());
     let hello = Some(pb::Hello {
-        protocol: 2,
+        protocol: 3,
         ..me(2).hello(1)
     });
     client(async {
@@ -123,7 +123,7 @@ fn another_protocol_in_every_call() {
         refused!("Verify", VerifyRequest, pb::VerifyResponse);
         let mut connection = connect(&one).await;
         let request = pb::DescribeRequest {
-            protocol: 2,
+            protocol: 3,
             about: 0,
         };
         let answer: Result<pb::DescribeResponse, _> = connection

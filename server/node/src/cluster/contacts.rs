@@ -127,7 +127,7 @@ async fn ask_by_flags(node: &Node) -> Vec<Description> {
 fn may_introduce(
     members: &Membership,
     answer: &Description,
-    proven: Option<MemberPublicKey>,
+    proven: MemberPublicKey,
     is_told: bool,
 ) -> bool {
     if members.is_removed(answer.member) {
@@ -136,8 +136,8 @@ fn may_introduce(
     let is_it = |member: &&Member| member.id == answer.member || member.name == answer.name;
     match members.iter().find(is_it) {
         Some(member) if member.id != answer.member => false,
-        Some(member) => member.key.is_none() || member.key == proven,
-        None => is_told && (proven.is_some() || !members.have_keys()),
+        Some(member) => member.key.is_none_or(|key| key == proven),
+        None => is_told,
     }
 }
 
@@ -214,18 +214,18 @@ mod tests {
             .fold(Membership::default(), |members, command| {
                 members.after(command).expect("a change")
             });
-        let may = |id: u64, proven: Option<u8>, is_told| {
+        let may = |id: u64, proven: u8, is_told| {
             let answer = Description {
                 member: id,
                 name: format!("m{}", id % 10),
                 ..Description::default()
             };
-            may_introduce(&members, &answer, proven.map(|byte| [byte; 32]), is_told)
+            may_introduce(&members, &answer, [proven; 32], is_told)
         };
-        assert!(may(2, Some(2), false));
-        assert!(!may(2, Some(3), true) && !may(2, None, true));
+        assert!(may(2, 2, false));
+        assert!(!may(2, 3, true));
         // Another member with the same name, and a member known only from the flags.
-        assert!(!may(12, Some(2), true));
-        assert!(!may(3, Some(3), false) && may(3, Some(3), true));
+        assert!(!may(12, 2, true));
+        assert!(!may(3, 3, false) && may(3, 3, true));
     }
 }

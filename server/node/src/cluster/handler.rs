@@ -14,7 +14,7 @@ use holdfast_peer::{
     SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
 };
 use holdfast_replica::{member_change, security_change};
-use holdfast_state::{Command, IncomingState, MEMBER_KEYS_LEVEL, Tenant, caller_of_bytes};
+use holdfast_state::{Command, IncomingState, Tenant, caller_of_bytes};
 use holdfast_storage::TenantId;
 use holdfast_storage::snapshot::Installer;
 use std::sync::Arc;
@@ -76,17 +76,7 @@ impl PeerHandler for Handler {
                 .iter()
                 .any(|member| member.id != hello.from && member.name == hello.name),
             key: known.and_then(|member| member.key),
-            must_have_key: members.have_keys()
-                || known.is_some_and(|member| member.version.level >= MEMBER_KEYS_LEVEL),
         })
-    }
-
-    fn has_key(&self, member: u64) -> bool {
-        let members = self.node.tenants.members();
-        members
-            .get(member)
-            .is_some_and(|member| member.key.is_some())
-            || members.have_keys()
     }
 
     fn met(&self, member: u64, name: &str) {

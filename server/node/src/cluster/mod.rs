@@ -18,7 +18,7 @@ pub use contacts::keep_contacts;
 pub use handler::Handler;
 pub use leader::watch_leader;
 pub use links::Links;
-pub use publish::{keep_key_published, publish};
+pub use publish::publish;
 pub use removals::remove_forced_members;
 pub use verification::{Findings, watch_for_corruption};
 

@@ -62,26 +62,3 @@ pub async fn publish(node: &Node) -> Result<(), PublishError> {
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
-
-/// Publishes this member's key once no member runs a release without keys. Runs until the node is
-/// dropped.
-pub async fn keep_key_published(node: &Node) {
-    let publication = publication(node);
-    let mut changes = node.cluster.member_changes.clone();
-    loop {
-        let command = publication.unpublished_key(&changes.borrow_and_update());
-        if let Some(command) = command {
-            match node.propose(TenantId::DEFAULT, &command).await {
-                Ok(_) => tracing::info!("published this member's key to the cluster"),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot publish this member's key yet");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    changes.mark_changed();
-                }
-            }
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
-}

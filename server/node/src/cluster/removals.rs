@@ -141,14 +141,9 @@ enum Verdict {
 }
 
 /// Only members that prove their key are believed.
-fn judge(
-    members: &Membership,
-    me: u64,
-    answer: &Description,
-    proven: Option<MemberPublicKey>,
-) -> Verdict {
+fn judge(members: &Membership, me: u64, answer: &Description, proven: MemberPublicKey) -> Verdict {
     let known = members.get(answer.member);
-    let is_proven = known.is_some_and(|known| known.key.is_none() || known.key == proven);
+    let is_proven = known.is_some_and(|known| known.key.is_none_or(|key| key == proven));
     let has_me = answer.members.iter().any(|member| member.id == me);
     match (answer.was_removed && is_proven, has_me) {
         (false, _) => Verdict::Stays,

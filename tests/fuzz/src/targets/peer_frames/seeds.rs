@@ -81,7 +81,7 @@ pub(crate) fn frames() -> Vec<(&'static str, Vec<u8>)> {
     };
     let description = pb::DescribeResponse {
         was_removed: true,
-        protocol: 1,
+        protocol: 2,
         cluster_id: 0xc1,
         member_id: 2,
         name: "m2".to_owned(),
