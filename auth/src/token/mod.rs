@@ -48,10 +48,10 @@ pub struct Claims {
     pub credential: u64,
     /// [`PasswordHash::mark`](crate::PasswordHash::mark) of the user's password when the token was
     /// issued (`password`). After a restore from a backup, a new user can get the same numbers;
-    /// this value still differs. Tokens of older versions do not have it.
+    /// this value still differs. `None` for a user without a password.
     pub password: Option<u64>,
-    /// The member that issued the token (`member`), whose clock determined the times. Tokens of
-    /// older versions do not have it.
+    /// The member that issued the token (`member`), whose clock determined the times. Without it,
+    /// the local clock applies.
     pub member: Option<u64>,
     /// When the token was issued (`iat`).
     pub issued_at: u64,

@@ -450,10 +450,7 @@ impl ConnectionIdentity {
 fn check_user(auth: &AuthState, claims: &Claims) -> Result<(), Denied> {
     let user = auth.user(&claims.user).ok_or(Denied::InvalidToken)?;
     let mark = user.password.as_ref().map(PasswordHash::mark);
-    let is_same = user.id.0 == claims.user_id
-        && claims
-            .password
-            .is_none_or(|password| Some(password) == mark);
+    let is_same = user.id.0 == claims.user_id && claims.password == mark;
     is_same.then_some(()).ok_or(Denied::InvalidToken)
 }
 

@@ -188,6 +188,7 @@ async fn tokens_of_another_tenant_audience_or_issuer_are_refused() {
         json!({ "epoch": 0 }),
         json!({ "epoch": null }),
         json!({ "credential": null }),
+        json!({ "password": null }),
         json!({ "username": "root" }),
         json!({ "sub": "root" }),
     ] {
