@@ -86,7 +86,7 @@ pub enum AuthChange {
         /// The new values.
         changes: LimitChanges,
     },
-    /// From now on the tenant's rows name their writers. Older builds cannot read such rows, so a
+    /// From now on the tenant's rows name their writers. This makes each row longer, so a
     /// member proposes this only when a user with a quota writes. It cannot be undone.
     RecordWriters,
     /// Replace a hash after a successful login, for example an imported bcrypt hash. Has no effect

@@ -18,9 +18,6 @@ pub(crate) fn obstacles(node: &Node) -> Vec<String> {
     if !node.default_tenant.auth().is_enabled() {
         found.push("authentication is off: add users, and enable it (auth enable)".to_owned());
     }
-    if !node.tenants.members().know_lease_owners() {
-        found.push("a member runs an older release: upgrade it first".to_owned());
-    }
     if config.profile_is_given && config.profile == Profile::Etcd {
         found.push("this member is started with --profile=etcd: remove that flag".to_owned());
     }

@@ -30,6 +30,8 @@ pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
         () = readable(node) => {}
         never = tell(node) => match never {}
     }
+    // The replayed log may have published the version of an earlier start, with a higher level.
+    cluster::publish(node).await?;
     if node
         .config
         .feature_gates

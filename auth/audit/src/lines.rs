@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
-/// A record has at most 56 KiB. Earlier versions wrote up to 80 KiB.
+/// Well above the longest record, which has 56 KiB.
 pub(crate) const MAX_LINE_BYTES: usize = 128 << 10;
 
 /// Bytes per read.

@@ -226,7 +226,7 @@ fn decode_settings(fields: &mut Fields<'_>) -> Result<(bool, u64, u64), RecordEr
     Ok((enabled, revision, tokens_since))
 }
 
-/// The format byte and the limits. Older members can read a record without limits.
+/// The format byte and the limits.
 fn encode_head(limits: UserLimits) -> Vec<u8> {
     if limits == UserLimits::default() {
         return vec![FORMAT];

@@ -31,7 +31,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Checks a Hello against the member list. Other checks have already been done.
     ///
     /// # Errors
-    /// [`Refusal::UnknownMember`], [`Refusal::Removed`] or [`Refusal::Wiped`].
+    /// [`Refusal::UnknownMember`], [`Refusal::Removed`], [`Refusal::Level`] or [`Refusal::Wiped`].
     fn check(&self, hello: &Hello) -> Result<Known, Refusal>;
 
     /// Handles messages of one member, in the order in which they were sent. May block for one sync

@@ -17,8 +17,7 @@ const REFUSAL: &str = "holdfast-refusal";
 /// Version of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerVersion {
-    /// Feature level. It increases with each feature that all members must support before it is
-    /// used.
+    /// The highest format level that the member can read.
     pub level: u32,
     /// Release version for display, at most 64 bytes.
     pub text: String,
@@ -79,6 +78,8 @@ pub enum Refusal {
     Malformed,
     /// The protocol versions differ.
     Protocol,
+    /// The member's format level is below the cluster's.
+    Level,
     /// The sender belongs to another cluster.
     OtherCluster,
     /// The message is for another member. The address no longer belongs to that member, or never
@@ -99,9 +100,10 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    const ALL: [Refusal; 10] = [
+    const ALL: [Refusal; 11] = [
         Self::Malformed,
         Self::Protocol,
+        Self::Level,
         Self::OtherCluster,
         Self::OtherMember,
         Self::UnknownMember,
@@ -117,6 +119,7 @@ impl Refusal {
         match self {
             Self::Malformed => "malformed",
             Self::Protocol => "protocol",
+            Self::Level => "level",
             Self::OtherCluster => "other_cluster",
             Self::OtherMember => "other_member",
             Self::UnknownMember => "unknown_member",
@@ -154,6 +157,7 @@ impl fmt::Display for Refusal {
         f.write_str(match self {
             Self::Malformed => "the hello message is missing or invalid",
             Self::Protocol => "the members have different versions of the peer protocol",
+            Self::Level => "the member's format level is below the cluster's: start it with a newer release",
             Self::OtherCluster => "the members belong to different clusters",
             Self::OtherMember => "another member answers at this address",
             Self::UnknownMember => "the member ID is unknown",

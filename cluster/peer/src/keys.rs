@@ -84,7 +84,7 @@ pub(super) async fn exchange(
     let answer = connection.requests.call("Prove", &proof, |_| Ok(())).await;
     let answer: pb::Proof = match answer {
         // Ignore these: they would stop this member permanently, but their sender is unproven.
-        Err(CallError::Refused(Refusal::Removed | Refusal::Wiped)) => {
+        Err(CallError::Refused(Refusal::Removed | Refusal::Wiped | Refusal::Level)) => {
             let error = "a refusal before the other end has proven its identity".to_owned();
             return Err(CallError::Malformed(error).into());
         }

@@ -48,9 +48,6 @@ impl Admission for LogAdmission {
                     // It may be a tenant that was just created or removed. Applying the command finds
                     // out.
                     let tenant = self.tenants.get(tenant);
-                    if tenant.is_none() && !self.tenants.members().know_tenants() {
-                        return Err("a command for an unknown tenant".to_owned());
-                    }
                     if caller == Caller::Server && !is_of_member(&command, from) {
                         return Err("a command that needs a caller has none".to_owned());
                     }

@@ -5,5 +5,4 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-mod admission;
 mod two_replicas;

@@ -46,6 +46,7 @@ impl Directory {
             lease_ownership: identity.profile == Profile::Strict,
             founding,
         };
+        holdfast_state::check_stored_level(&store)?;
         if self.known.is_none() {
             // An earlier first start may have ended before it wrote the identity. Its settings may
             // have named other initial members, which the store still has.

@@ -86,14 +86,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Begins to count the bytes of each user. `--user-quota-bytes` may be set during a rolling
-    /// upgrade, so older members only postpone this.
+    /// Begins to count the bytes of each user.
     async fn record_writers(&self) -> Result<(), Status> {
-        if self.node().tenants.members().know_user_limits() {
-            let command = Command::Auth(AuthChange::RecordWriters);
-            let proposed = self.worker.propose_internal(&self.tenant, &command).await;
-            proposed.map_err(|error| self.unanswered(error))?;
-        }
+        let command = Command::Auth(AuthChange::RecordWriters);
+        let proposed = self.worker.propose_internal(&self.tenant, &command).await;
+        proposed.map_err(|error| self.unanswered(error))?;
         Ok(())
     }
 

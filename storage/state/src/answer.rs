@@ -325,9 +325,6 @@ pub enum Refusal {
     /// The tenant has the maximum number of raised alarms.
     #[error("etcdserver: too many requests")]
     TooManyAlarms,
-    /// The maximum number of token keys is in use.
-    #[error("etcdserver: too many requests")]
-    TooManyTokenKeys,
     /// A member has this id already.
     #[error("etcdserver: member ID already exist")]
     MemberExists,

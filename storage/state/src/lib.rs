@@ -52,14 +52,13 @@ pub use lease_shares::GrantReservation;
 pub use machine::{
     ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
     Outcome, PurgedData, RestoreError, TenantHashes, TenantRecords, Verification, WriteCost,
-    found_anew, stored_revision,
+    check_stored_level, found_anew, stored_revision,
 };
 pub use machine::{REGISTRY_ID, StoredTenant, Timeline};
 pub use membership::{
-    IMPORT_LEVEL, LATER_VOTES_LEVEL, LEASE_OWNERSHIP_LEVEL, MEMBER_IDS_MAX, MEMBER_KEYS_LEVEL,
-    MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
-    MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault,
-    TENANT_UIDS_LEVEL, TENANTS_LEVEL, USER_LIMITS_LEVEL,
+    LevelError, MEMBER_IDS_MAX, MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX,
+    MEMBER_URLS_MAX, MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership,
+    MembershipFault,
 };
 pub use own_puts::OwnPuts;
 pub use registry::{

@@ -8,7 +8,7 @@ use crate::lease_shares::LeaseTotals;
 use crate::machine::{
     ChangeIndexes, ENTRY_KEPT_BYTES_MAX, PurgedTenants, Verification, check_admitted_reads,
 };
-use crate::membership::Membership;
+use crate::membership::{FIRST_LEVEL, Membership};
 use crate::read::{self, AnswerLimit, Rows};
 use crate::registry::Registry;
 use crate::request::{Order, Range, Txn};
@@ -106,15 +106,15 @@ impl Tenants {
         self.members.read().clone()
     }
 
-    /// Checks that every member can read a command: see [`Membership::check_readable`].
+    /// Checks that every member can read a command. Must be called before it is proposed.
     ///
     /// # Errors
     /// [`Refusal::OlderMembers`].
     pub fn check_readable(&self, command: &Command) -> Result<(), Refusal> {
-        if command.is_known_to_all() {
-            return Ok(());
+        match command.level() {
+            FIRST_LEVEL => Ok(()),
+            level => self.members().require_level(level),
         }
-        self.members().check_readable(command)
     }
 
     /// The store behind the tenants.

@@ -2,9 +2,6 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// Maximum keys of the group, while a member may not know the limit per member. Above it a key is
-/// refused until others have retired.
-pub(crate) const TOKEN_KEYS_MAX: usize = 64;
 /// Maximum keys of one member.
 pub(crate) const KEYS_OF_MEMBER_MAX: usize = 16;
 /// Maximum length of a key id in bytes. Ids of this program are shorter; the limit is for damaged

@@ -1,10 +1,10 @@
 //! An entry of some kilobytes must not write or return gigabytes.
 
-use crate::group::{Group, founder, publish};
+use crate::group::{Group, founder};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::request::{DeleteRange, Put};
-use holdfast_state::{Answer, Command, MEMBER_LEVEL, MemberVersion, Outcome, Refusal};
+use holdfast_state::{Answer, Command, Outcome, Refusal};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
 
@@ -21,28 +21,9 @@ fn put(value: Vec<u8>, keep_value: bool) -> Command {
     })
 }
 
-/// A group whose members run builds of this level.
-fn group(level: u32) -> Group {
+/// A group with one large value.
+fn group() -> Group {
     let mut group = Group::found(&[founder(1)]);
-    let Command::MemberPublish {
-        id,
-        name,
-        client_urls,
-        instance,
-        ..
-    } = publish(1, 1)
-    else {
-        unreachable!("it publishes");
-    };
-    let text = "1".to_owned();
-    let publication = Command::MemberPublish {
-        id,
-        name,
-        client_urls,
-        instance,
-        version: MemberVersion { level, text },
-    };
-    assert!(group.apply(&publication).is_ok());
     assert!(group.apply(&put(vec![b'v'; VALUE_BYTES], false)).is_ok());
     group
 }
@@ -69,9 +50,9 @@ fn apply_together(group: &mut Group, commands: &[Command]) -> Vec<Outcome> {
 #[test]
 fn the_puts_of_an_entry_keep_few_bytes() {
     let many = vec![put(Vec::new(), true); 100];
-    let mut new = group(MEMBER_LEVEL);
+    let mut group = group();
     for _ in 0..2 {
-        let outcomes = apply_together(&mut new, &many);
+        let outcomes = apply_together(&mut group, &many);
         let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         assert_eq!(done, 17);
         assert_eq!(outcomes.last(), Some(&Err(Refusal::EntryKeepsTooMuch)));
@@ -84,13 +65,10 @@ fn the_puts_of_an_entry_keep_few_bytes() {
         keep_value: false,
         keep_lease: false,
     });
-    let tenants = new.machine().tenants().clone();
+    let tenants = group.machine().tenants().clone();
     let tenant = tenants.get(TenantId::DEFAULT).unwrap();
     assert_eq!(tenants.kept_bytes(&tenant, &many[0]), VALUE_BYTES as u64);
     assert_eq!(tenants.kept_bytes(&tenant, &put), 0);
-    // Older members apply all of them, so newer ones must do the same beside them.
-    let outcomes = apply_together(&mut group(5), &many);
-    assert!(outcomes.iter().all(Result::is_ok));
 }
 
 #[test]
@@ -100,7 +78,7 @@ fn rows_that_nobody_awaits_are_not_kept_and_the_state_is_the_same() {
         previous: true,
     });
     let hashes = [true, false].map(|is_awaited| {
-        let mut group = group(MEMBER_LEVEL);
+        let mut group = group();
         group.machine().keep_answers(is_awaited);
         let outcomes = apply_together(&mut group, std::slice::from_ref(&delete));
         let [Ok(Answer::Delete(answer))] = &outcomes[..] else {

@@ -253,9 +253,15 @@ fn publish(keys: &mut TokenKeys, command: &Command) -> Result<(), Refusal> {
     else {
         return Ok(());
     };
+    if key.member == 0 {
+        return Err(Refusal::MemberNotFound);
+    }
     let mut next = keys.clone();
+    // Keys of other members stay for a week, which is beyond all times here.
     next.retain(|kid, known| {
-        *kid == key.kid || known.retires_at.is_none_or(|at| at >= key.made_at)
+        *kid == key.kid
+            || known.member != key.member
+            || known.retires_at.is_none_or(|at| at >= key.made_at)
     });
     for known in next.values_mut().filter(|known| known.member == key.member) {
         if let Some(at) = retire_older_at
@@ -270,12 +276,12 @@ fn publish(keys: &mut TokenKeys, command: &Command) -> Result<(), Refusal> {
         }
         Some(_) => {}
         None => {
-            if next.len() == 64 {
+            let own = next.values().filter(|known| known.member == key.member);
+            if own.clone().count() == 16 {
                 // The member's own key that would retire first is removed; of several, the first by
                 // id.
-                let own = next.values().filter(|known| known.member == key.member);
                 let first = own.min_by_key(|known| known.retires_at.unwrap_or(u64::MAX));
-                let first = first.ok_or(Refusal::TooManyTokenKeys)?.kid.clone();
+                let first = first.unwrap().kid.clone();
                 next.remove(&first);
             }
             next.insert(key.kid.clone(), key.clone());

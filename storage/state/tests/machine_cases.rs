@@ -348,7 +348,7 @@ fn a_transaction_that_writes_may_not_count_many_old_keys_many_times() {
                 "{is_deleted}"
             );
         }
-        // A member of the previous release may have admitted it. Every member must then apply it.
+        // A member with an earlier state may have admitted it. Every member must then apply it.
         let outcomes = node.apply(&[(TenantId::DEFAULT, Command::Txn(many))]);
         assert!(matches!(outcomes[..], [Ok(Answer::Txn(_))]), "{outcomes:?}");
     }
@@ -410,7 +410,7 @@ fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
     let refusal = check(puts_and_reads(21, "k2", "l")).unwrap_err();
     assert!(matches!(refusal, Refusal::TooManyReads { .. }));
 
-    // A member of the previous release admits it. Its revisions must not pile up.
+    // A faulty member may admit it. Its revisions must not pile up.
     let mut entry = Vec::new();
     let txn = Command::Txn(puts_and_reads(600, "k", "l"));
     txn.encode(TenantId::DEFAULT, &Caller::Server, &mut entry);

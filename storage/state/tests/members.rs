@@ -6,8 +6,8 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, UserId};
 use holdfast_state::request::Put;
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, MEMBER_LEVEL, Member, MemberVersion, MembershipFault,
-    Refusal, RestoreError, TokenKeyRecord,
+    Alarm, AlarmKind, Answer, Command, MEMBER_LEVEL, Member, MembershipFault, Refusal,
+    RestoreError, TokenKeyRecord,
 };
 use holdfast_storage::{Change, TenantId};
 
@@ -118,6 +118,35 @@ fn records_that_are_no_members_stop_the_start() {
 }
 
 #[test]
+fn the_level_of_the_cluster_never_falls() {
+    let mut group = Group::found(&[founder(1)]);
+    let mut upgrade = publish(1, 1);
+    if let Command::MemberPublish { version, .. } = &mut upgrade {
+        version.level = 2;
+    }
+    group.apply(&upgrade).unwrap();
+    assert!(group.apply(&publish(1, 1)).is_err());
+    // No remaining member has published the level.
+    group.apply(&add(2, "http://x", false)).unwrap();
+    group.apply(&Command::MemberRemove { id: 1 }).unwrap();
+    group.restart(&[]);
+    assert_eq!(group.members().level(), 2);
+    assert!(group.apply(&publish(2, 2)).is_err());
+}
+
+#[test]
+fn a_store_of_a_higher_level_stops_the_start() {
+    for (level, is_known) in [(MEMBER_LEVEL, true), (MEMBER_LEVEL + 1, false)] {
+        let stored = [record(b'v', &[], &level.to_le_bytes())];
+        let mut group = Group::found(&[founder(1)]);
+        let store = group.machine().tenants().store();
+        store.stage(store.staged_position(), stored.to_vec());
+        let checked = holdfast_state::check_stored_level(store);
+        assert_eq!(checked.is_ok(), is_known, "{checked:?}");
+    }
+}
+
+#[test]
 fn who_cannot_found_a_group_stops_the_start() {
     let learner = Member {
         is_learner: true,
@@ -221,19 +250,6 @@ fn alarms_and_token_keys_go_with_their_member() {
 #[test]
 fn token_keys_belong_to_members_who_have_so_many_at_most() {
     let mut group = Group::found(&[founder(1), founder(2)]);
-    for id in [1, 2] {
-        let publication = Command::MemberPublish {
-            id,
-            name: format!("m{id}"),
-            client_urls: Vec::new(),
-            instance: id,
-            version: MemberVersion {
-                level: MEMBER_LEVEL,
-                text: "4".to_owned(),
-            },
-        };
-        assert!(group.apply(&publication).is_ok());
-    }
     assert_eq!(
         group.apply(&token_key("nobody's", 99)),
         Err(Refusal::MemberNotFound)

@@ -11,6 +11,7 @@ use proptest::prelude::*;
 struct Model {
     members: Vec<Member>,
     removed: Vec<u64>,
+    level: u32,
 }
 
 impl Model {
@@ -92,6 +93,9 @@ impl Model {
                 if ![0, *instance].contains(&member.instance) {
                     return Err(Refusal::MemberInstance);
                 }
+                if version.level < self.level {
+                    return Err(Refusal::Malformed("member level is below the cluster's"));
+                }
                 member.name.clone_from(name);
                 member.client_urls.clone_from(client_urls);
                 member.instance = *instance;
@@ -102,6 +106,13 @@ impl Model {
                 self.members[at].key = Some(*key);
             }
             other => panic!("not of the members: {other:?}"),
+        }
+        while self
+            .members
+            .iter()
+            .all(|member| member.version.level > self.level)
+        {
+            self.level += 1;
         }
         Ok(())
     }
@@ -123,6 +134,7 @@ impl Model {
         let published = expected.iter().filter(|member| member.instance != 0);
         let lowest = published.map(|member| member.version.level).min();
         assert_eq!(found.version().map(|version| version.level), lowest);
+        assert_eq!(found.level(), self.level);
     }
 }
 
@@ -170,6 +182,7 @@ proptest! {
         let mut model = Model {
             members: founding.clone(),
             removed: Vec::new(),
+            level: 1,
         };
         let mut group = Group::found(&founding);
         model.check(&group.members());

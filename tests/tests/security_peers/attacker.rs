@@ -334,7 +334,10 @@ impl Target {
             from_name: format!("m{from}"),
             from_instance: self.instances[from],
             to_member: self.ids[to],
-            version: None,
+            version: Some(pb::Version {
+                level: u32::MAX,
+                text: String::new(),
+            }),
             profile: 0,
         }
     }

@@ -133,6 +133,7 @@ async fn an_introduction_that_does_not_fit_is_refused() {
     let wrong = [
         ("other_cluster", with(&|h| h.cluster_id ^= 1)),
         ("other_member", with(&|h| h.to_member ^= 1)),
+        ("level", with(&|h| h.version = None)),
         ("wiped", with(&|h| h.from_instance ^= 1)),
         ("unknown_member", with(&|h| h.from_member ^= 1)),
         ("protocol", with(&|h| h.protocol = 3)),

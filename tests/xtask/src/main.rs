@@ -4,8 +4,8 @@
 #![expect(clippy::print_stdout, reason = "a program for the command line")]
 
 mod nextest;
-mod previous_release;
 mod process;
+mod releases;
 mod suites;
 mod tools;
 
@@ -88,7 +88,7 @@ fn run_suite(suite: &Suite) -> Result {
         Action::Repeat(tests) => nextest::repeated(tests)?,
         Action::Upgrade(tests) => {
             let mut tests = nextest::ignored(tests)?;
-            tests.env(previous_release::VARIABLE, previous_release::server()?);
+            tests.envs(releases::variables()?);
             tests
         }
         Action::Script(line) => {

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-fn root() -> &'static Path {
+pub(crate) fn root() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.ancestors().nth(2).unwrap_or(package)
 }

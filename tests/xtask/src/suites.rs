@@ -24,7 +24,7 @@ impl Suite {
 pub(crate) enum Action {
     /// Runs ignored tests. This makes them tier 3.
     Ignored(Tests),
-    /// The same, with the server of the previous release.
+    /// The same, with the servers of other releases.
     Upgrade(Tests),
     /// Runs tests of tiers 1 and 2 again, with the suite's variable.
     Repeat(Tests),
@@ -176,7 +176,7 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "upgrade",
-        about: "a rolling upgrade from the previous release, and back",
+        about: "rolling upgrades from the previous release, if any, and to the next format level",
         tools: &[],
         action: Upgrade(blackbox("cluster_faults::upgrade::")),
         variable: fault_seconds("20"),

@@ -50,7 +50,6 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::TooManyLeaseKeys { .. }
         | Refusal::EntryKeepsTooMuch
         | Refusal::TooManyAlarms
-        | Refusal::TooManyTokenKeys
         | Refusal::TooManyMembers => Code::ResourceExhausted,
         Refusal::Corrupt => Code::DataLoss,
         Refusal::LeaseNotFound | Refusal::MemberNotFound => Code::NotFound,

@@ -54,6 +54,9 @@ impl PeerHandler for Handler {
         if members.is_removed(hello.from) {
             return Err(Refusal::Removed);
         }
+        if hello.version.level < members.level() {
+            return Err(Refusal::Level);
+        }
         let known = members.get(hello.from);
         let cluster = &self.node.cluster;
         if known.is_none() {
@@ -121,6 +124,7 @@ impl PeerHandler for Handler {
                 "member {peer:x} rejects this member: {refusal}. Remove this member from the cluster, delete its data directory, and add it again as a new \
                  one"
             ),
+            Refusal::Level => format!("member {peer:x} rejects this member: {refusal}"),
             _ => return,
         };
         let cluster = &self.node.cluster;

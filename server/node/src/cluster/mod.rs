@@ -27,7 +27,7 @@ use crate::cluster_state::TimeoutCause;
 use crate::propose::ProposeError;
 use holdfast_consensus::Failure;
 use holdfast_peer::{PeerAddress, PeerVersion};
-use holdfast_state::{MEMBER_LEVEL, MemberVersion, Membership};
+use holdfast_state::{LevelError, MEMBER_LEVEL, MemberVersion, Membership};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -126,6 +126,10 @@ impl Node {
         }
         self.cluster.discovered_peers.add_to(&mut others);
         self.cluster.net.set_members(&others);
+        // The level can rise just while this member goes back to its previous release.
+        if let Err(error) = LevelError::check(members.level()) {
+            let _ = self.cluster.removed_tx.send(error.to_string());
+        }
         if members.is_removed(me) {
             let _ = self
                 .cluster

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 impl Node {
-    /// Records that a member rejects this one as removed or wiped. Returns whether this member must
-    /// stop.
+    /// Records that a member rejects this one as removed, wiped or too old. Returns whether this
+    /// member must stop.
     pub(super) fn is_out_after(&self, refused_by: u64) -> bool {
         let cluster = &self.cluster;
         let mut refusals = cluster.refusals.lock();

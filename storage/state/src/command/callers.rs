@@ -104,7 +104,6 @@ const ROLE_DELETE: u8 = 9;
 const ROLE_GRANT_PERMISSION: u8 = 10;
 const ROLE_REVOKE_PERMISSION: u8 = 11;
 const UPGRADE_PASSWORD: u8 = 12;
-/// Since [`crate::USER_LIMITS_LEVEL`], like the next two.
 const USER_SET_LIMITS: u8 = 13;
 const ROLE_SET_LIMITS: u8 = 14;
 const RECORD_WRITERS: u8 = 15;

@@ -110,7 +110,7 @@ pub enum Command {
         /// come to the same membership.
         max_learners: u32,
         /// Whether it becomes a voter automatically as soon as it has caught up. It then starts as
-        /// a learner. Since [`crate::LATER_VOTES_LEVEL`].
+        /// a learner.
         wants_vote: bool,
     },
     /// Promote a learner to a voter.
@@ -284,19 +284,14 @@ const MEMBER_PROMOTE: u8 = 13;
 const MEMBER_REMOVE: u8 = 14;
 const MEMBER_UPDATE: u8 = 15;
 const MEMBER_PUBLISH: u8 = 16;
-/// Since [`crate::MEMBER_KEYS_LEVEL`].
 const MEMBER_KEY: u8 = 17;
-/// Since [`crate::LEASE_OWNERSHIP_LEVEL`].
 const ENABLE_LEASE_OWNERSHIP: u8 = 18;
-/// Since [`crate::TENANT_UIDS_LEVEL`], like the next two.
 const TENANT: u8 = 19;
 const SET_CLIENT_CAS: u8 = 20;
 const VERIFY: u8 = 37;
-/// Since [`crate::IMPORT_LEVEL`].
 const IMPORT: u8 = 21;
 
-/// This bit of a kind means that a caller follows. Entries from before callers existed never have
-/// it.
+/// This bit of a kind means that a caller follows.
 const WITH_CALLER: u8 = 0x80;
 
 impl Command {

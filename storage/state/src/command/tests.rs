@@ -461,19 +461,19 @@ proptest! {
     }
 }
 
-/// Entries from before callers existed: kind and tenant, then the body.
+/// The body directly follows kind and tenant.
 #[test]
 fn a_command_without_a_caller_is_the_servers() {
-    let old = [&[6, 0, 0, 0, COMPACT, 1, 0, 0, 0][..], &[10]].concat();
+    let bytes = [&[6, 0, 0, 0, COMPACT, 1, 0, 0, 0][..], &[10]].concat();
     let command = Command::Compact { revision: 5 };
-    let decoded = Command::decode_next(&mut Bytes::from(old.clone()));
+    let decoded = Command::decode_next(&mut Bytes::from(bytes.clone()));
     assert_eq!(
         decoded,
         Ok(Some((TenantId::DEFAULT, Caller::Server, command.clone())))
     );
     let mut entry = Vec::new();
     command.encode(TenantId::DEFAULT, &Caller::Server, &mut entry);
-    assert_eq!(entry, old);
+    assert_eq!(entry, bytes);
 }
 
 /// The server refuses requests of such a caller. If one got into the log, an unreadable entry would

@@ -53,9 +53,7 @@ impl Machine {
         }
         let raised = alarms.insert(alarm);
         drop(alarms);
-        let is_by_quota = *caller == Caller::Server
-            && alarm.kind == AlarmKind::NoSpace
-            && self.tenants.members.read().know_user_limits();
+        let is_by_quota = *caller == Caller::Server && alarm.kind == AlarmKind::NoSpace;
         // An alarm that is also raised by hand, earlier or later, must be cleared by hand.
         if raised || !is_by_quota {
             let record = Bytes::from_static(if is_by_quota { BY_QUOTA } else { &[] });

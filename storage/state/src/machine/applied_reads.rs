@@ -1,8 +1,10 @@
 //! The limit of a transaction's reads that is checked when the transaction is applied.
 //!
 //! The result must be the same on all members, also on those of the previous release during a
-//! rolling upgrade. So this formula must never change, and may use only the replicated state. It
-//! underestimates reads of old revisions. [`super::cost`] has a more accurate estimate, which also
+//! rolling upgrade. So this formula changes only with a format level, and may use only the
+//! replicated state.
+//!
+//! It underestimates reads of old revisions. [`super::cost`] has a more accurate estimate, which also
 //! counts deleted keys that this member has not pruned yet. Their number differs between members.
 
 use crate::answer::Refusal;

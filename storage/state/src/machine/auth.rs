@@ -10,7 +10,7 @@ use crate::registry::{TenantChange, TenantError, TenantLimit};
 use crate::request::{Op, Txn};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
-use crate::token_key::{KEYS_OF_MEMBER_MAX, TOKEN_KEYS_MAX, TokenKeyRecord};
+use crate::token_key::{KEYS_OF_MEMBER_MAX, TokenKeyRecord};
 use crate::watch::{AuthNotice, Message, Rights};
 use holdfast_auth::{
     Access, Affected, AuthChange, AuthState, Caller, Denied, Policy, RecordChange,
@@ -120,12 +120,8 @@ fn check_number(tenant: &Tenant, auth: &AuthState, change: &AuthChange) -> Resul
 
 impl Machine {
     pub(super) fn change_auth(&mut self, tenant: &Tenant, change: &AuthChange) -> Outcome {
-        // The result must be the same on all members, even on those that do not know the limit.
-        let is_bounded = self.tenants.members.read().know_user_limits();
         let mut auth = tenant.auth.write();
-        if is_bounded {
-            auth.check_size(change).map_err(Refusal::Auth)?;
-        }
+        auth.check_size(change).map_err(Refusal::Auth)?;
         check_number(tenant, &auth, change)?;
         let deleted_user = match change {
             AuthChange::UserDelete { name } => auth.user(name).map(|user| user.id),
@@ -174,23 +170,15 @@ impl Machine {
         if !key.has_valid_kid() {
             return Err(Refusal::Malformed("token key id"));
         }
-        self.refuse_removed(key.member)?;
-        let judges = {
-            let members = self.tenants.members.read();
-            // No removal of a member would remove a key without a member.
-            if members.judges_token_keys() && members.get(key.member).is_none() {
-                return Err(Refusal::MemberNotFound);
-            }
-            members.judges_token_keys()
-        };
+        // No removal of a member would remove a key without a member.
+        if self.tenants.members.read().get(key.member).is_none() {
+            return Err(Refusal::MemberNotFound);
+        }
         let before = self.tenants.token_keys();
-        // The result must be the same on all members, even on those that compare the times
-        // directly.
-        let knows_clocks = self.tenants.members.read().know_lease_owners();
         let mut keys: Vec<TokenKeyRecord> = before
             .iter()
             .filter(|known| {
-                let is_own = known.member == key.member || !knows_clocks;
+                let is_own = known.member == key.member;
                 let retired = known
                     .retires_at
                     .map(|at| at.saturating_add(if is_own { 0 } else { CLOCKS_DIFFER_SECONDS }));
@@ -212,20 +200,13 @@ impl Machine {
             Some(_) => {}
             None => {
                 let own = |known: &&TokenKeyRecord| known.member == key.member;
-                while if judges {
-                    keys.iter().filter(own).count() >= KEYS_OF_MEMBER_MAX
-                } else {
-                    keys.len() >= TOKEN_KEYS_MAX
-                } {
-                    // The member's own key that would retire first is removed now. Its overlap is
-                    // shortened, but no rotation is ever refused.
-                    let first = keys
-                        .iter()
-                        .filter(|known| known.member == key.member)
-                        .min_by_key(|known| known.retires_at.unwrap_or(u64::MAX))
-                        .map(|known| known.kid.clone())
-                        .ok_or(Refusal::TooManyTokenKeys)?;
-                    keys.retain(|known| known.kid != first);
+                let retires_at = |known: &&TokenKeyRecord| known.retires_at.unwrap_or(u64::MAX);
+                // The member's own key that would retire first is removed now. Its overlap is
+                // shortened, but no rotation is ever refused.
+                if keys.iter().filter(own).count() >= KEYS_OF_MEMBER_MAX
+                    && let Some(first) = keys.iter().filter(own).min_by_key(retires_at).cloned()
+                {
+                    keys.retain(|known| known.kid != first.kid);
                 }
                 keys.push(key.clone());
             }

@@ -2,13 +2,14 @@
 
 use super::alarm::refresh_alarm_bits;
 use super::records::{
-    ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key, token_key,
+    ALARM, GIVEN_UP, LEVEL, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key,
+    token_key,
 };
 use super::restore::{RestoreError, damaged};
 use super::{Machine, Outcome, Timeline};
 use crate::answer::{Answer, Refusal};
 use crate::command::Command;
-use crate::membership::{Member, Membership};
+use crate::membership::{LevelError, Member, Membership};
 use bytes::Bytes;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::{Change, LogPosition};
@@ -156,7 +157,30 @@ fn difference(before: &Membership, after: &Membership) -> Vec<Change> {
         .removed()
         .filter(|id| !before.is_removed(*id))
         .map(|id| Change::PutMeta(removed_key(id), Bytes::from_static(REMOVED_VALUE)));
-    written.chain(dropped).chain(removed).collect()
+    let level = (after.level() != before.level()).then(|| {
+        let value = Bytes::copy_from_slice(&after.level().to_le_bytes());
+        Change::PutMeta(Bytes::from_static(&[LEVEL]), value)
+    });
+    written.chain(dropped).chain(removed).chain(level).collect()
+}
+
+/// Checks that this build knows the formats in a store, before any other record is read.
+///
+/// # Errors
+/// [`RestoreError::Level`], or the record cannot be read.
+pub fn check_stored_level(store: &Store) -> Result<(), RestoreError> {
+    if let Some(level) = stored_level(&store.view())? {
+        LevelError::check(level)?;
+    }
+    Ok(())
+}
+
+fn stored_level(store: &StoreView) -> Result<Option<u32>, RestoreError> {
+    let Some((key, value)) = store.meta(&[LEVEL])?.into_iter().next() else {
+        return Ok(None);
+    };
+    let level = <[u8; 4]>::try_from(&value[..]).map_err(|_| damaged(&key, "no level"))?;
+    Ok(Some(u32::from_le_bytes(level)))
 }
 
 /// The stored membership; an empty one if none is stored.
@@ -173,7 +197,9 @@ pub(super) fn stored_members(store: &StoreView) -> Result<Membership, RestoreErr
         }
         removed.push(record_id(&key)?);
     }
-    Membership::assemble(members, removed).map_err(RestoreError::Members)
+    let mut stored = Membership::assemble(members, removed).map_err(RestoreError::Members)?;
+    stored.raised_level = stored_level(store)?;
+    Ok(stored)
 }
 
 /// The last term of an abandoned group, if entries of it may still follow.

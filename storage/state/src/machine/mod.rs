@@ -27,7 +27,7 @@ mod verification;
 pub use alarm::ALARMS_MAX;
 pub use cost::WriteCost;
 pub use install::{IncomingState, InstallFault};
-pub use members::found_anew;
+pub use members::{check_stored_level, found_anew};
 pub use restore::RestoreError;
 pub use tenant_records::{TenantRecords, stored_revision};
 pub use tenants::PurgedData;
@@ -353,10 +353,7 @@ impl Machine {
         if alarms != 0 {
             alarm::check_alarms(alarms, command)?;
         }
-        if self.kept_bytes > ENTRY_KEPT_BYTES_MAX
-            && !command.kept_keys().is_empty()
-            && self.tenants.members.read().bounds_entries()
-        {
+        if self.kept_bytes > ENTRY_KEPT_BYTES_MAX && !command.kept_keys().is_empty() {
             return Err(Refusal::EntryKeepsTooMuch);
         }
         match command {
@@ -407,15 +404,6 @@ impl Machine {
     }
 
     fn txn(&mut self, tenant: &Tenant, writer: u64, txn: &Txn) -> Outcome {
-        // The result must be the same on all members, even on those that do not know the limit.
-        let (is_bounded, has_byte_bound, keeps_little) = {
-            let members = self.tenants.members.read();
-            (
-                members.bounds_reads(),
-                members.bounds_bytes(),
-                members.bounds_kept_values(),
-            )
-        };
         let values = AnswerLimit::new(VALUES_BYTES_MAX);
         let outcome = self.write(tenant, |execution| {
             execution.writer = writer;
@@ -423,23 +411,19 @@ impl Machine {
                 store: execution.store,
                 tenant: execution.tenant,
                 rows: execution.rows,
-                limit: has_byte_bound.then_some(&values),
+                limit: Some(&values),
             };
             let view = execution.txn.view();
-            if is_bounded {
-                check_applied_reads(view, txn)?;
-            }
+            check_applied_reads(view, txn)?;
             let verdict = txn::judge(view, &pending, txn).map_err(txn::of_values)?;
             let leases = &*execution.leases;
             txn::check(view, txn, &verdict, &|id| leases.contains(id))?;
-            if has_byte_bound {
-                let kept = AnswerLimit::new(KEPT_BYTES_MAX);
-                let pending = PendingRows {
-                    limit: Some(if keeps_little { &kept } else { &values }),
-                    ..pending
-                };
-                txn::count_kept(view, &pending, txn, &verdict).map_err(txn::of_values)?;
-            }
+            let kept = AnswerLimit::new(KEPT_BYTES_MAX);
+            let pending = PendingRows {
+                limit: Some(&kept),
+                ..pending
+            };
+            txn::count_kept(view, &pending, txn, &verdict).map_err(txn::of_values)?;
             execution.run(txn, &verdict).map(Answer::Txn)
         });
         self.command_cost += cost::of_taken(&values);

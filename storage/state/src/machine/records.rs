@@ -29,6 +29,8 @@ pub(super) const REMOVED: u8 = b'd';
 /// The last term of a group that was abandoned (`--force-new-cluster`), until an entry of a later
 /// term is applied. It belongs to the whole group.
 pub(super) const GIVEN_UP: u8 = b'f';
+/// The format level of the cluster, once it is above the first. Its encoding must never change.
+pub(super) const LEVEL: u8 = b'v';
 /// The timeline of the continuous backup. It belongs to the whole group.
 pub(super) const TIMELINE: u8 = b'h';
 

@@ -4,14 +4,14 @@ use super::import::{restore_fence, restore_import};
 use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::records::{
-    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED, REVISION,
-    ROLLBACK, TIMELINE, TOKEN_KEY, record_key,
+    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED,
+    REVISION, ROLLBACK, TIMELINE, TOKEN_KEY, record_key,
 };
 use super::rollback::restore_rollback;
 use super::tenant_records::decode_alarm;
 use super::{Machine, MachineOptions};
 use crate::index::{Index, Indexes, build_index};
-use crate::membership::{Membership, MembershipFault};
+use crate::membership::{LevelError, Membership, MembershipFault};
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 
 use crate::rollback::STAGING_BIT;
@@ -60,6 +60,9 @@ pub enum RestoreError {
     /// The initial members of a new group are invalid.
     #[error("the members of the new cluster are invalid: {0}")]
     Founding(MembershipFault),
+    /// A newer release has written the store.
+    #[error(transparent)]
+    Level(#[from] LevelError),
 }
 
 impl Machine {
@@ -197,7 +200,10 @@ fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
         [kind, a, b, c, d, ..] if OF_TENANT.contains(kind) || *kind == ROLLBACK => {
             Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d]))))
         }
-        [TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP | TIMELINE, ..] => Ok(None),
+        [
+            TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP | LEVEL | TIMELINE,
+            ..,
+        ] => Ok(None),
         _ => Err(damaged(key, "unknown kind")),
     }
 }

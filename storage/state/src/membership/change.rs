@@ -61,6 +61,9 @@ impl Membership {
                 if member.instance != 0 && member.instance != *instance {
                     return Err(Refusal::MemberInstance);
                 }
+                if version.level < self.level() {
+                    return Err(Refusal::Malformed("member level is below the cluster's"));
+                }
                 member.name.clone_from(name);
                 member.client_urls.clone_from(client_urls);
                 member.instance = *instance;
@@ -138,6 +141,7 @@ impl Membership {
         // A removed member is not found either.
         let member = after.members.get_mut(&id).ok_or(Refusal::MemberNotFound)?;
         change(member)?;
+        after.raise_level();
         Ok(after)
     }
 
@@ -148,6 +152,7 @@ impl Membership {
             return Err(Refusal::NotEnoughStarted);
         }
         after.removed.insert(id);
+        after.raise_level();
         Ok(after)
     }
 }

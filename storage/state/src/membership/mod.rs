@@ -2,45 +2,16 @@
 //! log. Raft's configuration is derived from it.
 
 mod change;
+mod level;
 mod record;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use level::FIRST_LEVEL;
+pub use level::{LevelError, MEMBER_LEVEL};
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The level of the formats that this build writes to the log, to snapshots and to its peers. It is
-/// raised with each addition that older builds cannot read. Such additions are written only once
-/// [`Membership::version`] shows that no member is below their level. 1: the first that runs in
-/// clusters. 2: members have keys ([`Member::key`]), and reads of transactions that write are
-/// limited. 3: leases can get owners later ([`crate::Command::EnableLeaseOwnership`]). 4: token keys
-/// are limited per member, and a transaction keeps few bytes of values. 5: learners that become
-/// voters automatically ([`Member::wants_vote`]). 6: the commands of an entry together keep few
-/// bytes of values. 7: tenants ([`crate::Command::Tenant`]). 8: see [`USER_LIMITS_LEVEL`].
-/// 9: imports ([`crate::Command::Import`]). 10: see [`TENANT_UIDS_LEVEL`].
-pub const MEMBER_LEVEL: u32 = 10;
-/// From this level on every member has a key.
-pub const MEMBER_KEYS_LEVEL: u32 = 2;
-/// From this level on members know [`crate::Command::EnableLeaseOwnership`].
-pub const LEASE_OWNERSHIP_LEVEL: u32 = 3;
-/// From this level on members know [`Member::wants_vote`].
-pub const LATER_VOTES_LEVEL: u32 = 5;
-/// From this level on members know other tenants than `default`.
-pub const TENANTS_LEVEL: u32 = 7;
-/// From this level on members know the limits of users and roles, and the tenant limits `weight`,
-/// `units-per-second` and `user-quota-bytes`. Rows can name their writers. The total size of a
-/// tenant's users and roles is limited.
-pub const USER_LIMITS_LEVEL: u32 = 8;
-/// From this level on members know [`crate::Command::Import`].
-pub const IMPORT_LEVEL: u32 = 9;
-/// From this level on tenants have a [`crate::TenantUid`] and a [`crate::Registration`]. All
-/// records of the registry have a new format.
-pub const TENANT_UIDS_LEVEL: u32 = 10;
-
-/// From this level on each member has its own limit of token keys.
-const TOKEN_KEYS_LEVEL: u32 = 4;
-/// From this level on the values that an entry keeps are limited.
-const ENTRY_LIMITS_LEVEL: u32 = 6;
 
 /// Maximum members of a group, learners included. Groups are small, because each change needs a
 /// quorum.
@@ -77,8 +48,7 @@ pub struct Member {
     pub instance: u64,
     /// The version that it runs; the default until it has published it.
     pub version: MemberVersion,
-    /// The public half of the Ed25519 key in its data directory. `None` until it has published it,
-    /// which it does once no member of the group is below [`MEMBER_KEYS_LEVEL`].
+    /// The public half of the Ed25519 key in its data directory. `None` until it has published it.
     pub key: Option<[u8; 32]>,
 }
 
@@ -139,6 +109,8 @@ impl PartialOrd for MemberVersion {
 pub struct Membership {
     members: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
+    /// The format level of the cluster, once it is above the first.
+    pub(crate) raised_level: Option<u32>,
 }
 
 impl Membership {
@@ -198,68 +170,10 @@ impl Membership {
             .min()
     }
 
-    /// Whether keys may be published: every member that has published its attributes can read them.
-    pub fn have_keys(&self) -> bool {
-        let version = self.version();
-        version.is_some_and(|version| version.level >= MEMBER_KEYS_LEVEL)
-    }
-
-    /// Whether [`crate::Command::EnableLeaseOwnership`] may be proposed: every member that has
-    /// published its attributes can read it.
-    pub fn know_lease_owners(&self) -> bool {
-        let version = self.version();
-        version.is_some_and(|version| version.level >= LEASE_OWNERSHIP_LEVEL)
-    }
-
-    /// Whether commands may belong to tenants other than `default`: every member that has published
-    /// its attributes knows them. Older members would stop.
-    pub fn know_tenants(&self) -> bool {
-        let version = self.version();
-        version.is_some_and(|version| version.level >= TENANTS_LEVEL)
-    }
-
-    /// Whether every member that has published its attributes has [`USER_LIMITS_LEVEL`].
-    pub fn know_user_limits(&self) -> bool {
-        let version = self.version();
-        version.is_some_and(|version| version.level >= USER_LIMITS_LEVEL)
-    }
-
     /// Whether a new voter starts as a learner. Beside a single voter, a new one would prevent a
-    /// quorum until it runs, and forever if its URL is wrong. Every member must support this.
+    /// quorum until it runs, and forever if its URL is wrong.
     pub fn gives_vote_later(&self) -> bool {
-        let version = self.version();
-        self.voters().len() == 1 && version.is_some_and(|v| v.level >= LATER_VOTES_LEVEL)
-    }
-
-    /// Whether reads of transactions that write are limited. They are not, as long as a member
-    /// would apply such transactions without the limit.
-    pub(crate) fn bounds_reads(&self) -> bool {
-        self.have_keys()
-    }
-
-    /// Whether the values that a transaction which writes reads, beside its answer, are limited in
-    /// bytes. See [`Membership::bounds_reads`].
-    pub(crate) fn bounds_bytes(&self) -> bool {
-        self.know_lease_owners()
-    }
-
-    /// Whether the values that a transaction keeps have their own limit. See
-    /// [`Membership::bounds_reads`].
-    pub(crate) fn bounds_kept_values(&self) -> bool {
-        self.judges_token_keys()
-    }
-
-    /// Whether the values that all commands of an entry keep have a common limit. See
-    /// [`Membership::bounds_reads`].
-    pub(crate) fn bounds_entries(&self) -> bool {
-        let version = self.version();
-        version.is_some_and(|version| version.level >= ENTRY_LIMITS_LEVEL)
-    }
-
-    /// Whether token keys are limited per member. See [`Membership::bounds_reads`].
-    pub(crate) fn judges_token_keys(&self) -> bool {
-        let version = self.version();
-        version.is_some_and(|version| version.level >= TOKEN_KEYS_LEVEL)
+        self.voters().len() == 1
     }
 
     /// Whether a quorum would have started after adding a voter that has not. This is the check of
@@ -306,6 +220,7 @@ impl Membership {
         let mut membership = Membership {
             members: BTreeMap::new(),
             removed: removed.into_iter().collect(),
+            raised_level: None,
         };
         for member in members {
             change::check_member(&member).map_err(|reason| MembershipFault::Member {

@@ -21,23 +21,22 @@ pub(crate) enum RecordError {
 }
 
 const FORMAT: u8 = 1;
-/// Has the member's key at the end. Builds below [`super::MEMBER_KEYS_LEVEL`] cannot read it, and
-/// never receive it.
-const FORMAT_WITH_KEY: u8 = 2;
 const LEARNER: u8 = 1;
-/// Since [`super::LATER_VOTES_LEVEL`].
 const WANTS_VOTE: u8 = 2;
+/// The member's key is at the end.
+const HAS_KEY: u8 = 4;
 
 impl Member {
     /// The record's value; the id is its key.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        out.put_u8(match self.key {
-            None => FORMAT,
-            Some(_) => FORMAT_WITH_KEY,
-        });
+        out.put_u8(FORMAT);
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        out.put_u8(flag(self.is_learner, LEARNER) | flag(self.wants_vote, WANTS_VOTE));
+        out.put_u8(
+            flag(self.is_learner, LEARNER)
+                | flag(self.wants_vote, WANTS_VOTE)
+                | flag(self.key.is_some(), HAS_KEY),
+        );
         out.put_u64_le(self.instance);
         out.put_u32_le(self.version.level);
         put_text(&self.version.text, &mut out);
@@ -54,11 +53,11 @@ impl Member {
     /// Decodes a record. [`super::Membership::assemble`] checks whether its content is valid.
     pub(crate) fn decode(id: u64, mut value: &[u8]) -> Result<Member, RecordError> {
         let format = value.try_get_u8().map_err(|_| RecordError::Truncated)?;
-        if !matches!(format, FORMAT | FORMAT_WITH_KEY) {
+        if format != FORMAT {
             return Err(RecordError::Format(format));
         }
         let flags = value.try_get_u8().map_err(|_| RecordError::Truncated)?;
-        if flags & !(LEARNER | WANTS_VOTE) != 0 {
+        if flags & !(LEARNER | WANTS_VOTE | HAS_KEY) != 0 {
             return Err(RecordError::Flag);
         }
         let instance = value.try_get_u64_le().map_err(|_| RecordError::Truncated)?;
@@ -77,7 +76,7 @@ impl Member {
             client_urls: take_urls(&mut value)?,
             key: None,
         };
-        if format == FORMAT_WITH_KEY {
+        if flags & HAS_KEY != 0 {
             let (key, rest) = value.split_first_chunk().ok_or(RecordError::Truncated)?;
             member.key = Some(*key);
             value = rest;

@@ -26,6 +26,36 @@ fn group(members: impl IntoIterator<Item = Member>) -> Membership {
 }
 
 #[test]
+fn nothing_is_proposed_that_a_member_cannot_read() {
+    let publish = |id| Command::MemberPublish {
+        id,
+        name: format!("m{id}"),
+        client_urls: Vec::new(),
+        instance: id,
+        version: version(2, "3.7.1"),
+    };
+    let unnamed = Member {
+        name: String::new(),
+        ..member(0xab)
+    };
+    let mut members = group([member(1), member(2), unnamed]);
+    for (older, command) in [
+        ("m1, m2, ab", publish(1)),
+        ("m2, ab", publish(2)),
+        ("ab", Command::MemberRemove { id: 0xab }),
+    ] {
+        assert_eq!(members.require_level(1), Ok(()));
+        let refusal = members.require_level(2).unwrap_err().to_string();
+        assert!(
+            refusal.ends_with(&format!("upgrade {older} first")),
+            "{refusal}"
+        );
+        members = members.after(&command).unwrap();
+    }
+    assert_eq!(members.require_level(2), Ok(()));
+}
+
+#[test]
 fn the_clusters_version_is_the_lowest_that_was_published() {
     let check = |published: &[(u32, &str, bool)], expected: Option<(u32, &str)>| {
         let members = published

@@ -1,5 +1,6 @@
 //! A node: the store in a directory, the machine, and the log that outlives both.
 
+use crate::group::founder;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_state::{
@@ -27,7 +28,7 @@ pub(crate) fn machine_options(lease_ownership: bool) -> MachineOptions {
         index_bytes_max: 0,
         lease_checkpoint_interval: Millis(300_000),
         lease_ownership,
-        founding: Vec::new(),
+        founding: vec![founder(1), founder(2)],
     }
 }
 
