@@ -18,7 +18,7 @@ pub const BACKUP_KEY_FILE: &str = "backup.key";
 pub fn new_backup_key() -> Result<String, IssueError> {
     let mut key = [0; 32];
     aws_lc_rs::rand::fill(&mut key).map_err(|error| IssueError::Generate(error.to_string()))?;
-    Ok(key.map(|byte| format!("{byte:02x}")).concat() + "\n")
+    Ok(hex::encode(key) + "\n")
 }
 
 /// The key file in `dir`, which is created if it is missing. Even a damaged one is kept.

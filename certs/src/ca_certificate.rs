@@ -15,7 +15,7 @@ use crate::{
     error::utc,
     identity::CertificateIdentity,
     key_material::{parse, pem_reason, printable, system_time},
-    provider::{hex, provider},
+    provider::provider,
 };
 
 /// Maximum CAs of one owner: two that are in use, each with its successor.
@@ -134,7 +134,7 @@ impl CaCertificate {
 
     /// Whether this CA has the key that a client's certificate was verified with.
     pub fn has_verified(&self, client: &CertificateIdentity) -> bool {
-        hex(&self.key_sha256) == client.ca_key_sha256
+        hex::encode(self.key_sha256) == client.ca_key_sha256
     }
 
     fn parse(der: &CertificateDer<'_>, now: SystemTime) -> Result<Self, CaError> {

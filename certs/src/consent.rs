@@ -22,7 +22,7 @@ use crate::{
     error::{Invalid, IssueError},
     identity::LeafNames,
     issue::{LeafRequest, generate, issue_leaf},
-    provider::{hex, provider, sha256},
+    provider::{provider, sha256},
     trust::unix_time,
 };
 
@@ -126,7 +126,10 @@ impl Consent {
         ];
         lines.extend(self.cas.iter().map(fingerprint));
         let digest = sha256((lines.join("\n") + "\n").as_bytes());
-        format!("{NAME_PREFIX}{}", hex(&digest.as_ref()[..DIGEST_BYTES]))
+        format!(
+            "{NAME_PREFIX}{}",
+            hex::encode(&digest.as_ref()[..DIGEST_BYTES])
+        )
     }
 
     /// Issues the proofs of the CAs that have the key in this PEM file. Returns them in PEM.
@@ -223,7 +226,7 @@ impl fmt::Display for Consent {
 }
 
 fn fingerprint(ca: &CaCertificate) -> String {
-    hex(sha256(&ca.der).as_ref())
+    hex::encode(sha256(&ca.der).as_ref())
 }
 
 fn check_issuer(

@@ -20,7 +20,7 @@ use crate::{
     identity::LeafNames,
     issue::{Issued, LeafRequest, YEAR, generate, issue_leaf, new_key, set_validity, unhex},
     key_material::{self, Side, certificates, parse, system_time},
-    provider::{hex, provider, sha256},
+    provider::{provider, sha256},
     source_file::{Kind, SourceFile},
     trust::unix_time,
 };
@@ -234,7 +234,7 @@ impl Authority {
 /// A name with part of the key's digest. So a certificate of another development CA leads to
 /// "unknown issuer", not to "bad signature".
 pub(crate) fn unique_name(key: &KeyPair, title: &str) -> DistinguishedName {
-    let digest = hex(sha256(&key.subject_public_key_info()).as_ref());
+    let digest = hex::encode(sha256(&key.subject_public_key_info()).as_ref());
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, format!("{title} {}", &digest[..8]));
     name

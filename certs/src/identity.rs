@@ -14,7 +14,7 @@ use crate::{
     anchors::KeyHash,
     error::Invalid,
     key_material::{parse, system_time},
-    provider::{hex, sha256},
+    provider::sha256,
 };
 
 /// Maximum subject alternative names of a certificate.
@@ -154,7 +154,7 @@ impl LeafNames {
     ) -> CertificateIdentity {
         let fingerprint_sha256 = chain
             .first()
-            .map(|leaf| hex(sha256(leaf).as_ref()))
+            .map(|leaf| hex::encode(sha256(leaf).as_ref()))
             .unwrap_or_default();
         CertificateIdentity {
             common_name: self.common_name,
@@ -165,7 +165,7 @@ impl LeafNames {
             fingerprint_sha256,
             not_before: self.not_before,
             not_after: self.not_after.min(issuers.not_after),
-            ca_key_sha256: issuers.keys.last().map(|key| hex(key)).unwrap_or_default(),
+            ca_key_sha256: issuers.keys.last().map(hex::encode).unwrap_or_default(),
             ca_owner: issuers.owner,
             issuer_keys: issuers.keys,
             chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
@@ -241,7 +241,7 @@ fn ip_address(octets: &[u8]) -> Result<IpAddr, Invalid> {
 }
 
 fn serial_hex(cert: &X509Certificate<'_>) -> String {
-    let digits = hex(cert.raw_serial());
+    let digits = hex::encode(cert.raw_serial());
     match digits.trim_start_matches('0') {
         "" => "0".to_owned(),
         significant => significant.to_owned(),

@@ -234,7 +234,7 @@ pub(crate) fn not_a_name(what: &str, name: &str) -> IssueError {
 /// The bytes of a serial number in hexadecimal.
 pub(crate) fn unhex(text: &str) -> Result<Vec<u8>, IssueError> {
     let bad = || IssueError::Request(format!("serial number {text:?} is not hexadecimal"));
-    if text.is_empty() || text.len() > 40 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    if text.is_empty() || text.len() > 40 {
         return Err(bad());
     }
     let even = if text.len().is_multiple_of(2) {
@@ -242,8 +242,5 @@ pub(crate) fn unhex(text: &str) -> Result<Vec<u8>, IssueError> {
     } else {
         format!("0{text}")
     };
-    (0..even.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&even[at..at + 2], 16).map_err(|_| bad()))
-        .collect()
+    hex::decode(even).map_err(|_| bad())
 }

@@ -23,17 +23,6 @@ pub(crate) fn sha256(data: &[u8]) -> Output {
     }
 }
 
-/// Lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut out = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        out.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        out.push(char::from(DIGITS[usize::from(byte & 0x0f)]));
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -41,7 +30,7 @@ mod tests {
     #[test]
     fn sha256_of_the_empty_string_is_the_known_value() {
         assert_eq!(
-            hex(sha256(b"").as_ref()),
+            hex::encode(sha256(b"").as_ref()),
             "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
         );
     }

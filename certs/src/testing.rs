@@ -24,7 +24,7 @@ use crate::{
     error::{Invalid, IssueError, TlsError},
     identity::{CertificateIdentity, Issuers, LeafNames},
     issue::{Issued, generate, new_key, not_a_name, unhex},
-    provider::{hex, provider},
+    provider::provider,
     settings::ServerTlsSettings,
     source_file::SourceFile,
     trust::{Role, Trust, unix_time},
@@ -480,7 +480,7 @@ fn ca_params(
 /// Unlike [`Issued::new`], this accepts certificates with misleading names.
 fn issued(cert_pem: String, key: &KeyPair, params: &CertificateParams) -> Issued {
     let serial = params.serial_number.as_ref();
-    let serial_hex = hex(&serial.map(SerialNumber::to_bytes).unwrap_or_default());
+    let serial_hex = hex::encode(serial.map(SerialNumber::to_bytes).unwrap_or_default());
     Issued {
         cert_pem,
         key_pem: key.serialize_pem(),

@@ -116,7 +116,7 @@ async fn a_certificate_belongs_to_the_owner_of_its_ca() {
     }
     let ca = &CaCertificate::parse_all(one.pem.as_bytes(), SystemTime::now()).unwrap()[0];
     let peer = site.identity(&one.client("alice")).await;
-    let hex = ca.key_sha256.map(|byte| format!("{byte:02x}")).concat();
+    let hex = hex::encode(ca.key_sha256);
     assert_eq!(peer.ca_key_sha256, hex);
     let unknown = Ca::new("another CA").client("alice");
     assert_eq!(site.refusal(&unknown).await, Invalid::UnknownIssuer);

@@ -99,12 +99,7 @@ async fn a_reload_is_of_both_directions_and_a_bad_file_changes_neither() {
         [accepted, dialled].map(|peer| peer.serial_hex)
     };
     let hex = |leaf: &Leaf| {
-        let digits: String = leaf
-            .serial
-            .to_bytes()
-            .iter()
-            .map(|b| format!("{b:02x}"))
-            .collect();
+        let digits = hex::encode(leaf.serial.to_bytes());
         digits.trim_start_matches('0').to_owned()
     };
     assert_eq!(seen(&m1).await, [hex(&calling), hex(&serving)]);

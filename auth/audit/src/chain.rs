@@ -35,7 +35,7 @@ pub struct Position {
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.seq, hex::text(&self.chain))
+        write!(f, "{}:{}", self.seq, hex::encode(self.chain))
     }
 }
 

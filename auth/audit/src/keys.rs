@@ -78,7 +78,7 @@ impl PublicKey {
     /// ID of the key: the first eight bytes of its SHA-256.
     pub fn kid(&self) -> String {
         let digest = digest::digest(&digest::SHA256, &self.0);
-        hex::text(&digest.as_ref()[..8])
+        hex::encode(&digest.as_ref()[..8])
     }
 
     pub(crate) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
@@ -90,7 +90,7 @@ impl PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::text(&self.0))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -164,7 +164,7 @@ fn create(path: &Path, seed: &[u8; 32]) -> io::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(&temporary)?;
-    file.write_all(format!("{}\n", hex::text(seed)).as_bytes())?;
+    file.write_all(format!("{}\n", hex::encode(seed)).as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
     private_file::sync_folder(path)

@@ -64,9 +64,8 @@ pub(crate) fn unescape(text: &str) -> Vec<u8> {
 }
 
 /// The byte of two hexadecimal digits.
-pub(crate) fn hex_byte(high: u8, low: u8) -> Option<u8> {
-    let digit = |byte| char::from(byte).to_digit(16);
-    u8::try_from(digit(high)? * 16 + digit(low)?).ok()
+fn hex_byte(high: u8, low: u8) -> Option<u8> {
+    hex::decode([high, low]).ok()?.pop()
 }
 
 fn shortened(bytes: &[u8], show: impl Fn(&[u8]) -> String) -> String {

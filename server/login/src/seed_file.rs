@@ -76,15 +76,9 @@ pub fn load_or_make(path: &Path, header: &str) -> Result<Seed, SeedFileError> {
 }
 
 /// Parses a seed of 64 hexadecimal digits.
-fn seed_of(hex: &str) -> Option<Seed> {
+fn seed_of(digits: &str) -> Option<Seed> {
     let mut seed = Seed::default();
-    if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, pair) in seed.iter_mut().zip(hex.as_bytes().chunks_exact(2)) {
-        let pair = std::str::from_utf8(pair).ok()?;
-        *byte = u8::from_str_radix(pair, 16).ok()?;
-    }
+    hex::decode_to_slice(digits, seed.as_mut_slice()).ok()?;
     Some(seed)
 }
 
@@ -108,9 +102,7 @@ pub(crate) fn keep_new(path: &Path, header: &str) -> Result<Seed, SeedFileError>
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
     text.push_str(header);
     text.push('\n');
-    for byte in seed.iter() {
-        text.push_str(&Zeroizing::new(format!("{byte:02x}")));
-    }
+    text.push_str(&Zeroizing::new(hex::encode(seed.as_slice())));
     text.push('\n');
     let fault = io_error(path);
     match std::fs::remove_file(path) {

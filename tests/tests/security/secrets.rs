@@ -42,7 +42,7 @@ struct Secrets(Vec<Secret>);
 
 impl Secrets {
     fn add(&mut self, what: &str, secret: &[u8], home: Option<&'static str>) {
-        let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(secret);
         let mut forms = vec![
             secret.to_vec(),
             hex.to_uppercase().into_bytes(),
@@ -174,7 +174,7 @@ fn the_search_finds_a_secret_in_each_of_its_forms() {
     let mut secrets = Secrets::default();
     secrets.add("a password", password("x").as_bytes(), Some("its-home"));
     let text = password("x");
-    let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(text.as_bytes());
     for before in ["", "a", "ab", "abc"] {
         let longer = format!("{before}{text} and more");
         for form in [
@@ -216,10 +216,7 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         let text = fs::read_to_string(data.join("token-key")).unwrap();
         text.lines().nth(1).unwrap().to_owned()
     };
-    let unhex = |hex: &str| -> Vec<u8> {
-        let pairs = (0..hex.len() / 2).map(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16));
-        pairs.collect::<Result<_, _>>().unwrap()
-    };
+    let unhex = |digits: &str| hex::decode(digits).unwrap();
     secrets.add(
         "the first token key",
         &unhex(&token_key(&data)),

@@ -316,9 +316,7 @@ impl Target {
         let text = std::fs::read_to_string(file).unwrap();
         let hex = text.lines().nth(1).unwrap();
         let mut seed = [0; 32];
-        for (place, byte) in seed.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&hex[2 * place..2 * place + 2], 16).unwrap();
-        }
+        hex::decode_to_slice(hex, &mut seed).unwrap();
         let key = MemberKey::from_seed(&seed).unwrap();
         let proven = line.prove(&self.hello(from, to), &key).await;
         assert_eq!(proven.code, 0, "{proven:?}");

@@ -160,7 +160,6 @@ fn one_damage_is_one_problem_with_its_place() {
 
 /// Changes a record and recomputes all hashes, which needs no secret.
 fn rehashed(good: &[u8]) -> Vec<u8> {
-    let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let text = String::from_utf8(good.to_vec())
         .unwrap()
         .replacen("alice", "mallo", 1);
@@ -175,7 +174,11 @@ fn rehashed(good: &[u8]) -> Vec<u8> {
             chain.copy_from_slice(hashed.finish().as_ref());
             block.clear();
             let start = line.find(r#""chain":""#).unwrap() + 9;
-            out.push_str(&format!("{}{}\"}}\n", &line[..start], hex(&chain)));
+            out.push_str(&format!(
+                "{}{}\"}}\n",
+                &line[..start],
+                hex::encode(chain.as_slice())
+            ));
         } else {
             block.extend_from_slice(line.as_bytes());
             out.push_str(line);

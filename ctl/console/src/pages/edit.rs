@@ -16,7 +16,6 @@ use crate::{
     cluster::{Problem, change},
     diff,
     html::{Section, choice, field, note},
-    names::hex_byte,
     request::Context,
     value::as_text,
 };
@@ -49,16 +48,8 @@ fn encode(value: &[u8]) -> (&'static str, String) {
             return ("crlf", lines);
         }
     }
-    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
-    let mut text = String::with_capacity(3 * value.len());
-    for line in value.chunks(HEX_LINE_BYTES) {
-        for byte in line {
-            text.push(digit(byte >> 4));
-            text.push(digit(byte & 15));
-        }
-        text.push('\n');
-    }
-    ("hex", text)
+    let lines = value.chunks(HEX_LINE_BYTES);
+    ("hex", lines.map(|line| hex::encode(line) + "\n").collect())
 }
 
 fn decode(format: &str, text: &str) -> Result<Vec<u8>, Problem> {
@@ -68,11 +59,7 @@ fn decode(format: &str, text: &str) -> Result<Vec<u8>, Problem> {
         "crlf" => Ok(lines.replace('\n', "\r\n").into_bytes()),
         "hex" => {
             let digits: Vec<u8> = lines.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
-            let bytes = digits
-                .chunks(2)
-                .map(|pair| hex_byte(pair[0], *pair.get(1)?));
-            (bytes.collect::<Option<_>>())
-                .ok_or_else(|| "The value must be pairs of hexadecimal digits.".into())
+            hex::decode(digits).map_err(|_| "The value must be pairs of hexadecimal digits.".into())
         }
         _ => Err("The form names no format of the value.".into()),
     }

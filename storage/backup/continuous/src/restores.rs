@@ -37,8 +37,8 @@ impl Restore {
 
     /// The file that shows that a member was restored.
     fn receipt(&self, member: &str) -> String {
-        let digits = member.bytes().take(100).map(|byte| format!("{byte:02x}"));
-        format!("{:016x}-{}", self.id, digits.collect::<String>())
+        let name = &member.as_bytes()[..member.len().min(100)];
+        format!("{:016x}-{}", self.id, hex::encode(name))
     }
 }
 

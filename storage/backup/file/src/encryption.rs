@@ -61,12 +61,9 @@ struct Key(Zeroizing<[u8; 32]>);
 
 impl Key {
     fn parse(digits: &str) -> Option<Key> {
-        let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
         let mut key = Zeroizing::new([0; 32]);
-        for (byte, pair) in key.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-        }
-        (digits.len() == 64).then_some(Key(key))
+        hex::decode_to_slice(digits, key.as_mut_slice()).ok()?;
+        Some(Key(key))
     }
 
     fn id(&self) -> KeyId {

@@ -44,7 +44,7 @@ fn nodes(file: &[u8]) -> Vec<(usize, Header)> {
 #[test]
 fn the_smallest_file_has_the_known_meta_page() {
     let file = write(&Contents::new());
-    let hex: String = file[..80].iter().map(|b| format!("{b:02x}")).collect();
+    let hex = hex::encode(&file[..80]);
     let expected = "00000000000000000400000000000000edda0ced020000000010000000000000\
         02000000000000000000000000000000ffffffffffffffff0300000000000000\
         02000000000000004067af04a0b168e3";

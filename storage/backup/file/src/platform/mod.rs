@@ -64,8 +64,7 @@ fn registry_hash(records: &[(Bytes, Bytes)]) -> String {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    let hash: [u8; 32] = hash.finalize().into();
-    hash.map(|byte| format!("{byte:02x}")).concat()
+    hex::encode(hash.finalize())
 }
 
 /// What the key of the stream depends on. `revision` is that of `default`.
