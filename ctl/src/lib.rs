@@ -13,7 +13,6 @@ mod connect;
 mod dev_cluster;
 mod failover;
 mod failure;
-mod go_syntax;
 mod import;
 mod login;
 mod new_files;
@@ -26,6 +25,7 @@ pub mod txn;
 
 use std::{os::unix::ffi::OsStringExt, process::ExitCode};
 
+use holdfast_go_syntax as go_syntax;
 use holdfast_terminal::shell;
 
 pub use failure::{Exit, Failure};

@@ -99,6 +99,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-ctl",
         &[
+            "holdfast-go-syntax",
             "holdfast-audit",
             "holdfast-backup-file",
             "holdfast-certs",
@@ -240,6 +241,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("holdfast-tests", &["holdfast-certs", "holdfast-proto"]),
     ("holdfast-terminal", &[]),
     ("holdfast-threads", &[]),
+    ("holdfast-go-syntax", &[]),
     (
         "holdfast-traces",
         &[

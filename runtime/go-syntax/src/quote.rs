@@ -1,7 +1,7 @@
 use std::fmt::Write;
 
 /// Quotes bytes like Go's `%q`: printable Unicode is kept, invalid UTF-8 becomes `\xff`.
-pub(crate) fn quote(bytes: &[u8]) -> String {
+pub fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::with_capacity(bytes.len() + 2);
     quoted.push('"');
     for chunk in bytes.utf8_chunks() {
@@ -58,7 +58,7 @@ fn is_printable(c: char) -> bool {
 
 /// Parses a Go string literal (`"…"` or `` `…` ``) at the start of `text`. Returns its value and
 /// the length of the literal, or `None` if it is incomplete or invalid.
-pub(crate) fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, usize)> {
+pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, usize)> {
     match text.first()? {
         b'`' => {
             let end = text[1..].iter().position(|byte| *byte == b'`')?;
@@ -128,7 +128,7 @@ fn number(digits: &[u8], radix: u32) -> Option<u32> {
 /// # Errors
 ///
 /// A double-quoted argument with an invalid escape; the error is the argument.
-pub(crate) fn split_arguments(line: &[u8]) -> Result<Vec<Vec<u8>>, Vec<u8>> {
+pub fn split_arguments(line: &[u8]) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let is_space = |byte: &u8| matches!(byte, b'\t' | b'\n' | 0x0c | b'\r' | b' ');
     let mut arguments = Vec::new();
     let mut rest = line;

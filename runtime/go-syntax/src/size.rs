@@ -1,6 +1,6 @@
 /// Formats a size in bytes like etcdctl: decimal units, with one decimal place below ten (`25 kB`,
 /// `2.1 GB`).
-pub(crate) fn human_size(bytes: u64) -> String {
+pub fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");

@@ -7,7 +7,7 @@ use super::quote;
 /// # Errors
 ///
 /// The text of Go's `strconv.ParseInt`.
-pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
+pub fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     i64::from_str_radix(text, radix).map_err(|error| {
         let reason = match error.kind() {
             IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
@@ -25,7 +25,7 @@ pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
 /// # Errors
 ///
 /// The text of Go's `strconv.ParseBool`.
-pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
