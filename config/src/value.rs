@@ -1,54 +1,21 @@
-//! Parses scalars in the format of Go's `flag`, `strconv` and `time` packages, as in etcd.
+//! Parses the values of settings. The syntax is Go's, as in etcd; the error messages are ours.
 
+use std::num::IntErrorKind;
 use std::time::Duration;
 
-/// The longest duration in Go (`math.MaxInt64` nanoseconds, about 292 years).
-const MAX_DURATION_NANOS: u128 = i64::MAX as u128;
+use holdfast_go_syntax::{self as go_syntax, DurationError};
 
 /// Equivalent to Go's `strconv.ParseBool`.
 pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("expected true or false".to_owned()),
-    }
+    go_syntax::parse_bool(text).map_err(|_| "expected true or false".to_owned())
 }
 
-/// Equivalent to Go's `strconv.ParseInt` with base 0: accepts `0x`, `0o`, `0b`, a leading zero for
-/// octal, and `_` between digits.
+/// An integer in any of Go's bases.
 pub(crate) fn parse_int(text: &str) -> Result<i64, String> {
-    let malformed = || "expected a whole number".to_owned();
-    let (negative, digits) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    let lower = digits.to_ascii_lowercase();
-    let (radix, digits) = match lower.as_bytes() {
-        [b'0', b'x', ..] => (16, &lower[2..]),
-        [b'0', b'o', ..] => (8, &lower[2..]),
-        [b'0', b'b', ..] => (2, &lower[2..]),
-        [b'0', _, ..] => (8, &lower[1..]),
-        _ => (10, lower.as_str()),
-    };
-    // Go permits `_` only between digits and after a base prefix.
-    let digits = if radix == 10 {
-        digits
-    } else {
-        digits.strip_prefix('_').unwrap_or(digits)
-    };
-    if digits.starts_with('_') || digits.ends_with('_') || digits.contains("__") {
-        return Err(malformed());
-    }
-    let digits = digits.replace('_', "");
-    if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
-        return Err(malformed());
-    }
-    let signed = if negative {
-        format!("-{digits}")
-    } else {
-        digits
-    };
-    i64::from_str_radix(&signed, radix).map_err(|_| "the number does not fit in 64 bits".to_owned())
+    go_syntax::parse_int_literal(text).map_err(|error| match error {
+        IntErrorKind::InvalidDigit => "expected a whole number".to_owned(),
+        _ => "the number does not fit in 64 bits".to_owned(),
+    })
 }
 
 /// Equivalent to Go's `time.ParseDuration` for non-negative durations: `100ms`, `1h30m`, `1.5s`,
@@ -57,68 +24,14 @@ pub(crate) fn parse_int(text: &str) -> Result<i64, String> {
 /// # Errors
 /// The expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let malformed = || "expected a duration such as 100ms, 5s or 1h30m".to_owned();
-    if text.starts_with('-') {
-        return Err("a duration cannot be negative".to_owned());
-    }
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Ok(Duration::ZERO);
-    }
-    if rest.is_empty() {
-        return Err(malformed());
-    }
-    let mut nanos: u128 = 0;
-    while !rest.is_empty() {
-        let number_end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(|| "the unit is missing (ns, us, ms, s, m or h)".to_owned())?;
-        let (number, tail) = rest.split_at(number_end);
-        let unit_end = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        nanos = nanos.saturating_add(scaled(number, unit).ok_or_else(malformed)?);
-        rest = tail;
-    }
-    if nanos > MAX_DURATION_NANOS {
-        return Err("the duration is longer than 292 years".to_owned());
-    }
-    // At most MAX_DURATION_NANOS, which fits.
-    Ok(Duration::from_nanos(
-        u64::try_from(nanos).unwrap_or(u64::MAX),
-    ))
-}
-
-/// Converts `number` (digits with at most one decimal point) of `unit` to nanoseconds, rounded
-/// down.
-fn scaled(number: &str, unit: &str) -> Option<u128> {
-    let scale: u128 = match unit {
-        "ns" => 1,
-        "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60_000_000_000,
-        "h" => 3_600_000_000_000,
-        _ => return None,
+    let reason = match go_syntax::parse_duration_nanos(text).map(u64::try_from) {
+        Ok(Ok(nanos)) => return Ok(Duration::from_nanos(nanos)),
+        Ok(Err(_)) => "a duration cannot be negative",
+        Err(DurationError::MissingUnit) => "the unit is missing (ns, us, ms, s, m or h)",
+        Err(DurationError::TooLong) => "the duration is longer than 292 years",
+        Err(_) => "expected a duration such as 100ms, 5s or 1h30m",
     };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-        return None;
-    }
-    let mut nanos = 0u128;
-    for digit in whole.bytes() {
-        nanos = nanos
-            .saturating_mul(10)
-            .saturating_add(u128::from(digit - b'0'));
-    }
-    nanos = nanos.saturating_mul(scale);
-    let mut place = scale;
-    for digit in fraction.bytes() {
-        place /= 10;
-        nanos = nanos.saturating_add(u128::from(digit - b'0').saturating_mul(place));
-    }
-    Some(nanos)
+    Err(reason.to_owned())
 }
 
 /// Splits a comma-separated list into trimmed items. Removes empty items and duplicates.

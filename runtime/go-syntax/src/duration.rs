@@ -1,15 +1,17 @@
 use std::time::Duration;
 
-const UNITS: &[(&str, f64)] = &[
-    ("ns", 1.0),
-    ("us", 1e3),
-    ("µs", 1e3),
-    ("μs", 1e3),
-    ("ms", 1e6),
-    ("s", 1e9),
-    ("m", 60e9),
-    ("h", 3600e9),
-];
+/// Why a text is not a duration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DurationError<'a> {
+    /// A number is missing or malformed.
+    Invalid,
+    /// A number has no unit.
+    MissingUnit,
+    /// Go does not have this unit.
+    UnknownUnit(&'a str),
+    /// More than `i64::MAX` nanoseconds, which is about 292 years.
+    TooLong,
+}
 
 /// Parses a Go duration such as `5s`, `1m30s` or `1.5h`. Negative durations become zero.
 ///
@@ -17,47 +19,72 @@ const UNITS: &[(&str, f64)] = &[
 ///
 /// The text of Go's `time.ParseDuration`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("time: invalid duration {text:?}");
-    let (negative, mut rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let nanos = parse_duration_nanos(text).map_err(|error| match error {
+        DurationError::MissingUnit => format!("time: missing unit in duration {text:?}"),
+        DurationError::UnknownUnit(unit) => {
+            format!("time: unknown unit {unit:?} in duration {text:?}")
+        }
+        DurationError::Invalid | DurationError::TooLong => {
+            format!("time: invalid duration {text:?}")
+        }
+    })?;
+    Ok(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
+}
+
+/// Go's `time.ParseDuration`: nanoseconds, rounded towards zero.
+///
+/// # Errors
+///
+/// [`DurationError`].
+pub fn parse_duration_nanos(text: &str) -> Result<i64, DurationError<'_>> {
+    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
-        return Ok(Duration::ZERO);
+        return Ok(0);
     }
     if rest.is_empty() {
-        return Err(invalid());
+        return Err(DurationError::Invalid);
     }
-    let mut nanos = 0.0;
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut nanos: u128 = 0;
     while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(digits);
-        let number: f64 = number.parse().map_err(|_| invalid())?;
-        let unit_end = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        if unit.is_empty() {
-            return Err(format!("time: missing unit in duration {text:?}"));
-        }
-        let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-            return Err(format!("time: unknown unit {unit:?} in duration {text:?}"));
-        };
-        nanos += number * scale;
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        nanos = nanos.saturating_add(scaled(number, unit)?);
         rest = tail;
     }
-    // Go stores durations as int64 nanoseconds, which is about 292 years.
-    if nanos > i64::MAX as f64 {
-        return Err(invalid());
+    let nanos = i64::try_from(nanos).map_err(|_| DurationError::TooLong)?;
+    Ok(if text.starts_with('-') { -nanos } else { nanos })
+}
+
+/// Converts `number`, which has only digits and points, of `unit` to nanoseconds.
+fn scaled<'a>(number: &str, unit: &'a str) -> Result<u128, DurationError<'a>> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+        return Err(DurationError::Invalid);
     }
-    Ok(if negative {
-        Duration::ZERO
-    } else {
-        Duration::from_nanos(nanos.round() as u64)
-    })
+    let scale: u128 = match unit {
+        "ns" => 1,
+        "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
+        "ms" => 1_000_000,
+        "s" => 1_000_000_000,
+        "m" => 60_000_000_000,
+        "h" => 3_600_000_000_000,
+        "" => return Err(DurationError::MissingUnit),
+        _ => return Err(DurationError::UnknownUnit(unit)),
+    };
+    let mut nanos = 0u128;
+    for digit in whole.bytes() {
+        nanos = nanos
+            .saturating_mul(10)
+            .saturating_add(u128::from(digit - b'0'));
+    }
+    nanos = nanos.saturating_mul(scale);
+    let mut place = scale;
+    for digit in fraction.bytes() {
+        place /= 10;
+        nanos = nanos.saturating_add(u128::from(digit - b'0').saturating_mul(place));
+    }
+    Ok(nanos)
 }
 
 /// Formats a duration as Go's `Duration.String` does: `3.26ms`, `1m0.5s`, `2h0m0s`.

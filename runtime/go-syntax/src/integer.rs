@@ -20,6 +20,46 @@ pub fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     })
 }
 
+/// Equivalent to Go's `strconv.ParseInt` with base 0: accepts `0x`, `0o`, `0b`, a leading zero for
+/// octal, and `_` between digits.
+///
+/// # Errors
+///
+/// [`IntErrorKind::InvalidDigit`] for invalid syntax, or an overflow.
+pub fn parse_int_literal(text: &str) -> Result<i64, IntErrorKind> {
+    let (negative, digits) = match text.strip_prefix('-') {
+        Some(rest) => (true, rest),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    let lower = digits.to_ascii_lowercase();
+    let (radix, digits) = match lower.as_bytes() {
+        [b'0', b'x', ..] => (16, &lower[2..]),
+        [b'0', b'o', ..] => (8, &lower[2..]),
+        [b'0', b'b', ..] => (2, &lower[2..]),
+        [b'0', _, ..] => (8, &lower[1..]),
+        _ => (10, lower.as_str()),
+    };
+    // Go permits `_` only between digits and after a base prefix.
+    let digits = if radix == 10 {
+        digits
+    } else {
+        digits.strip_prefix('_').unwrap_or(digits)
+    };
+    if digits.starts_with('_') || digits.ends_with('_') || digits.contains("__") {
+        return Err(IntErrorKind::InvalidDigit);
+    }
+    let digits = digits.replace('_', "");
+    if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
+        return Err(IntErrorKind::InvalidDigit);
+    }
+    let signed = if negative {
+        format!("-{digits}")
+    } else {
+        digits
+    };
+    i64::from_str_radix(&signed, radix).map_err(|error| *error.kind())
+}
+
 /// Parses a boolean flag value.
 ///
 /// # Errors

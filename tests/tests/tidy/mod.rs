@@ -81,7 +81,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("holdfast-certs", &[]),
-    ("holdfast-config", &["holdfast-terminal"]),
+    (
+        "holdfast-config",
+        &["holdfast-go-syntax", "holdfast-terminal"],
+    ),
     (
         "holdfast-connections",
         &[
@@ -253,7 +256,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("holdfast-streams", &[]),
-    ("holdfast-v2-api", &["holdfast-proto"]),
+    ("holdfast-v2-api", &["holdfast-go-syntax", "holdfast-proto"]),
     ("xtask", &[]),
 ];
 

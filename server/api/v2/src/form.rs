@@ -47,12 +47,9 @@ impl Form {
 
     /// A boolean in one of Go's spellings.
     pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, Error> {
-        match self.get(name) {
-            None => Ok(None),
-            Some(b"1" | b"t" | b"T" | b"true" | b"True" | b"TRUE") => Ok(Some(true)),
-            Some(b"0" | b"f" | b"F" | b"false" | b"False" | b"FALSE") => Ok(Some(false)),
-            Some(_) => Err(invalid_value(ErrorCode::InvalidField, name)),
-        }
+        let parse = |value| holdfast_go_syntax::parse_bool(&String::from_utf8_lossy(value));
+        let parsed = self.get(name).map(parse).transpose();
+        parsed.map_err(|_| invalid_value(ErrorCode::InvalidField, name))
     }
 
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
