@@ -1,9 +1,8 @@
 //! Writes files atomically: a crash leaves the old content or the new.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
+    fs::{self, DirBuilder, Permissions},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -17,28 +16,16 @@ pub(crate) const PUBLIC: u32 = 0o644;
 /// Replaces `dir/name`.
 pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(), IssueError> {
     let path = dir.join(name);
-    replace(dir, name, bytes, mode).map_err(|source| IssueError::Write { path, source })
-}
-
-fn replace(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let temporary = temporary(dir, name);
-    remove_if_there(&temporary)?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    sync_dir(dir)
+    holdfast_files::replace(&path, &temporary(dir, name), bytes, mode)
+        .map_err(|source| IssueError::Write { path, source })
 }
 
 /// Removes what a crash during [`write`] left behind: it may be part of a private key.
 pub(crate) fn remove_leftovers(dir: &Path, names: &[&str]) -> Result<(), IssueError> {
     for name in names {
         let path = temporary(dir, name);
-        remove_if_there(&path).map_err(|source| IssueError::Write { path, source })?;
+        holdfast_files::remove_if_exists(&path)
+            .map_err(|source| IssueError::Write { path, source })?;
     }
     Ok(())
 }
@@ -49,10 +36,7 @@ pub(crate) fn private_dir(dir: &Path, warnings: &mut Vec<Warning>) -> Result<(),
     let make = || {
         if !dir.is_dir() {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-            match dir.parent() {
-                Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent)?,
-                _ => sync_dir(Path::new("."))?,
-            }
+            holdfast_files::sync_parent(dir)?;
         }
         Ok(())
     };
@@ -88,15 +72,4 @@ pub(crate) fn narrow(
 
 fn temporary(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!(".{name}.tmp"))
-}
-
-fn remove_if_there(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }

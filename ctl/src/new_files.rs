@@ -1,11 +1,13 @@
 //! Creates several files that belong together: if a later step fails, all are removed again.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, DirBuilder, OpenOptions},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
+
+use holdfast_files::{sync_dir, sync_parent};
 
 use crate::{Exit, Failure, output};
 
@@ -54,7 +56,7 @@ impl NewFiles {
             DirBuilder::new()
                 .mode(0o700)
                 .create(path)
-                .and_then(|()| sync_dir(path.parent()))
+                .and_then(|()| sync_parent(path))
                 .map_err(|error| cannot_create(path, &error))?;
             files.new_dirs.push(path.to_owned());
         }
@@ -87,7 +89,7 @@ impl NewFiles {
         self.new_files.push(path.clone());
         file.write_all(text.as_ref())
             .and_then(|()| file.sync_all())
-            .and_then(|()| sync_dir(Some(&self.dir)))
+            .and_then(|()| sync_dir(&self.dir))
             .map_err(|error| cannot_create(&path, &error))
     }
 
@@ -100,7 +102,7 @@ impl NewFiles {
         let (dir, target) = (self.dir.clone(), self.dir.join(to));
         fs::rename(dir.join(from), &target).map_err(|error| cannot_create(&target, &error))?;
         self.keep();
-        sync_dir(Some(&dir)).map_err(|error| cannot_create(&target, &error))
+        sync_dir(&dir).map_err(|error| cannot_create(&target, &error))
     }
 
     /// Keeps the files.
@@ -124,13 +126,6 @@ impl Drop for NewFiles {
                 output::write_stderr(text.as_bytes());
             }
         }
-    }
-}
-
-fn sync_dir(dir: Option<&Path>) -> io::Result<()> {
-    match dir {
-        Some(dir) if dir != Path::new("") => File::open(dir)?.sync_all(),
-        _ => File::open(".")?.sync_all(),
     }
 }
 

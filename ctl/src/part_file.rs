@@ -102,12 +102,7 @@ impl PartFile {
             failed(&format!("rename {from} to {to}"), error)
         })?;
         // The rename is durable only after the directory is synced.
-        let directory = match target.parent() {
-            Some(parent) if parent != Path::new("") => parent,
-            _ => Path::new("."),
-        };
-        File::open(directory)
-            .and_then(|directory| directory.sync_all())
+        holdfast_files::sync_parent(target)
             .map_err(|error| {
                 let target = target.display();
                 interrupted(format!(

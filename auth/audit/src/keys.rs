@@ -2,9 +2,8 @@
 
 use std::{
     fmt,
-    fs::{self, File, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs::{File, OpenOptions},
+    io::{self, Read},
     path::{Path, PathBuf},
     str::FromStr,
     sync::Arc,
@@ -152,22 +151,9 @@ fn read(file: File) -> io::Result<[u8; 32]> {
 
 /// Creates the file atomically: after a crash, a partial key would prevent the next start.
 fn create(path: &Path, seed: &[u8; 32]) -> io::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    file.write_all(format!("{}\n", hex::encode(seed)).as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    private_file::sync_folder(path)
+    let text = hex::encode(seed) + "\n";
+    let temporary = path.with_added_extension("new");
+    holdfast_files::replace(path, &temporary, text.as_bytes(), 0o600)
 }
 
 /// Why the key cannot be loaded.

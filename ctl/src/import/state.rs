@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder},
-    io::{self, Write},
+    io,
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
@@ -165,13 +165,9 @@ impl State {
             .mode(0o700)
             .create(&self.directory)?;
         check_private(&self.directory)?;
-        let next = self
-            .directory
-            .join(format!("{STATE_FILE}.{}", std::process::id()));
-        let mut file = fs::File::create(&next)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(next, self.directory.join(STATE_FILE))
+        let path = self.directory.join(STATE_FILE);
+        let temporary = path.with_added_extension(std::process::id().to_string());
+        holdfast_files::replace(&path, &temporary, text.as_bytes(), 0o600)
     }
 
     fn read(&mut self) -> io::Result<()> {

@@ -1,8 +1,8 @@
 //! Files with the seed of one Ed25519 key. They are in the data directory, and only this member may
 //! read them.
 
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -104,19 +104,7 @@ pub(crate) fn keep_new(path: &Path, header: &str) -> Result<Seed, SeedFileError>
     text.push('\n');
     text.push_str(&Zeroizing::new(hex::encode(seed.as_slice())));
     text.push('\n');
-    let fault = io_error(path);
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(fault(error)),
-        _ => {}
-    }
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(&fault)?;
-    file.write_all(text.as_bytes()).map_err(&fault)?;
-    file.sync_all().map_err(&fault)?;
+    holdfast_files::write_synced(path, text.as_bytes(), 0o600).map_err(io_error(path))?;
     Ok(seed)
 }
 
@@ -125,13 +113,7 @@ pub(crate) fn keep_new(path: &Path, header: &str) -> Result<Seed, SeedFileError>
 /// # Errors
 /// [`SeedFileError::Io`]
 pub(crate) fn replace(from: &Path, to: &Path) -> Result<(), SeedFileError> {
-    let fault = io_error(to);
-    std::fs::rename(from, to).map_err(&fault)?;
-    if let Some(folder) = to.parent() {
-        let folder = std::fs::File::open(folder).map_err(&fault)?;
-        folder.sync_all().map_err(&fault)?;
-    }
-    Ok(())
+    holdfast_files::rename_synced(from, to).map_err(io_error(to))
 }
 
 fn io_error(path: &Path) -> impl Fn(io::Error) -> SeedFileError {

@@ -10,8 +10,7 @@
 
 use super::{anchor::shown, errors::OpenError, home::NotSwitched, mark::Mark};
 use std::{
-    fs::File,
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -58,21 +57,14 @@ impl Current {
     pub(super) fn write(self, dir: &Path) -> Result<(), NotSwitched> {
         let path = Self::path(dir);
         let next = dir.join(CURRENT_FILE_NEW);
-        let prepare = || {
-            let mut file = File::create(&next)?;
-            file.write_all(&self.encode())?;
-            file.sync_all()
-        };
         let failure = |maybe, source| NotSwitched {
             path: path.clone(),
             source,
             maybe,
         };
-        prepare().map_err(|e| failure(false, e))?;
-        std::fs::rename(&next, &path).map_err(|e| failure(true, e))?;
-        File::open(dir)
-            .and_then(|d| d.sync_all())
-            .map_err(|e| failure(true, e))
+        holdfast_files::write_synced(&next, &self.encode(), 0o666)
+            .map_err(|e| failure(false, e))?;
+        holdfast_files::rename_synced(&next, &path).map_err(|e| failure(true, e))
     }
 
     fn encode(self) -> Vec<u8> {

@@ -70,10 +70,7 @@ impl Mark {
         file.write_all(&bytes)?;
         file.set_len(bytes.len() as u64)?;
         file.sync_all()?;
-        std::fs::rename(&next, path)?;
-        if let Some(dir) = path.parent() {
-            File::open(dir)?.sync_all()?;
-        }
+        holdfast_files::rename_synced(&next, path)?;
         // If this fails, the next call needs free space, and returns an error without it.
         let _ = std::fs::write(next, [0; ROOM_BYTES]);
         Ok(())

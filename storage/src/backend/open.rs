@@ -19,7 +19,6 @@ use crate::types::LogPosition;
 use fjall::PersistMode;
 use holdfast_threads::CpuYielder;
 use std::{
-    fs::File,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -406,13 +405,5 @@ fn free_name(base: &Path) -> Result<PathBuf, OpenError> {
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), OpenError> {
-    // "" is the parent of a relative path of one part.
-    let dir = if dir.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        dir
-    };
-    File::open(dir)
-        .and_then(|d| d.sync_all())
-        .map_err(OpenError::io(dir))
+    holdfast_files::sync_dir(dir).map_err(OpenError::io(dir))
 }

@@ -25,11 +25,10 @@ use errors::io_error;
 use locks::Locks;
 use std::{
     ffi::OsStr,
-    fs::{File, OpenOptions},
-    io::Write,
+    fs::File,
     os::unix::{
         ffi::{OsStrExt, OsStringExt},
-        fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+        fs::{DirBuilderExt, MetadataExt},
     },
     path::{Path, PathBuf},
 };
@@ -393,17 +392,5 @@ fn remember_log_dir(root: &Path, given: Option<&Path>) -> Result<(), DataDirErro
 fn write_atomic(dir: &Path, name: impl AsRef<OsStr>, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name.as_ref());
     let next = path.with_extension("new");
-    let write = || {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&next)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&next, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(io_error(&path))
+    holdfast_files::replace(&path, &next, bytes, 0o600).map_err(io_error(&path))
 }

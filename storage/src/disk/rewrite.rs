@@ -3,7 +3,7 @@
 use super::{Purpose, is_disk_full, space_at};
 use std::{
     fs::File,
-    io::{self, ErrorKind, Read, Write},
+    io::{self, Read, Write},
     os::unix::fs::FileExt,
     path::Path,
 };
@@ -23,11 +23,8 @@ pub(crate) fn rewrite(path: &Path, length: u64, aside: &Path) -> io::Result<()> 
     let has_room = space_at(path).is_ok_and(|space| space.has_room(Purpose::Reclaim, length));
     if has_room {
         match copy(path, length, aside) {
-            Err(error) if is_disk_full(&error) => match std::fs::remove_file(aside) {
-                // There was no space for its directory entry either.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                removed => removed?,
-            },
+            // There may have been no space for its directory entry either.
+            Err(error) if is_disk_full(&error) => holdfast_files::remove_if_exists(aside)?,
             copied => return copied,
         }
     }
@@ -50,13 +47,8 @@ fn copy(path: &Path, length: u64, aside: &Path) -> io::Result<()> {
     }
     target.set_len(found.len())?;
     target.sync_all()?;
-    std::fs::rename(aside, path)?;
-    for changed in [path, aside] {
-        if let Some(dir) = changed.parent() {
-            File::open(dir)?.sync_all()?;
-        }
-    }
-    Ok(())
+    holdfast_files::rename_synced(aside, path)?;
+    holdfast_files::sync_parent(aside)
 }
 
 fn write_in_place(path: &Path, length: u64) -> io::Result<()> {

@@ -40,11 +40,12 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-threads",
         ],
     ),
-    ("holdfast-audit", &["holdfast-shares"]),
+    ("holdfast-audit", &["holdfast-files", "holdfast-shares"]),
     ("holdfast-auth", &[]),
     (
         "holdfast-login",
         &[
+            "holdfast-files",
             "holdfast-shares",
             "holdfast-auth",
             "holdfast-certs",
@@ -80,7 +81,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-state",
         ],
     ),
-    ("holdfast-certs", &[]),
+    ("holdfast-certs", &["holdfast-files"]),
     (
         "holdfast-config",
         &["holdfast-go-syntax", "holdfast-terminal"],
@@ -102,6 +103,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "holdfast-ctl",
         &[
+            "holdfast-files",
             "holdfast-go-syntax",
             "holdfast-audit",
             "holdfast-backup-file",
@@ -232,7 +234,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "holdfast-state",
         ],
     ),
-    ("holdfast-storage", &["holdfast-threads"]),
+    ("holdfast-storage", &["holdfast-files", "holdfast-threads"]),
     (
         "holdfast-telemetry",
         &["holdfast-config", "holdfast-terminal"],
@@ -244,6 +246,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("holdfast-tests", &["holdfast-certs", "holdfast-proto"]),
     ("holdfast-terminal", &[]),
     ("holdfast-threads", &[]),
+    ("holdfast-files", &[]),
     ("holdfast-go-syntax", &[]),
     (
         "holdfast-traces",

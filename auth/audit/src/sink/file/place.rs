@@ -127,7 +127,7 @@ impl FileSink {
         fs::rename(names::unfinished(path), path)?;
         self.open = Some(next.open);
         self.known = Some(next.known);
-        private_file::sync_folder(path)
+        holdfast_files::sync_parent(path)
     }
 
     fn continue_file(&mut self, mut file: File) -> io::Result<()> {
