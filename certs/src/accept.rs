@@ -10,6 +10,7 @@ use crate::{
     error::Invalid,
     identity::CertificateIdentity,
     server::ServerTls,
+    stream::MaybeTls,
     trust::{Role, unix_time},
 };
 
@@ -60,15 +61,26 @@ where
     Ok((stream, identity))
 }
 
-/// The host name to which the client connects, if it has sent one (SNI, RFC 6066 section 3).
-/// Clients that connect to an IP address send none.
-pub fn requested_host<T>(stream: &ServerStream<T>) -> Option<&str> {
-    stream.get_ref().1.server_name()
-}
+impl<S> MaybeTls<ServerStream<S>, S> {
+    /// The socket below TLS.
+    pub fn socket(&self) -> &S {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
 
-/// Whether the handshake has selected HTTP/2 (ALPN).
-pub fn chose_http2<T>(stream: &ServerStream<T>) -> bool {
-    stream.get_ref().1.alpn_protocol() == Some(b"h2")
+    /// The host name to which the client connects, if it has sent one (SNI, RFC 6066 section 3).
+    /// Clients that connect to an IP address send none.
+    pub fn requested_host(&self) -> Option<&str> {
+        self.tls()?.get_ref().1.server_name()
+    }
+
+    /// Whether a TLS handshake has selected HTTP/2 (ALPN).
+    pub fn chose_http2(&self) -> bool {
+        self.tls()
+            .is_some_and(|stream| stream.get_ref().1.alpn_protocol() == Some(b"h2"))
+    }
 }
 
 /// Why a handshake failed.

@@ -3,7 +3,6 @@
 
 use std::{
     future::Future,
-    io::{self, IoSlice},
     pin::Pin,
     task::{Context, Poll},
     time::SystemTime,
@@ -11,16 +10,14 @@ use std::{
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpStream, UnixStream},
-};
+use tokio::net::{TcpStream, UnixStream};
 use tower_service::Service;
 
 use crate::{
     alerts::AlertStream,
     client::{ClientStream, ClientTls, ConnectError, connect},
     key_material::{parse, system_time},
+    stream::{MaybeTls, TcpOrUnix},
     target::Target,
 };
 
@@ -60,43 +57,31 @@ impl TlsConnector {
             (true, Some(tls)) => Some(tls),
             (true, None) => return Err(ConnectError::NoTls(target.to_string())),
         };
-        let host = target.tls_host();
-        Ok(match (Socket::open(target).await?, tls) {
-            (Socket::Tcp(tcp), None) => ClientIo::Tcp(tcp),
-            (Socket::Unix(unix), None) => ClientIo::Unix(unix),
-            (Socket::Tcp(tcp), Some(tls)) => {
-                ClientIo::Tls(Box::new(AlertStream::new(connect(tls, tcp, host).await?)))
-            }
-            (Socket::Unix(unix), Some(tls)) => {
-                ClientIo::UnixTls(Box::new(AlertStream::new(connect(tls, unix, host).await?)))
-            }
-        })
-    }
-}
-
-/// A connection before the TLS handshake.
-pub(crate) enum Socket {
-    Tcp(TcpStream),
-    Unix(UnixStream),
-}
-
-impl Socket {
-    pub(crate) async fn open(target: &Target) -> Result<Self, ConnectError> {
-        let opened = match target {
-            Target::Tcp { host, port, .. } => {
-                match TcpStream::connect((host.as_str(), *port)).await {
-                    // Requests are small, and clients wait for the responses.
-                    Ok(tcp) => tcp.set_nodelay(true).map(|()| Self::Tcp(tcp)),
-                    Err(error) => Err(error),
-                }
-            }
-            Target::Unix { path, .. } => UnixStream::connect(path).await.map(Self::Unix),
+        let socket = open_socket(target).await?;
+        let Some(tls) = tls else {
+            return Ok(ClientIo::Plain(socket));
         };
-        opened.map_err(|source| ConnectError::Io {
-            target: target.to_string(),
-            source,
-        })
+        let stream = connect(tls, socket, target.tls_host()).await?;
+        Ok(ClientIo::Tls(Box::new(AlertStream::new(stream))))
     }
+}
+
+/// Connects without a TLS handshake.
+pub(crate) async fn open_socket(target: &Target) -> Result<TcpOrUnix, ConnectError> {
+    let opened = match target {
+        Target::Tcp { host, port, .. } => {
+            match TcpStream::connect((host.as_str(), *port)).await {
+                // Requests are small, and clients wait for the responses.
+                Ok(tcp) => tcp.set_nodelay(true).map(|()| TcpOrUnix::Left(tcp)),
+                Err(error) => Err(error),
+            }
+        }
+        Target::Unix { path, .. } => UnixStream::connect(path).await.map(TcpOrUnix::Right),
+    };
+    opened.map_err(|source| ConnectError::Io {
+        target: target.to_string(),
+        source,
+    })
 }
 
 impl Service<Uri> for TlsConnector {
@@ -121,79 +106,13 @@ impl Service<Uri> for TlsConnector {
 }
 
 /// A connection made by [`TlsConnector`].
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum ClientIo {
-    /// Plain TCP.
-    Tcp(TcpStream),
-    /// TLS over TCP.
-    Tls(Box<AlertStream<ClientStream<TcpStream>>>),
-    /// A Unix socket.
-    Unix(UnixStream),
-    /// TLS over a Unix socket.
-    UnixTls(Box<AlertStream<ClientStream<UnixStream>>>),
-}
+pub type ClientIo = MaybeTls<AlertStream<ClientStream<TcpOrUnix>>>;
 
 impl ClientIo {
     /// When the server's certificate expires; `None` without TLS.
     pub fn server_not_after(&self) -> Option<SystemTime> {
-        let connection = match self {
-            Self::Tls(stream) => stream.inner().get_ref().1,
-            Self::UnixTls(stream) => stream.inner().get_ref().1,
-            Self::Tcp(_) | Self::Unix(_) => return None,
-        };
+        let (_, connection) = self.tls()?.inner().get_ref();
         let leaf = parse(connection.peer_certificates()?.first()?).ok()?;
         Some(system_time(leaf.validity().not_after))
-    }
-}
-
-macro_rules! on_stream {
-    ($io:expr, $stream:ident => $call:expr) => {
-        match $io {
-            ClientIo::Tcp($stream) => $call,
-            ClientIo::Tls($stream) => $call,
-            ClientIo::Unix($stream) => $call,
-            ClientIo::UnixTls($stream) => $call,
-        }
-    };
-}
-
-impl AsyncRead for ClientIo {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        on_stream!(self.get_mut(), stream => Pin::new(stream).poll_read(cx, buf))
-    }
-}
-
-impl AsyncWrite for ClientIo {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        on_stream!(self.get_mut(), stream => Pin::new(stream).poll_write(cx, buf))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on_stream!(self.get_mut(), stream => Pin::new(stream).poll_flush(cx))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on_stream!(self.get_mut(), stream => Pin::new(stream).poll_shutdown(cx))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        on_stream!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        on_stream!(self, stream => stream.is_write_vectored())
     }
 }

@@ -20,8 +20,9 @@ use crate::{
     accept::tls_error,
     alerts::AlertStream,
     client::{ClientTls, any_server, client_config, server_name},
-    connector::Socket,
+    connector::open_socket,
     provider::provider,
+    stream::TcpOrUnix,
     target::Target,
 };
 
@@ -64,9 +65,6 @@ pub enum Obstacle {
     /// The server refuses the client's certificate without saying why.
     ClientRefused,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Connects to `target` as a gRPC client would, but sends no request. `None` if that works, or if
 /// the reason is unknown. This has no deadline: wrap it in a timeout.
@@ -174,15 +172,12 @@ fn of_alert(alert: Alert, has_certificate: bool) -> Option<Obstacle> {
     })
 }
 
-async fn open(target: &Target) -> Option<Box<dyn Stream>> {
-    Some(match Socket::open(target).await.ok()? {
-        Socket::Tcp(tcp) => Box::new(tcp),
-        Socket::Unix(unix) => Box::new(unix),
-    })
+async fn open(target: &Target) -> Option<TcpOrUnix> {
+    open_socket(target).await.ok()
 }
 
 /// Returns the first bytes of the server's answer.
-async fn exchange_prefaces(mut stream: impl Stream) -> io::Result<[u8; 5]> {
+async fn exchange_prefaces(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<[u8; 5]> {
     stream.write_all(PREFACE).await?;
     stream.flush().await?;
     let mut begin = [0; 5];

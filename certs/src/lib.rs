@@ -59,6 +59,7 @@ mod server;
 mod settings;
 mod source_file;
 mod sources;
+mod stream;
 mod summary;
 mod target;
 #[cfg(any(test, feature = "testing"))]
@@ -66,7 +67,7 @@ pub mod testing;
 mod trust;
 mod verifier;
 
-pub use accept::{HandshakeError, ServerStream, accept, chose_http2, requested_host};
+pub use accept::{HandshakeError, ServerStream, accept};
 pub use alerts::{AlertStream, Revoked};
 pub use auto_tls::{SelfSigned, self_signed};
 pub use backup_key::{BACKUP_KEY_FILE, backup_key_in, new_backup_key};
@@ -96,5 +97,6 @@ pub use settings::{
     CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, ServerTlsSettings,
     TlsVersion,
 };
+pub use stream::{MaybeTls, TcpOrUnix};
 pub use summary::CertificateSummary;
 pub use target::{Target, TargetError};

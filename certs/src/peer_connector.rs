@@ -16,7 +16,7 @@ use tower_service::Service;
 use crate::{
     alerts::AlertStream,
     client::ConnectError,
-    connector::{ClientIo, Socket},
+    connector::{ClientIo, open_socket},
     error::Invalid,
     identity::CertificateIdentity,
     peer_tls::PeerTls,
@@ -74,20 +74,12 @@ impl PeerConnector {
             (true, Some(tls)) => Some(tls),
             (true, None) => return Err(ConnectError::NoTls(target.to_string())),
         };
-        let host = target.tls_host();
-        let (io, identity) = match (Socket::open(target).await?, tls) {
-            (Socket::Tcp(tcp), None) => (ClientIo::Tcp(tcp), None),
-            (Socket::Unix(unix), None) => (ClientIo::Unix(unix), None),
-            (Socket::Tcp(tcp), Some(tls)) => {
-                let (stream, identity) = tls.connect(tcp, host).await?;
+        let socket = open_socket(target).await?;
+        let (io, identity) = match tls {
+            None => (ClientIo::Plain(socket), None),
+            Some(tls) => {
+                let (stream, identity) = tls.connect(socket, target.tls_host()).await?;
                 (ClientIo::Tls(Box::new(AlertStream::new(stream))), identity)
-            }
-            (Socket::Unix(unix), Some(tls)) => {
-                let (stream, identity) = tls.connect(unix, host).await?;
-                (
-                    ClientIo::UnixTls(Box::new(AlertStream::new(stream))),
-                    identity,
-                )
             }
         };
         *self.0.last.lock() = identity;

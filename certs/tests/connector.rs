@@ -70,7 +70,7 @@ async fn the_uri_or_the_fixed_target_decides_about_tls() {
     let serve = async { echo_one(listener.accept().await.unwrap().0).await };
     let dial = async {
         let io = call(&by_uri, &format!("http://{address}")).await.unwrap();
-        assert!(matches!(io, ClientIo::Tcp(_)));
+        assert!(matches!(io, ClientIo::Plain(_)));
         ask(io).await;
     };
     in_time(async { tokio::join!(serve, dial) }).await;

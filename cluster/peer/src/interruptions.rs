@@ -3,12 +3,10 @@
 
 use super::clocks::Age;
 use parking_lot::Mutex;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::AsyncRead;
+use tokio_util::io::InspectReader;
 
 /// For this time after an interruption, older clock measurements are still considered valid.
 const UNMEASURED_MAX: Duration = Duration::from_secs(30);
@@ -41,6 +39,15 @@ impl Interruptions {
         }
     }
 
+    /// Detects interruptions of `stream`. It observes bytes instead of frames, because a large
+    /// frame takes long on a slow link without any silence.
+    pub(super) fn observe<S: AsyncRead>(
+        self: Arc<Self>,
+        stream: S,
+    ) -> InspectReader<S, impl FnMut(&[u8])> {
+        InspectReader::new(stream, move |_: &[u8]| self.heard())
+    }
+
     fn heard(&self) {
         let now = Instant::now();
         let mut heard = self.heard.lock();
@@ -68,51 +75,5 @@ impl Interruptions {
         // Clocks are not measured during an interruption, and never on a slow link.
         let is_known = is_sure || since < UNMEASURED_MAX;
         is_known && was_held_up || is_sure && age > self.patience
-    }
-}
-
-/// A stream that detects interruptions. It observes bytes instead of frames, because a large frame
-/// takes long on a slow link without any silence.
-pub(super) struct Heeded<S> {
-    stream: S,
-    interruptions: Arc<Interruptions>,
-}
-
-impl<S> Heeded<S> {
-    pub(super) fn new(stream: S, interruptions: Arc<Interruptions>) -> Heeded<S> {
-        Heeded {
-            stream,
-            interruptions,
-        }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Heeded<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        self.interruptions.heard();
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Heeded<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

@@ -13,7 +13,7 @@ use super::handler::{
 };
 use super::handshakes::Handshakes;
 use super::hello::{Hello, PROTOCOL_VERSION, Refusal};
-use super::interruptions::{Heeded, Interruptions};
+use super::interruptions::Interruptions;
 use super::net::{PeerListener, Shared};
 use super::security::{Holder, SecureError, Secured};
 use super::{inbound, snapshot};
@@ -133,7 +133,7 @@ async fn connection(
     };
     let interruptions = Interruptions::new(shared.late_after, shared.patience);
     let interruptions = Arc::new(interruptions);
-    let io = TokioIo::new(Heeded::new(io.into_inner(), interruptions.clone()));
+    let io = TokioIo::new(interruptions.clone().observe(io.into_inner()));
     let peers = Peers(Arc::new(Served {
         shared: shared.clone(),
         slot: slot.clone(),

@@ -4,11 +4,13 @@
 //! the end of the connection, and a watch or a lock would keep it open forever.
 
 use crate::listen::Stream;
+use futures::FutureExt;
+use holdfast_certs::TcpOrUnix;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::time::Sleep;
 
 /// How often a connection is checked while nobody reads from it or writes to it.
@@ -30,6 +32,15 @@ impl NoticesHangUp {
             is_reading: false,
             check: None,
         }
+    }
+
+    /// Whether the client has closed or reset the connection, even if bytes of it are unread.
+    fn has_hung_up(&self) -> bool {
+        let ready = match self.stream.socket() {
+            TcpOrUnix::Left(tcp) => tcp.ready(Interest::READABLE).now_or_never(),
+            TcpOrUnix::Right(unix) => unix.ready(Interest::READABLE).now_or_never(),
+        };
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 }
 
@@ -83,7 +94,7 @@ impl AsyncWrite for NoticesHangUp {
             {
                 break;
             }
-            if this.stream.has_hung_up() {
+            if this.has_hung_up() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
             this.check = None;

@@ -9,7 +9,7 @@ use super::acceptor::Incoming;
 use super::permit::Permit;
 use super::stream::{Socket, Stream};
 use super::throttle::Throttle;
-use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, accept};
+use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, TcpOrUnix, accept};
 use holdfast_metrics::Metrics;
 use holdfast_streams::Source;
 use parking_lot::Mutex;
@@ -214,7 +214,7 @@ async fn connect(
     socket: Socket,
     tls_mode: TlsMode<'_>,
 ) -> Result<(Stream, Option<CertificateIdentity>), Rejection> {
-    Ok(match socket {
+    let (socket, tls) = match socket {
         Socket::Tcp(stream) => {
             let stream = tokio::net::TcpStream::from_std(stream)?;
             let tls = match tls_mode {
@@ -225,28 +225,25 @@ async fn connect(
                 }
                 TlsMode::Plaintext => None,
             };
-            match tls {
-                Some(tls) => {
-                    let (stream, identity) = accept(tls, stream).await?;
-                    (Stream::Tls(Box::new(stream)), identity)
-                }
-                None => (Stream::Plain(stream), None),
-            }
+            (TcpOrUnix::Left(stream), tls)
         }
         Socket::Unix(stream) => {
             let stream = tokio::net::UnixStream::from_std(stream)?;
-            match tls_mode {
-                TlsMode::Tls(tls) | TlsMode::Either(tls) => {
-                    let (stream, identity) = accept(tls, stream).await?;
-                    (Stream::UnixTls(Box::new(stream)), identity)
-                }
+            let tls = match tls_mode {
+                TlsMode::Tls(tls) | TlsMode::Either(tls) => Some(tls),
                 TlsMode::Plaintext => {
                     stream.readable().await?;
-                    (Stream::Unix(stream), None)
+                    None
                 }
-            }
+            };
+            (TcpOrUnix::Right(stream), tls)
         }
-    })
+    };
+    let Some(tls) = tls else {
+        return Ok((Stream::Plain(socket), None));
+    };
+    let (stream, identity) = accept(tls, socket).await?;
+    Ok((Stream::Tls(Box::new(stream)), identity))
 }
 
 /// Waits for the client's first byte, leaves it unread, and returns whether it starts a TLS
