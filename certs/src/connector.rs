@@ -109,6 +109,12 @@ impl Service<Uri> for TlsConnector {
 pub type ClientIo = MaybeTls<AlertStream<ClientStream<TcpOrUnix>>>;
 
 impl ClientIo {
+    /// Whether a TLS handshake has selected HTTP/2 (ALPN).
+    pub fn chose_http2(&self) -> bool {
+        self.tls()
+            .is_some_and(|stream| stream.inner().get_ref().1.alpn_protocol() == Some(b"h2"))
+    }
+
     /// When the server's certificate expires; `None` without TLS.
     pub fn server_not_after(&self) -> Option<SystemTime> {
         let (_, connection) = self.tls()?.inner().get_ref();

@@ -17,6 +17,7 @@ mod diff;
 mod format;
 mod health;
 mod html;
+mod http_client;
 mod json;
 mod listing;
 mod metrics;
@@ -31,6 +32,7 @@ mod status;
 mod value;
 
 pub use health::{Severity, describe};
+pub use http_client::http_get;
 pub use status::ClusterStatus;
 
 use std::{

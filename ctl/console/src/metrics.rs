@@ -2,15 +2,10 @@
 
 use std::time::SystemTime;
 
-use axum::http::{Request, StatusCode, header};
-use bytes::Bytes;
+use axum::http::StatusCode;
 use holdfast_certs::{Target, TlsConnector};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, http_client::http_get};
 
 /// A page with the series of ten thousand tenants has about 8 MiB.
 const MAX_PAGE_BYTES: usize = 32 << 20;
@@ -123,30 +118,11 @@ pub(crate) async fn fetch(
     let connector = TlsConnector::new(cluster.settings.tls.clone());
     let stream = connector.connect(target).await?;
     *certificate_end = stream.server_not_after();
-    let origin = target.origin();
-    let authority = origin.authority().map_or("localhost", |a| a.as_str());
-    let mut request = Request::builder();
-    if let Some(token) = cluster.token().await {
-        request = request.header(header::AUTHORIZATION, token.as_encoded_bytes());
+    let token = cluster.token().await;
+    let token = token.as_ref().map(|token| token.as_encoded_bytes());
+    let (status, page) = http_get(stream, target, "/metrics", token, MAX_PAGE_BYTES).await?;
+    if status != StatusCode::OK {
+        return Err(format!("the answer is {status}").into());
     }
-    // Dropping the set closes the connection.
-    let mut connection = JoinSet::new();
-    // With TLS, HTTP/2 was negotiated. Without it, etcd takes all HTTP/2 for gRPC.
-    let response = if target.is_tls() {
-        let request = request.uri(format!("https://{authority}/metrics"));
-        let (mut sender, io) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-        connection.spawn(io);
-        (sender.send_request(request.body(Empty::<Bytes>::new())?)).await?
-    } else {
-        let request = request.uri("/metrics").header(header::HOST, authority);
-        let (mut sender, io) = http1::handshake(TokioIo::new(stream)).await?;
-        connection.spawn(io);
-        (sender.send_request(request.body(Empty::<Bytes>::new())?)).await?
-    };
-    if response.status() != StatusCode::OK {
-        return Err(format!("the answer is {}", response.status()).into());
-    }
-    let page = Limited::new(response.into_body(), MAX_PAGE_BYTES);
-    let page = page.collect().await?.to_bytes();
-    Ok(Metrics::parse(&String::from_utf8_lossy(&page)))
+    Ok(Metrics::parse(&page))
 }

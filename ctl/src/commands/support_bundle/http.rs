@@ -1,12 +1,9 @@
-//! Reads the HTTP pages of a member. It uses HTTP/1.1, because etcd gives HTTP/2 without TLS to gRPC.
+//! Reads the HTTP pages of a member.
 
 use std::{error::Error, time::Duration};
 
-use bytes::Bytes;
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use holdfast_console::http_get;
 use tokio::time::timeout;
 
 use super::MAX_FILE_BYTES;
@@ -61,24 +58,8 @@ impl Pages {
         let target = Target::parse(endpoint, self.is_tls_default)?;
         let tls = target.is_tls().then(|| self.tls.clone()).transpose()?;
         let stream = TlsConnector::new(tls).connect(&target).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let origin = target.origin();
-        let host = origin.authority().map_or("localhost", |host| host.as_str());
-        let mut request = Request::get(path)
-            .header(header::HOST, host)
-            .header(header::CONNECTION, "close");
-        if let Some(token) = token {
-            request = request.header(header::AUTHORIZATION, token);
-        }
-        let request = request.body(Empty::<Bytes>::new())?;
-        let exchange = async move {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, MAX_FILE_BYTES).collect().await?;
-            Ok::<_, AnyError>((head.status, body.to_bytes()))
-        };
-        // An error of the connection is also one of the exchange.
-        let (status, body) = tokio::join!(exchange, connection).0?;
-        let text = String::from_utf8_lossy(&body).into_owned();
+        let token = token.map(str::as_bytes);
+        let (status, text) = http_get(stream, &target, path, token, MAX_FILE_BYTES).await?;
         // An unhealthy member gives its reason with this status.
         let is_diagnosis = path == "/health" && status.is_server_error();
         match status.is_success() || is_diagnosis {
