@@ -105,7 +105,7 @@ pub enum TlsError {
     /// The settings contradict each other.
     #[error("TLS settings: {0}")]
     Settings(String),
-    /// A cipher suite name that neither IANA nor Go knows.
+    /// Not the IANA name of a TLS 1.2 cipher suite that can be offered.
     #[error("unknown cipher suite {name:?}; known for TLS 1.2: {known}")]
     UnknownCipherSuite {
         /// The name as given.
@@ -205,13 +205,6 @@ pub enum Warning {
         /// Subject of the CA.
         subject: String,
     },
-    /// A cipher suite that Go knows but that is too weak to be offered here.
-    CipherSuiteNotOffered {
-        /// The name as given.
-        name: String,
-    },
-    /// Cipher suites were given, but only TLS 1.3 is enabled, whose suites cannot be configured.
-    CipherSuitesWithoutEffect,
     /// The server certificate is not verified at all.
     VerificationOff,
     /// The certificate presented to other members does not name this member, so they refuse it.
@@ -296,12 +289,6 @@ impl fmt::Display for Warning {
             ),
             Self::CaWithoutCrl { subject } => {
                 write!(f, "no revocation list covers the CA {subject:?}")
-            }
-            Self::CipherSuiteNotOffered { name } => {
-                write!(f, "cipher suite {name} is too weak and is not offered")
-            }
-            Self::CipherSuitesWithoutEffect => {
-                f.write_str("cipher suites have no effect: only TLS 1.3 is enabled")
             }
             Self::VerificationOff => f.write_str(
                 "the server certificate is not verified: anyone on the path can read and change everything",

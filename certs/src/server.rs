@@ -500,7 +500,7 @@ fn build(
             (Some(Arc::new(trust)), next_update)
         }
     };
-    let provider = chosen_provider(settings, &mut warnings)?;
+    let provider = chosen_provider(settings)?;
     let not_after = key.not_after;
     let leaf = key.certified.cert.first();
     let notice = leaf.map_or(Duration::ZERO, |leaf| holders::notice_of(leaf));
@@ -562,17 +562,9 @@ fn build(
     })
 }
 
-fn chosen_provider(
-    settings: &ServerTlsSettings,
-    warnings: &mut Vec<Warning>,
-) -> Result<Arc<CryptoProvider>, TlsError> {
+fn chosen_provider(settings: &ServerTlsSettings) -> Result<Arc<CryptoProvider>, TlsError> {
     let base = provider();
-    let cipher_suites = cipher_suites::select(
-        &base.cipher_suites,
-        &settings.cipher_suites,
-        settings.min_version == TlsVersion::Tls12,
-        warnings,
-    )?;
+    let cipher_suites = cipher_suites::select(&base.cipher_suites, &settings.cipher_suites)?;
     Ok(Arc::new(CryptoProvider {
         cipher_suites,
         ..CryptoProvider::clone(&base)

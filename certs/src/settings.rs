@@ -100,7 +100,7 @@ pub struct ServerTlsSettings {
     pub min_version: TlsVersion,
     /// Newest version that is negotiated.
     pub max_version: TlsVersion,
-    /// IANA or Go names; they choose among the TLS 1.2 suites. Empty: all that are offered.
+    /// IANA names; they choose among the TLS 1.2 suites. Empty: all that are offered.
     pub cipher_suites: Vec<String>,
     /// If not empty, the client certificate's common name must be one of these.
     pub allowed_common_names: Vec<String>,

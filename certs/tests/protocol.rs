@@ -59,7 +59,7 @@ async fn the_cipher_suite_list_decides_for_tls12() {
     let pki = Pki::new();
     let leaf = pki.client_ca.client("alice");
     let client = Arc::new(raw_client(&pki, &leaf, &[&TLS12]));
-    let tls = with_tls12(&pki, &["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"]);
+    let tls = with_tls12(&pki, &["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"]);
     let (_, seen) = raw_handshake(&tls, client.clone()).await;
     assert_eq!(
         seen.unwrap().suite,

@@ -155,6 +155,10 @@ fn refusals_say_what_to_change() {
             "# notice: --cipher-suites has no effect: only TLS 1.3",
         ),
         (
+            "--tls-min-version=TLS1.2 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+            "# notice: --cipher-suites: TLS_RSA_WITH_RC4_128_SHA is insecure and will not be offered",
+        ),
+        (
             "--tls-max-version=TLS1.2 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA",
             "none of these suites can be offered",
         ),
