@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 use prost::Message;
-use saphyr_parser::{Event, Parser};
 
 use crate::{
     format,
@@ -11,13 +10,12 @@ use crate::{
     names::{self, visible},
 };
 
-/// Bytes of a value that the text view shows, and that are parsed as YAML.
+/// Bytes of a value that the views of text and YAML show.
 const MAX_TEXT_BYTES: usize = 256 << 10;
 /// Maximum size of indented JSON.
 pub(crate) const MAX_FORMATTED_BYTES: usize = 2 << 20;
 /// Text in more pieces is shown without colours, which would slow the browser.
 const MAX_STYLED_PIECES: usize = 20_000;
-const MAX_YAML_DEPTH: usize = 64;
 /// Bytes of a value on one page of the hexadecimal view.
 pub(crate) const HEX_PAGE_BYTES: usize = 16 << 10;
 pub(crate) const HEX_LINE_BYTES: usize = 16;
@@ -52,7 +50,7 @@ pub(crate) fn best_view(value: &[u8]) -> &'static str {
     let is_collection = text.trim_start().starts_with(['{', '[']);
     if is_collection && json::indented(value, MAX_FORMATTED_BYTES).is_some() {
         "json"
-    } else if text.trim_end().contains('\n') && yaml(text).is_some_and(|pieces| pieces.len() > 1) {
+    } else if text.len() <= MAX_TEXT_BYTES && looks_like_yaml(text) {
         "yaml"
     } else {
         "text"
@@ -68,7 +66,7 @@ pub(crate) fn show(view: &str, value: &[u8], offset: usize) -> Markup {
         "yaml" => (json::as_yaml(value, MAX_FORMATTED_BYTES))
             .or_else(|| yaml(as_text(value)?))
             .map(|text| styled(&text))
-            .ok_or("The value is not YAML, or is too deep or too large to parse."),
+            .ok_or("The value is not text, or is too large to show as YAML."),
         "kubernetes" if value.starts_with(b"k8s:enc:") => {
             Err("Kubernetes has encrypted this object, and only its API server has the key.")
         }
@@ -124,47 +122,38 @@ fn styled(pieces: &Styled) -> Markup {
     })
 }
 
-/// YAML as it is written, with its names marked. No document is built and no alias is resolved, so
-/// a "billion laughs" costs no more than its text.
+/// YAML as it is written, with the names that begin its lines marked. Nothing is parsed, so a
+/// "billion laughs" costs no more than its text.
 fn yaml(text: &str) -> Option<Styled> {
     (text.len() <= MAX_TEXT_BYTES).then_some(())?;
-    // The parser counts characters.
-    let offsets: Vec<usize> = (text.char_indices().map(|(at, _)| at))
-        .chain([text.len()])
-        .collect();
-    let (mut pieces, mut done) = (Vec::new(), 0);
-    // For each open collection: `None` for a sequence, else whether a name comes next.
-    let mut open: Vec<Option<bool>> = Vec::new();
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event.ok()?;
-        let is_node = matches!(
-            event,
-            Event::Scalar(..)
-                | Event::Alias(_)
-                | Event::MappingStart(..)
-                | Event::SequenceStart(..)
-        );
-        let is_name = match open.last_mut() {
-            Some(Some(is_next)) if is_node => std::mem::replace(is_next, !*is_next),
-            _ => false,
+    let mut pieces = Vec::new();
+    let mut plain = String::new();
+    for line in text.split_inclusive('\n') {
+        let Some((indent, name, rest)) = split_at_name(line) else {
+            plain.push_str(line);
+            continue;
         };
-        match event {
-            Event::MappingStart(..) => open.push(Some(true)),
-            Event::SequenceStart(..) => open.push(None),
-            Event::MappingEnd | Event::SequenceEnd => drop(open.pop()),
-            Event::Scalar(..) if is_name => {
-                let start = *offsets.get(span.start.index())?;
-                let end = *offsets.get(span.end.index())?;
-                pieces.push((Style::Plain, text.get(done..start)?.to_owned()));
-                pieces.push((Style::Name, text.get(start..end)?.to_owned()));
-                done = end;
-            }
-            _ => {}
-        }
-        (open.len() <= MAX_YAML_DEPTH).then_some(())?;
+        pieces.push((Style::Plain, plain + indent));
+        pieces.push((Style::Name, name.to_owned()));
+        plain = rest.to_owned();
     }
-    pieces.push((Style::Plain, text.get(done..)?.to_owned()));
+    pieces.push((Style::Plain, plain));
     Some(pieces)
+}
+
+/// Splits a line such as `  - name: value` before and after the name.
+fn split_at_name(line: &str) -> Option<(&str, &str, &str)> {
+    let (indent, entry) = line.split_at(line.find(|c| c != ' ' && c != '-')?);
+    let name = entry.split(char::is_whitespace).next()?.strip_suffix(':')?;
+    let is_name = !name.is_empty() && !name.starts_with(['#', '{', '[']);
+    is_name.then_some((indent, name, &entry[name.len()..]))
+}
+
+/// Whether the text has several lines, and the first with content begins with a name.
+fn looks_like_yaml(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    let first = lines.find(|line| !matches!(*line, "" | "---") && !line.starts_with('#'));
+    text.trim_end().contains('\n') && first.and_then(split_at_name).is_some()
 }
 
 /// One line of a hexadecimal dump.
@@ -267,5 +256,25 @@ impl Kubernetes {
             }
             (note("The other fields need the schema of the kind. kubectl get -o yaml shows them."))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn yaml_keeps_its_text_and_has_its_names_marked() {
+        let text = "#a: b\n---\ngröße: 1 # c: d\r\nlist:\n  - url: x\n  - http://y";
+        let marked = yaml(text).unwrap().into_iter().map(|piece| match piece {
+            (Style::Name, name) => format!("<{name}>"),
+            (_, plain) => plain,
+        });
+        assert_eq!(
+            marked.collect::<String>(),
+            "#a: b\n---\n<größe>: 1 # c: d\r\n<list>:\n  - <url>: x\n  - http://y"
+        );
+        assert_eq!(best_view(text.as_bytes()), "yaml");
+        assert_eq!(best_view(b"Two lines\nof: text"), "text");
     }
 }
