@@ -147,13 +147,29 @@ async fn systemd_is_notified_when_clients_are_served() {
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let options = ServerOptions::etcd().env("NOTIFY_SOCKET", path.to_str().unwrap());
-    let server = Server::start_with(options);
-    let mut heard = String::new();
-    while !heard.lines().any(|line| line == "READY=1") {
-        let mut message = [0; 4096];
-        let size = socket.recv(&mut message).expect("READY=1 is sent");
-        heard.push_str(std::str::from_utf8(&message[..size]).unwrap());
-        heard.push('\n');
-    }
+    let server = Server::start_with(options.env("WATCHDOG_USEC", "200000"));
+    let expect = |state: &str| {
+        let mut messages = std::iter::repeat_with(|| {
+            let mut message = [0; 4096];
+            let size = socket.recv(&mut message).expect(state);
+            String::from_utf8_lossy(&message[..size]).into_owned()
+        })
+        .take(1000);
+        assert!(messages.any(|text| text.trim_end() == state), "{state}");
+    };
+    expect("READY=1");
     server.raw().await.put(put("a", "1")).await.unwrap();
+    expect("WATCHDOG=1");
+    server.signal(rustix::process::Signal::TERM);
+    expect("STOPPING=1");
+}
+
+#[tokio::test]
+async fn a_missing_supervisor_and_a_watchdog_of_zero_are_not_fatal() {
+    let options = ServerOptions::etcd()
+        .env("NOTIFY_SOCKET", "/nonexistent/notify")
+        .env("WATCHDOG_USEC", "0");
+    let mut server = Server::start_with(options);
+    server.raw().await.put(put("a", "1")).await.unwrap();
+    assert!(server.terminate().status.unwrap().success());
 }
