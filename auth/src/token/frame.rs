@@ -11,9 +11,8 @@ pub(super) struct Frame<'a> {
     /// The claims. Before the signature is checked, only `iss` may be used, to select the issuer's
     /// keys.
     pub(super) claims: Object,
-    /// The signed bytes.
-    pub(super) message: &'a [u8],
-    pub(super) signature: Vec<u8>,
+    /// The whole token.
+    pub(super) text: &'a str,
 }
 
 impl Frame<'_> {
@@ -29,11 +28,11 @@ impl Frame<'_> {
         if header.get("crit").is_some() {
             return Err(TokenError::Critical);
         }
+        decode(signature)?;
         Ok(Frame {
             header,
             claims: Object::read(&decode(claims)?)?,
-            message: message.as_bytes(),
-            signature: decode(signature)?,
+            text: token,
         })
     }
 

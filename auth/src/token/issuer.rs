@@ -54,13 +54,14 @@ impl ExternalIssuer {
         }
     }
 
-    /// Determines the caller from claims whose signature and times have been checked.
+    /// Determines the caller from claims whose signature, audience and times have been checked.
     pub(super) fn identify(
         &self,
         claims: &Object,
         expires_at: u64,
     ) -> Result<Verified, TokenError> {
-        if !self.is_addressed(claims) {
+        let audiences = claims.get("aud").and_then(Value::as_array);
+        if audiences.is_some_and(|all| all.len() > MAX_AUDIENCES) {
             return Err(TokenError::Audience);
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
@@ -81,17 +82,6 @@ impl ExternalIssuer {
             roles: roles.map_or(Ok(Vec::new()), read_roles)?,
             expires_at,
         })
-    }
-
-    fn is_addressed(&self, claims: &Object) -> bool {
-        match claims.get("aud") {
-            Some(Value::String(audience)) => *audience == self.audience,
-            Some(Value::Array(all)) if all.len() <= MAX_AUDIENCES => {
-                all.iter().all(Value::is_string)
-                    && all.iter().any(|one| one.as_str() == Some(&self.audience))
-            }
-            _ => false,
-        }
     }
 }
 

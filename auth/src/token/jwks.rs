@@ -6,7 +6,10 @@
 //! operator then sees the problem at once, not at the first failed login.
 
 use super::{Algorithm, KeyError, algorithm::Family, key::Key};
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use jsonwebtoken::{
+    DecodingKey, DecodingKeyKind,
+    jwk::{AlgorithmParameters, Jwk, JwkSet, KeyOperations, PublicKeyUse},
+};
 use serde::{Deserialize, de::IgnoredAny};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -85,12 +88,13 @@ pub fn parse(bytes: &[u8]) -> Result<KeySet, JwksError> {
     if file.keys.len() > MAX_KEYS {
         return Err(JwksError::TooManyKeys);
     }
+    let parsed: JwkSet = serde_json::from_slice(bytes).map_err(|_| JwksError::Malformed)?;
     let mut set = KeySet {
         keys: BTreeMap::new(),
         ignored: Vec::new(),
     };
-    for (index, jwk) in file.keys.iter().enumerate() {
-        match jwk.read(index)? {
+    for (index, (kind, jwk)) in file.keys.iter().zip(&parsed.keys).enumerate() {
+        match kind.read(jwk, index)? {
             Ok(key) => {
                 if set.keys.insert(key.id().clone(), key).is_some() {
                     return Err(JwksError::DuplicateKeyId(index));
@@ -130,47 +134,36 @@ impl fmt::Debug for KeySet {
 
 #[derive(Deserialize)]
 struct File {
-    keys: Vec<Jwk>,
+    keys: Vec<KeyKind>,
 }
 
-/// The relevant members of a key. The derived parser refuses duplicates.
+/// What [`Jwk`] does not show. It drops private parts silently, and takes a damaged key for one of
+/// an unknown type.
 #[derive(Deserialize)]
-struct Jwk {
+struct KeyKind {
     kty: String,
-    kid: Option<String>,
-    alg: Option<String>,
-    #[serde(rename = "use")]
-    purpose: Option<String>,
-    key_ops: Option<Vec<String>>,
     crv: Option<String>,
-    x: Option<String>,
-    y: Option<String>,
-    n: Option<String>,
-    e: Option<String>,
     /// The private key, for any key type.
     d: Option<IgnoredAny>,
     /// A symmetric key.
     k: Option<IgnoredAny>,
 }
 
-impl Jwk {
+impl KeyKind {
     /// Returns the key, or the reason why it is skipped.
-    fn read(&self, index: usize) -> Result<Result<Key, &'static str>, JwksError> {
+    fn read(&self, jwk: &Jwk, index: usize) -> Result<Result<Key, &'static str>, JwksError> {
         if self.kty == "oct" || self.k.is_some() {
             return Err(JwksError::Symmetric(index));
         }
         if self.d.is_some() {
             return Err(JwksError::Private(index));
         }
-        if self
-            .purpose
-            .as_ref()
-            .is_some_and(|purpose| purpose != "sig")
-        {
+        let purpose = jwk.common.public_key_use.as_ref();
+        if purpose.is_some_and(|purpose| *purpose != PublicKeyUse::Signature) {
             return Ok(Err("its use is not sig"));
         }
-        let operations = self.key_ops.as_ref();
-        if operations.is_some_and(|all| all.iter().all(|one| one != "verify")) {
+        let operations = jwk.common.key_operations.as_ref();
+        if operations.is_some_and(|all| !all.contains(&KeyOperations::Verify)) {
             return Ok(Err("verify is not among its key_ops"));
         }
         let natural = match (self.kty.as_str(), self.crv.as_deref()) {
@@ -180,7 +173,8 @@ impl Jwk {
             ("OKP", Some("Ed25519")) => Algorithm::EdDsa,
             _ => return Ok(Err("keys of its kty and crv are not supported")),
         };
-        let algorithm = match self.alg.as_deref().map(Algorithm::from_name) {
+        let name = jwk.common.key_algorithm.map(|name| name.to_string());
+        let algorithm = match name.as_deref().map(Algorithm::from_name) {
             None => natural,
             Some(Err(_)) => return Ok(Err("its alg is not supported")),
             Some(Ok(named)) if named == natural => named,
@@ -190,44 +184,29 @@ impl Jwk {
             }
             Some(Ok(_)) => return Err(JwksError::Algorithm(index)),
         };
-        let id = self.kid.as_deref();
+        let id = jwk.common.key_id.as_deref();
         let id = id
             .filter(|id| (1..=MAX_KEY_ID_BYTES).contains(&id.len()))
             .ok_or(JwksError::KeyId(index))?;
-        let key = self.key(algorithm, id);
+        let key = public_key(jwk, algorithm, id);
         key.map(Ok).map_err(|error| JwksError::Key(index, error))
     }
+}
 
-    fn key(&self, algorithm: Algorithm, id: &str) -> Result<Key, KeyError> {
-        let bytes = |member: &Option<String>| {
-            let text = member.as_deref().filter(|text| !text.is_empty());
-            let decoded = text.and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
-            decoded.ok_or(KeyError::Invalid(algorithm))
-        };
-        match algorithm.family() {
-            Family::Rsa => Key::rsa(algorithm, &bytes(&self.n)?, &bytes(&self.e)?, id),
-            Family::Ed25519 => {
-                let x = bytes(&self.x)?;
-                // Key files may have longer encodings, but this member may not.
-                if x.len() != 32 {
-                    return Err(KeyError::Invalid(algorithm));
-                }
-                Key::public(algorithm, &x, Some(id))
-            }
-            Family::Ec | Family::Hmac => {
-                let field_bytes = if algorithm == Algorithm::Es256 {
-                    32
-                } else {
-                    48
-                };
-                let (x, y) = (bytes(&self.x)?, bytes(&self.y)?);
-                if x.len() != field_bytes || y.len() != field_bytes {
-                    return Err(KeyError::Invalid(algorithm));
-                }
-                // An uncompressed point (SEC 1, 2.3.3).
-                let point = [&[4], x.as_slice(), y.as_slice()].concat();
-                Key::public(algorithm, &point, Some(id))
-            }
-        }
+fn public_key(jwk: &Jwk, algorithm: Algorithm, id: &str) -> Result<Key, KeyError> {
+    let invalid = KeyError::Invalid(algorithm);
+    let decoded = DecodingKey::from_jwk(jwk).map_err(|_| invalid)?;
+    let bytes = match decoded.kind() {
+        DecodingKeyKind::RsaModulusExponent { n, e } => return Key::rsa(algorithm, n, e, id),
+        DecodingKeyKind::SecretOrDer(bytes) => bytes,
+    };
+    let has_valid_length = match &jwk.algorithm {
+        AlgorithmParameters::EllipticCurve(point) => point.x.len() == point.y.len(),
+        // Ed25519. Key files may have longer encodings, but a key set may not.
+        _ => bytes.len() == 32,
+    };
+    if !has_valid_length {
+        return Err(invalid);
     }
+    Key::public(algorithm, bytes, Some(id))
 }

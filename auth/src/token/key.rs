@@ -8,7 +8,8 @@ use aws_lc_rs::{
     signature::{ParsedPublicKey, RsaPublicKeyComponents},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use jsonwebtoken::{DecodingKey, crypto::aws_lc};
+use jsonwebtoken::{DecodingKey, Validation, errors::ErrorKind};
+use serde::de::IgnoredAny;
 use std::{fmt, sync::Arc};
 use zeroize::Zeroizing;
 
@@ -182,22 +183,30 @@ impl Key {
         })
     }
 
-    /// Checks the algorithm in the header, then the signature.
-    pub(super) fn check(&self, frame: &Frame<'_>) -> Result<(), TokenError> {
+    /// Checks the algorithm in the header, the signature, and the audience. Checks no times.
+    pub(super) fn check(&self, frame: &Frame<'_>, audience: &str) -> Result<(), TokenError> {
+        // The library would report `none` only as invalid JSON.
         if frame.algorithm()? != self.algorithm.name() {
             return Err(TokenError::Algorithm);
         }
-        self.check_signature(frame.message, &frame.signature)
-            .then_some(())
-            .ok_or(TokenError::Signature)
+        let mut validation = Validation::new(self.algorithm.library());
+        validation.set_audience(&[audience]);
+        validation.set_required_spec_claims(&["aud"]);
+        // The library would read the system's clock.
+        validation.validate_exp = false;
+        validation.validate_nbf = false;
+        let decoded = jsonwebtoken::decode::<IgnoredAny>(frame.text, &self.material, &validation);
+        decoded.map(drop).map_err(|error| match error.kind() {
+            ErrorKind::InvalidAudience | ErrorKind::MissingRequiredClaim(_) => TokenError::Audience,
+            ErrorKind::Json(_) => TokenError::Malformed,
+            _ => TokenError::Signature,
+        })
     }
 
-    pub(super) fn check_signature(&self, message: &[u8], signature: &Vec<u8>) -> bool {
-        // Select the provider explicitly. The library's default panics if features of other crates
-        // make it ambiguous.
-        let verifier =
-            (aws_lc::DEFAULT_PROVIDER.verifier_factory)(&self.algorithm.library(), &self.material);
-        verifier.is_ok_and(|verifier| verifier.verify(message, signature).is_ok())
+    /// Whether `signature`, in base64url, is valid.
+    pub(super) fn check_signature(&self, message: &[u8], signature: &str) -> bool {
+        let algorithm = self.algorithm.library();
+        jsonwebtoken::crypto::verify(signature, message, &self.material, algorithm).unwrap_or(false)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Signed tokens (RFC 7515, 7518, 7519): issuing tokens, and verifying those of this cluster and of
 //! external issuers.
 //!
-//! `jsonwebtoken` creates and checks signatures, always with the algorithm that the key is bound
-//! to. The other checks are implemented here, because they must be stricter than the library's: the
-//! token's format, duplicate members, `crit`, key selection, and times.
+//! `jsonwebtoken` signs tokens, validates their signature and audience, and parses key sets. It
+//! always gets the algorithm that the key is bound to. This module adds what the library does not
+//! check: length, duplicate members, `crit`, weak keys, and times by a given clock.
 //!
 //! This module reads no clock and no file. Randomness is passed in, except for the nonces of ECDSA
 //! and PSS signatures: aws-lc generates them itself, since a predictable nonce reveals the key.

@@ -7,7 +7,7 @@ use super::{
 };
 use aws_lc_rs::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use jsonwebtoken::{EncodingKey, crypto::aws_lc};
+use jsonwebtoken::EncodingKey;
 use serde::Serialize;
 use std::fmt;
 use zeroize::Zeroizing;
@@ -195,17 +195,16 @@ impl Signer {
         let mut token = format!("{}.{claims}", self.header);
         let signature = self.sign(token.as_bytes())?;
         token.push('.');
-        URL_SAFE_NO_PAD.encode_string(&signature, &mut token);
+        token.push_str(&signature);
         (token.len() <= MAX_TOKEN_BYTES)
             .then_some(token)
             .ok_or(KeyError::Signing)
     }
 
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, KeyError> {
+    /// Returns the signature in base64url.
+    fn sign(&self, message: &[u8]) -> Result<String, KeyError> {
         let algorithm = self.algorithm().library();
-        let signer = (aws_lc::DEFAULT_PROVIDER.signer_factory)(&algorithm, &self.private)
-            .map_err(|_| KeyError::Signing)?;
-        signer.try_sign(message).map_err(|_| KeyError::Signing)
+        jsonwebtoken::crypto::sign(message, &self.private, algorithm).map_err(|_| KeyError::Signing)
     }
 }
 

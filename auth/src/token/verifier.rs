@@ -230,16 +230,15 @@ impl Verifier {
         if accepted.has_retired(clock) {
             return Err(TokenError::RetiredKey);
         }
-        accepted.key.check(frame)?;
+        accepted.key.check(frame, &self.audience)?;
         let claims = &frame.claims;
         let issued_at = claims.time("iat")?;
         let member = accepted.member;
         let member =
             member.map_or_else(|| claims.optional_number("member"), |own| Ok(Some(own)))?;
         let expires_at = check_times(claims, clock(member), OWN_LIFE_SECONDS, self.ended_seconds)?;
-        if claims.text("aud").map_err(|_| TokenError::Audience)? != &*self.audience {
-            return Err(TokenError::Audience);
-        }
+        // This cluster never issues a list of audiences.
+        claims.text("aud").map_err(|_| TokenError::Audience)?;
         let tenant = claims.text("tenant").ok().filter(|name| is_name(name));
         let tenant = tenant.ok_or(TokenError::Tenant)?;
         let user = claims.text("sub")?;
@@ -269,7 +268,8 @@ fn verify_external(
     now: u64,
 ) -> Result<Verified, TokenError> {
     let key = external.keys.find(frame.key_id()?);
-    key.ok_or(TokenError::UnknownKey)?.check(frame)?;
+    key.ok_or(TokenError::UnknownKey)?
+        .check(frame, &external.audience)?;
     let expires_at = check_times(&frame.claims, now, external.max_life_seconds, 0)?;
     external.identify(&frame.claims, expires_at)
 }

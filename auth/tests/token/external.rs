@@ -156,7 +156,6 @@ fn users_and_roles_are_bounded() {
         r#""""#,
         "null",
         "1",
-        r#"["bob"]"#,
         r#""a\u0001b""#,
         &format!("{:?}", "x".repeat(257)),
     ] {
@@ -165,6 +164,10 @@ fn users_and_roles_are_bounded() {
             Err(TokenError::Claim("of the user")),
         );
     }
+    check(
+        &token(r#"["bob"]"#, r#""holdfast""#, ""),
+        Err(TokenError::Malformed),
+    );
     let many = |count: usize| {
         let names: Vec<String> = (0..count).map(|n| format!("\"r{n}\"")).collect();
         format!("[{}]", names.join(","))
