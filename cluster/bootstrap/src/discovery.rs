@@ -199,7 +199,8 @@ impl Dns {
         let records = match tokio::time::timeout(self.answer_max, lookup).await {
             Err(_) => return Ok(Err(unknown(self.silence(), false))),
             Ok(Err(error)) => {
-                return Ok(Err(unknown(error.to_string(), error.is_no_records())));
+                let reason = resolver::describe(&error);
+                return Ok(Err(unknown(reason, error.is_no_records_found())));
             }
             Ok(Ok(records)) => records,
         };

@@ -391,6 +391,8 @@ fn flood() -> Vec<u8> {
 
 #[tokio::test]
 async fn hostile_answers_are_refused() {
+    // An invalid response may be forged, so the resolver waits for another.
+    const IGNORED: &str = "_etcd-server._tcp.example.com: no answer";
     let own = "http://a.example.com:2380";
     let record = |target: &[u8]| {
         let length = u8::try_from(6 + target.len()).expect("short");
@@ -400,25 +402,29 @@ async fn hostile_answers_are_refused() {
         [&head, target].concat()
     };
     for (count, bytes, expected) in [
-        (10_000, flood(), "unexpected end"),
+        (10_000, flood(), IGNORED),
         (
             2_000,
             flood()[..50_000].to_vec(),
             "2000 records are too many",
         ),
         // One record, although the header says 10,000.
-        (10_000, record(b"\x01a\0"), "unexpected end"),
+        (10_000, record(b"\x01a\0"), IGNORED),
         // A name that points to itself, one that points beyond the message, and a label that
         // extends beyond it.
-        (1, record(&[0xc0, 65]), "protocol error"),
-        (1, record(b"\x01a\xff\xff"), "protocol error"),
-        (1, record(&[0x3f, b'a']), "protocol error"),
-        (1, vec![0xff; 400], "protocol error"),
+        (1, record(&[0xc0, 65]), IGNORED),
+        (1, record(b"\x01a\xff\xff"), IGNORED),
+        (1, record(&[0x3f, b'a']), IGNORED),
+        (1, vec![0xff; 400], IGNORED),
         (0, Vec::new(), "DNS has no such record"),
     ] {
         let zone = Zone::default().with(PLAIN, TYPE::SRV, Answer::Bytes(count, bytes));
         let responder = Responder::start(zone).await;
-        let found = ask(&responder, &config("a", own, &[]), LONG).await;
+        let within = match expected {
+            IGNORED => Duration::from_millis(200),
+            _ => LONG,
+        };
+        let found = ask(&responder, &config("a", own, &[]), within).await;
         let error = found.expect_err(expected);
         assert!(
             error.len() < 500 && error.contains(expected),

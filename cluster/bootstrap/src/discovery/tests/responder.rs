@@ -2,6 +2,7 @@
 
 use crate::discovery::Dns;
 use crate::discovery::resolver::Resolver;
+use hickory_resolver::system_conf::parse_resolv_conf;
 use simple_dns::rdata::{A, CNAME, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord, TYPE};
 use std::collections::HashMap;
@@ -16,6 +17,9 @@ use tokio::task::JoinHandle;
 
 /// Maximum size of a UDP response, unless the client announces a larger one (RFC 1035 §4.2.1).
 const UDP_MAX: usize = 512;
+
+/// The ID and the name of each query over UDP.
+type Queries = Arc<Mutex<Vec<(u16, String)>>>;
 
 pub(in crate::discovery) enum Answer {
     Data(Vec<RData<'static>>),
@@ -131,13 +135,26 @@ pub(in crate::discovery) fn srv(target: Name<'static>, port: u16) -> RData<'stat
     })
 }
 
+/// A resolver that uses these servers, and other settings as in `resolv.conf`.
+pub(in crate::discovery) fn resolver(servers: &[SocketAddr], settings: &str) -> Resolver {
+    let text = "nameserver 127.0.0.1\n".repeat(servers.len()) + settings;
+    let (mut config, options) = parse_resolv_conf(text).expect("valid");
+    config.domain = None;
+    for (server, address) in config.name_servers.iter_mut().zip(servers) {
+        for connection in &mut server.connections {
+            connection.port = address.port();
+        }
+    }
+    Resolver::new(config, options).expect("a resolver")
+}
+
 /// Serves a zone until it is dropped.
 pub(in crate::discovery) struct Responder {
     pub(in crate::discovery) address: SocketAddr,
     zone: Zone,
     /// Number of queries over TCP.
     over_tcp: Arc<AtomicUsize>,
-    asked: Arc<Mutex<Vec<String>>>,
+    asked: Queries,
     tasks: [JoinHandle<()>; 2],
 }
 
@@ -170,9 +187,7 @@ impl Responder {
 
     /// A resolver that uses only this server, and other settings as in `resolv.conf`.
     pub(in crate::discovery) fn resolver(&self, settings: &str) -> Resolver {
-        let mut resolver = Resolver::new(&resolv_conf::Config::parse(settings).expect("valid"));
-        resolver.servers = vec![self.address];
-        resolver
+        resolver(&[self.address], settings)
     }
 
     /// Discovery that uses only this server and the addresses in its zone.
@@ -189,9 +204,10 @@ impl Responder {
         self.over_tcp.load(Ordering::Relaxed)
     }
 
-    /// The queried names, including duplicates.
+    /// The queried names in order, without retransmissions.
     pub(in crate::discovery) fn asked(&self) -> Vec<String> {
-        self.asked.lock().expect("not poisoned").clone()
+        let asked = self.asked.lock().expect("not poisoned");
+        asked.iter().map(|(_, name)| name.clone()).collect()
     }
 }
 
@@ -203,15 +219,18 @@ impl Drop for Responder {
     }
 }
 
-async fn serve_udp(socket: UdpSocket, zone: Zone, asked: Arc<Mutex<Vec<String>>>) {
+async fn serve_udp(socket: UdpSocket, zone: Zone, asked: Queries) {
     let mut query = [0; UDP_MAX];
     loop {
         let (length, from) = socket.recv_from(&mut query).await.expect("a query");
         let query = Packet::parse(&query[..length]).expect("a query");
-        asked
-            .lock()
-            .expect("not poisoned")
-            .push(format!("{}.", query.questions[0].qname));
+        {
+            let mut asked = asked.lock().expect("not poisoned");
+            let entry = (query.id(), format!("{}.", query.questions[0].qname));
+            if !asked.contains(&entry) {
+                asked.push(entry);
+            }
+        }
         let Some(mut answer) = zone.answer(&query) else {
             continue;
         };
