@@ -1,4 +1,4 @@
-//! Generates the wire types and their clients, with the feature `servers` also tonic's servers.
+//! Generates the wire types and their clients.
 //! protox compiles the `.proto` files, so no protoc needs to be installed.
 //!
 //! `peer.proto` and `otlp.proto` are compiled separately. They are not part of the API, and tests
@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&messages)?;
     tonic_prost_build::configure()
         .out_dir(&messages)
-        .build_server(env::var_os("CARGO_FEATURE_SERVERS").is_some())
+        .build_server(false)
         .build_transport(false)
         .bytes(".")
         .compile_fds(descriptors)?;

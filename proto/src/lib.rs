@@ -1,6 +1,5 @@
 //! The wire types of the etcd v3 API, of our own administration API and of our peer protocol:
-//! messages and clients, generated from `proto/*.proto`. The feature `servers` adds tonic's servers
-//! for the benchmark; our server calls its handlers itself.
+//! messages and clients, generated from `proto/*.proto`. Our server calls its handlers itself.
 //!
 //! This crate must not know other crates of this project: no domain types, limits or permissions.
 //! Its types are used only at the boundaries of the server and of the command line tools.

@@ -1,21 +1,16 @@
-//! `holdfast-bench tenants fleet` checks every response and event of its load. Here it runs for a
-//! few seconds, with Holdfast and with a real etcd. `holdfast-bench hostile` runs a few small
-//! attacks, and with `HOLDFAST_FULL=1` all of them. `holdfast-bench neighbours` runs all cases.
+//! Short runs of all commands of `holdfast-bench`, which checks the responses and events of its
+//! loads. `hostile` runs a few small attacks, and with `HOLDFAST_FULL=1` all of them.
 
-use holdfast_tests::{full_size, holdfast_only, reference_etcd, server_binary};
-use std::{path::Path, process::Command};
+use holdfast_tests::{
+    Server,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    full_size, holdfast_only, reference_etcd, server_binary, wire,
+};
+use serde_json::Value;
+use std::process::Command;
 
-/// Runs the load of two tenants. Compactions begin after five seconds.
-#[track_caller]
-fn run(server: &str, binary: &Path, members: &str) {
-    check(
-        bench()
-            .args(["tenants", "fleet", "--tenants", "2", "--members", members])
-            .args(["--warmup", "0", "--seconds", "7", "--only", server])
-            .arg(format!("--{server}"))
-            .arg(binary),
-    );
-}
+/// The load of two tenants, for longer than the interval of their compactions.
+const TENANTS: [&str; 4] = ["tenants", "--tenants=2", "--rounds=1", "--seconds=6"];
 
 fn bench() -> Command {
     Command::new(server_binary().with_file_name("holdfast-bench"))
@@ -25,6 +20,7 @@ fn bench() -> Command {
 #[track_caller]
 fn check(bench: &mut Command) {
     let folder = tempfile::tempdir().unwrap();
+    bench.arg("--holdfast").arg(server_binary());
     let output = bench.arg("--dir").arg(folder.path()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -37,14 +33,19 @@ fn check(bench: &mut Command) {
 #[ignore = "slow: runs a benchmark"]
 fn tenants_of_a_holdfast_cluster() {
     holdfast_only!();
-    run("holdfast", &server_binary(), "3");
+    check(bench().args(TENANTS));
 }
 
 #[test]
 #[ignore = "needs etcd"]
 fn one_etcd_for_each_tenant() {
     holdfast_only!();
-    run("etcd", &reference_etcd(), "1");
+    check(
+        bench()
+            .args(TENANTS)
+            .args(["--members=1", "--etcd"])
+            .arg(reference_etcd()),
+    );
 }
 
 #[test]
@@ -53,19 +54,76 @@ fn a_busy_and_a_quiet_client_get_no_errors() {
     holdfast_only!();
     check(
         bench()
-            .args(["neighbours", "--mode=both", "--rounds=1"])
-            .args(["--warmup=0", "--seconds=0.3", "--holdfast"])
-            .arg(server_binary()),
+            .args(["neighbours", "--mode=users,tenants", "--rounds=1"])
+            .args(["--warmup=0", "--seconds=0.3", "--members=1"]),
     );
 }
 
-/// Runs `few` attacks, or at full size and without `flags` all of them. The shares by weight are
-/// not measured, because other tests use the same CPUs.
+#[test]
+#[ignore = "slow: runs a benchmark"]
+fn all_scenarios_of_the_comparison_get_no_errors() {
+    holdfast_only!();
+    check(
+        bench()
+            .args(["compare", "--members=1", "--rounds=1", "--keys=200"])
+            .args(["--warmup=0", "--seconds=0.2", "--restart"]),
+    );
+}
+
+/// Runs a short load, and returns its exit status and its report.
+fn load(scenario: &str, endpoints: &str, flags: &[String]) -> (Option<i32>, Value) {
+    let output = bench()
+        .args(["load", scenario, "--endpoint", endpoints, "--json"])
+        .args(["--keys=10", "--in-flight=3", "--warmup=0", "--seconds=0.1"])
+        .args(flags)
+        .output()
+        .unwrap();
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    let report = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    (output.status.code(), report)
+}
+
+#[tokio::test]
+async fn a_load_reaches_running_members_only_with_a_certificate() {
+    holdfast_only!();
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
+    let endpoints = [0, 1, 2]
+        .map(|index| cluster.member(index).endpoint())
+        .join(",");
+    let mut flags = cluster
+        .certificates()
+        .client_flags(Tenant::Inside, "root")
+        .to_vec();
+    flags.push(format!("--pid={}", cluster.member(0).pid()));
+    let (status, report) = load("txn", &endpoints, &flags);
+    assert_eq!(status, Some(0), "{report}");
+    assert!(report["figures"]["server memory MiB"].as_f64() > Some(0.0));
+    let stored = cluster.raw(0).range(wire::everything()).await.unwrap();
+    assert_eq!(stored.count, 10);
+    assert_eq!(load("txn", &endpoints, &flags[..1]).0, Some(2));
+}
+
+#[test]
+fn a_wrong_response_fails_a_load() {
+    holdfast_only!();
+    let server = Server::etcd();
+    let (status, report) = load("count", &server.endpoint(), &["--skip-setup".to_owned()]);
+    assert_eq!(status, Some(1), "{report}");
+    assert!(report["errors"].to_string().contains("0 of 10 keys"));
+    assert_eq!(report["figures"]["requests/s"], 0.0);
+}
+
+/// Runs `few` attacks. Without `flags`, there is one member, and at full size all attacks run. The
+/// shares by weight are not measured, because other tests use the same CPUs.
 #[track_caller]
 fn attack(mode: &str, flags: &[&str], few: &[&str]) {
     let mut command = bench();
     command.args(["hostile", "--mode", mode, "--seconds=2"]);
-    command.args(flags);
+    command.args(if flags.is_empty() {
+        &["--members=1"]
+    } else {
+        flags
+    });
     if full_size() && flags.is_empty() {
         let list = bench().args(["hostile", "--list"]).output().unwrap();
         let list = String::from_utf8(list.stdout).unwrap();
@@ -76,7 +134,7 @@ fn attack(mode: &str, flags: &[&str], few: &[&str]) {
     } else {
         command.arg("--scale=0.01").args(few);
     }
-    check(command.arg("--holdfast").arg(server_binary()));
+    check(&mut command);
 }
 
 #[test]

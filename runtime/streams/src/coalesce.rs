@@ -4,7 +4,7 @@
 //! call. To other streams, only frames of 1,024 bytes or more are written separately. Requests with
 //! 256-byte values are just above the first limit. This stream therefore reports that it is not
 //! vectored, and combines small writes itself. For 256-byte values, this saves 4 µs of CPU time per
-//! client request, and 5 µs per response to a get (tests/bench/README.md, "What the client costs").
+//! client request, and 5 µs per response to a get.
 
 use std::{
     io::{self, IoSlice},

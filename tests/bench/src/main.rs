@@ -1,5 +1,4 @@
-//! `holdfast-bench`: a load generator for any etcd endpoint, a do-nothing server that shows the
-//! maximum possible throughput, and a comparison of servers.
+//! `holdfast-bench`: measures Holdfast, and compares it with etcd and with other builds.
 //!
 //! This crate must not know Holdfast's internals: it uses the wire protocol and starts server
 //! binaries.
@@ -8,42 +7,92 @@
     reason = "a command line tool speaks on standard output"
 )]
 
-mod answer;
-mod client_thread;
-mod cluster;
-mod commands;
-mod compare;
-mod deployment;
-mod error;
-mod flag_tables;
-mod flags;
-mod grpc;
+mod arguments;
+mod client;
 mod hostile;
 mod load;
-mod neighbours;
-mod noop;
 mod process;
-mod progress;
 mod report;
-mod requests;
-mod server_process;
-mod tenants;
-mod tls;
+mod scenarios;
+mod servers;
 
+use clap::Parser;
+use scenarios::{compare, endpoints, neighbours, tenants};
 use std::process::ExitCode;
 
 /// The client's CPU cost affects the results. The system allocator would add a tenth to it.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Measures Holdfast, and compares it with etcd and with other builds.
+#[derive(Parser)]
+#[command(
+    version,
+    after_help = "Exit status: 0 success, 1 a request or a requirement failed, 2 any other error."
+)]
+enum Command {
+    /// Measure throughput, latency, CPU time and memory, for one kind of request at a time
+    Compare(compare::Arguments),
+    /// Measure a busy client alone, and beside a quiet one that puts 20 small keys a second
+    Neighbours(neighbours::Arguments),
+    /// Measure Kubernetes control planes as tenants of one Holdfast, and with an etcd for each
+    Tenants(tenants::Arguments),
+    /// Measure what a well-behaved client B and root notice while a client A attacks the server
+    Hostile(hostile::Arguments),
+    /// Run a scenario of `compare` against running servers; its keys are not removed
+    Load(endpoints::Arguments),
+}
+
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let command = arguments.next();
-    match commands::run(command.as_deref(), arguments.collect()) {
-        Ok(code) => code,
+    process::raise_file_limit();
+    let passed = match Command::parse() {
+        Command::Compare(arguments) => compare::run(&arguments),
+        Command::Neighbours(arguments) => neighbours::run(&arguments),
+        Command::Tenants(arguments) => tenants::run(&arguments),
+        Command::Hostile(arguments) => hostile::run(&arguments),
+        Command::Load(arguments) => endpoints::run(&arguments),
+    };
+    match passed {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("holdfast-bench: {error}");
+            eprintln!("holdfast-bench: {error:#}");
             ExitCode::from(2)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_command_lines_are_refused() {
+        let parses =
+            |line: &str| Command::try_parse_from(format!("bench {line}").split(' ')).is_ok();
+        for line in [
+            "compare put get",
+            "neighbours",
+            "tenants",
+            "hostile weights",
+            "load put",
+        ] {
+            assert!(parses(line), "{line}");
+        }
+        for line in [
+            "fly",
+            "compare fly",
+            "compare --rounds=0",
+            "compare --seconds=0",
+            "compare --warmup=-1",
+            "hostile --scale=NaN",
+            "hostile --seconds=1",
+            "load put --rate=0",
+            "load put --rate=1 --in-flight=1",
+            "load put --pid=1,x",
+            "tenants --members=0",
+        ] {
+            assert!(!parses(line), "{line}");
         }
     }
 }

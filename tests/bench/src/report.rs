@@ -1,260 +1,159 @@
-//! The report of a run, as text and as JSON.
+//! Medians and ratios of measured figures, as Markdown tables.
 
-use crate::{
-    load::{Load, Settings, to_float},
-    process::Memory,
-};
-use hdrhistogram::Histogram;
-use serde::Serialize;
-use std::{fmt, time::Duration};
+use comfy_table::{CellAlignment, Row, Table, presets::ASCII_MARKDOWN};
+use serde_json::{Map, Value, json};
+use std::iter::once;
 
-/// The raw results of the load generator.
-pub(crate) struct Measured {
-    pub(crate) elapsed: Duration,
-    /// In microseconds.
-    pub(crate) latency: Histogram<u64>,
-    pub(crate) errors: u64,
-    pub(crate) first_error: Option<String>,
-    pub(crate) client_cpu: Duration,
-    pub(crate) server: Option<ServerUse>,
+/// The result of one scenario on one server in one round.
+pub(crate) struct Run {
+    /// Names with their values. A value that was not measured is NaN.
+    pub(crate) figures: Vec<(&'static str, f64)>,
+    pub(crate) errors: Vec<String>,
 }
 
-/// Resource usage of the server during the measurement.
-pub(crate) struct ServerUse {
-    pub(crate) cpu: Duration,
-    /// At the end of the measurement.
-    pub(crate) memory: Memory,
+impl Run {
+    fn figure(&self, name: &str) -> f64 {
+        let found = self.figures.iter().find(|(known, _)| *known == name);
+        found.map_or(f64::NAN, |(_, value)| *value)
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let entry = |(name, value): &(&str, f64)| ((*name).to_owned(), json!(value));
+        let figures: Map<_, _> = self.figures.iter().map(entry).collect();
+        json!({ "figures": figures, "errors": self.errors })
+    }
 }
 
-/// The settings of a run that matter for its results.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Shape {
-    pub(crate) load: &'static str,
-    pub(crate) endpoint: String,
-    pub(crate) tls: bool,
-    pub(crate) connections: usize,
-    pub(crate) in_flight: usize,
-    pub(crate) threads: usize,
-    pub(crate) seed: u64,
-    pub(crate) value_bytes: usize,
-    pub(crate) keys: u64,
-    pub(crate) rate: Option<f64>,
-    pub(crate) watchers: Option<usize>,
-    pub(crate) limit: Option<i64>,
+/// The runs of one scenario on one server, in the order of the rounds.
+pub(crate) struct Series {
+    pub(crate) server: &'static str,
+    pub(crate) runs: Vec<Run>,
 }
 
-impl Shape {
-    pub(crate) fn of(load: Load, settings: &Settings) -> Self {
-        let watching = matches!(load, Load::WatchPrefix | Load::WatchKeys);
-        Self {
-            load: load.name(),
-            endpoint: settings.endpoints(),
-            tls: settings.dialer.is_tls(),
-            connections: settings.connections,
-            in_flight: if watching { 1 } else { settings.in_flight },
-            threads: settings.threads,
-            seed: settings.seed,
-            value_bytes: settings.value_bytes,
-            keys: settings.keys,
-            rate: settings.rate,
-            watchers: watching.then_some(settings.watchers),
-            limit: (load == Load::Range).then_some(settings.limit),
+impl Series {
+    fn median(&self, figure: &str) -> f64 {
+        median(self.runs.iter().map(|run| run.figure(figure)))
+    }
+
+    /// The median of the ratios within each round. A slow phase of the machine affects it less than
+    /// the ratio of the medians.
+    fn ratio_to(&self, other: &Self, figure: &str) -> f64 {
+        let rounds = self.runs.iter().zip(&other.runs);
+        median(rounds.map(|(own, other)| own.figure(figure) / other.figure(figure)))
+    }
+}
+
+/// The runs of one scenario: at least one server, with at least one round.
+pub(crate) struct Outcome {
+    pub(crate) scenario: String,
+    /// The first server is compared with the others.
+    pub(crate) series: Vec<Series>,
+}
+
+impl Outcome {
+    /// Prints all figures and errors.
+    pub(crate) fn print(&self) {
+        let (first, others) = (&self.series[0], &self.series[1..]);
+        let mut header = vec![self.scenario.clone()];
+        header.extend(self.series.iter().map(|series| series.server.to_owned()));
+        header.extend(
+            others
+                .iter()
+                .map(|other| format!("ratio to {}", other.server)),
+        );
+        let mut table = table(header);
+        for (figure, _) in &first.runs[0].figures {
+            let medians = self.series.iter().map(|series| series.median(figure));
+            let ratios = others.iter().map(|other| first.ratio_to(other, figure));
+            table.add_row(once((*figure).to_owned()).chain(medians.chain(ratios).map(number)));
         }
-    }
-}
-
-/// Latencies in microseconds.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Latency {
-    pub(crate) mean: f64,
-    pub(crate) p50: f64,
-    pub(crate) p90: f64,
-    pub(crate) p99: f64,
-    pub(crate) p999: f64,
-    pub(crate) max: f64,
-}
-
-impl Latency {
-    pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
-        let at = |quantile| to_float(histogram.value_at_quantile(quantile));
-        Self {
-            mean: histogram.mean(),
-            p50: at(0.5),
-            p90: at(0.9),
-            p99: at(0.99),
-            p999: at(0.999),
-            max: to_float(histogram.max()),
-        }
-    }
-}
-
-/// The events received by all watchers.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Events {
-    pub(crate) received: u64,
-    pub(crate) per_second: f64,
-    /// Time from before the put was sent until the event was received, in microseconds.
-    pub(crate) delivery_us: Latency,
-    pub(crate) server_cpu_us_per_event: Option<f64>,
-}
-
-impl Events {
-    pub(crate) fn new(
-        delivery: &Histogram<u64>,
-        seconds: f64,
-        server_cpu_seconds: Option<f64>,
-    ) -> Self {
-        let received = delivery.len();
-        Self {
-            received,
-            per_second: to_float(received) / seconds,
-            delivery_us: Latency::of(delivery),
-            server_cpu_us_per_event: per(server_cpu_seconds, received),
-        }
-    }
-}
-
-/// The effect of the scan on concurrent puts. `latency_us` of the report is the latency of the puts
-/// during the scan.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Scan {
-    pub(crate) keys_per_second: f64,
-    pub(crate) calm_latency_us: Latency,
-    pub(crate) p99_ratio: f64,
-}
-
-/// The result of one run.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
-    #[serde(flatten)]
-    pub(crate) shape: Shape,
-    pub(crate) seconds: f64,
-    pub(crate) requests: u64,
-    pub(crate) errors: u64,
-    pub(crate) first_error: Option<String>,
-    pub(crate) throughput_per_second: f64,
-    pub(crate) latency_us: Latency,
-    pub(crate) events: Option<Events>,
-    pub(crate) scan: Option<Scan>,
-    pub(crate) server_cpu_us_per_request: Option<f64>,
-    /// Server CPU time divided by wall-clock time: 2 means two busy cores.
-    pub(crate) server_cpu_load: Option<f64>,
-    pub(crate) server_rss_bytes: Option<u64>,
-    pub(crate) server_peak_rss_bytes: Option<u64>,
-    pub(crate) client_cpu_us_per_request: Option<f64>,
-}
-
-/// Microseconds per item.
-fn per(seconds: Option<f64>, count: u64) -> Option<f64> {
-    seconds
-        .filter(|_| count > 0)
-        .map(|seconds| seconds * 1e6 / to_float(count))
-}
-
-impl Report {
-    pub(crate) fn new(shape: Shape, measured: Measured) -> Self {
-        let seconds = measured.elapsed.as_secs_f64().max(1e-6);
-        let requests = measured.latency.len();
-        let server_cpu = measured.server.as_ref().map(|used| used.cpu.as_secs_f64());
-        Self {
-            shape,
-            seconds,
-            requests,
-            errors: measured.errors,
-            first_error: measured.first_error,
-            throughput_per_second: to_float(requests) / seconds,
-            latency_us: Latency::of(&measured.latency),
-            events: None,
-            scan: None,
-            server_cpu_us_per_request: per(server_cpu, requests),
-            server_cpu_load: server_cpu.map(|cpu| cpu / seconds),
-            server_rss_bytes: measured.server.as_ref().map(|used| used.memory.resident),
-            server_peak_rss_bytes: measured.server.as_ref().map(|used| used.memory.peak),
-            client_cpu_us_per_request: per(Some(measured.client_cpu.as_secs_f64()), requests),
-        }
-    }
-
-    pub(crate) fn set_events(&mut self, events: Events) {
-        self.events = Some(events);
-    }
-
-    pub(crate) fn set_scan(&mut self, scan: Scan) {
-        self.scan = Some(scan);
-    }
-
-    pub(crate) fn server_cpu_seconds(&self) -> Option<f64> {
-        self.server_cpu_load.map(|load| load * self.seconds)
-    }
-}
-
-impl fmt::Display for Latency {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            out,
-            "mean {:.0}  p50 {:.0}  p90 {:.0}  p99 {:.0}  p99.9 {:.0}  max {:.0} µs",
-            self.mean, self.p50, self.p90, self.p99, self.p999, self.max
-        )
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shape = &self.shape;
-        writeln!(
-            out,
-            "{} on {}: {} in flight on {} connections, {}-byte values, seed {}",
-            shape.load,
-            shape.endpoint,
-            shape.in_flight,
-            shape.connections,
-            shape.value_bytes,
-            shape.seed
-        )?;
-        writeln!(
-            out,
-            "  requests    {} in {:.2} s: {:.0}/s",
-            self.requests, self.seconds, self.throughput_per_second
-        )?;
-        writeln!(out, "  latency     {}", self.latency_us)?;
-        if let Some(events) = &self.events {
-            writeln!(
-                out,
-                "  events      {}: {:.0}/s",
-                events.received, events.per_second
-            )?;
-            writeln!(out, "  delivery    {}", events.delivery_us)?;
-            if let Some(cpu) = events.server_cpu_us_per_event {
-                writeln!(out, "  server CPU  {cpu:.2} µs per event")?;
+        println!("\n{table}");
+        for series in &self.series {
+            for error in series.runs.iter().flat_map(|run| &run.errors) {
+                println!("FAILED on {}: {error}", series.server);
             }
         }
-        if let Some(scan) = &self.scan {
-            writeln!(out, "  calm        {}", scan.calm_latency_us)?;
-            writeln!(
-                out,
-                "  scan        {:.0} keys/s; p99 of the puts {:.2} × calm",
-                scan.keys_per_second, scan.p99_ratio
-            )?;
+    }
+
+    pub(crate) fn passed(&self) -> bool {
+        let mut runs = self.series.iter().flat_map(|series| &series.runs);
+        runs.all(|run| run.errors.is_empty())
+    }
+
+    /// A cell with a text for each server.
+    fn cell(&self, text: impl Fn(&Series) -> String) -> String {
+        self.series.iter().map(text).collect::<Vec<_>>().join(" / ")
+    }
+}
+
+/// Prints one row for each scenario, if there are several.
+pub(crate) fn print_summary(outcomes: &[Outcome], figures: &[&str]) {
+    let [first, _, ..] = outcomes else { return };
+    let servers = first.cell(|series| series.server.to_owned());
+    let mut table = table(once(servers.as_str()).chain(figures.iter().copied()));
+    for outcome in outcomes {
+        let mark = if outcome.passed() { "" } else { " (FAILED)" };
+        let cell = |figure: &&str| outcome.cell(|series| number(series.median(figure)));
+        table.add_row(once(format!("{}{mark}", outcome.scenario)).chain(figures.iter().map(cell)));
+    }
+    println!("\n{table}");
+}
+
+/// A table with a column of names, followed by columns of numbers.
+pub(crate) fn table(header: impl Into<Row>) -> Table {
+    let mut table = Table::new();
+    table.load_style(ASCII_MARKDOWN).set_header(header);
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    table
+}
+
+/// Formats a value with about three significant digits.
+pub(crate) fn number(value: f64) -> String {
+    match value {
+        _ if !value.is_finite() => "-".to_owned(),
+        0.0 | 100.0.. => format!("{value:.0}"),
+        10.0.. => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
+/// The median of the values that were measured; NaN if there are none.
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<_> = values.filter(|value| !value.is_nan()).collect();
+    values.sort_by(f64::total_cmp);
+    match values.len() {
+        0 => f64::NAN,
+        count => values[(count - 1) / 2].midpoint(values[count / 2]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn series(values: &[f64]) -> Series {
+        let run = |value: &f64| Run {
+            figures: vec![("rate", *value)],
+            errors: Vec::new(),
+        };
+        Series {
+            server: "server",
+            runs: values.iter().map(run).collect(),
         }
-        if let (Some(cpu), Some(load)) = (self.server_cpu_us_per_request, self.server_cpu_load) {
-            writeln!(
-                out,
-                "  server CPU  {cpu:.2} µs per request, {load:.2} processors"
-            )?;
-        }
-        if let (Some(rss), Some(peak)) = (self.server_rss_bytes, self.server_peak_rss_bytes) {
-            writeln!(
-                out,
-                "  server RSS  {} MiB, peak {} MiB",
-                rss >> 20,
-                peak >> 20
-            )?;
-        }
-        if let Some(cpu) = self.client_cpu_us_per_request {
-            writeln!(out, "  client CPU  {cpu:.2} µs per request")?;
-        }
-        if let Some(error) = &self.first_error {
-            writeln!(out, "  ERRORS      {}; first: {error}", self.errors)?;
-        }
-        Ok(())
+    }
+
+    #[test]
+    fn a_median_ignores_missing_values() {
+        assert_eq!(series(&[9.0, 1.0, 2.0]).median("rate"), 2.0);
+        assert_eq!(series(&[3.0, f64::NAN, 1.0]).median("rate"), 2.0);
+        assert_eq!(number(series(&[1.0]).median("other")), "-");
+    }
+
+    #[test]
+    fn ratios_are_computed_within_a_round() {
+        let (own, other) = (series(&[2.0, 20.0, 9.0]), series(&[1.0, 10.0, 1.0]));
+        assert_eq!(own.ratio_to(&other, "rate"), 2.0);
     }
 }

@@ -68,7 +68,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "holdfast-bench",
-        &["holdfast-certs", "holdfast-proto", "holdfast-streams"],
+        &[
+            "holdfast-certs",
+            "holdfast-proto",
+            "holdfast-streams",
+            "holdfast-tests",
+        ],
     ),
     (
         "holdfast-bootstrap",
@@ -304,7 +309,6 @@ const OWNERS: &[(&str, &[&str])] = &[
         "tonic",
         &[
             "holdfast-grpc-api",
-            "holdfast-bench",
             "holdfast-bootstrap",
             "holdfast-connections",
             "holdfast-console",

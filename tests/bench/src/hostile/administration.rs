@@ -1,12 +1,11 @@
 //! What root does during an attack.
 
-use super::PASSWORD;
+use super::settings::PASSWORD;
 use crate::{
-    deployment::{Deployment, Identity},
-    error::Result,
-    grpc::frame,
-    requests::*,
+    client::{grpc::frame, operations::send_all, requests::*},
+    servers::{Deployment, Identity},
 };
+use anyhow::Result;
 use holdfast_proto::etcdserverpb as pb;
 use std::{
     collections::BTreeSet,
@@ -27,23 +26,23 @@ const AUDIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Step {
     pub(super) name: &'static str,
     pub(super) duration: Duration,
-    pub(super) result: Result,
+    pub(super) result: Result<()>,
 }
 
 /// Gives root a password. It logs in once, so that the server knows its address.
-pub(super) fn prepare(deployment: &Deployment, root: &Identity, anonymous: &Identity) -> Result {
+pub(super) fn prepare(root: &Identity, anonymous: &Identity) -> Result<()> {
     let request = pb::AuthUserChangePasswordRequest {
         name: "root".into(),
         password: PASSWORD.into(),
         ..Default::default()
     };
-    deployment.send(root, 1, [(CHANGE_PASSWORD, frame(&request))])?;
-    log_in(deployment, anonymous)
+    send_all(root.dialer(), 1, [(CHANGE_PASSWORD, frame(&request))])?;
+    log_in(anonymous)
 }
 
-fn log_in(deployment: &Deployment, anonymous: &Identity) -> Result {
+fn log_in(anonymous: &Identity) -> Result<()> {
     let request = frame(&login("root", PASSWORD));
-    deployment.send(anonymous, 1, [(AUTHENTICATE, request)])
+    send_all(anonymous.dialer(), 1, [(AUTHENTICATE, request)])
 }
 
 /// Root logs in, the platform's root looks at the usage, and root of alice's tenant removes her.
@@ -57,14 +56,14 @@ pub(super) fn intervene(
     let limit = ["user", "limit", "alice", "units-per-second=1000"];
     let delete = ["user", "delete", "alice"];
     vec![
-        timed("login", || log_in(deployment, anonymous)),
+        timed("login", || log_in(anonymous)),
         timed("top", || deployment.ctl(platform_root, &top)),
         timed("limit", || deployment.ctl(tenant_root, &limit)),
         timed("delete", || deployment.ctl(tenant_root, &delete)),
     ]
 }
 
-fn timed(name: &'static str, step: impl FnOnce() -> Result) -> Step {
+fn timed(name: &'static str, step: impl FnOnce() -> Result<()>) -> Step {
     let begin = Instant::now();
     let result = step();
     Step {
@@ -75,7 +74,7 @@ fn timed(name: &'static str, step: impl FnOnce() -> Result) -> Step {
 }
 
 /// Adds [`ROLE_CHANGES`] roles, spread over `duration`.
-pub(super) async fn change_roles(root: &Identity, duration: Duration) -> Result {
+pub(super) async fn change_roles(root: &Identity, duration: Duration) -> Result<()> {
     let mut connection = root.connect().await?;
     let mut ticks = tokio::time::interval(duration / ROLE_CHANGES as u32);
     for number in 0..ROLE_CHANGES {

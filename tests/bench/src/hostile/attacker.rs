@@ -1,13 +1,16 @@
 //! The loops of which attacks consist. They go on after every refusal and disconnection.
 
-use super::Scale;
+use super::settings::Scale;
 use crate::{
-    deployment::Identity,
-    error::{BenchError, Result},
-    grpc::{CONNECTION_WINDOW, CallError, Connection, frame},
-    requests::TXN,
-    tls::Dialer,
+    client::{
+        dialer::Dialer,
+        grpc::{CONNECTION_WINDOW, Connection, Status, frame},
+        requests::TXN,
+        thread::ClientThread,
+    },
+    servers::Identity,
 };
+use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;
@@ -40,8 +43,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// HTTP/2's initial window (RFC 9113 §6.9.2).
 const SMALLEST_WINDOW: u32 = 65_535;
 
-/// The gRPC status of "too many operations in txn request", and of the other limits on a command.
-const INVALID_ARGUMENT: &str = "3";
+/// Calls `start` on a new thread, where the loops that it starts run until the thread is stopped.
+pub(super) fn spawn(start: impl FnOnce() + Send + 'static) -> Result<ClientThread<()>> {
+    ClientThread::spawn(
+        async || Ok(()),
+        async move |(), stop| {
+            start();
+            let _ = stop.await;
+        },
+    )
+}
 
 /// What an attack has achieved so far.
 #[derive(Default)]
@@ -124,7 +135,9 @@ impl Attacker {
     }
 
     pub(super) fn count_refusal(&self, reason: &impl Display) {
-        self.tally.first_refusal.get_or_init(|| reason.to_string());
+        self.tally
+            .first_refusal
+            .get_or_init(|| format!("{reason:#}"));
         self.count(&self.tally.refused);
     }
 
@@ -142,7 +155,7 @@ impl Attacker {
     pub(super) fn repeat_dialing(
         &self,
         loops: usize,
-        step: impl AsyncFn(&Self, &Dialer) -> Result + 'static,
+        step: impl AsyncFn(&Self, &Dialer) -> Result<()> + 'static,
     ) {
         let step = Rc::new(step);
         for (number, dialer) in (0..self.scale.of(loops)).zip(self.dialers.iter().cycle()) {
@@ -166,7 +179,7 @@ impl Attacker {
         &self,
         connections: usize,
         loops: usize,
-        step: impl AsyncFn(&Self, &mut Connection) -> Result + 'static,
+        step: impl AsyncFn(&Self, &mut Connection) -> Result<()> + 'static,
     ) {
         let loops_each = self.scale.of(loops).div_ceil(self.scale.of(connections));
         let step = Rc::new(step);
@@ -197,7 +210,7 @@ impl Attacker {
     async fn repeat_until_closed(
         self,
         mut connection: Connection,
-        step: Rc<impl AsyncFn(&Self, &mut Connection) -> Result>,
+        step: Rc<impl AsyncFn(&Self, &mut Connection) -> Result<()>>,
     ) {
         loop {
             let Err(error) = step(&self, &mut connection).await else {
@@ -205,7 +218,7 @@ impl Attacker {
                 continue;
             };
             self.count_refusal(&error);
-            if !matches!(error, BenchError::Call(CallError::Status { .. })) {
+            if !error.is::<Status>() {
                 sleep(RETRY_DELAY).await;
                 if !connection.is_open().await {
                     return;
@@ -241,8 +254,8 @@ impl Attacker {
         self.repeat(connections, in_flight, async move |attacker, connection| {
             let (count, request) = current.borrow().clone();
             let result = connection.execute(TXN, request).await;
-            let is_too_large =
-                matches!(&result, Err(CallError::Status { code, .. }) if code == INVALID_ARGUMENT);
+            // This is the status of "too many operations", and of the other limits on a command.
+            let is_too_large = Status::code_of(&result) == Some(Status::INVALID_ARGUMENT);
             if !is_too_large {
                 attacker.set_building_up(false);
             } else if current.borrow().0 == count {
@@ -264,9 +277,9 @@ impl Attacker {
         request: impl Fn(usize) -> Bytes + 'static,
     ) {
         self.repeat(connections, in_flight, async move |attacker, connection| {
-            Ok(connection
+            connection
                 .execute(path, request(attacker.next_number()))
-                .await?)
+                .await
         });
     }
 }

@@ -1,18 +1,20 @@
 //! One attack on a fresh cluster: setup, calm period, attack, administration.
 
 use super::{
-    AMPLE_QUOTA_BYTES, PASSWORD, Placement, Settings, administration,
-    attacker::{Attacker, Tally},
+    administration,
+    attacker::{self, Attacker, Tally},
     attacks::{Attack, Data, MANY_USERS, Privilege, SHORT_PREFIX, Target},
-    report::Row,
+    settings::{PASSWORD, Placement, Settings},
+    verdict::Row,
     victim::{self, LOCK_TTL},
 };
 use crate::{
-    client_thread::ClientThread,
-    deployment::{Deployment, Identity, Mode, Scratch},
-    error::Result,
-    requests::REQUEST_TIMEOUT,
+    arguments::Mode,
+    client::{requests::REQUEST_TIMEOUT, thread::ClientThread},
+    servers::{Deployment, Identity, Program},
 };
+use anyhow::Result;
+use holdfast_tests::peak_rss_bytes;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     thread,
@@ -50,19 +52,17 @@ struct Clients {
 
 pub(super) fn run(
     settings: &Settings,
-    scratch: &Scratch,
+    program: &Program,
     mode: Mode,
     attack: &'static Attack,
 ) -> Result<Row> {
-    let (quota_bytes, flags): (_, &[_]) = match attack.target {
-        Target::Service => (AMPLE_QUOTA_BYTES, &[]),
-        Target::Quota => (
-            settings.scale.of(SMALL_QUOTA_BYTES).max(MIN_QUOTA_BYTES),
-            &[],
-        ),
-        Target::AuditLog => (AMPLE_QUOTA_BYTES, SMALL_AUDIT_FILES),
+    let quota_bytes = settings.scale.of(SMALL_QUOTA_BYTES).max(MIN_QUOTA_BYTES);
+    let flags = match attack.target {
+        Target::Service => Vec::new(),
+        Target::Quota => vec![format!("--quota-backend-bytes={quota_bytes}")],
+        Target::AuditLog => SMALL_AUDIT_FILES.iter().map(ToString::to_string).collect(),
     };
-    let deployment = settings.deploy(scratch, quota_bytes, flags)?;
+    let deployment = Deployment::start(program, &flags)?;
     let clients = create_clients(&deployment, settings, mode, attack)?;
     let mut limited = Ok(());
     if attack.target == Target::Quota && mode == Mode::Users {
@@ -89,7 +89,7 @@ fn create_clients(
     };
     let alice = deployment.add_user(a, "alice", Some(PASSWORD))?;
     deployment.grant_prefix(a, "alice", SHORT_PREFIX)?;
-    attack.data.store(deployment, &alice, settings.scale)?;
+    attack.data.store(&alice, settings.scale)?;
     let mut attacker = match attack.privilege {
         Privilege::Nobody => deployment.certificate(a, "nobody")?,
         Privilege::User | Privilege::ManyUsers => alice,
@@ -99,7 +99,7 @@ fn create_clients(
         }
     };
     let anonymous = deployment.certificate(administered, "anonymous")?;
-    administration::prepare(deployment, &administered.root, &anonymous)?;
+    administration::prepare(&administered.root, &anonymous)?;
     let mut victim = deployment.add_user(b, "bob", None)?;
     if settings.placement == Placement::Apart {
         attacker.dialers.pop();
@@ -109,7 +109,8 @@ fn create_clients(
         let members = (0..attacker.dialers.len()).cycle();
         attacker.dialers.clear();
         for (number, member) in (0..settings.scale.of(MANY_USERS)).zip(members) {
-            let mut user = deployment.add_holder(a, &format!("alice-{number}"), "alice", None)?;
+            let mut user =
+                deployment.add_user_with_role(a, &format!("alice-{number}"), "alice", None)?;
             attacker.dialers.push(user.dialers.swap_remove(member));
         }
     }
@@ -135,7 +136,7 @@ fn measure(
         Data::None => 0,
         _ => settings.scale.of(LONG_LIST_KEYS),
     };
-    let victim = victim::start(deployment, clients.victim, lock_ttl, long_list_keys)?;
+    let victim = victim::start(clients.victim, lock_ttl, long_list_keys)?;
     thread::sleep(WARM_UP);
     let calm_begin = Instant::now();
     thread::sleep(settings.calm_duration());
@@ -168,9 +169,9 @@ fn measure(
     );
     let observations = victim.stop()?;
     attacker.stop()?;
-    let peak_memory_bytes = (0..settings.members).try_fold(0, |peak: u64, member| {
-        Some(peak.max(deployment.memory(member).ok()?.peak))
-    });
+    let mut peaks = deployment.pids().into_iter().map(peak_rss_bytes);
+    let peak_memory_bytes =
+        peaks.try_fold(0, |highest, peak| (peak > 0).then_some(peak.max(highest)));
     Ok(Row {
         calm: calm_begin..attack_begin,
         attacked,
@@ -199,11 +200,7 @@ fn start_attacker(
     tally: Arc<Tally>,
 ) -> Result<ClientThread<()>> {
     let scale = settings.scale;
-    ClientThread::spawn("attacker", async move |stop| {
-        (attack.start)(&Attacker::new(&identity, scale, tally));
-        let _ = stop.await;
-        Ok(())
-    })
+    attacker::spawn(move || (attack.start)(&Attacker::new(&identity, scale, tally)))
 }
 
 pub(super) fn wait_until(timeout: Duration, holds: impl Fn() -> bool) {

@@ -1,12 +1,15 @@
 //! The well-behaved client B. It never retries: each failure is an error.
 
 use crate::{
-    client_thread::{ClientThread, StopSignal},
-    deployment::{Deployment, Identity},
-    error::{BenchError, Result},
-    grpc::{CallError, Connection, Inbound, Outbound, frame},
-    requests::*,
+    client::{
+        grpc::{Connection, frame},
+        operations::{KeepAlive, Watch, commit, grant_lease, store_keys},
+        requests::*,
+        thread::{ClientThread, StopSignal},
+    },
+    servers::Identity,
 };
+use anyhow::{Result, ensure};
 use bytes::{Buf, Bytes};
 use holdfast_proto::{
     etcdserverpb::{
@@ -22,7 +25,6 @@ use std::{
     fmt::Display,
     ops::Range,
     rc::Rc,
-    sync::mpsc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -38,6 +40,9 @@ const REQUESTS_PER_LOCK: usize = 100;
 const REQUESTS_PER_LONG_LIST: usize = 200;
 
 pub(super) const LOCK_TTL: Duration = Duration::from_secs(5);
+
+/// How far the end of a lock may be from its time.
+pub(super) const LOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 const STORED: &str = "/bob/stored/";
 const STORED_KEYS: usize = 20;
@@ -96,15 +101,13 @@ struct Victim {
 
 /// Stores B's keys and starts B. Without `long_list_keys`, B reads no long list.
 pub(super) fn start(
-    deployment: &Deployment,
     identity: Identity,
     ending_lock_ttl: Duration,
     long_list_keys: usize,
 ) -> Result<ClientThread<Observations>> {
-    deployment.store_keys(&identity, STORED, STORED_KEYS)?;
-    deployment.store_keys(&identity, LONG_LIST, long_list_keys)?;
-    let (ready, readiness) = mpsc::channel();
-    let thread = ClientThread::spawn("victim", async move |stop| {
+    store_keys(identity.dialer(), STORED, STORED_KEYS, 100)?;
+    store_keys(identity.dialer(), LONG_LIST, long_list_keys, 100)?;
+    let connect = async move || {
         let victim = Rc::new(Victim {
             identity,
             ending_lock_ttl,
@@ -115,14 +118,12 @@ pub(super) fn start(
             ending_locks: RefCell::default(),
         });
         let connections = with_timeout(victim.connect()).await?;
-        let _ = ready.send(());
+        Ok((victim, connections))
+    };
+    ClientThread::spawn(connect, async |(victim, connections), stop| {
         victim.send_until(stop, &connections).await;
-        Ok(victim.finish().await)
-    })?;
-    match readiness.recv() {
-        Ok(()) => Ok(thread),
-        Err(_) => thread.stop().and(Err(BenchError::Panicked)),
-    }
+        victim.finish().await
+    })
 }
 
 impl Victim {
@@ -132,7 +133,7 @@ impl Victim {
         for dialer in &self.identity.dialers {
             connections.push(Connection::open(dialer).await?);
         }
-        let stream = create_watch(&mut connections[0], list(WATCHED)).await?;
+        let stream = Watch::create(&mut connections[0], &watch(list(WATCHED))).await?;
         let victim = self.clone();
         spawn_local(async move { victim.check("watch", victim.receive_events(stream).await) });
         // In a cluster this is a follower, which must forward the renewals.
@@ -178,7 +179,7 @@ impl Victim {
     fn spawn(
         self: &Rc<Self>,
         what: &'static str,
-        task: impl AsyncFnOnce(&Self) -> Result + 'static,
+        task: impl AsyncFnOnce(&Self) -> Result<()> + 'static,
     ) {
         let victim = self.clone();
         victim.in_flight.update(|count| count + 1);
@@ -188,9 +189,9 @@ impl Victim {
         });
     }
 
-    fn check(&self, what: &str, result: Result) {
+    fn check(&self, what: &str, result: Result<()>) {
         if let Err(error) = result {
-            self.count_error(format_args!("{what}: {error}"));
+            self.count_error(format_args!("{what}: {error:#}"));
         }
     }
 
@@ -203,7 +204,7 @@ impl Victim {
     }
 
     /// Of ten requests, four are gets, four are puts, one is a list and one a transaction.
-    async fn request(&self, mut connection: Connection, number: usize) -> Result {
+    async fn request(&self, mut connection: Connection, number: usize) -> Result<()> {
         if number.is_multiple_of(2) {
             let (request, keys) = match number % 10 {
                 0 => (list(STORED), STORED_KEYS),
@@ -212,7 +213,8 @@ impl Victim {
             let response: pb::RangeResponse = connection.unary(RANGE, &request).await?;
             let term = response.header.map(|header| header.raft_term);
             self.observations.borrow_mut().terms.extend(term);
-            return require(response.kvs.len() == keys, "keys are missing");
+            ensure!(response.kvs.len() == keys, "keys are missing");
+            return Ok(());
         }
         let id = number as u64;
         let mut value = id.to_be_bytes().to_vec();
@@ -230,15 +232,15 @@ impl Victim {
         if result.is_err() {
             self.awaited_events.borrow_mut().remove(&id);
         }
-        Ok(result?)
+        result
     }
 
     /// Acts like a client that starts, takes a lock and crashes. It needs a new connection, watch
     /// and lease, which A may have used up.
-    async fn abandon_lock(&self, number: usize) -> Result {
+    async fn abandon_lock(&self, number: usize) -> Result<()> {
         let key = numbered(ENDING_LOCKS, number);
         let mut connection = self.identity.connect().await?;
-        let _watch = create_watch(&mut connection, get(&key)).await?;
+        let _watch = Watch::create(&mut connection, &watch(get(&key))).await?;
         let end = Instant::now() + self.ending_lock_ttl;
         // The event of the deletion could arrive before a delayed response.
         self.ending_locks
@@ -251,7 +253,7 @@ impl Victim {
         result.map(drop)
     }
 
-    async fn long_list(&self) -> Result {
+    async fn long_list(&self) -> Result<()> {
         let mut connection = self.identity.connect().await?;
         let begin = Instant::now();
         connection.execute(RANGE, frame(&list(LONG_LIST))).await?;
@@ -262,9 +264,9 @@ impl Victim {
         Ok(())
     }
 
-    async fn receive_events(&self, (_outbound, mut inbound): (Outbound, Inbound)) -> Result {
+    async fn receive_events(&self, mut stream: Watch) -> Result<()> {
         loop {
-            for event in watch_response(&mut inbound).await?.events {
+            for event in stream.receive().await?.events {
                 self.observe(event);
             }
         }
@@ -286,7 +288,7 @@ impl Victim {
                 .borrow_mut()
                 .lock_lateness
                 .record_since(end);
-            if end > Instant::now() + super::report::LOCK_TOLERANCE {
+            if end > Instant::now() + LOCK_TOLERANCE {
                 self.count_error("a lock ended too early");
             }
         }
@@ -319,32 +321,11 @@ impl Victim {
     }
 }
 
-async fn create_watch(
-    connection: &mut Connection,
-    keys: pb::RangeRequest,
-) -> Result<(Outbound, Inbound)> {
-    let stream = connection.start(WATCH, frame(&watch(keys)), false).await?;
-    let (outbound, mut inbound) = stream.begin().await?;
-    watch_response(&mut inbound).await?;
-    Ok((outbound, inbound))
-}
-
-async fn watch_response(inbound: &mut Inbound) -> Result<pb::WatchResponse> {
-    let response: pb::WatchResponse = inbound.message().await?;
-    match (response.canceled, response.compact_revision) {
-        (false, _) => Ok(response),
-        (true, 0) => Err(BenchError::Canceled(response.cancel_reason)),
-        (true, revision) => Err(BenchError::Canceled(format!("compacted at {revision}"))),
-    }
-}
-
 /// Creates a key with a new lease unless it exists, as etcd's lock recipe does. Returns the lease.
 async fn lock(connection: &mut Connection, key: &str, ttl: Duration) -> Result<i64> {
-    let lease: pb::LeaseGrantResponse = connection
-        .unary(GRANT, &grant(ttl.as_secs() as i64))
-        .await?;
+    let lease = grant_lease(connection, ttl.as_secs() as i64).await?;
     let write = pb::PutRequest {
-        lease: lease.id,
+        lease,
         ..put(key, &Bytes::new())
     };
     let is_free = pb::Compare {
@@ -357,28 +338,15 @@ async fn lock(connection: &mut Connection, key: &str, ttl: Duration) -> Result<i
         compare: vec![is_free],
         ..txn([Request::RequestPut(write)])
     };
-    let response: pb::TxnResponse = connection.unary(TXN, &request).await?;
-    require(response.succeeded, "the lock is not free")?;
-    Ok(lease.id)
+    commit(connection, &request).await?;
+    Ok(lease)
 }
 
 /// Renews a lease after each third of its TTL, as etcd's client does.
-async fn keep_alive(mut connection: Connection, id: i64) -> Result {
-    let renewal = pb::LeaseKeepAliveRequest { id };
-    let stream = connection.start(KEEP_ALIVE, frame(&renewal), false).await?;
-    let (mut outbound, mut inbound) = stream.begin().await?;
+async fn keep_alive(mut connection: Connection, id: i64) -> Result<()> {
+    let mut stream = with_timeout(KeepAlive::open(&mut connection, id)).await?;
     loop {
-        let response: pb::LeaseKeepAliveResponse = with_timeout(inbound.message()).await?;
-        require(response.ttl > 0, "the lease has expired")?;
         sleep(LOCK_TTL / 3).await;
-        outbound.send(&renewal)?;
-    }
-}
-
-fn require(holds: bool, otherwise: &'static str) -> Result {
-    if holds {
-        Ok(())
-    } else {
-        Err(CallError::Wrong(otherwise).into())
+        with_timeout(stream.renew()).await?;
     }
 }

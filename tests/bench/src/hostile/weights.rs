@@ -1,18 +1,17 @@
 //! The shares of throughput that ten users or tenants with different weights get under overload.
 
 use super::{
-    AMPLE_QUOTA_BYTES, Scale, Settings,
-    attacker::{Attacker, Tally},
+    attacker::{self, Attacker, Tally},
+    settings::{Scale, Settings},
     trial::wait_until,
 };
 use crate::{
-    client_thread::ClientThread,
-    deployment::{Deployment, Identity, Mode, Scratch},
-    error::Result,
-    load::to_float,
-    requests::{PUT, put, random_value},
-    server_process::failed,
+    arguments::Mode,
+    client::requests::{PUT, put, random_value},
+    report::{number, table},
+    servers::{Deployment, Identity, Program},
 };
+use anyhow::{Context, Result};
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 use std::{
     io,
@@ -58,22 +57,20 @@ struct Party {
 }
 
 /// Prints the table, and returns whether all shares are within the tolerance.
-pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<bool> {
+pub(super) fn run(settings: &Settings, program: &Program, mode: Mode) -> Result<bool> {
     let (in_flight, duration) = (settings.in_flight, settings.duration);
     println!("\nWeights on one member, with {in_flight} puts in flight for each.\n");
     // Weights apply to the queues of a member, not across members.
-    let settings = Settings {
-        members: 1,
-        ..settings.clone()
-    };
-    let deployment = settings.deploy(scratch, AMPLE_QUOTA_BYTES, &[])?;
-    let (parties, weighted) = create_parties(&deployment, mode)?;
+    let mut program = program.clone();
+    program.members = 1;
+    let deployment = Deployment::start(&program, &[])?;
+    let parties = create_parties(&deployment, mode)?;
     let writers = parties.clone();
     // One thread competes with dozens. The backlog must be in the server, not in this client.
     for pid in deployment.pids() {
-        lower_process(pid).map_err(failed("lower the priority of a member"))?;
+        lower_process(pid).context("cannot lower the priority of a member")?;
     }
-    let load = ClientThread::spawn("writers", async move |stop| {
+    let load = attacker::spawn(move || {
         let value = random_value(256);
         for party in &writers {
             let in_flight = in_flight.div_ceil(party.users.len());
@@ -83,8 +80,6 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
                 writer.flood(CONNECTIONS_PER_USER, in_flight, PUT, &request);
             }
         }
-        let _ = stop.await;
-        Ok(())
     })?;
     let is_warm = |party: &Party| party.tally.ok.load(Relaxed) >= WARM_UP_ROUNDS * in_flight as u64;
     wait_until(WARM_UP_MAX, || parties.iter().all(is_warm));
@@ -97,10 +92,7 @@ pub(super) fn run(settings: &Settings, scratch: &Scratch, mode: Mode) -> Result<
     thread::sleep(duration);
     let passed = print_table(&parties, &take_counts(), begin.elapsed());
     load.stop()?;
-    if let Err(error) = &weighted {
-        println!("    root: {error}");
-    }
-    Ok(passed && weighted.is_ok())
+    Ok(passed)
 }
 
 /// Lowers the priority of all threads of another process by the same amount.
@@ -122,15 +114,13 @@ fn lower_process(pid: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Also returns whether the weights could be set. A server without weights is still measured.
-fn create_parties(deployment: &Deployment, mode: Mode) -> Result<(Vec<Party>, Result)> {
+fn create_parties(deployment: &Deployment, mode: Mode) -> Result<Vec<Party>> {
     // Root of this tenant sets the weights.
     let parent = match mode {
         Mode::Users => deployment.create_tenant("shared")?,
         Mode::Tenants => deployment.default_tenant()?,
     };
     let mut parties = Vec::new();
-    let mut weighted = Ok(());
     for (number, (weight, user_count)) in PARTIES.into_iter().enumerate() {
         let limit = format!("weight={weight}");
         let name;
@@ -150,7 +140,7 @@ fn create_parties(deployment: &Deployment, mode: Mode) -> Result<(Vec<Party>, Re
                 vec!["tenant", "update", &name, "--limit", &limit]
             }
         };
-        weighted = weighted.and_then(|()| deployment.ctl(&parent.root, &command));
+        deployment.ctl(&parent.root, &command)?;
         parties.push(Party {
             name,
             weight,
@@ -158,35 +148,45 @@ fn create_parties(deployment: &Deployment, mode: Mode) -> Result<(Vec<Party>, Re
             tally: Arc::default(),
         });
     }
-    Ok((parties, weighted))
+    Ok(parties)
 }
 
 /// `counts` has the successful and the refused puts of each party.
 fn print_table(parties: &[Party], counts: &[(u64, u64)], duration: Duration) -> bool {
     let all_weights: u32 = parties.iter().map(|party| party.weight).sum();
     let all_puts: u64 = counts.iter().map(|(ok, _)| ok).sum();
-    let rate = |count| to_float(count) / duration.as_secs_f64();
-    println!("name       users weight   puts/s refused/s expected achieved deviation  verdict");
+    let rate = |count: u64| number(count as f64 / duration.as_secs_f64());
+    let mut table = table([
+        "name",
+        "users",
+        "weight",
+        "puts/s",
+        "refused/s",
+        "expected %",
+        "achieved %",
+        "deviation %",
+        "verdict",
+    ]);
     let mut passed = true;
     for (party, (ok, refused)) in parties.iter().zip(counts) {
         let expected = f64::from(party.weight) / f64::from(all_weights);
-        let achieved = to_float(*ok) / to_float(all_puts.max(1));
+        let achieved = *ok as f64 / all_puts.max(1) as f64;
         let deviation = achieved / expected - 1.0;
         let holds = deviation.abs() <= TOLERANCE;
         passed &= holds;
-        println!(
-            "{:<10} {:>5} {:>6} {:>8.0} {:>9.0} {:>6.2} % {:>6.2} % {:>+7.1} %  {}",
-            party.name,
-            party.users.len(),
-            party.weight,
+        table.add_row([
+            party.name.clone(),
+            party.users.len().to_string(),
+            party.weight.to_string(),
             rate(*ok),
             rate(*refused),
-            expected * 100.0,
-            achieved * 100.0,
-            deviation * 100.0,
-            if holds { "PASS" } else { "FAIL" },
-        );
+            number(expected * 100.0),
+            number(achieved * 100.0),
+            format!("{:+.1}", deviation * 100.0),
+            if holds { "PASS" } else { "FAIL" }.to_owned(),
+        ]);
     }
+    println!("{table}");
     if let Some(refusal) = parties
         .iter()
         .find_map(|party| party.tally.first_refusal.get())

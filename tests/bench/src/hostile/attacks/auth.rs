@@ -1,9 +1,8 @@
 //! Attacks with logins and roles.
 
 use crate::{
-    grpc::frame,
-    hostile::{PASSWORD, attacker::Attacker},
-    requests::*,
+    client::{grpc::frame, requests::*},
+    hostile::{attacker::Attacker, settings::PASSWORD},
 };
 use holdfast_proto::etcdserverpb as pb;
 

@@ -1,12 +1,14 @@
 //! Attacks with connections and streams.
 
-use super::{BIG_VALUE_BYTES, HOT_KEY, STORED};
+use super::data::{BIG_VALUE_BYTES, HOT_KEY, STORED};
 use crate::{
-    grpc::{CallError, Connection, frame},
-    hostile::{Result, attacker::Attacker},
-    requests::*,
-    server_process::failed,
+    client::{
+        grpc::{Connection, frame},
+        requests::*,
+    },
+    hostile::attacker::Attacker,
 };
+use anyhow::{Context, Result, bail};
 use prost::Message;
 use std::time::Duration;
 use tokio::{
@@ -25,11 +27,11 @@ const PINGS_PER_WRITE: usize = 500;
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Fails when the server has closed the connection.
-async fn hold(connection: &mut Connection) -> Result {
+async fn hold(connection: &mut Connection) -> Result<()> {
     while connection.is_open().await {
         sleep(CLOSE_POLL_INTERVAL).await;
     }
-    Err(CallError::Closed.into())
+    bail!("the server closed the connection")
 }
 
 /// Sends requests, and reads only the headers of their responses.
@@ -67,7 +69,7 @@ pub(super) fn half_sent(attacker: &Attacker, connections: usize) {
     attacker.repeat(connections, 2_000, async move |attacker, connection| {
         let stream = connection.start(PUT, request.clone(), false).await?;
         attacker.count_ok();
-        Ok(stream.finish().await?)
+        stream.finish().await
     });
 }
 
@@ -98,8 +100,8 @@ pub(super) fn pings(attacker: &Attacker) {
             result = write => result,
             result = io::copy(&mut reader, &mut sink) => result,
         };
-        result.map_err(failed("send pings"))?;
-        Err(CallError::Closed.into())
+        result.context("cannot send pings")?;
+        bail!("the server closed the connection")
     });
 }
 
@@ -131,7 +133,7 @@ pub(super) fn silent(attacker: &Attacker) {
         stream
             .read_u8()
             .await
-            .map_err(failed("keep the connection"))?;
+            .context("cannot keep the connection")?;
         Ok(())
     });
 }

@@ -1,10 +1,13 @@
 //! Attacks with reads, writes and transactions.
 
-use super::{
+use super::data::{
     HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SHORT_PREFIX, SMALL_KEYS, STORED, WRITTEN,
     big_values_prefix,
 };
-use crate::{grpc::frame, hostile::attacker::Attacker, requests::*};
+use crate::{
+    client::{grpc::frame, operations::grant_lease, requests::*},
+    hostile::attacker::Attacker,
+};
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
     self as pb,
@@ -29,7 +32,7 @@ pub(super) fn many_users(attacker: &Attacker) {
     let read = frame(&get(HOT_KEY));
     attacker.repeat(MANY_USERS, MANY_USERS, async move |_, connection| {
         connection.execute(PUT, write.clone()).await?;
-        Ok(connection.execute(RANGE, read.clone()).await?)
+        connection.execute(RANGE, read.clone()).await
     });
 }
 
@@ -45,7 +48,7 @@ pub(super) fn fill_quota(attacker: &Attacker) {
     attacker.repeat(4, 64, async move |attacker, connection| {
         let request = put(&numbered(WRITTEN, attacker.next_number()), &value);
         let result = connection.execute(PUT, frame(&request)).await;
-        Ok(result.inspect_err(|_| attacker.set_building_up(false))?)
+        result.inspect_err(|_| attacker.set_building_up(false))
     });
 }
 
@@ -144,8 +147,7 @@ pub(super) fn mass_deletes(attacker: &Attacker) {
     attacker.repeat(4, 4, async move |attacker, connection| {
         let round = attacker.next_number();
         let prefix = numbered(WRITTEN, round);
-        let pb::LeaseGrantResponse { id, .. } =
-            connection.unary(GRANT, &grant(LONG_TTL_SECONDS)).await?;
+        let id = grant_lease(connection, LONG_TTL_SECONDS).await?;
         let mut writes = Vec::new();
         for first in (0..attacker.scale.of(24_000)).step_by(MAX_TXN_OPERATIONS) {
             let request = put_all(&prefix, first..first + MAX_TXN_OPERATIONS, &value, id);

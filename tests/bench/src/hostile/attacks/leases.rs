@@ -1,10 +1,9 @@
 //! Attacks with leases.
 
-use super::{LONG_TTL_SECONDS, WRITTEN};
+use super::data::{LONG_TTL_SECONDS, WRITTEN};
 use crate::{
-    grpc::{CallError, frame},
+    client::{grpc::frame, operations::grant_lease, requests::*},
     hostile::attacker::Attacker,
-    requests::*,
 };
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
@@ -59,9 +58,9 @@ pub(super) fn expire_together(attacker: &Attacker) {
         if left.is_zero() || attacker.next_number() >= attacker.scale.of(100_000) {
             return pending().await;
         }
-        Ok(connection
+        connection
             .execute(GRANT, frame(&grant(left.as_secs() as i64 + 1)))
-            .await?)
+            .await
     });
 }
 
@@ -76,8 +75,7 @@ pub(super) fn expire_large(attacker: &Attacker) {
             return pending().await;
         }
         let prefix = numbered(WRITTEN, round);
-        let request = grant(left.as_secs() as i64 + 1);
-        let pb::LeaseGrantResponse { id, .. } = connection.unary(GRANT, &request).await?;
+        let id = grant_lease(connection, left.as_secs() as i64 + 1).await?;
         let firsts = (0..attacker.scale.of(24_000)).step_by(MAX_TXN_OPERATIONS);
         for first in firsts.take_while(|_| Instant::now() < end) {
             let request = put_all(&prefix, first..first + MAX_TXN_OPERATIONS, &value, id);
@@ -89,18 +87,17 @@ pub(super) fn expire_large(attacker: &Attacker) {
 
 pub(super) fn keep_alives(attacker: &Attacker) {
     attacker.repeat(8, 200, async |attacker, connection| {
-        let pb::LeaseGrantResponse { id, .. } =
-            connection.unary(GRANT, &grant(LONG_TTL_SECONDS)).await?;
+        let id = grant_lease(connection, LONG_TTL_SECONDS).await?;
         let renewal = frame(&pb::LeaseKeepAliveRequest { id });
         let batch = Bytes::from(renewal.repeat(RENEWALS_IN_FLIGHT));
         let stream = connection.start(KEEP_ALIVE, batch.clone(), false).await?;
         let (mut outbound, mut inbound) = stream.begin().await?;
         loop {
             for _ in 0..RENEWALS_IN_FLIGHT {
-                inbound.next(|_| Ok(())).await?.ok_or(CallError::Closed)?;
+                inbound.message::<()>().await?;
                 attacker.count_ok();
             }
-            outbound.send_framed(batch.clone())?;
+            outbound.send(batch.clone())?;
         }
     });
 }

@@ -1,7 +1,10 @@
 //! Attacks with the calls of a tenant's administrator.
 
-use super::{STORED, connections::leave_unread};
-use crate::{grpc::frame, hostile::attacker::Attacker, requests::*};
+use super::{connections::leave_unread, data::STORED};
+use crate::{
+    client::{grpc::frame, requests::*},
+    hostile::attacker::Attacker,
+};
 use holdfast_proto::etcdserverpb as pb;
 
 pub(super) fn snapshots(attacker: &Attacker) {
@@ -21,7 +24,7 @@ pub(super) fn compactions(attacker: &Attacker) {
             revision: written.header.unwrap_or_default().revision,
             physical: attacker.next_number().is_multiple_of(8),
         };
-        Ok(connection.execute(COMPACT, frame(&request)).await?)
+        connection.execute(COMPACT, frame(&request)).await
     });
     attacker.flood(1, 2, DEFRAGMENT, &pb::DefragmentRequest {});
 }

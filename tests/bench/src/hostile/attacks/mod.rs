@@ -1,41 +1,17 @@
-//! The table of attacks, and the data that they need.
+//! The table of attacks.
 
 mod auth;
 mod connections;
+mod data;
 mod keys;
 mod leases;
 mod maintenance;
 mod watches;
 
-use super::{Scale, attacker::Attacker};
-use crate::{
-    deployment::{Deployment, Identity, Mode},
-    error::Result,
-    grpc::frame,
-    requests::*,
-};
-use std::iter::repeat_n;
-
-/// Prefix of the keys that A stores before an attack.
-const STORED: &str = "/alice/stored/";
-
-/// Prefix of the keys that A writes during an attack.
-const WRITTEN: &str = "/alice/written/";
-
-/// With a longer prefix, 96,000 ranges would exceed `--max-request-bytes`.
-pub(super) const SHORT_PREFIX: &str = "a";
-
-const HOT_KEY: &str = "/alice/hot";
-
-const SMALL_KEYS: usize = 100_000;
-
-pub(super) const MANY_USERS: usize = 200;
-
-/// A little less than the default of `--max-request-bytes`.
-const BIG_VALUE_BYTES: usize = 1_400_000;
-
-/// The TTL of leases that outlast an attack.
-const LONG_TTL_SECONDS: i64 = 86_400;
+use super::attacker::Attacker;
+use crate::{arguments::Mode, client::requests::*};
+use data::{BIG_VALUE_BYTES, HOT_KEY, STORED};
+pub(super) use data::{Data, MANY_USERS, SHORT_PREFIX};
 
 pub(super) struct Attack {
     pub(super) name: &'static str,
@@ -47,20 +23,6 @@ pub(super) struct Attack {
     pub(super) target: Target,
     /// False for long commands and large values, which delay all other requests of a member.
     pub(super) has_latency_target: bool,
-}
-
-/// What A stores before the measurement.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Data {
-    None,
-    SmallKeys,
-    /// Small keys below [`SHORT_PREFIX`].
-    ShortKeys,
-    /// Small keys, and big values next to each other in their midst.
-    MixedSizes,
-    /// Many revisions of a few keys.
-    History,
-    BigValue,
 }
 
 /// Who attacks.
@@ -343,32 +305,4 @@ impl Attack {
     const fn against(self, target: Target) -> Self {
         Self { target, ..self }
     }
-}
-
-impl Data {
-    pub(super) fn store(self, deployment: &Deployment, alice: &Identity, scale: Scale) -> Result {
-        match self {
-            Self::None => Ok(()),
-            Self::SmallKeys => deployment.store_keys(alice, STORED, scale.of(SMALL_KEYS)),
-            Self::ShortKeys => deployment.store_keys(alice, SHORT_PREFIX, scale.of(SMALL_KEYS)),
-            Self::MixedSizes => {
-                let (prefix, value) = (big_values_prefix(scale), random_value(BIG_VALUE_BYTES));
-                let request = |number| (PUT, frame(&put(&numbered(&prefix, number), &value)));
-                deployment.send(alice, 4, (0..scale.of(300)).map(request))?;
-                Self::SmallKeys.store(deployment, alice, scale)
-            }
-            Self::History => {
-                let request = frame(&put_all(STORED, 0..20, &random_value(100), 0));
-                deployment.send(alice, 64, repeat_n((TXN, request), scale.of(10_000)))
-            }
-            Self::BigValue => {
-                let request = frame(&put(HOT_KEY, &random_value(BIG_VALUE_BYTES)));
-                deployment.send(alice, 1, [(PUT, request)])
-            }
-        }
-    }
-}
-
-fn big_values_prefix(scale: Scale) -> String {
-    numbered(STORED, scale.of(SMALL_KEYS) / 2) + "/"
 }

@@ -1,11 +1,18 @@
 //! Attacks with watches.
 
-use super::{HOT_KEY, STORED, WRITTEN, connections, keys};
-use crate::{
-    grpc::{CallError, Connection, Inbound, frame},
-    hostile::{Result, attacker::Attacker},
-    requests::*,
+use super::{
+    connections,
+    data::{HOT_KEY, STORED, WRITTEN},
+    keys,
 };
+use crate::{
+    client::{
+        grpc::{Connection, Inbound, frame},
+        requests::*,
+    },
+    hostile::attacker::Attacker,
+};
+use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use std::time::Duration;
@@ -53,16 +60,16 @@ fn create(attacker: &Attacker, count: usize, batch: fn() -> Bytes) {
             let (mut outbound, mut inbound) = stream.begin().await?;
             await_batch(attacker, &mut inbound).await?;
             for _ in 1..WATCHES_PER_STREAM / BATCH {
-                outbound.send_framed(batch.clone())?;
+                outbound.send(batch.clone())?;
                 await_batch(attacker, &mut inbound).await?;
             }
-            Ok(inbound.finish().await?)
+            inbound.finish().await
         },
     );
 }
 
 /// Counts the responses to [`BATCH`] creations.
-async fn await_batch(attacker: &Attacker, inbound: &mut Inbound) -> Result {
+async fn await_batch(attacker: &Attacker, inbound: &mut Inbound) -> Result<()> {
     let mut answered = 0;
     while answered < BATCH {
         let response: pb::WatchResponse = inbound.message().await?;
@@ -102,7 +109,7 @@ pub(super) fn churn(attacker: &Attacker) {
         let (mut outbound, mut inbound) = stream.begin().await?;
         loop {
             await_batch(attacker, &mut inbound).await?;
-            outbound.send_framed(batch.clone())?;
+            outbound.send(batch.clone())?;
         }
     });
 }
@@ -125,11 +132,11 @@ pub(super) fn replay_history(attacker: &Attacker) {
     };
     let requests = Bytes::from([frame(&watch(oldest)), frame(&watch(unused))].concat());
     attacker.repeat(8, 500, async move |_, connection| {
-        Ok(read_briefly(connection, requests.clone()).await?)
+        read_briefly(connection, requests.clone()).await
     });
 }
 
-async fn read_briefly(connection: &mut Connection, requests: Bytes) -> Result<(), CallError> {
+async fn read_briefly(connection: &mut Connection, requests: Bytes) -> Result<()> {
     let stream = connection.start(WATCH, requests, false).await?;
     timeout(Duration::from_secs(1), stream.finish())
         .await

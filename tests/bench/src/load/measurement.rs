@@ -1,0 +1,93 @@
+//! Runs clients for a period, and measures what they cost the server.
+
+use super::{
+    generator,
+    record::{Class, Period, Record},
+    workload::Job,
+};
+use crate::{arguments::seconds, client::thread::ClientThread, process::Usage};
+use anyhow::Result;
+use holdfast_tests::cpu_time;
+use std::{
+    process,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+/// A client thread that uses this share of a core may limit the throughput.
+const SATURATED_CORE_SHARE: f64 = 0.9;
+
+#[derive(Clone, Copy, clap::Args)]
+pub(crate) struct Timing {
+    /// Length of each measurement
+    #[arg(long, default_value = "5", value_parser = seconds(0.1))]
+    seconds: Duration,
+    /// Length of the load before each measurement
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds(0.0))]
+    warmup: Duration,
+}
+
+pub(crate) struct Measurement {
+    /// In the order of the argument of [`measure`].
+    pub(crate) clients: Vec<Record>,
+    pub(crate) total: Record,
+    /// CPU time of all server processes, divided by the length of the period.
+    pub(crate) server_cores: f64,
+    client_cores: f64,
+    /// Of all server processes, at the end of the period.
+    pub(crate) server_memory_mib: f64,
+}
+
+/// Runs each client's jobs on a thread of its own. Without `pids`, the server's figures are NaN.
+pub(crate) fn measure(clients: Vec<Vec<Job>>, pids: &[u32], timing: Timing) -> Result<Measurement> {
+    let period = Period::default();
+    let start = |jobs| generator::start(jobs, period.clone());
+    let threads: Vec<_> = clients.into_iter().map(start).collect::<Result<_>>()?;
+    sleep(timing.warmup);
+
+    let begin = Instant::now();
+    let end = period.get_or_init(|| begin..begin + timing.seconds).end;
+    let (client_before, before) = (cpu_time(process::id()), Usage::of(pids)?);
+    sleep(end.saturating_duration_since(Instant::now()));
+    let elapsed = begin.elapsed();
+    let (client_after, after) = (cpu_time(process::id()), Usage::of(pids)?);
+
+    let clients: Vec<_> = threads
+        .into_iter()
+        .map(ClientThread::stop)
+        .collect::<Result<_>>()?;
+    let mut total = Record::new(period)?;
+    clients.iter().for_each(|record| total.add(record));
+    let client_cores = (client_after - client_before).div_duration_f64(elapsed);
+    if client_cores > SATURATED_CORE_SHARE * clients.len() as f64 {
+        eprintln!("WARNING: the client's threads are saturated, and may limit the throughput.");
+    }
+    let if_known = |figure| if pids.is_empty() { f64::NAN } else { figure };
+    Ok(Measurement {
+        clients,
+        total,
+        server_cores: if_known((after.cpu - before.cpu).div_duration_f64(elapsed)),
+        client_cores,
+        server_memory_mib: if_known(after.memory_bytes as f64 / f64::from(1 << 20)),
+    })
+}
+
+impl Measurement {
+    /// The server's CPU time for each success of these classes.
+    pub(crate) fn server_cpu_micros(&self, classes: &[Class]) -> f64 {
+        self.server_cores * 1e6 / self.total.rate(classes)
+    }
+
+    /// The CPU time of this program for each request.
+    pub(crate) fn client_cpu_micros(&self) -> f64 {
+        self.client_cores * 1e6 / self.total.rate(Class::REQUESTS)
+    }
+
+    /// One line for each client with errors.
+    pub(crate) fn errors(&self) -> Vec<String> {
+        self.clients
+            .iter()
+            .filter_map(Record::error_summary)
+            .collect()
+    }
+}

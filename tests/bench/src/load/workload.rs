@@ -1,0 +1,132 @@
+//! The description of a load.
+
+use crate::client::{dialer::Dialer, operations::store_keys};
+use anyhow::Result;
+
+/// What one request does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Put,
+    /// Puts a key if its revision is the last one seen, as Kubernetes does.
+    Update,
+    /// Creates a key and deletes it, each with a comparison of its revision.
+    CreateAndDelete,
+    /// Creates a key with a lease that it shares with others, like an event of Kubernetes.
+    CreateExpiring,
+    /// Puts a further key after comparing the revisions of all keys.
+    GuardedPut,
+    Get,
+    /// Reads all keys at one revision, in pages of this many keys.
+    List(i64),
+    Count,
+    LeaseGrant,
+    /// Renews a lease. Each request in flight has its own lease and stream.
+    LeaseKeepAlive,
+    /// Compacts up to the time of the previous compaction. It needs the role `root`.
+    Compact,
+}
+
+/// When requests are sent.
+#[derive(Clone, Copy)]
+pub(crate) enum Pace {
+    /// A closed loop: each response is followed by the next request.
+    InFlight(usize),
+    /// An open loop: no request waits for an earlier one, so that stalls are not hidden.
+    PerSecond(f64),
+}
+
+/// The watches of a workload's own puts. Each has its own stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Watches {
+    None,
+    /// This many watches of all keys.
+    Prefix(usize),
+    EachKey,
+    /// On each connection, a watch of all keys with previous values and progress notifications.
+    Kubernetes,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Workload {
+    pub(crate) operation: Operation,
+    pub(crate) pace: Pace,
+    pub(crate) keys: usize,
+    /// Whether [`Job::store`] writes the keys.
+    pub(crate) is_stored: bool,
+    pub(crate) value_bytes: usize,
+    /// They are spread over the members, beginning with the first.
+    pub(crate) connections: usize,
+    pub(crate) watches: Watches,
+}
+
+impl Workload {
+    pub(crate) const fn new(operation: Operation, pace: Pace) -> Self {
+        Self {
+            operation,
+            pace,
+            keys: 100_000,
+            is_stored: false,
+            value_bytes: 256,
+            connections: 3,
+            watches: Watches::None,
+        }
+    }
+
+    pub(crate) const fn keys(self, keys: usize) -> Self {
+        Self { keys, ..self }
+    }
+
+    pub(crate) const fn stored_keys(self, keys: usize) -> Self {
+        Self {
+            keys,
+            is_stored: true,
+            ..self
+        }
+    }
+
+    pub(crate) const fn value_bytes(self, value_bytes: usize) -> Self {
+        Self {
+            value_bytes,
+            ..self
+        }
+    }
+
+    pub(crate) const fn connections(self, connections: usize) -> Self {
+        Self {
+            connections,
+            ..self
+        }
+    }
+
+    pub(crate) const fn watches(self, watches: Watches) -> Self {
+        Self { watches, ..self }
+    }
+}
+
+/// A workload with the place where it runs.
+#[derive(Clone)]
+pub(crate) struct Job {
+    pub(super) workload: Workload,
+    pub(super) dialers: Vec<Dialer>,
+    pub(super) prefix: String,
+}
+
+impl Job {
+    /// Only one job at a time may write below `prefix`. Others may read its keys.
+    pub(crate) fn new(workload: Workload, dialers: &[Dialer], prefix: &str) -> Self {
+        Self {
+            workload,
+            dialers: dialers.to_vec(),
+            prefix: prefix.to_owned(),
+        }
+    }
+
+    /// Writes the keys that must exist before the measurement.
+    pub(crate) fn store(&self) -> Result<()> {
+        let (workload, dialer) = (&self.workload, &self.dialers[0]);
+        if workload.is_stored {
+            store_keys(dialer, &self.prefix, workload.keys, workload.value_bytes)?;
+        }
+        Ok(())
+    }
+}

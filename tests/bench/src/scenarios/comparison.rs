@@ -1,0 +1,81 @@
+//! Repeats a measurement on each server in turn.
+
+use crate::{
+    arguments::count,
+    report::{Outcome, Run, Series},
+    servers::{Program, Scratch, ServerArguments},
+};
+use anyhow::{Context, Result};
+use std::{path::PathBuf, thread::available_parallelism};
+
+#[derive(clap::Args)]
+pub(super) struct ComparisonArguments {
+    /// An etcd binary to compare with
+    #[arg(long, value_name = "PATH")]
+    etcd: Option<PathBuf>,
+    /// Another Holdfast binary to compare with
+    #[arg(long, value_name = "PATH")]
+    before: Option<PathBuf>,
+    #[command(flatten)]
+    servers: ServerArguments,
+    /// Measurements of each server, whose median is printed
+    #[arg(long, default_value = "3", value_parser = count)]
+    rounds: usize,
+}
+
+pub(super) struct Comparison {
+    programs: Vec<Program>,
+    rounds: usize,
+    _scratch: Scratch,
+}
+
+impl Comparison {
+    /// Finds the servers, and prints the conditions of the run.
+    pub(super) fn new(arguments: &ComparisonArguments) -> Result<Self> {
+        let (servers, rounds) = (&arguments.servers, arguments.rounds);
+        let mut programs = vec![servers.holdfast()?];
+        if let Some(path) = &arguments.before {
+            programs.push(servers.program("before", path)?);
+        }
+        if let Some(path) = &arguments.etcd {
+            programs.push(servers.etcd(path)?);
+        }
+        let (members, cores) = (servers.members, available_parallelism()?);
+        println!("All have mTLS and users. Holdfast has profile strict, audit log and tenants.");
+        println!("Members: {members}. Rounds: {rounds}. Cores for members and client: {cores}.");
+        Ok(Self {
+            programs,
+            rounds,
+            _scratch: Scratch::create(&servers.dir)?,
+        })
+    }
+
+    /// Calls `measure` with each server and the number of each round, and prints the result. Every
+    /// second round has the reverse order, so that no server always follows the same one.
+    pub(super) fn run(
+        &self,
+        scenario: &str,
+        measure: impl Fn(&Program, usize) -> Result<Run>,
+    ) -> Result<Outcome> {
+        let empty = |program: &Program| Series {
+            server: program.name,
+            runs: Vec::new(),
+        };
+        let mut series: Vec<_> = self.programs.iter().map(empty).collect();
+        let mut order: Vec<_> = self.programs.iter().zip(&mut series).collect();
+        for round in 1..=self.rounds {
+            for (program, series) in &mut order {
+                let label = format!("{scenario}, round {round}, {}", program.name);
+                eprintln!("measuring {label}");
+                series.runs.push(measure(program, round).context(label)?);
+            }
+            order.reverse();
+        }
+        let outcome = Outcome {
+            scenario: scenario.to_owned(),
+            series,
+        };
+        outcome.print();
+        Ok(outcome)
+    }
+}

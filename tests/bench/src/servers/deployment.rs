@@ -1,0 +1,280 @@
+//! A running cluster with its tenants and users.
+//!
+//! Clients and peers use mutual TLS, and authentication is on. Holdfast runs with profile `strict`,
+//! which includes the audit log.
+
+use super::program::Program;
+use crate::client::{
+    dialer::Dialer,
+    grpc::Connection,
+    operations::current_revision,
+    requests::{REQUEST_TIMEOUT, with_timeout},
+    thread::runtime,
+};
+use anyhow::{Context, Result, ensure};
+use holdfast_certs::{
+    ClientTls, ClientTlsSettings,
+    testing::{TestCa, TestLeaf},
+};
+use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
+use holdfast_tests::{
+    Kind, PATIENCE, Raw,
+    cluster::{Cluster, ClusterOptions},
+    eventually, register_ca,
+    security::Dial,
+    wire,
+};
+use std::{
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+/// A quota that no measurement reaches.
+const HOLDFAST_QUOTA_BYTES: u64 = 64 << 30;
+
+/// The largest quota that etcd recommends.
+const ETCD_QUOTA_BYTES: u64 = 8 << 30;
+
+/// A client certificate, and how to connect with it.
+#[derive(Clone)]
+pub(crate) struct Identity {
+    tls: ClientTlsSettings,
+    /// One for each member, the leader first.
+    pub(crate) dialers: Vec<Dialer>,
+}
+
+impl Identity {
+    /// The dialer of the first member.
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialers[0]
+    }
+
+    pub(crate) async fn connect(&self) -> Result<Connection> {
+        Connection::open(self.dialer()).await
+    }
+}
+
+pub(crate) struct Tenant {
+    name: String,
+    /// `None` for the tenant `default`, which has the CA of the cluster.
+    ca: Option<TestCa>,
+    pub(crate) root: Identity,
+}
+
+/// On drop, the members are killed and their data is deleted.
+pub(crate) struct Deployment {
+    /// For the setup and for root's requests.
+    pub(crate) runtime: Runtime,
+    program: Program,
+    cluster: Cluster,
+    /// The index of the member that won the first election.
+    leader: usize,
+    client_certificates: TempDir,
+}
+
+impl Deployment {
+    /// Starts an empty cluster. The flags from the command line override `flags`.
+    pub(crate) fn start(program: &Program, flags: &[String]) -> Result<Self> {
+        let (options, quota_bytes) = if program.is_etcd {
+            (ClusterOptions::etcd().tls(), ETCD_QUOTA_BYTES)
+        } else {
+            (ClusterOptions::platform(), HOLDFAST_QUOTA_BYTES)
+        };
+        let options = options
+            .binary(program.path.clone())
+            .idle_neighbour()
+            .flag(format!("--quota-backend-bytes={quota_bytes}"));
+        let flags = flags.iter().chain(&program.flags);
+        let cluster = Cluster::start(program.members, flags.fold(options, ClusterOptions::flag));
+        let runtime = runtime()?;
+        if program.is_etcd {
+            runtime.block_on(cluster.enable_auth(&[]));
+        }
+        Ok(Self {
+            leader: runtime.block_on(cluster.leader()),
+            runtime,
+            program: program.clone(),
+            cluster,
+            client_certificates: TempDir::new()?,
+        })
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        let members = self.cluster.running().into_iter();
+        members
+            .map(|index| self.cluster.member(index).pid())
+            .collect()
+    }
+
+    /// The data directory of the leader.
+    pub(crate) fn data_directory(&self) -> &Path {
+        self.cluster.member(self.leader).data_dir()
+    }
+
+    /// Stops a follower, or the only member. Returns the time from its start until it is ready.
+    pub(crate) fn restart_member(&mut self) -> Duration {
+        let member = (self.leader + 1) % self.program.members;
+        self.cluster.terminate(member);
+        let begin = Instant::now();
+        self.cluster.restart(member);
+        begin.elapsed()
+    }
+
+    /// The tenant `default`, whose root administers the platform.
+    pub(crate) fn default_tenant(&self) -> Result<Tenant> {
+        self.tenant("default", None)
+    }
+
+    /// Creates a tenant with a client CA of its own. etcd has no tenants: there, this returns the
+    /// whole cluster.
+    pub(crate) fn create_tenant(&self, name: &str) -> Result<Tenant> {
+        if self.program.is_etcd {
+            return self.default_tenant();
+        }
+        let ca = TestCa::new(name)?;
+        let request = TenantCreateRequest {
+            name: name.to_owned(),
+            client_ca_pem: ca.cert_pem().to_owned(),
+            ..Default::default()
+        };
+        self.administer(&self.default_tenant()?, async |root| {
+            let mut tenants = TenantsClient::new(root.carrier.clone());
+            tenants.tenant_create(request).await?;
+            register_ca(root, name, &ca).await?;
+            Ok(())
+        })?;
+        let tenant = self.tenant(name, Some(ca))?;
+        self.await_replication(&tenant);
+        Ok(tenant)
+    }
+
+    fn tenant(&self, name: &str, ca: Option<TestCa>) -> Result<Tenant> {
+        Ok(Tenant {
+            name: name.to_owned(),
+            root: self.issue(name, ca.as_ref(), "root")?,
+            ca,
+        })
+    }
+
+    /// A certificate of the tenant's CA. The user need not exist.
+    pub(crate) fn certificate(&self, tenant: &Tenant, user: &str) -> Result<Identity> {
+        self.issue(&tenant.name, tenant.ca.as_ref(), user)
+    }
+
+    fn issue(&self, tenant: &str, ca: Option<&TestCa>, user: &str) -> Result<Identity> {
+        let cluster_ca = self.cluster.certificates().clients();
+        let issued = match ca {
+            Some(ca) => ca.issue(&TestLeaf::client(user))?,
+            None => cluster_ca.issue_client(user)?,
+        };
+        let (directory, name) = (self.client_certificates.path(), format!("{tenant}-{user}"));
+        issued.write(directory, &name)?;
+        let tls = ClientTlsSettings {
+            ca_file: Some(cluster_ca.files().ca_cert),
+            cert_file: Some(directory.join(format!("{name}.crt"))),
+            key_file: Some(directory.join(format!("{name}.key"))),
+            ..ClientTlsSettings::default()
+        };
+        let mut members = self.cluster.all();
+        members.rotate_left(self.leader);
+        let dialer = |index| Dialer::new(&self.cluster.member(index).endpoint(), &tls);
+        let dialers = members.into_iter().map(dialer).collect::<Result<_>>()?;
+        Ok(Identity { tls, dialers })
+    }
+
+    /// Creates a user and a role that may read and write the keys below `/<name>/`.
+    pub(crate) fn add_user(
+        &self,
+        tenant: &Tenant,
+        name: &str,
+        password: Option<&str>,
+    ) -> Result<Identity> {
+        self.administer(tenant, async |root| Ok(root.role_add(name).await?))?;
+        self.grant_prefix(tenant, name, &format!("/{name}/"))?;
+        self.add_user_with_role(tenant, name, name, password)
+    }
+
+    /// Lets a role read and write the keys with a prefix.
+    pub(crate) fn grant_prefix(&self, tenant: &Tenant, role: &str, prefix: &str) -> Result<()> {
+        let end = wire::prefix_end(prefix.as_bytes());
+        let permission = (Kind::Readwrite, prefix, str::from_utf8(&end)?);
+        self.administer(tenant, async |root| {
+            Ok(root.role_grant(role, permission).await?)
+        })
+    }
+
+    /// Creates a user with an existing role.
+    pub(crate) fn add_user_with_role(
+        &self,
+        tenant: &Tenant,
+        name: &str,
+        role: &str,
+        password: Option<&str>,
+    ) -> Result<Identity> {
+        self.administer(tenant, async |root| {
+            match password {
+                Some(password) => root.user_add(name, password).await?,
+                None => root.user_add_without_password(name).await?,
+            };
+            Ok(root.user_grant_role(name, role).await?)
+        })?;
+        self.certificate(tenant, name)
+    }
+
+    /// Makes changes as the tenant's root, and waits until all members have applied them.
+    fn administer<T>(
+        &self,
+        tenant: &Tenant,
+        change: impl AsyncFnOnce(&Raw) -> Result<T>,
+    ) -> Result<()> {
+        let port = self.cluster.member(self.leader).port();
+        let leader = Dial::tls(port, ClientTls::load(&tenant.root.tls)?);
+        let changes = async { change(&leader.raw().await.map_err(anyhow::Error::msg)?).await };
+        self.runtime
+            .block_on(with_timeout(changes))
+            .with_context(|| format!("cannot set up the tenant {}", tenant.name))?;
+        self.await_replication(tenant);
+        Ok(())
+    }
+
+    /// Waits until each member has answered a linearizable read, and so knows all earlier changes.
+    fn await_replication(&self, tenant: &Tenant) {
+        for dialer in &tenant.root.dialers {
+            let read = async || current_revision(&mut Connection::open(dialer).await?, "/").await;
+            let probe = async || with_timeout(read()).await.ok();
+            let served = eventually(PATIENCE, "each member serves the tenant", probe);
+            self.runtime.block_on(served);
+        }
+    }
+
+    /// Runs the `holdfastctl` beside the server's binary against the leader.
+    pub(crate) fn ctl(&self, identity: &Identity, arguments: &[&str]) -> Result<()> {
+        let ctl = self.program.path.with_file_name("holdfastctl");
+        let timeout = format!("{}s", REQUEST_TIMEOUT.as_secs());
+        let tls = identity.tls.clone();
+        let output = Command::new(&ctl)
+            .env_clear()
+            .env(
+                "ETCDCTL_ENDPOINTS",
+                self.cluster.member(self.leader).endpoint(),
+            )
+            .env("ETCDCTL_CACERT", tls.ca_file.unwrap_or_default())
+            .env("ETCDCTL_CERT", tls.cert_file.unwrap_or_default())
+            .env("ETCDCTL_KEY", tls.key_file.unwrap_or_default())
+            .env("ETCDCTL_DIAL_TIMEOUT", &timeout)
+            .env("ETCDCTL_COMMAND_TIMEOUT", &timeout)
+            .args(arguments)
+            .output()
+            .with_context(|| format!("cannot run {}", ctl.display()))?;
+        ensure!(
+            output.status.success(),
+            "holdfastctl {}: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+        Ok(())
+    }
+}
