@@ -4,41 +4,17 @@
 //! This crate connects the others and must not duplicate their responsibilities: no MVCC rules, no
 //! raft, no rustls, no fjall. Only `grpc` uses wire types.
 
-mod auto_compaction;
-mod background_tasks;
+mod background;
 mod backup;
 mod boot;
-mod client_ca_expiry;
-mod client_identity;
-mod client_listeners;
-mod clock_watch;
-mod compaction;
+mod calls;
+mod commands;
 mod gateway;
 mod grpc;
-mod health_report;
-mod http;
-mod idle_tenants;
-mod initial_setup;
 mod lifecycle;
-mod notify;
-mod persister;
-mod port_owner;
-mod probe;
-mod process_limits;
-mod profile_upgrade;
-mod protocols;
-mod quickstart;
-mod quota_alarms;
-mod recover;
-mod root_socket;
-mod router;
-mod serve;
-mod spare_segments;
-mod startup;
-mod subcommand;
-mod tenant_domain;
-mod tenants;
-mod tls;
+mod listeners;
+mod monitoring;
+mod security;
 mod v2;
 
 use holdfast_config::Outcome;
@@ -65,7 +41,7 @@ fn main() -> ExitCode {
         }
     };
     let width = holdfast_terminal::width_of(std::io::stdout());
-    match subcommand::run(program.as_ref(), &args, width) {
+    match commands::run(program.as_ref(), &args, width) {
         Some(Ok(text)) => return say(&escape_controls(text.as_bytes())),
         Some(Err(error)) => {
             complain(&error);

@@ -1,45 +1,20 @@
 //! One member: the state that its request handlers share, the batches of its commands, and its part
 //! in the cluster. It runs no listener and serves no RPC.
 
-pub mod accounts;
+pub mod admission;
 pub mod audit;
-pub mod clock;
 pub mod cluster;
-pub mod cluster_state;
-pub mod compaction;
-pub mod detached;
-pub mod discovered_peers;
-pub mod disk_space;
-pub mod errors;
-pub mod lease_expiry;
-pub mod lease_renewal;
-pub mod log_observer;
-pub mod log_window;
-pub mod mailbox;
-pub mod propose;
-mod queues;
-pub mod readiness;
-pub mod state_observer;
-pub mod store_condition;
-pub mod tenant_traffic;
+pub mod lifecycle;
+pub mod raft;
+pub mod state;
+pub mod store;
 pub mod version;
-pub mod worker;
-mod write_pace;
 
-use crate::accounts::Accounts;
-use crate::clock::Clock;
-use crate::cluster_state::Cluster;
-use crate::compaction::Compaction;
-use crate::disk_space::Disks;
-use crate::lease_expiry::LeaseExpiry;
-use crate::log_window::LogWindow;
-use crate::mailbox::{Expected, Mailbox, Mailboxes};
-use crate::propose::{ProposeError, applied, readable};
-use crate::readiness::Readiness;
-use crate::state_observer::StateObserver;
-use crate::store_condition::StoreCondition;
-use crate::tenant_traffic::AllTraffic;
+use admission::accounts::Accounts;
+use admission::log_window::LogWindow;
+use admission::tenant_traffic::AllTraffic;
 use bytes::Bytes;
+use cluster::state::Cluster;
 use holdfast_audit::{Auditor, NodeKey};
 use holdfast_auth::Caller;
 use holdfast_bootstrap::Identity;
@@ -54,12 +29,21 @@ use holdfast_state::{Answer, Command, Tenant, Tenants};
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::RealDisk;
 use holdfast_traces::{Activity, Exporter};
+use lifecycle::Readiness;
 use parking_lot::Mutex;
+use raft::mailbox::{Expected, Mailbox, Mailboxes};
+use raft::propose::{ProposeError, applied, readable};
+use state::clock::Clock;
+use state::lease_expiry::LeaseExpiry;
+use state::observer::StateObserver;
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use store::compaction::Compaction;
+use store::condition::StoreCondition;
+use store::disk_space::Disks;
 use tokio::sync::Semaphore;
 
 /// The raft group of this process.

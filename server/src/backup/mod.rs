@@ -1,7 +1,6 @@
 //! `holdfast snapshot status|verify|restore`: inspects a backup, or creates a data directory from
 //! it. `holdfastctl snapshot` starts this program for the same commands.
 
-mod continuous;
 mod directory;
 mod downloads;
 mod list;
@@ -10,7 +9,6 @@ mod platform;
 mod recover;
 mod restore;
 
-pub(crate) use continuous::{open_archive, start_uploads};
 pub(crate) use recover::run as run_on_archive;
 
 use holdfast_backup_file::{

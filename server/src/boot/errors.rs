@@ -1,6 +1,6 @@
 //! Startup errors.
 
-use crate::tls::TlsSetupError;
+use crate::security::tls::TlsSetupError;
 use holdfast_bootstrap::BootstrapError;
 use holdfast_config::ConfigError;
 use holdfast_consensus::CoreError;

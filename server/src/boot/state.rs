@@ -4,7 +4,7 @@ use super::disk::Directory;
 use super::errors::BootError;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, Profile};
-use holdfast_node::clock::Clock;
+use holdfast_node::state::clock::Clock;
 use holdfast_state::{Machine, MachineOptions, Member};
 use holdfast_storage::backend::{Opened, Store};
 use holdfast_storage::datadir;
@@ -41,7 +41,7 @@ impl Directory {
         } = beginning;
         let options = MachineOptions {
             quota_bytes: config.quota_backend_bytes,
-            index_bytes_max: crate::idle_tenants::index_bytes_max(config),
+            index_bytes_max: crate::background::idle_tenants::index_bytes_max(config),
             lease_checkpoint_interval: LEASE_CHECKPOINT_INTERVAL,
             lease_ownership: identity.profile == Profile::Strict,
             founding,

@@ -5,8 +5,8 @@
 //! (CVE-2018-1099). Holdfast serves no page, so a request from any page is a cross-origin one.
 
 use crate::grpc::Connection;
-use crate::http::plain_text;
-use crate::tenant_domain::tenant_label;
+use crate::monitoring::pages::plain_text;
+use crate::security::tenant_domain::tenant_label;
 use bytes::Bytes;
 use holdfast_config::{Allowed, Config, Host, Place, Profile};
 use holdfast_connections::headers::{allowed_origin, named_hosts};

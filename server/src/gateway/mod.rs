@@ -12,7 +12,7 @@ mod websocket;
 pub(crate) use websocket::Upgraded;
 
 use crate::grpc::Connection;
-use crate::http::plain_text;
+use crate::monitoring::pages::plain_text;
 use answers::Answers;
 use bytes::Bytes;
 use futures::StreamExt;

@@ -1,8 +1,8 @@
 //! The Cluster service: the members and membership changes.
 
 use super::Connection;
-use super::call::Call;
 use super::kv::refuse;
+use crate::calls::call::Call;
 use holdfast_auth::{Authorized, KeyRange, RequiredAccess, Verb};
 use holdfast_bootstrap::{member_id, texts};
 use holdfast_config::ListenUrl;
@@ -28,7 +28,7 @@ impl RequiredAccess for Look {
 
 /// The Cluster service.
 impl Connection {
-    pub(super) async fn member_list(
+    pub(crate) async fn member_list(
         self: &Arc<Self>,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Reply<pb::MemberListResponse>, Status> {
@@ -60,7 +60,7 @@ impl Connection {
         members
     }
 
-    pub(super) async fn member_add(
+    pub(crate) async fn member_add(
         self: &Arc<Self>,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Reply<pb::MemberAddResponse>, Status> {
@@ -103,7 +103,7 @@ impl Connection {
         .map(Reply::new)
     }
 
-    pub(super) async fn member_remove(
+    pub(crate) async fn member_remove(
         self: &Arc<Self>,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Reply<pb::MemberRemoveResponse>, Status> {
@@ -121,7 +121,7 @@ impl Connection {
         .map(Reply::new)
     }
 
-    pub(super) async fn member_update(
+    pub(crate) async fn member_update(
         self: &Arc<Self>,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Reply<pb::MemberUpdateResponse>, Status> {
@@ -149,7 +149,7 @@ impl Connection {
         .map(Reply::new)
     }
 
-    pub(super) async fn member_promote(
+    pub(crate) async fn member_promote(
         self: &Arc<Self>,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Reply<pb::MemberPromoteResponse>, Status> {

@@ -1,7 +1,7 @@
 //! Maps each RPC to its handler.
 
 use super::{AnswerStream, Connection, MESSAGE_OVERHEAD_BYTES};
-use crate::startup;
+use crate::lifecycle::startup;
 use bytes::Bytes;
 use futures::StreamExt;
 use holdfast_connections::answer_body::{

@@ -46,7 +46,7 @@ impl Connection {
 
 /// The Health service.
 impl Connection {
-    pub(super) async fn health_check(
+    pub(crate) async fn health_check(
         self: &Arc<Self>,
         request: Request<HealthCheckRequest>,
     ) -> Result<Reply<HealthCheckResponse>, Status> {
@@ -57,7 +57,7 @@ impl Connection {
         Ok(Reply::new(answer(self.is_serving())))
     }
 
-    pub(super) async fn health_watch(
+    pub(crate) async fn health_watch(
         self: &Arc<Self>,
         request: Request<HealthCheckRequest>,
     ) -> Result<AnswerStream<HealthCheckResponse>, Status> {

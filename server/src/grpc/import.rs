@@ -2,8 +2,8 @@
 
 use super::Connection;
 use super::auth::Look;
-use super::call::Call;
 use super::kv::{refuse, unexpected};
+use crate::calls::call::Call;
 use bytes::Bytes;
 use holdfast_auth::RequiredRole;
 use holdfast_connections::answer_body::Reply;
@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 type Response = Result<Reply<pb::ImportResponse>, Status>;
 
 impl Connection {
-    pub(super) async fn import_status(
+    pub(crate) async fn import_status(
         self: &Arc<Self>,
         request: Request<pb::ImportStatusRequest>,
     ) -> Result<Reply<pb::ImportStatusResponse>, Status> {
@@ -67,7 +67,7 @@ impl Connection {
         .map(Reply::new)
     }
 
-    pub(super) async fn import_begin(
+    pub(crate) async fn import_begin(
         self: &Arc<Self>,
         request: Request<pb::ImportBeginRequest>,
     ) -> Response {
@@ -85,7 +85,7 @@ impl Connection {
         .await
     }
 
-    pub(super) async fn import_rows(
+    pub(crate) async fn import_rows(
         self: &Arc<Self>,
         request: Request<pb::ImportRowsRequest>,
     ) -> Response {
@@ -104,7 +104,7 @@ impl Connection {
         .await
     }
 
-    pub(super) async fn import_follow(
+    pub(crate) async fn import_follow(
         self: &Arc<Self>,
         request: Request<pb::ImportFollowRequest>,
     ) -> Response {
@@ -114,7 +114,7 @@ impl Connection {
             .await
     }
 
-    pub(super) async fn import_leases(
+    pub(crate) async fn import_leases(
         self: &Arc<Self>,
         request: Request<pb::ImportLeasesRequest>,
     ) -> Response {
@@ -123,7 +123,7 @@ impl Connection {
             .await
     }
 
-    pub(super) async fn import_finish(
+    pub(crate) async fn import_finish(
         self: &Arc<Self>,
         request: Request<pb::ImportFinishRequest>,
     ) -> Response {
@@ -133,7 +133,7 @@ impl Connection {
             .await
     }
 
-    pub(super) async fn import_fence(
+    pub(crate) async fn import_fence(
         self: &Arc<Self>,
         request: Request<pb::ImportFenceRequest>,
     ) -> Response {
@@ -154,7 +154,7 @@ impl Connection {
         .await
     }
 
-    pub(super) async fn import_stage(
+    pub(crate) async fn import_stage(
         self: &Arc<Self>,
         request: Request<pb::ImportStageRequest>,
     ) -> Response {
@@ -176,7 +176,7 @@ impl Connection {
         .await
     }
 
-    pub(super) async fn import_commit(
+    pub(crate) async fn import_commit(
         self: &Arc<Self>,
         request: Request<pb::ImportCommitRequest>,
     ) -> Response {

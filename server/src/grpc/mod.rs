@@ -1,46 +1,25 @@
 //! etcd's gRPC services: validation, authorization, execution and response.
 
-mod account;
 mod admin;
-mod admission;
-mod audited;
 mod auth;
-mod call;
 mod cluster;
-mod commit;
+mod concurrency;
 mod dispatch;
-mod election;
-mod file_stream;
 mod health;
 mod import;
-mod index_load;
-mod keep_alive;
-mod key_observer;
-mod key_queue;
-mod kv;
-mod large_request;
+pub(crate) mod kv;
 mod lease;
-mod lock;
 mod maintenance;
-mod quota;
-mod range_stream;
-mod report;
-mod snapshot;
-mod tenant_audit;
 mod tenants;
-mod top;
-mod user_limits;
 mod watch;
-mod watch_sink;
-mod work;
 
-pub(crate) use account::Payer;
+pub(crate) use crate::calls::call::policy_of;
+pub(crate) use crate::calls::payer::Payer;
 pub(crate) use admin::correct_rotations;
 pub(crate) use auth::is_good_for;
-pub(crate) use call::policy_of;
 
-use crate::tenant_domain;
-use crate::tls::ListenerTls;
+use crate::security::tenant_domain;
+use crate::security::tls::ListenerTls;
 use holdfast_auth::Denied;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::ConnectionMemory;
@@ -50,11 +29,11 @@ use holdfast_grpc_api::status;
 use holdfast_login::{ConnectionIdentity, Identified};
 use holdfast_metrics::Rpc;
 use holdfast_node::Node;
+use holdfast_node::admission::tenant_traffic::{OpenConnection, OpenStream, TenantTraffic};
 use holdfast_node::audit::Plans;
-use holdfast_node::errors;
-use holdfast_node::propose::ProposeError;
-use holdfast_node::tenant_traffic::{OpenConnection, OpenStream, TenantTraffic};
-use holdfast_node::worker::Worker;
+use holdfast_node::raft::errors;
+use holdfast_node::raft::propose::ProposeError;
+use holdfast_node::raft::worker::Worker;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_shares::Charge;
 use holdfast_state::{Refusal, Tenant};
@@ -116,11 +95,11 @@ impl Connection {
     }
 
     /// A response header with the tenant's current revision.
-    fn header(&self) -> pb::ResponseHeader {
+    pub(crate) fn header(&self) -> pb::ResponseHeader {
         self.header_at(self.tenant.revision())
     }
 
-    fn header_at(&self, revision: i64) -> pb::ResponseHeader {
+    pub(crate) fn header_at(&self, revision: i64) -> pb::ResponseHeader {
         let node = self.node();
         pb::ResponseHeader {
             cluster_id: node.identity.cluster,
@@ -140,20 +119,20 @@ impl Connection {
             .identify(&auth, &self.tenant, &self.node().tokens, headers)
     }
 
-    fn is_outdated(&self, headers: &http::HeaderMap) -> bool {
+    pub(crate) fn is_outdated(&self, headers: &http::HeaderMap) -> bool {
         let tokens = &self.node().tokens;
         self.identity
             .is_outdated(&self.tenant.auth(), &self.tenant, tokens, headers)
     }
 
     /// Waits until a read of local state is linearizable.
-    async fn linearizable(&self) -> Result<(), Status> {
+    pub(crate) async fn linearizable(&self) -> Result<(), Status> {
         let readable = self.worker.linearizable().await;
         readable.map_err(|error| self.unanswered(error))
     }
 
     /// Counts an RPC that has ended, also for the tenant if it is one of its clients.
-    fn handled(&self, rpc: Rpc, code: Code, took: Duration, is_of_tenant: bool) {
+    pub(crate) fn handled(&self, rpc: Rpc, code: Code, took: Duration, is_of_tenant: bool) {
         self.node().metrics.handled(rpc, code, took);
         if is_of_tenant {
             self.traffic.handled(code);
@@ -164,7 +143,7 @@ impl Connection {
     ///
     /// # Errors
     /// The tenant has too many connections.
-    fn count_for_tenant(&self) -> Result<(), Status> {
+    pub(crate) fn count_for_tenant(&self) -> Result<(), Status> {
         let mut open = self.open.lock();
         if open.is_none() {
             let counted = self.traffic.connect(&self.tenant);
@@ -174,19 +153,19 @@ impl Connection {
     }
 
     /// Converts a proposal error to the status that the client gets.
-    fn unanswered(&self, error: ProposeError) -> Status {
+    pub(crate) fn unanswered(&self, error: ProposeError) -> Status {
         errors::unanswered(self.node(), error)
     }
 }
 
 /// Resolves when a running stream must end.
-pub(super) type StreamEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
+pub(crate) type StreamEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
 
 impl Connection {
     /// Resolves when streams must end: at shutdown, when this member's certificate is revoked, or
     /// when there has been no leader for long and the client requires one. An explicit status is
     /// needed, because some clients report a broken connection as another error.
-    fn stream_end(&self, wants_leader: bool) -> StreamEnd {
+    pub(crate) fn stream_end(&self, wants_leader: bool) -> StreamEnd {
         let node = self.worker.node.clone();
         let mut without_leader = node.cluster.without_leader.subscribe();
         let mut stopping = node.shutdown.subscribe();
@@ -215,15 +194,15 @@ impl Connection {
 }
 
 /// Counts the end of a stream, regardless of its cause.
-pub(super) struct StreamGuard {
+pub(crate) struct StreamGuard {
     /// `None` if the stream does not count for the tenant.
-    open: Option<OpenStream>,
+    pub(crate) open: Option<OpenStream>,
     /// `None` if the stream is refused.
-    charge: Option<Arc<Charge>>,
-    connection: Arc<Connection>,
-    rpc: Rpc,
-    begun: Instant,
-    pub(super) code: Code,
+    pub(crate) charge: Option<Arc<Charge>>,
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) rpc: Rpc,
+    pub(crate) begun: Instant,
+    pub(crate) code: Code,
 }
 
 impl Drop for StreamGuard {
@@ -236,7 +215,7 @@ impl Drop for StreamGuard {
 }
 
 /// Runs a long computation on a blocking thread, off the connections' runtime.
-pub(super) async fn off_runtime<T: Send + 'static>(
+pub(crate) async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
     tokio::task::spawn_blocking(work)
@@ -245,15 +224,15 @@ pub(super) async fn off_runtime<T: Send + 'static>(
 }
 
 /// The error for a task that has panicked, or has ended with the runtime.
-fn background_failed() -> Status {
+pub(crate) fn background_failed() -> Status {
     Status::internal("etcdserver: a background computation failed")
 }
 
 /// The responses of a streaming call.
-type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Boxes a future, to keep the futures of the generated services small.
-pub(super) fn boxed<'a, T>(
+pub(crate) fn boxed<'a, T>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
     Box::pin(future)

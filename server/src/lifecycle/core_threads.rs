@@ -2,10 +2,10 @@
 //! `hf-apply`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
 
 use super::{AnyError, chain};
-use crate::compaction::remove_compacted;
-use crate::idle_tenants::unload_indexes;
-use crate::persister::Persister;
-use crate::spare_segments;
+use crate::background::compaction::remove_compacted;
+use crate::background::idle_tenants::unload_indexes;
+use crate::background::persister::Persister;
+use crate::background::spare_segments;
 use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;

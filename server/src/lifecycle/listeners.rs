@@ -1,10 +1,10 @@
 //! Binds the sockets for clients and other members.
 
 use super::AnyError;
-use crate::client_listeners::{ClientListener, client_listeners};
-use crate::port_owner::{self, Owner};
-use crate::serve::Listener;
-use crate::tls::{ListenerTls, TlsSetupError};
+use super::port_owner::{self, Owner};
+use crate::listeners::client_listeners::{ClientListener, client_listeners};
+use crate::listeners::serve::Listener;
+use crate::security::tls::{ListenerTls, TlsSetupError};
 use holdfast_config::{Config, ListenUrl};
 use holdfast_connections::listen::{self, Bound, ListenError, Purpose};
 use holdfast_node::Node;

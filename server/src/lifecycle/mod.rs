@@ -1,21 +1,25 @@
 //! Startup, serving and graceful shutdown of a node.
 
+pub(crate) mod clock_watch;
 mod core_threads;
+pub(crate) mod initial_setup;
 mod listeners;
+pub(crate) mod notify;
+pub(crate) mod port_owner;
+pub(crate) mod process_limits;
+pub(crate) mod quickstart;
+pub(crate) mod startup;
 mod stop_signals;
 mod supervisor;
 mod workers;
 
+use crate::background::continuous_backup;
 use crate::boot::{self, Booted};
-use crate::client_listeners::ClientListener;
-use crate::notify::Notifier;
-use crate::process_limits;
-use crate::quickstart::{self, QuickStart};
-use crate::root_socket::RootSocket;
-use crate::serve::Listener;
-use crate::startup::get_ready;
-use crate::tenants::TenantConnections;
-use crate::tls::{self, ListenerTls};
+use crate::listeners::client_listeners::ClientListener;
+use crate::listeners::root_socket::RootSocket;
+use crate::listeners::serve::Listener;
+use crate::security::tenants::TenantConnections;
+use crate::security::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
@@ -26,6 +30,9 @@ use holdfast_peer::PeerListener;
 use holdfast_storage::datadir::DataDir;
 use holdfast_telemetry::logging;
 use listeners::{ClientSockets, peer_listeners};
+use notify::Notifier;
+use quickstart::QuickStart;
+use startup::get_ready;
 use std::future::Future;
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -175,7 +182,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     metrics.features(&config.feature_gates);
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
-    let archive = crate::backup::open_archive(&config)?;
+    let archive = continuous_backup::open_archive(&config)?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
     let early_stop = EarlyStop::during_discovery(&config)?;
@@ -195,7 +202,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;
     let listeners = client_sockets.listeners(tls.as_ref())?;
     tell_when_certificates_expire(&node, tls.as_deref());
-    let uploader = crate::backup::start_uploads(&node, archive)?;
+    let uploader = continuous_backup::start_uploads(&node, archive)?;
     let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader.clone(), &failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -265,7 +272,7 @@ fn start_tasks(
 ) -> Result<(), AnyError> {
     let limit = holdfast_node::request_timeout(&node.config);
     tokio::spawn(node.mailbox.clone().serve(limit));
-    tokio::spawn(crate::background_tasks::review_accounts(node.clone()));
+    tokio::spawn(crate::background::tasks::review_accounts(node.clone()));
     for task in tasks(node) {
         tokio::spawn(task);
     }

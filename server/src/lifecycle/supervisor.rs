@@ -1,13 +1,13 @@
 //! Periodic work of the main thread: signals, reloads of changed files, certificate expiry, and
 //! systemd notifications.
 
+use super::clock_watch::ClockWatch;
+use super::notify::Notifier;
 use super::stop_signals::Stop;
 use super::{AnyError, chain};
-use crate::clock_watch::ClockWatch;
-use crate::notify::Notifier;
-use crate::profile_upgrade;
-use crate::tenants::TenantConnections;
-use crate::tls::{self, ListenerTls};
+use crate::security::profile_upgrade;
+use crate::security::tenants::TenantConnections;
+use crate::security::tls::{self, ListenerTls};
 use holdfast_certs::DevCa;
 use holdfast_login::unix_now;
 use holdfast_node::Node;
@@ -152,7 +152,7 @@ impl Supervisor<'_> {
     /// Warns about expiring CAs of tenants and revocation lists. Renews the quick start's
     /// certificates, which the next reload then loads.
     fn renew(&self) {
-        crate::client_ca_expiry::warn(self.node);
+        crate::security::client_ca_expiry::warn(self.node);
         if let Some(tls) = self.tls {
             tls::warn_of_lists("clients", &tls.tls.report());
         }

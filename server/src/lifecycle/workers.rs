@@ -1,8 +1,8 @@
 //! The worker threads, and the acceptor that distributes connections to them.
 
-use crate::probe::NodeProbe;
-use crate::serve::{Dealer, Listener, Shared, spawn_worker};
-use crate::tenants::TenantConnections;
+use crate::listeners::serve::{Dealer, Listener, Shared, spawn_worker};
+use crate::monitoring::probe::NodeProbe;
+use crate::security::tenants::TenantConnections;
 use holdfast_connections::listen::{
     Acceptor, AcceptorOptions, Bound, Incoming, PendingHandshakes, Purpose, Throttle,
 };

@@ -58,7 +58,7 @@ fn a_reference_that_leads_nowhere_is_found() {
         ("// docs/etcd-behaviour.md §3.6, §3.99", 1),
         ("// (behaviour §3.6)", 1),
     ] {
-        check("server/src/http.rs", comment, expected);
+        check("server/src/main.rs", comment, expected);
     }
     for (text, expected) in [
         ("[a](audit.md#rules) [b](../deploy) [c](#2-two) §2", 0),

@@ -5,7 +5,7 @@
 
 use super::ChangeError;
 use crate::Node;
-use crate::propose::ProposeError;
+use crate::raft::propose::ProposeError;
 use holdfast_auth::Caller;
 use holdfast_state::{Command, Refusal};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Membership changes. The leader checks and proposes them; other members forward them.
 
 use crate::Node;
-use crate::propose::{ProposeError, applied};
+use crate::raft::propose::{ProposeError, applied};
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, MemberChange};

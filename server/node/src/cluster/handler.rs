@@ -2,8 +2,8 @@
 
 use super::ChangeError;
 use crate::Node;
-use crate::errors::unanswered;
-use crate::lease_renewal::renew_leases;
+use crate::raft::errors::unanswered;
+use crate::state::lease_renewal::renew_leases;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_consensus::MemberChange;

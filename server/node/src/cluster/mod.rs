@@ -4,12 +4,14 @@ mod auto_promote;
 mod changes;
 mod contacts;
 mod corruption;
+pub mod discovered_peers;
 mod handler;
 mod leader;
 mod links;
 mod publish;
 mod refusals;
 mod removals;
+pub mod state;
 mod verification;
 
 pub use auto_promote::promote_ready_learners;
@@ -23,11 +25,11 @@ pub use removals::remove_forced_members;
 pub use verification::{Findings, watch_for_corruption};
 
 use crate::Node;
-use crate::cluster_state::TimeoutCause;
-use crate::propose::ProposeError;
+use crate::raft::propose::ProposeError;
 use holdfast_consensus::Failure;
 use holdfast_peer::{PeerAddress, PeerVersion};
 use holdfast_state::{LevelError, MEMBER_LEVEL, MemberVersion, Membership};
+use state::TimeoutCause;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

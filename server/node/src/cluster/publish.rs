@@ -2,7 +2,7 @@
 
 use super::version;
 use crate::Node;
-use crate::propose::ProposeError;
+use crate::raft::propose::ProposeError;
 use holdfast_replica::{Publication, Unpublished};
 use holdfast_state::Refusal;
 use holdfast_storage::TenantId;

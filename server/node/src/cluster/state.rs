@@ -1,0 +1,101 @@
+//! State about other members that is not part of the replicated membership.
+
+use super::discovered_peers::DiscoveredPeers;
+use crate::audit::PeerAudit;
+use holdfast_certs::PeerTls;
+use holdfast_peer::{PeerAddress, PeerNet};
+use holdfast_state::{MachineOptions, Membership};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+use tokio::sync::watch;
+
+/// State about the other members.
+pub struct Cluster {
+    /// The connections to the other members.
+    pub net: PeerNet,
+    /// The TLS configuration of these connections; `None` for plaintext.
+    pub tls: Option<Arc<PeerTls>>,
+    /// Options to load a received snapshot.
+    pub machine_options: MachineOptions,
+    /// Peers to connect to while the membership is unknown.
+    pub contacts: Vec<PeerAddress>,
+    /// Members that are missing in the local membership.
+    pub discovered_peers: DiscoveredPeers,
+    /// The last term in which this member applied everything that the leader had committed.
+    pub in_step: AtomicU64,
+    /// The members that reject this one as removed or wiped.
+    pub refusals: Mutex<BTreeSet<u64>>,
+    /// The members that reject this one's certificate as revoked.
+    pub revoked_by: Mutex<BTreeSet<u64>>,
+    /// Whether so many members do that this one cannot receive updates any more.
+    pub revoked: AtomicBool,
+    /// The member that was started with `--force-new-cluster` and removed this one.
+    pub given_up_by: OnceLock<String>,
+    /// Warnings about expired or soon expiring certificates.
+    pub certificate_endings: Mutex<Vec<String>>,
+    /// The results of verifications.
+    pub findings: Mutex<crate::cluster::Findings>,
+    /// Audit log of the peer port.
+    pub audit: Arc<PeerAudit>,
+    /// Notifies about membership changes.
+    pub member_changes: watch::Receiver<Arc<Membership>>,
+    /// Whether this member is a learner, cached for fast access.
+    pub learner: AtomicBool,
+    /// Whether the leader, or enough other members, report that this member was removed.
+    pub removed: AtomicBool,
+    /// When there was last no leader.
+    pub leaderless: Mutex<Option<Instant>>,
+    /// Whether there has been no leader for long.
+    pub without_leader: watch::Sender<bool>,
+    /// Receives the reason when this member must stop because the others reject it.
+    pub removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
+}
+
+/// The likely cause of a request timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeoutCause {
+    /// Nothing is known.
+    None,
+    /// There is no leader, or was none lately.
+    LeaderLost,
+    /// This member is not connected to the leader.
+    ConnectionLost,
+}
+
+impl Cluster {
+    /// The state at startup, before any other member is connected.
+    pub fn new(
+        net: PeerNet,
+        tls: Option<Arc<PeerTls>>,
+        machine_options: MachineOptions,
+        contacts: Vec<PeerAddress>,
+        audit: Arc<PeerAudit>,
+        member_changes: watch::Receiver<Arc<Membership>>,
+        removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
+    ) -> Cluster {
+        Cluster {
+            net,
+            tls,
+            machine_options,
+            contacts,
+            discovered_peers: DiscoveredPeers::default(),
+            in_step: AtomicU64::new(0),
+            refusals: Mutex::default(),
+            revoked_by: Mutex::default(),
+            revoked: AtomicBool::new(false),
+            given_up_by: OnceLock::new(),
+            certificate_endings: Mutex::default(),
+            findings: Mutex::default(),
+            audit,
+            member_changes,
+            learner: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
+            leaderless: Mutex::new(None),
+            without_leader: watch::Sender::new(false),
+            removed_tx,
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Converts proposal errors to gRPC statuses.
+
+use super::propose::ProposeError;
+use crate::Node;
+use crate::cluster::state::TimeoutCause;
+use holdfast_connections::connection_memory::over_share;
+use holdfast_consensus::Failure;
+use holdfast_grpc_api::status::{failed, refused, too_large};
+use tonic::Status;
+
+/// Converts a proposal error to the status that the client gets.
+pub fn unanswered(node: &Node, error: ProposeError) -> Status {
+    match error {
+        // The request has already waited for a leader until its timeout.
+        ProposeError::Failure(Failure::NoLeader) => timed_out(TimeoutCause::LeaderLost),
+        // Other members still accept writes. UNAVAILABLE makes clients try them, and means that the
+        // result of a write is unknown.
+        ProposeError::Failure(Failure::DiskFull) if node.tenants.members().len() > 1 => {
+            Status::unavailable(Failure::DiskFull.to_string())
+        }
+        ProposeError::Failure(failure) => failed(failure),
+        ProposeError::TimedOut => timed_out(node.timeout_cause()),
+        ProposeError::Refused(refusal) => refused(&refusal),
+        ProposeError::TooLarge => too_large(),
+        ProposeError::OverShare(over) => over_share(*over),
+    }
+}
+
+/// The status of a request that timed out.
+pub fn timed_out(cause: TimeoutCause) -> Status {
+    Status::unavailable(match cause {
+        TimeoutCause::None => "etcdserver: request timed out",
+        TimeoutCause::LeaderLost => {
+            "etcdserver: request timed out, possibly due to previous leader failure"
+        }
+        TimeoutCause::ConnectionLost => {
+            "etcdserver: request timed out, possibly due to connection lost"
+        }
+    })
+}
+
+/// The status of a write that needs more disk space than is free.
+pub fn disk_low(node: &Node) -> Status {
+    if node.status.disk_full() {
+        return unanswered(node, ProposeError::Failure(Failure::DiskFull));
+    }
+    let text = "etcdserver: no space left on the members' disks: only deletes and compactions are accepted";
+    Status::resource_exhausted(text)
+}

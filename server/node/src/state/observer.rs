@@ -1,0 +1,121 @@
+//! Notifies the rest of the server about changes of the replicated state.
+
+use super::clock::Clock;
+use crate::store::compaction::Compaction;
+use bytes::Bytes;
+use holdfast_metrics::Metrics;
+use holdfast_replica::Observer;
+use holdfast_state::{Machine, Membership, Outcome};
+use holdfast_storage::LogPosition;
+use holdfast_storage::lease::Millis;
+use holdfast_traces::Activity;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Called for each applied entry and each installed snapshot.
+pub struct StateObserver {
+    /// The clock for leases.
+    pub clock: Clock,
+    /// Counts entries and their duration.
+    pub metrics: Arc<Metrics>,
+    /// Adds up the time of applying.
+    pub activity: Arc<Activity>,
+    /// Entries that take longer to apply are logged.
+    pub slow_apply: Duration,
+    /// Notified when users or roles of any tenant have changed:
+    /// [`holdfast_state::Tenants::auth_changes`].
+    pub auth_changes: watch::Sender<u64>,
+    /// Notified when a tenant was created, changed or removed:
+    /// [`holdfast_state::Registry::changes`].
+    pub tenant_changes: watch::Sender<u64>,
+    /// Notified when the membership has changed.
+    pub member_changes: watch::Sender<Arc<Membership>>,
+    /// Notified when a compaction was applied.
+    pub compaction: Arc<Compaction>,
+    /// The last known value of [`holdfast_state::Tenants::compactions`].
+    pub compactions: u64,
+    /// When the current entry or snapshot was started.
+    pub begun: Instant,
+}
+
+impl StateObserver {
+    /// Sends notifications about what has changed.
+    fn tell(&mut self, machine: &Machine) {
+        let tenants = machine.tenants();
+        let auth_changes = tenants.auth_changes();
+        self.auth_changes
+            .send_if_modified(|known| std::mem::replace(known, auth_changes) != auth_changes);
+        let tenant_changes = tenants.registry().changes();
+        let have_tenants_changed = self
+            .tenant_changes
+            .send_if_modified(|known| std::mem::replace(known, tenant_changes) != tenant_changes);
+        if have_tenants_changed {
+            // One may have been removed, and its data with it.
+            self.compaction.requested_for([]);
+        }
+        let members = tenants.members();
+        self.member_changes.send_if_modified(|known| {
+            let is_new = !Arc::ptr_eq(known, &members);
+            *known = members;
+            is_new
+        });
+        let compactions = tenants.compactions();
+        if std::mem::replace(&mut self.compactions, compactions) != compactions {
+            self.compaction.requested_for(tenants.take_compacted());
+        }
+    }
+}
+
+impl Observer for StateObserver {
+    fn now(&self) -> Millis {
+        self.clock.now()
+    }
+
+    fn applying(&mut self, _: &Machine, _: LogPosition) {
+        self.begun = Instant::now();
+        self.activity.apply.start(self.begun);
+    }
+
+    fn applied(
+        &mut self,
+        machine: &Machine,
+        position: LogPosition,
+        _: &Bytes,
+        outcomes: &[Outcome],
+    ) {
+        let took = self.begun.elapsed();
+        self.activity.apply.stop(self.begun + took);
+        self.metrics.applied(took, outcomes);
+        self.tell(machine);
+        if took > self.slow_apply {
+            self.metrics.slow_apply();
+            tracing::warn!(
+                index = position.index,
+                commands = outcomes.len(),
+                took_ms = took.as_millis() as u64,
+                "applying an entry took long"
+            );
+        }
+    }
+
+    fn installing(&mut self, _: &Machine) {
+        self.begun = Instant::now();
+        self.metrics.installing(true);
+    }
+
+    fn installed(&mut self, machine: &Machine, position: LogPosition, is_done: bool) {
+        self.metrics.installing(false);
+        if !is_done {
+            return;
+        }
+        self.tell(machine);
+        // The snapshot may contain compacted rows that its sender had not deleted yet.
+        self.compaction.requested();
+        tracing::info!(
+            index = position.index,
+            took_ms = self.begun.elapsed().as_millis() as u64,
+            "installed a snapshot"
+        );
+    }
+}

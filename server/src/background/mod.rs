@@ -1,0 +1,10 @@
+//! Tasks and threads that run without a request: expiry, compaction, and writes to the store.
+
+pub(crate) mod auto_compaction;
+pub(crate) mod compaction;
+pub(crate) mod continuous_backup;
+pub(crate) mod idle_tenants;
+pub(crate) mod persister;
+pub(crate) mod quota_alarms;
+pub(crate) mod spare_segments;
+pub(crate) mod tasks;

@@ -1,0 +1,213 @@
+//! Background tasks of the node: lease expiry, lease checkpoints, auto-compaction, rollbacks and the
+//! removal of deleted tenants.
+
+use super::auto_compaction::AutoCompaction;
+use holdfast_consensus::Failure;
+use holdfast_login::unix_now;
+use holdfast_node::Node;
+use holdfast_node::raft::propose::ProposeError;
+use holdfast_node::raft::worker::Worker;
+use holdfast_replica::Expiry;
+use holdfast_state::{
+    Answer, Command, ImportStep, Refusal, RollbackPhase, RollbackStep, Tenant, TenantChange,
+};
+use holdfast_storage::TenantId;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long to collect expired leases into a batch when a request waits for their expiry.
+const GATHER: Duration = Duration::from_millis(10);
+
+/// The pause between two entries, in which this worker serves its connections.
+const ENTRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// Revokes expired leases and checkpoints remaining TTLs, one small entry at a time. Runs as one
+/// task and never returns.
+pub(crate) async fn leases(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let mut interval = tokio::time::interval(holdfast_node::state::lease_expiry::LEASE_INTERVAL);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut expiry = Expiry::default();
+    loop {
+        let must_look = tokio::select! {
+            biased;
+            _ = interval.tick() => true,
+            () = std::future::ready(()), if !expiry.is_done() => false,
+            () = node.lease_expiry.wanted.notified() => {
+                tokio::time::sleep(GATHER).await;
+                true
+            }
+        };
+        if must_look {
+            expiry.look(&node.status, &node.tenants, node.clock.now());
+        }
+        let commands = expiry.next_entry(&node.tenants, node.clock.now());
+        match propose_for_leases(node, expiry.term(), &commands).await {
+            Ok(()) => node.lease_expiry.made.notify_waiters(),
+            Err(error) => {
+                // After a leader change, the next leader does the work.
+                if !matches!(
+                    error,
+                    ProposeError::Failure(Failure::NotLeader | Failure::LeaderChanged)
+                ) {
+                    tracing::warn!(%error, "cannot revoke expired leases or checkpoint leases");
+                }
+                expiry = Expiry::default();
+            }
+        }
+        tokio::time::sleep(ENTRY_PAUSE).await;
+    }
+}
+
+async fn propose_for_leases(
+    node: &Node,
+    term: u64,
+    commands: &[(TenantId, Command)],
+) -> Result<(), ProposeError> {
+    if commands.is_empty() {
+        return Ok(());
+    }
+    for result in node.propose_all_in_term(term, commands).await? {
+        match result {
+            Ok(Answer::LeaseRevoked { .. }) => node.metrics.lease_expired(),
+            // Meanwhile a client has revoked the lease, or its tenant was removed or got an alarm.
+            Ok(_) | Err(ProposeError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Compacts by age or number of revisions. Runs as one task; returns only if auto-compaction is
+/// off.
+pub(crate) async fn auto_compaction(worker: Arc<Worker>) {
+    let node = worker.node.clone();
+    let new = || AutoCompaction::new(node.config.auto_compaction);
+    let Some(every) = new().interval() else {
+        return;
+    };
+    let mut interval = tokio::time::interval(every);
+    let mut by_tenant: HashMap<TenantId, AutoCompaction> = HashMap::new();
+    loop {
+        interval.tick().await;
+        let tenants = node.tenants.all();
+        by_tenant.retain(|id, _| node.tenants.get(*id).is_some());
+        for tenant in tenants {
+            let auto = by_tenant.entry(tenant.id).or_insert_with(new);
+            // Followers record revisions, too, so that a new leader knows their age.
+            let Some(revision) = auto.due(Instant::now(), tenant.revision()) else {
+                continue;
+            };
+            if node.status.leads() {
+                compact(&worker, &tenant, revision).await;
+            }
+        }
+    }
+}
+
+async fn compact(worker: &Worker, tenant: &Tenant, revision: i64) {
+    let name = tenant.name();
+    let command = Command::Compact { revision };
+    match worker.propose_internal(tenant, &command).await {
+        Ok(_) => {
+            tracing::info!(tenant = %name, revision, "compacted automatically");
+        }
+        Err(ProposeError::Refused(Refusal::Compacted)) => {}
+        Err(error) => {
+            tracing::warn!(tenant = %name, revision, %error, "cannot compact automatically");
+        }
+    }
+}
+
+/// How often deleted tenants are checked for the end of their grace period.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Removes deleted tenants after their grace period. Runs as one task and never returns.
+pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let mut interval = tokio::time::interval(PURGE_INTERVAL);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        if !node.status.leads() {
+            continue;
+        }
+        let now = unix_now();
+        let over = node.tenants.registry().purged_by(now);
+        for id in over {
+            let command = Command::Tenant(TenantChange::Purge { id, now });
+            match worker
+                .propose_internal(&node.default_tenant, &command)
+                .await
+            {
+                Ok(_) => tracing::info!(tenant = %id, "removed a deleted tenant"),
+                // Restored meanwhile, or removed by another leader.
+                Err(ProposeError::Refused(Refusal::Tenant(_))) => {}
+                Err(error) => {
+                    tracing::warn!(tenant = %id, %error, "cannot remove a deleted tenant");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// How often rollbacks are searched for, apart from their commits.
+const ROLLBACK_INTERVAL: Duration = Duration::from_secs(1);
+/// Staged parts are discarded if no further one arrives: twice the time for which a client retries.
+const STAGING_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Completes committed rollbacks, and discards abandoned ones. Tenants take turns, and one command
+/// is in flight. Runs as one task and never returns.
+pub(crate) async fn rollbacks(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let (mut changes, mut staging) = (node.tenant_changes.clone(), HashMap::new());
+    loop {
+        let (before, mut has_advanced) = (std::mem::take(&mut staging), false);
+        let tenants = node.status.leads().then(|| node.tenants.all());
+        for tenant in tenants.unwrap_or_default() {
+            let state = tenant.rollback();
+            let step = match state.phase {
+                RollbackPhase::None | RollbackPhase::Done => continue,
+                RollbackPhase::Deleting | RollbackPhase::Writing => {
+                    RollbackStep::Continue(tenant.revision())
+                }
+                RollbackPhase::Staging => {
+                    let known = before.get(&tenant.id).filter(|(known, _)| *known == state);
+                    let since = known.map_or_else(Instant::now, |(_, since)| *since);
+                    staging.insert(tenant.id, (state, since));
+                    if since.elapsed() < STAGING_TIMEOUT {
+                        continue;
+                    }
+                    RollbackStep::Discard(state.id)
+                }
+            };
+            let command = Command::Import(ImportStep::Rollback(step));
+            match worker.propose_internal(&tenant, &command).await {
+                Ok(_) => has_advanced = true,
+                // The alarm is reported, and the rollback continues after it.
+                Err(ProposeError::Refused(Refusal::Corrupt)) => {}
+                Err(error) => {
+                    tracing::warn!(tenant = %tenant.name(), %error, "cannot continue a rollback")
+                }
+            }
+        }
+        tokio::time::sleep(ENTRY_PAUSE).await;
+        if !has_advanced {
+            // Changes of tenants must not cause a search each.
+            tokio::time::sleep(ROLLBACK_INTERVAL / 10).await;
+            let _ = tokio::time::timeout(ROLLBACK_INTERVAL, changes.changed()).await;
+        }
+    }
+}
+
+/// Keeps the accounts up to date. Runs as one task and never returns.
+pub(crate) async fn review_accounts(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(holdfast_node::admission::accounts::REVIEW_INTERVAL).await;
+        // With thousands of tenants, this takes milliseconds. It fails only at shutdown.
+        let node = node.clone();
+        let _ = tokio::task::spawn_blocking(move || node.accounts.review(&node.tenants)).await;
+    }
+}

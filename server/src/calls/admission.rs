@@ -1,0 +1,198 @@
+//! Admission of writes: the checks and reservations between authorization and the queue before the
+//! log.
+
+use super::work::returns_rows;
+use super::writer::RowsShare;
+use crate::grpc::Connection;
+use crate::grpc::kv::refuse;
+use holdfast_auth::{Authorized, Caller};
+use holdfast_connections::connection_memory;
+use holdfast_shares::{Account, Resource};
+use holdfast_state::{
+    Command, GrantReservation, ImportStep, KeyReservation, LEASE_QUOTA_BYTES, LeaseReservation,
+    ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, check_key_lengths, put_quota_bytes,
+    txn_quota_bytes, validate_put, validate_txn,
+};
+use holdfast_traces::{Phase, during};
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::Status;
+
+/// Maximum TTL of a lease in seconds, as in etcd.
+const MAX_TTL_SECS: i64 = 9_000_000_000;
+/// Commands that may return more rows have a lower concurrency limit per connection.
+const FEW_ROWS: u64 = 8;
+
+/// What is reserved for an admitted command. It must be kept until the command is applied.
+pub(crate) struct WritePermit {
+    _space: Option<SpaceReservation>,
+    _keys: Option<KeyReservation>,
+    _lease_keys: Option<LeaseReservation>,
+    _leases: Vec<GrantReservation>,
+    _auth_change: Option<OwnedSemaphorePermit>,
+    response: Option<ResponsePermit>,
+}
+
+/// What is reserved for the rows that a command returns.
+pub(crate) struct ResponsePermit {
+    /// The number of rows that `share` is for.
+    pub(crate) rows: u64,
+    pub(crate) share: RowsShare,
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+impl WritePermit {
+    /// Releases all that the response does not need.
+    pub(crate) fn applied(self) -> Option<ResponsePermit> {
+        self.response
+    }
+}
+
+impl Connection {
+    /// Admits a client's command. The checks are in the order of etcd's errors. They follow the
+    /// authorization, because other clients must not learn about the quota or raise its alarm.
+    ///
+    /// # Errors
+    /// The command is invalid, or exceeds a quota, a limit or its account's share of the memory.
+    pub(crate) async fn admit_write(
+        &self,
+        account: &Account,
+        authorized: &Authorized<Command>,
+    ) -> Result<WritePermit, Status> {
+        let (tenant, caller, command) = (&self.tenant, authorized.caller(), authorized.request());
+        let space = match self.quota_bytes(command) {
+            0 => None,
+            bytes => Some(self.reserve_space(account, authorized, bytes).await?),
+        };
+        // A lease needs free space, as in etcd, but does not add to the size.
+        let space = space.filter(|_| !matches!(command, Command::LeaseGrant { .. }));
+        self.validate(caller, command).map_err(refuse)?;
+        let keys = tenant.check_request_limits(command).map_err(refuse)?;
+        let lease_keys = match self.node().settings().max_deleted_keys {
+            Some(limit) => tenant
+                .reserve_lease_keys(command, limit.get())
+                .map_err(refuse)?,
+            None => None,
+        };
+        let leases = self.reserve_leases(caller, command).map_err(refuse)?;
+        let auth_change = match command {
+            Command::Auth(change) => {
+                Box::pin(self.traffic.admit_auth_change(tenant, account, change)).await
+            }
+            _ => None,
+        };
+        let response = match returns_rows(command) {
+            true => Some(self.reserve_response(self.rows_answered(command)).await?),
+            false => None,
+        };
+        Ok(WritePermit {
+            _space: space,
+            _keys: keys,
+            _lease_keys: lease_keys,
+            _leases: leases,
+            _auth_change: auth_change,
+            response,
+        })
+    }
+
+    /// The bytes that must be free in the quotas for a command, without the values that it keeps.
+    fn quota_bytes(&self, command: &Command) -> u64 {
+        match command {
+            Command::Put(put) => put_quota_bytes(put),
+            Command::Txn(txn) => txn_quota_bytes(txn),
+            Command::LeaseGrant { .. } | Command::Import(ImportStep::Leases(_)) => {
+                LEASE_QUOTA_BYTES
+            }
+            Command::Import(ImportStep::Rows { rows, .. }) => {
+                let overhead = rows.len() as u64 * ROW_OVERHEAD_BYTES;
+                command.payload_bytes() + overhead + self.tenant.held_rows().bytes
+            }
+            _ => 0,
+        }
+    }
+
+    /// Rejects invalid commands, and those that would stop all other writes for long.
+    fn validate(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
+        let (tenants, settings) = (&self.node().tenants, self.node().settings());
+        match command {
+            Command::Put(put) => validate_put(put)?,
+            Command::Txn(txn) => validate_txn(txn)?,
+            Command::LeaseGrant { ttl, .. } if *ttl > MAX_TTL_SECS => {
+                return Err(Refusal::LeaseTtlTooLarge);
+            }
+            _ => {}
+        }
+        tenants.check_apply_limits(&self.tenant, caller, command, settings.max_deleted_keys)?;
+        settings
+            .max_key_bytes
+            .map_or(Ok(()), |limit| check_key_lengths(command, limit.get()))
+    }
+
+    /// Reserves the leases that a command creates.
+    fn reserve_leases(
+        &self,
+        caller: &Caller,
+        command: &Command,
+    ) -> Result<Vec<GrantReservation>, Refusal> {
+        let (tenant, most) = (&self.tenant, self.node().config.max_leases as u64);
+        let reserve = |id| tenant.reserve_lease(caller, id, most);
+        match command {
+            Command::LeaseGrant { id, .. } => Ok(vec![reserve(*id)?]),
+            Command::Import(ImportStep::Leases(all)) => {
+                let ids = all.iter().map(|(id, _)| *id);
+                ids.filter(|id| !tenant.has_lease(*id))
+                    .map(reserve)
+                    .collect()
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Waits for memory for a response of this many rows. For more than a few, it stays reserved
+    /// until the client has read them.
+    async fn reserve_response(&self, rows: u64) -> Result<ResponsePermit, Status> {
+        // Commands before it may add keys to ranges that are empty now.
+        let most = self.bytes_of_rows(rows.max(1));
+        let is_many = rows > FEW_ROWS;
+        let resource = match is_many {
+            true => Resource::ManyRows,
+            // A separate resource, so that these writes do not wait for other clients to read.
+            false => Resource::FewRows,
+        };
+        let mut waits = !self.memory.has_permits(is_many);
+        let turn = during(Phase::Queue, self.memory.permit(is_many)).await;
+        let share = loop {
+            during(
+                Phase::Queue,
+                self.memory.room(connection_memory::Kind::Short),
+            )
+            .await;
+            let at_once = self
+                .node()
+                .long_answers
+                .try_take(resource, most, &self.memory);
+            waits |= at_once.is_none();
+            let share = match at_once {
+                Some(share) => share,
+                None => self.share_of(resource, most).await?,
+            };
+            // Other responses of the connection may have been built during the wait.
+            if self.memory.has_room(connection_memory::Kind::Short) {
+                break share;
+            }
+        };
+        if waits {
+            // Let a cancelled call be dropped here. Otherwise, of thousands of cancelled calls,
+            // each would still send its command.
+            tokio::task::yield_now().await;
+        }
+        let share = match is_many {
+            true => RowsShare::UntilRead(share),
+            false => RowsShare::UntilMade(share),
+        };
+        Ok(ResponsePermit {
+            rows,
+            share,
+            _turn: turn,
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! Admission control by quota and by free disk space. The first rejection raises the quota alarm,
+//! so this runs after authorization.
+
+use crate::grpc::Connection;
+use holdfast_auth::{AuthChange, Authorized};
+use holdfast_grpc_api::status;
+use holdfast_node::raft::errors;
+use holdfast_shares::Account;
+use holdfast_state::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation};
+use std::time::Duration;
+use tonic::Status;
+
+/// The header that says whose quota is used up. Clients compare the message with etcd's.
+const LIMIT_HEADER: &str = "holdfast-limit";
+
+/// The first delay of a command that depends on commands in flight. It doubles with each attempt.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
+/// The longest delay, so that thousands of waiting commands take little CPU time.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(128);
+/// After these attempts, about five seconds, the command is refused.
+const ATTEMPTS_MAX: usize = 45;
+/// For these attempts, about 2.5 s, it may wait for the removal of compacted rows.
+const REMOVAL_ATTEMPTS: usize = 25;
+
+impl Connection {
+    /// Reserves `bytes` in the quotas of the caller and of the tenant, and the values that the
+    /// command keeps. Commands in flight may store nothing, so near a quota this waits for them.
+    /// Compacted rows count until they are removed, again after a crash, so it waits for that, too.
+    pub(crate) async fn reserve_space(
+        &self,
+        account: &Account,
+        command: &Authorized<Command>,
+        bytes: u64,
+    ) -> Result<SpaceReservation, Status> {
+        let (node, tenant) = (self.node(), &self.tenant);
+        let (caller, command) = (command.caller(), command.request());
+        let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
+        if quota.is_some() && !tenant.auth().records_writers() {
+            Box::pin(self.record_writers()).await?;
+        }
+        let reserve = |bytes| {
+            node.tenants
+                .reserve_space(tenant, caller, command, bytes, quota)
+        };
+        let mut delay = RETRY_DELAY_MIN;
+        let mut may_shrink = true;
+        for attempt in 0..ATTEMPTS_MAX {
+            self.check_growth()?;
+            // Kept values are read only when the command need not wait: they may change until then.
+            let reserved = reserve(bytes).and_then(|reserved| {
+                match node.tenants.kept_bytes(tenant, command) {
+                    0 => Ok(reserved),
+                    kept => {
+                        drop(reserved);
+                        reserve(bytes + kept)
+                    }
+                }
+            });
+            // The rare futures are boxed, so that they do not enlarge that of each put.
+            match reserved {
+                Ok(reserved) => return Ok(reserved),
+                Err(SpaceRefusal::User { stored, quota }) => {
+                    return Err(user_quota_exceeded(account.name(), stored, quota));
+                }
+                Err(SpaceRefusal::Tenant) if may_shrink && tenant.compacted() > 0 => {
+                    // One more attempt follows: the removal may have ended since this one.
+                    may_shrink = attempt < REMOVAL_ATTEMPTS && !node.compaction.is_done(tenant);
+                    Box::pin(tokio::time::sleep(delay)).await;
+                }
+                Err(SpaceRefusal::Tenant) => return Err(Box::pin(self.raise_no_space()).await),
+                Err(SpaceRefusal::InFlight) => Box::pin(tokio::time::sleep(delay)).await,
+            }
+            delay = RETRY_DELAY_MAX.min(delay * 2);
+        }
+        Err(status::refused(&Refusal::TooManyRequests))
+    }
+
+    /// Rejects a request that adds data while a disk is nearly full or NOSPACE is raised.
+    pub(crate) fn check_growth(&self) -> Result<(), Status> {
+        if self.node().takes_no_growth() {
+            return Err(errors::disk_low(self.node()));
+        }
+        if self.tenant.is_alarmed(AlarmKind::NoSpace) {
+            return Err(status::refused(&Refusal::NoSpace));
+        }
+        Ok(())
+    }
+
+    /// Begins to count the bytes of each user.
+    async fn record_writers(&self) -> Result<(), Status> {
+        let command = Command::Auth(AuthChange::RecordWriters);
+        let proposed = self.worker.propose_internal(&self.tenant, &command).await;
+        proposed.map_err(|error| self.unanswered(error))?;
+        Ok(())
+    }
+
+    /// Raises NOSPACE, and returns the error for the request that did not fit.
+    async fn raise_no_space(&self) -> Status {
+        tracing::warn!(
+            tenant = &*self.tenant.name(),
+            size = self.tenant.size_bytes(),
+            quota = self.tenant.quota_bytes(),
+            "quota exceeded, raising the NOSPACE alarm"
+        );
+        let raise = Command::RaiseAlarm(Alarm {
+            member: self.node().identity.member,
+            kind: AlarmKind::NoSpace,
+        });
+        match self.worker.propose_internal(&self.tenant, &raise).await {
+            Ok(_) => status::refused(&Refusal::NoSpace),
+            Err(error) => self.unanswered(error),
+        }
+    }
+}
+
+fn user_quota_exceeded(name: &str, stored: u64, quota: u64) -> Status {
+    let mut status = status::refused(&Refusal::NoSpace);
+    let name = name.as_bytes().escape_ascii();
+    if let Ok(text) = format!("user {name} holds {stored} of {quota} bytes").parse() {
+        status.metadata_mut().insert(LIMIT_HEADER, text);
+    }
+    status
+}

@@ -1,0 +1,169 @@
+//! Reports where the time of a unary call went: in the log if it was slow, and in a trace.
+
+use crate::grpc::Connection;
+use holdfast_audit::{OutcomeClass, ShownKeys};
+use holdfast_connections::answer_body::Reply;
+use holdfast_metrics::{CODES, Rpc};
+use holdfast_node::audit::Entry;
+use holdfast_state::{StepAnswer, TxnAnswer};
+use holdfast_traces::{Phase, Timeline, Timings, Trace, TraceContext, count};
+use std::time::{Instant, SystemTime};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+/// Lines about slow requests that one tenant may cause in a second.
+const LINES_PER_SECOND: u32 = 10;
+/// Traces that one tenant may cause in a second. Any client can ask for one.
+const TRACES_PER_SECOND: u32 = 1_000;
+/// Maximum length of a user's name and of the keys in a report.
+const TEXT_BYTES_MAX: usize = 256;
+
+/// A unary call that has ended.
+pub(crate) struct Ended<'a> {
+    pub(crate) rpc: Rpc,
+    pub(crate) error: Option<&'a Status>,
+    pub(crate) user: Option<&'a str>,
+    /// The number of the account that is charged for it. Callers with `None` have one share together.
+    pub(crate) account: Option<u64>,
+    pub(crate) entry: &'a Entry,
+    pub(crate) context: Option<TraceContext>,
+    pub(crate) is_slow: bool,
+    pub(crate) now: Instant,
+}
+
+impl Ended<'_> {
+    fn code(&self) -> Code {
+        self.error.map_or(Code::Ok, Status::code)
+    }
+
+    /// The keys as the audit rules have them recorded, so that the log reveals no more.
+    fn keys(&self) -> Option<ShownKeys> {
+        let audited = self.entry.0.as_ref()?;
+        let class = match self.error {
+            None => OutcomeClass::Ok,
+            Some(status) if holdfast_grpc_api::status::is_denial(status) => OutcomeClass::Denied,
+            Some(_) => OutcomeClass::Failed,
+        };
+        audited.shown_keys(class)
+    }
+}
+
+impl Connection {
+    /// The timeline of a unary call that has just arrived.
+    pub(crate) fn timeline(&self) -> Timeline {
+        Timeline::start(self.node().traces.is_some())
+    }
+
+    /// Decides whether a call is traced.
+    pub(crate) fn sample(&self, metadata: &MetadataMap) -> Option<TraceContext> {
+        let exporter = self.node().traces.as_ref()?;
+        let header = metadata.get("traceparent").map(|value| value.as_bytes());
+        TraceContext::sample(header, exporter.sampled_per_million())
+    }
+
+    /// Reports a call that was slow or is sampled.
+    pub(crate) fn report(&self, call: &Ended<'_>) {
+        let Some(timings) = Timeline::timings(&self.node().activity, call.now) else {
+            return;
+        };
+        let account = call.account.unwrap_or(u64::MAX);
+        let (lines, traces) = (&self.traffic.slow_lines, &self.traffic.traces);
+        if call.is_slow
+            && let Some(omitted) = lines.admit(account, LINES_PER_SECOND, call.now)
+        {
+            self.log_slow(call, &timings, omitted);
+        }
+        let (Some(context), Some(exporter)) = (call.context, &self.node().traces) else {
+            return;
+        };
+        if traces.admit(account, TRACES_PER_SECOND, call.now).is_none() {
+            return exporter.count_dropped();
+        }
+        exporter.export(Trace {
+            context,
+            rpc: call.rpc,
+            code: call.code(),
+            tenant: self.tenant_name.clone(),
+            user: call.user.map(shortened),
+            client: self.client_address,
+            ended: SystemTime::now(),
+            timings,
+        });
+    }
+
+    fn log_slow(&self, call: &Ended<'_>, timings: &Timings, omitted: u64) {
+        let tenths = |time: std::time::Duration| (time.as_secs_f64() * 1e4).round() / 10.0;
+        let millis = |phase| Some(tenths(timings.of(phase))).filter(|millis| *millis > 0.0);
+        let (keys, keys_hashed) = match call.keys() {
+            Some(ShownKeys::Plain(list)) => (Some(shortened(&list)), None),
+            Some(ShownKeys::Hashed(list)) => (None, Some(shortened(&list))),
+            None => (None, None),
+        };
+        let counts = &timings.counts;
+        tracing::warn!(
+            method = call.rpc.path(),
+            tenant = &*self.tenant_name,
+            user = call.user.map(shortened),
+            "remote-addr" = self.client_address.map(tracing::field::display),
+            code = CODES[call.code() as usize % CODES.len()],
+            keys,
+            keys_hashed,
+            keys_examined = counts.keys_examined,
+            keys_returned = counts.keys_returned,
+            keys_deleted = counts.keys_deleted,
+            request_bytes = counts.request_bytes,
+            response_bytes = counts.response_bytes,
+            took_ms = tenths(timings.total()),
+            queue_ms = millis(Phase::Queue),
+            receive_ms = millis(Phase::Receive),
+            quorum_ms = millis(Phase::Quorum),
+            log_sync_ms = millis(Phase::LogSync),
+            apply_ms = millis(Phase::Apply),
+            store_ms = millis(Phase::Store),
+            encoding_ms = millis(Phase::Encoding),
+            other_ms = millis(Phase::Other),
+            trace_id = call
+                .context
+                .map(|context| format!("{:032x}", context.trace_id)),
+            omitted_lines = (omitted > 0).then_some(omitted),
+            "slow request"
+        );
+    }
+}
+
+/// Encodes the response of the running call, and notes its length.
+pub(crate) fn encoded<M: prost::Message>(answer: M) -> Reply<M> {
+    let reply = Reply::new(answer);
+    count(|counts| counts.response_bytes = Some(reply.message_bytes() as u64));
+    reply
+}
+
+/// Notes how many keys the running call has returned and deleted.
+pub(crate) fn count_keys(returned: usize, deleted: u64) {
+    count(|counts| {
+        counts.keys_returned = Some(returned as u64);
+        counts.keys_deleted = Some(deleted);
+    });
+}
+
+/// The same for all steps of a transaction.
+pub(crate) fn count_keys_of_txn(answer: &TxnAnswer) {
+    fn keys(txn: &TxnAnswer) -> (usize, u64) {
+        let steps = txn.steps.iter().map(|step| match step {
+            StepAnswer::Range(range) => (range.rows.len(), 0),
+            StepAnswer::Put(put) => (put.previous.iter().len(), 0),
+            StepAnswer::Delete(delete) => (delete.previous.len(), delete.deleted),
+            StepAnswer::Txn(txn) => keys(txn),
+        });
+        steps.fold((0, 0), |sum, step| (sum.0 + step.0, sum.1 + step.1))
+    }
+    let (returned, deleted) = keys(answer);
+    count_keys(returned, deleted);
+}
+
+fn shortened(text: &str) -> String {
+    match text.len() > TEXT_BYTES_MAX {
+        true => format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]),
+        false => text.to_owned(),
+    }
+}

@@ -1,0 +1,180 @@
+//! Estimates the cost of reads, so that expensive ones run off the runtime.
+
+use crate::grpc::Connection;
+use holdfast_auth::KeyRange;
+use holdfast_state::request::{Op, Order, Range, RevisionFilter, Txn};
+use holdfast_state::{Command, OwnPuts};
+
+/// Ranges of more keys are read and encoded off the connections' runtime, because that takes
+/// milliseconds.
+pub(crate) const LONG_RANGE_KEYS: u64 = 2_000;
+/// The same limit in bytes.
+pub(crate) const LONG_RANGE_BYTES: u64 = 2 << 20;
+
+/// Assumed length of a name in a list, to reserve memory before it is read.
+const NAME_BYTES_ASSUMED: u64 = 64;
+
+/// The estimated cost of a read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Work {
+    /// Number of keys to scan.
+    pub(crate) keys: u64,
+    /// Size of the response in bytes.
+    pub(crate) bytes: u64,
+}
+
+impl Work {
+    /// The cost of a list of users, roles, permissions or keys.
+    pub(crate) fn of_names(count: usize) -> Work {
+        let keys = count as u64;
+        Work {
+            keys,
+            bytes: keys * NAME_BYTES_ASSUMED,
+        }
+    }
+
+    /// Request units for the keys. The units of the call include the first.
+    pub(crate) fn units(self) -> u64 {
+        self.keys.saturating_sub(1).min(u32::MAX.into())
+    }
+
+    /// Whether to read off the runtime at once. The size of rows is unknown before they are read; a
+    /// read on the runtime stops at [`LONG_RANGE_BYTES`].
+    pub(crate) fn is_long(self) -> bool {
+        self.keys > LONG_RANGE_KEYS
+    }
+}
+
+/// Whether the response to a command contains keys and values.
+pub(crate) fn returns_rows(command: &Command) -> bool {
+    fn any(txn: &Txn) -> bool {
+        txn.arms().any(|op| match op {
+            Op::Range(_) => true,
+            Op::Put(put) => put.previous,
+            Op::DeleteRange(delete) => delete.previous,
+            Op::Txn(txn) => any(txn),
+        })
+    }
+    match command {
+        Command::Put(put) => put.previous,
+        Command::DeleteRange(delete) => delete.previous,
+        Command::Txn(txn) => any(txn),
+        _ => false,
+    }
+}
+
+impl Connection {
+    /// Maximum number of rows that a command returns of the keys that exist now, and of its own.
+    pub(crate) fn rows_answered(&self, command: &Command) -> u64 {
+        match command {
+            Command::Put(put) => u64::from(put.previous),
+            Command::DeleteRange(delete) if delete.previous => self.rows_in(&delete.keys),
+            Command::Txn(txn) => self.rows_of(txn, &OwnPuts::of(txn)),
+            _ => 0,
+        }
+    }
+
+    fn rows_in(&self, keys: &KeyRange) -> u64 {
+        match keys {
+            KeyRange::Point(_) => 1,
+            keys => self.keys_in(keys),
+        }
+    }
+
+    /// Maximum number of rows that a range returns without its limit.
+    fn rows_of_range(&self, range: &Range, puts: &OwnPuts<'_>) -> u64 {
+        let stored = match range.revision > 0 {
+            true => self.tenant.stored_keys(&range.keys),
+            false => self.rows_in(&range.keys),
+        };
+        // Commands before it in the log may add keys to a range that is empty now.
+        stored.saturating_add(puts.count(&range.keys)).max(1)
+    }
+
+    fn rows_of(&self, txn: &Txn, puts: &OwnPuts<'_>) -> u64 {
+        let rows = txn.arms().map(|op| match op {
+            Op::Range(range) if range.count_only => 0,
+            Op::Range(range) => match range.limit {
+                0 => self.rows_of_range(range, puts),
+                limit => self.rows_of_range(range, puts).min(limit),
+            },
+            Op::Put(put) => u64::from(put.previous),
+            Op::DeleteRange(delete) if delete.previous => self.rows_in(&delete.keys),
+            Op::DeleteRange(_) => 0,
+            Op::Txn(txn) => self.rows_of(txn, puts),
+        });
+        rows.fold(0, u64::saturating_add)
+    }
+
+    /// Estimates the cost of a range from its number of keys and the tenant's average row size.
+    pub(crate) fn work(&self, range: &Range) -> Work {
+        if matches!(range.keys, KeyRange::Point(_)) {
+            return Work { keys: 1, bytes: 0 };
+        }
+        let of_the_past = range.revision > 0;
+        if range.count_only && !of_the_past {
+            return Work { keys: 1, bytes: 0 };
+        }
+        // A read of the past also visits keys that were deleted since, and may return them.
+        let (keys, rows) = match of_the_past {
+            true => (
+                self.tenant.stored_keys(&range.keys),
+                self.tenant.stored_keys(&KeyRange::All),
+            ),
+            false => (self.keys_in(&range.keys), self.tenant.keys() as u64),
+        };
+        let wanted = match range.limit {
+            0 => keys,
+            limit => keys.min(limit),
+        };
+        let bounded_by_limit =
+            range.order == Order::Natural && !range.filter.is_set() && !of_the_past;
+        let each = self.tenant.size_bytes() / rows.max(1);
+        Work {
+            keys: if bounded_by_limit { wanted } else { keys }.max(1),
+            bytes: if range.count_only || range.keys_only {
+                0
+            } else {
+                wanted.saturating_mul(each)
+            },
+        }
+    }
+
+    pub(crate) fn work_of_txn(&self, txn: &Txn) -> Work {
+        let compares = txn.compares.iter().map(|compare| Work {
+            keys: match &compare.keys {
+                KeyRange::Point(_) => 1,
+                keys => self.keys_in(keys).max(1),
+            },
+            bytes: 0,
+        });
+        let steps = txn.arms().map(|op| match op {
+            Op::Range(range) => self.work(range),
+            Op::Txn(txn) => self.work_of_txn(txn),
+            Op::Put(_) | Op::DeleteRange(_) => Work::default(),
+        });
+        compares
+            .chain(steps)
+            .fold(Work::default(), |sum, work| Work {
+                keys: sum.keys.saturating_add(work.keys),
+                bytes: sum.bytes.saturating_add(work.bytes),
+            })
+    }
+
+    /// Number of keys in a range, which the index knows without a scan.
+    fn keys_in(&self, keys: &KeyRange) -> u64 {
+        let count = Range {
+            keys: keys.clone(),
+            limit: 0,
+            revision: 0,
+            order: Order::Natural,
+            keys_only: false,
+            count_only: true,
+            filter: RevisionFilter::default(),
+        };
+        self.node()
+            .tenants
+            .range(&self.tenant, &count)
+            .map_or(u64::MAX, |answer| answer.count)
+    }
+}

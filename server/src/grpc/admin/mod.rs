@@ -1,0 +1,218 @@
+//! The Admin service: functions that etcd's API does not have.
+
+pub(crate) mod top;
+pub(crate) mod user_limits;
+
+use super::maintenance::Whole;
+use super::{Connection, off_runtime};
+use crate::monitoring::health_report;
+use crate::security::profile_upgrade;
+use holdfast_auth::{KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
+use holdfast_connections::answer_body::Reply;
+use holdfast_login::TokensError;
+use holdfast_login::unix_now;
+use holdfast_metrics::Rpc;
+use holdfast_node::raft::errors::unanswered;
+use holdfast_node::raft::worker::Worker;
+use holdfast_proto::admin as pb;
+use holdfast_state::Command;
+use holdfast_storage::TenantId;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Status};
+
+/// Maximum overlap of token keys: one year, in seconds.
+const OVERLAP_MAX_SECS: i64 = 31_536_000;
+/// How often the time of the last rotation is compared with the clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Access to the keys that sign tokens.
+struct TokenKeys;
+
+impl RequiredAccess for TokenKeys {
+    fn required_role(&self) -> RequiredRole<'_> {
+        RequiredRole::PlatformAdmin
+    }
+
+    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+}
+
+/// The Admin service.
+impl Connection {
+    pub(crate) async fn rotate_token_key(
+        self: &Arc<Self>,
+        request: Request<pb::RotateTokenKeyRequest>,
+    ) -> Result<Reply<pb::RotateTokenKeyResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::RotateTokenKey, request).await;
+        call.run(async {
+            call.authorize(TokenKeys).await?;
+            let tokens = &self.node().tokens;
+            let overlap = match wire.overlap_seconds {
+                0 => tokens.ttl().as_secs(),
+                secs @ 1..=OVERLAP_MAX_SECS => secs.unsigned_abs(),
+                _ => {
+                    return Err(Status::invalid_argument(format!(
+                        "etcdserver: the overlap must be between 0 and {OVERLAP_MAX_SECS} seconds"
+                    )));
+                }
+            };
+            let retire_at = unix_now().saturating_add(overlap);
+            let key_id = self.rotate(retire_at).await?;
+            Ok(pb::RotateTokenKeyResponse {
+                key_id,
+                previous_retire_at_unix: i64::try_from(retire_at).unwrap_or(i64::MAX),
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn list_token_keys(
+        self: &Arc<Self>,
+        request: Request<pb::ListTokenKeysRequest>,
+    ) -> Result<Reply<pb::ListTokenKeysResponse>, Status> {
+        let (call, _) = self.begin(Rpc::ListTokenKeys, request).await;
+        call.run(async {
+            self.linearizable().await?;
+            call.authorize(TokenKeys).await?;
+            let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
+            let keys = self.node().tenants.token_keys();
+            Ok(pb::ListTokenKeysResponse {
+                keys: keys
+                    .iter()
+                    .map(|key| pb::TokenKey {
+                        key_id: key.kid.to_string(),
+                        member_id: key.member,
+                        made_at_unix: seconds(key.made_at),
+                        retires_at_unix: key.retires_at.map_or(0, seconds),
+                    })
+                    .collect(),
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn health_report(
+        self: &Arc<Self>,
+        request: Request<pb::HealthRequest>,
+    ) -> Result<Reply<pb::HealthResponse>, Status> {
+        let (mut call, _) = self.begin(Rpc::Health, request).await;
+        // It must work when the cluster does not.
+        call.reads_locally();
+        call.run(async {
+            let authorized = call.authorize(Whole).await?;
+            let auth = self.tenant.auth().clone();
+            let sees_all = self.tenant.id == TenantId::DEFAULT
+                && auth
+                    .authorize(authorized.caller(), Some(Policy::PlatformAdmin), Whole)
+                    .is_ok();
+            let node = self.worker.node.clone();
+            Ok(pb::HealthResponse {
+                tenant: self.tenant.name().to_string(),
+                platform: match sees_all {
+                    true => Some(off_runtime(move || health_report::report(&node)).await?),
+                    false => None,
+                },
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn upgrade_profile(
+        self: &Arc<Self>,
+        request: Request<pb::UpgradeProfileRequest>,
+    ) -> Result<Reply<pb::UpgradeProfileResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::UpgradeProfile, request).await;
+        call.run(async {
+            self.linearizable().await?;
+            let command = call.authorize(Command::EnableLeaseOwnership).await?;
+            let connection = self.clone();
+            let has_owners = self.tenant.has_owned_leases();
+            // Off the runtime, because it reads files.
+            let look = move || {
+                let node = connection.node();
+                (
+                    profile_upgrade::obstacles(node),
+                    profile_upgrade::changes(node),
+                )
+            };
+            let (obstacles, changes) = off_runtime(look).await?;
+            let is_due = !has_owners && obstacles.is_empty() && !wire.check_only;
+            if is_due {
+                self.commit(&call, command).await?;
+            }
+            Ok(pb::UpgradeProfileResponse {
+                obstacles,
+                changes,
+                is_strict: has_owners || is_due,
+                member_id: self.node().identity.member,
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+}
+
+impl Connection {
+    /// Creates a new key, publishes it and signs with it. Earlier keys of this member are accepted
+    /// until `retire_at`.
+    ///
+    /// Runs in its own task, so that a cancelled call cannot interrupt the rotation. Otherwise a
+    /// retired key would continue to sign tokens.
+    async fn rotate(self: &Arc<Self>, retire_at: u64) -> Result<String, Status> {
+        let connection = self.clone();
+        tokio::spawn(async move { rotate_whole(&connection.worker, retire_at).await })
+            .await
+            .map_err(|_| Status::internal("etcdserver: token key rotation failed"))?
+    }
+}
+
+/// Repeats a rotation, without an overlap, if the clock was ahead at that time. Never returns.
+pub(crate) async fn correct_rotations(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let is_due = || node.readiness.is_ready() && node.tokens.was_rotated_after(unix_now());
+    loop {
+        tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
+        // An earlier attempt may have reached the log after its timeout.
+        if is_due() && node.linearizable().await.is_ok() && is_due() {
+            tracing::warn!(
+                "the clock was set back behind the last rotation of the token key: rotating it again"
+            );
+            // A failure is tried again.
+            let _ = rotate_whole(&worker, unix_now()).await;
+        }
+    }
+}
+
+async fn rotate_whole(worker: &Arc<Worker>, retire_at: u64) -> Result<String, Status> {
+    fn failed(error: TokensError) -> Status {
+        tracing::error!(%error, "cannot rotate the token key");
+        Status::internal("etcdserver: cannot create a new token key, see the server's log")
+    }
+    let _turn = worker.node.tokens.rotation().await;
+    let node = worker.node.clone();
+    // Off the runtime, because it writes files.
+    let made = off_runtime(move || node.tokens.make_next(unix_now())).await?;
+    let Some(key) = made.map_err(failed)? else {
+        return Err(Status::failed_precondition(
+            "etcdserver: cannot rotate the token key, because --auth-token sets it",
+        ));
+    };
+    let kid = key.kid.clone();
+    let publish = Command::PublishTokenKey {
+        key,
+        retire_older_at: Some(retire_at),
+    };
+    worker
+        .propose_internal(&worker.node.default_tenant, &publish)
+        .await
+        .map_err(|error| unanswered(&worker.node, error))?;
+    let node = worker.node.clone();
+    off_runtime(move || node.tokens.take_next())
+        .await?
+        .map_err(failed)?;
+    tracing::info!(key = kid, retire_at, "rotated the token key");
+    Ok(kid)
+}

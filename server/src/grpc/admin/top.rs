@@ -1,0 +1,136 @@
+//! The Top RPC: who uses what on this member.
+
+use crate::grpc::Connection;
+use holdfast_auth::{Caller, KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_connections::answer_body::Reply;
+use holdfast_metrics::Rpc;
+use holdfast_node::Node;
+use holdfast_node::admission::accounts::{Entry, UNAUTHENTICATED};
+use holdfast_proto::admin as pb;
+use holdfast_shares::{Pool, Resource};
+use holdfast_state::Tenant;
+use holdfast_storage::TenantId;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use tonic::{Request, Status};
+
+/// Maximum rows in each list of a response.
+const ROWS_MAX: usize = 1_000;
+
+/// Access to the accounts of all tenants, or to those of the caller's.
+struct LookAtAccounts {
+    of_all: bool,
+}
+
+impl RequiredAccess for LookAtAccounts {
+    fn required_role(&self) -> RequiredRole<'_> {
+        match self.of_all {
+            true => RequiredRole::PlatformAdmin,
+            false => RequiredRole::Admin,
+        }
+    }
+
+    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+}
+
+impl Connection {
+    pub(crate) async fn top(
+        self: &Arc<Self>,
+        request: Request<pb::TopRequest>,
+    ) -> Result<Reply<pb::TopResponse>, Status> {
+        let (mut call, wire) = self.begin(Rpc::Top, request).await;
+        // It must work when the cluster does not.
+        call.reads_locally();
+        call.run(async {
+            let of_all = self.tenant.id == TenantId::DEFAULT;
+            call.authorize(LookAtAccounts { of_all }).await?;
+            let order = pb::TopOrder::try_from(wire.order)
+                .map_err(|_| Status::invalid_argument("etcdserver: unknown order of accounts"))?;
+            let rows = match wire.limit {
+                0 => ROWS_MAX,
+                limit => ROWS_MAX.min(limit as usize),
+            };
+            let node = self.node();
+            let tenants = match of_all {
+                true => node.accounts.tenants(),
+                false => vec![Some(self.tenant.id)],
+            };
+            let mut top = pb::TopResponse {
+                member_id: node.identity.member,
+                ..pb::TopResponse::default()
+            };
+            for tenant in tenants {
+                add_tenant(node, tenant, &mut top);
+            }
+            for list in [&mut top.tenants, &mut top.accounts] {
+                list.sort_unstable_by(|a, b| rank(a, order).cmp(&rank(b, order)));
+                list.truncate(rows);
+            }
+            Ok(top)
+        })
+        .await
+        .map(Reply::new)
+    }
+}
+
+fn rank(usage: &pb::AccountUsage, order: pb::TopOrder) -> impl Ord {
+    let first = match order {
+        pb::TopOrder::Units => usage.units_per_second,
+        pb::TopOrder::Requests => usage.requests_per_second,
+        pb::TopOrder::Memory => usage.memory_bytes,
+        pb::TopOrder::Watches => usage.watches,
+        pb::TopOrder::Leases => usage.leases,
+    };
+    (
+        Reverse((first, usage.memory_bytes)),
+        &usage.tenant,
+        &usage.name,
+    )
+}
+
+/// Adds a tenant and its accounts, if it has clients.
+fn add_tenant(node: &Node, id: Option<TenantId>, top: &mut pb::TopResponse) {
+    let entries = node.accounts.entries(id);
+    let tenant = id.and_then(|id| node.tenants.get(id));
+    let Some(first) = entries.first().filter(|_| id.is_some() == tenant.is_some()) else {
+        return;
+    };
+    let tenant = tenant.as_deref();
+    let name = tenant.map_or_else(|| UNAUTHENTICATED.into(), Tenant::name);
+    let accounts: Vec<_> = entries
+        .iter()
+        .map(|entry| usage(entry, tenant, &name))
+        .collect();
+    let sum = |value: fn(&pb::AccountUsage) -> u64| accounts.iter().map(value).sum();
+    top.tenants.push(pb::AccountUsage {
+        tenant: name.to_string(),
+        weight: first.account.tenant().weight().get(),
+        requests_per_second: sum(|usage| usage.requests_per_second),
+        units_per_second: sum(|usage| usage.units_per_second),
+        throttled_per_second: sum(|usage| usage.throttled_per_second),
+        memory_bytes: sum(|usage| usage.memory_bytes),
+        streams: sum(|usage| usage.streams),
+        watches: sum(|usage| usage.watches),
+        leases: tenant.map_or(0, Tenant::lease_count) as u64,
+        ..pb::AccountUsage::default()
+    });
+    top.accounts.extend(accounts);
+}
+
+fn usage(entry: &Entry, tenant: Option<&Tenant>, tenant_name: &str) -> pb::AccountUsage {
+    let (account, held) = (&entry.account, entry.account.holdings());
+    let of_owner = tenant.filter(|_| entry.caller != Caller::Anonymous);
+    pb::AccountUsage {
+        tenant: tenant_name.to_owned(),
+        class: account.class().label().to_owned(),
+        name: account.name().to_owned(),
+        weight: account.flow().user_weight.get(),
+        requests_per_second: entry.rates.requests,
+        units_per_second: entry.rates.units,
+        throttled_per_second: entry.rates.throttled,
+        memory_bytes: held.in_pool(Pool::Memory),
+        streams: held.of(Resource::Streams) + held.of(Resource::KeepAliveStreams),
+        watches: held.of(Resource::Watches),
+        leases: of_owner.map_or(0, |tenant| tenant.lease_count_of(&entry.caller)) as u64,
+    }
+}

@@ -1,0 +1,252 @@
+//! The Election service.
+
+use super::key_observer::{KeyObserver, Watches};
+use super::key_queue::{access, delete, if_created_at, put, queue_of, with_etcd_code};
+use crate::calls::call::{Call, HeldStream};
+use crate::grpc::kv::unexpected;
+use crate::grpc::{AnswerStream, Connection, StreamGuard, boxed};
+use bytes::Bytes;
+use holdfast_auth::Verb;
+use holdfast_connections::answer_body::Reply;
+use holdfast_metrics::Rpc;
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::mvccpb::{Event, KeyValue, event::EventType};
+use holdfast_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
+use prost::Message;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tonic::{Request, Status};
+
+/// The leader's key of a request. A caller that the policy excludes gets no other error.
+async fn leader_key(call: &Call<'_>, leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
+    call.check_policy().await?;
+    leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
+}
+
+/// The Election service.
+impl Connection {
+    pub(crate) async fn campaign(
+        self: &Arc<Self>,
+        request: Request<CampaignRequest>,
+    ) -> Result<Reply<CampaignResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::Campaign, request).await;
+        let CampaignRequest { name, lease, value } = wire;
+        let elected = call.run(async {
+            let mut place = self
+                .enqueue(&call, name.clone(), lease, value.clone())
+                .await?;
+            let leader = LeaderKey {
+                name,
+                key: place.key(),
+                rev: place.revision,
+                lease: place.lease,
+            };
+            if place.has_other_value {
+                boxed(self.replace_value(&call, &leader, value)).await?;
+            }
+            place.wait("election: session is expired").await?;
+            Ok(Reply::new(CampaignResponse {
+                header: place.header,
+                leader: Some(leader),
+            }))
+        });
+        elected.await.map_err(with_etcd_code)
+    }
+
+    async fn replace_value(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        leader: &LeaderKey,
+        value: Bytes,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        let txn = if_created_at(
+            &leader.key,
+            leader.rev,
+            put(&leader.key, value, leader.lease),
+        );
+        let done = self.execute_txn(call, txn).await?.decode()?;
+        match done.succeeded {
+            true => Ok(done.header),
+            false => Err(Status::unknown("election: not leader")),
+        }
+    }
+
+    pub(crate) async fn proclaim(
+        self: &Arc<Self>,
+        request: Request<ProclaimRequest>,
+    ) -> Result<Reply<ProclaimResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::Proclaim, request).await;
+        let proclaimed = call.run(async {
+            let leader = leader_key(&call, wire.leader).await?;
+            let header = self.replace_value(&call, &leader, wire.value).await?;
+            Ok(Reply::new(ProclaimResponse { header }))
+        });
+        proclaimed.await.map_err(with_etcd_code)
+    }
+
+    pub(crate) async fn resign(
+        self: &Arc<Self>,
+        request: Request<ResignRequest>,
+    ) -> Result<Reply<ResignResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::Resign, request).await;
+        let resigned = call.run(async {
+            let leader = leader_key(&call, wire.leader).await?;
+            let txn = if_created_at(&leader.key, leader.rev, delete(&leader.key));
+            let header = self.execute_txn(&call, txn).await?.decode()?.header;
+            Ok(Reply::new(ResignResponse { header }))
+        });
+        resigned.await.map_err(with_etcd_code)
+    }
+
+    /// Authorizes a call that reads a queue, and waits until its reads are linearizable.
+    async fn observer_of(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        queue: &pb::RangeRequest,
+    ) -> Result<KeyObserver, Status> {
+        let needs = call.authorize(access(Verb::Read, queue)?).await?;
+        self.linearizable().await?;
+        call.check_authoritative()?;
+        KeyObserver::new(self, call, needs)
+    }
+
+    pub(crate) async fn leader(
+        self: &Arc<Self>,
+        request: Request<LeaderRequest>,
+    ) -> Result<Reply<LeaderResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::Leader, request).await;
+        let found = call.run(async {
+            let queue = queue_of(&wire.name);
+            let (header, [kv]) = self.observer_of(&call, &queue).await?.read([queue]).await?;
+            Ok(self.reply(LeaderResponse {
+                header: Some(header),
+                kv: Some(kv.ok_or_else(|| Status::unknown("election: no leader"))?),
+            }))
+        });
+        found.await.map_err(with_etcd_code)
+    }
+
+    pub(crate) async fn observe(
+        self: &Arc<Self>,
+        request: Request<LeaderRequest>,
+    ) -> Result<AnswerStream<LeaderResponse>, Status> {
+        let call = self.begin_stream(Rpc::Observe, request.metadata()).await;
+        let mut guard = call.guard();
+        let queue = queue_of(&request.get_ref().name);
+        let opened = async {
+            self.check_watched_key(queue.key.len())?;
+            self.observer_of(&call, &queue).await
+        };
+        let observer = call.open(opened).await.map_err(|status| {
+            guard.code = status.code();
+            with_etcd_code(status)
+        })?;
+        let leaders = Leaders {
+            stream: guard.held(),
+            observer,
+            queue,
+            watches: None,
+            leader: None,
+            events: VecDeque::new(),
+            sent: 0,
+            guard,
+        };
+        Ok(Box::pin(futures::stream::try_unfold(
+            leaders,
+            |mut leaders| {
+                boxed(async move {
+                    let next = leaders.next().await;
+                    let next = next.inspect_err(|status| leaders.guard.code = status.code());
+                    Ok(Some((next.map_err(with_etcd_code)?, leaders)))
+                })
+            },
+        )))
+    }
+}
+
+/// The values of the leaders of one election.
+struct Leaders {
+    observer: KeyObserver,
+    queue: pb::RangeRequest,
+    /// Watches the leader's key, or the queue while it is empty. `None` if it must be read again.
+    watches: Option<Watches>,
+    /// The key that is watched.
+    leader: Option<Bytes>,
+    /// Encoded events of the watch that are not handled yet.
+    events: VecDeque<Bytes>,
+    /// The modification revision of the last value that was sent.
+    sent: i64,
+    stream: HeldStream,
+    guard: StreamGuard,
+}
+
+impl Leaders {
+    async fn next(&mut self) -> Result<LeaderResponse, Status> {
+        loop {
+            if let Some((header, kv)) = self.step().await? {
+                self.sent = kv.mod_revision;
+                let metrics = &self.observer.connection.node().metrics;
+                metrics.messages_sent(Rpc::Observe, 1);
+                return Ok(LeaderResponse {
+                    header: Some(header),
+                    kv: Some(kv),
+                });
+            }
+        }
+    }
+
+    /// Reads the queue, waits for events, or handles one. Returns a value to send, if any.
+    async fn step(&mut self) -> Result<Option<(pb::ResponseHeader, KeyValue)>, Status> {
+        let Some(watches) = &mut self.watches else {
+            let (header, [kv]) = boxed(self.observer.read([self.queue.clone()])).await?;
+            let is_new = |kv: &KeyValue| {
+                kv.mod_revision != self.sent || Some(&kv.key) != self.leader.as_ref()
+            };
+            let news = kv.clone().filter(is_new);
+            self.watch(kv.map(|kv| kv.key), header.revision);
+            return Ok(news.map(|kv| (header, kv)));
+        };
+        let Some(event) = self.events.pop_front() else {
+            match watches.next().await? {
+                Some(events) => self.events = events.into(),
+                None => self.watches = None,
+            }
+            return Ok(None);
+        };
+        let event = Event::decode(event).map_err(|_| unexpected())?;
+        if event.r#type() == EventType::Delete {
+            self.watches = None;
+            return Ok(None);
+        }
+        let kv = event.kv.ok_or_else(unexpected)?;
+        if self.leader.is_none() {
+            self.watch(Some(kv.key.clone()), kv.mod_revision);
+        }
+        Ok(Some((
+            self.observer.connection.header_at(kv.mod_revision),
+            kv,
+        )))
+    }
+
+    /// Watches the leader's key after a revision, or the whole queue if there is no leader.
+    fn watch(&mut self, leader: Option<Bytes>, after: i64) {
+        // A copy, so that the leader's value does not stay in memory.
+        self.leader = leader.map(|key| Bytes::copy_from_slice(&key));
+        let (key, range_end) = match self.leader.clone() {
+            Some(key) => (key, Bytes::new()),
+            None => (self.queue.key.clone(), self.queue.range_end.clone()),
+        };
+        let request = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision: after + 1,
+            ..pb::WatchCreateRequest::default()
+        };
+        self.events.clear();
+        self.watches = None;
+        self.watches = Some(self.observer.watch(&self.stream, [request]));
+    }
+}

@@ -1,0 +1,208 @@
+//! Reads and watches keys on behalf of a call that waits for them to change.
+
+use crate::calls::call::{Call, HeldStream};
+use crate::grpc::kv::refuse;
+use crate::grpc::watch::next_stream_id;
+use crate::grpc::watch::sink::Sink;
+use crate::grpc::{Connection, StreamEnd, background_failed};
+use bytes::Bytes;
+use holdfast_auth::{Authorized, KeyRange, Policy, RequiredAccess, Verb};
+use holdfast_connections::long_answers::Share;
+use holdfast_grpc_api::{from_wire, status};
+use holdfast_login::Identified;
+use holdfast_metrics::Rpc;
+use holdfast_node::admission::detached::detached_if_pending;
+use holdfast_proto::{etcdserverpb as pb, mvccpb};
+use holdfast_shares::Account;
+use holdfast_state::watch::{DeliveryKind, INTERRUPTED, Inbox, Message, StreamId, WatchRequest};
+use std::future::poll_fn;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+/// The access that a call needs for as long as it runs.
+#[derive(Clone)]
+pub(crate) struct Needs(pub(crate) Vec<(Verb, KeyRange)>);
+
+impl RequiredAccess for Needs {
+    fn required_access(&self, demand: &mut dyn FnMut(Verb, &KeyRange)) {
+        self.0.iter().for_each(|(verb, keys)| demand(*verb, keys));
+    }
+}
+
+/// Acts for the caller of a long call. Like a stream, it outlives the token and changes of the
+/// user's roles, but not the permissions that it needs.
+#[derive(Clone)]
+pub(crate) struct KeyObserver {
+    pub(crate) connection: Arc<Connection>,
+    who: Arc<Identified>,
+    pub(crate) account: Arc<Account>,
+    needs: Needs,
+    wants_leader: bool,
+}
+
+impl KeyObserver {
+    /// Starts to act for a call that is authorized for `needs`.
+    pub(crate) fn new(
+        connection: &Arc<Connection>,
+        call: &Call<'_>,
+        needs: Authorized<Needs>,
+    ) -> Result<KeyObserver, Status> {
+        Ok(KeyObserver {
+            connection: connection.clone(),
+            who: call.who()?.clone(),
+            account: call.account().clone(),
+            needs: needs.into_request(),
+            wants_leader: call.wants_leader(),
+        })
+    }
+
+    /// Authorizes a request by the caller's current permissions.
+    pub(crate) fn authorize<T: RequiredAccess>(&self, request: T) -> Result<Authorized<T>, Status> {
+        let auth = self.connection.tenant.auth();
+        let access = self.who.stream_access(&auth);
+        access
+            .and_then(|access| access.permits(Policy::KeyScoped, &self.needs))
+            .and_then(|()| auth.authorize_on_stream(&self.who.caller, Policy::KeyScoped, request))
+            .map_err(status::denied)
+    }
+
+    /// Reads at most one key of each range, at one revision of this member's state.
+    pub(crate) async fn read<const N: usize>(
+        &self,
+        ranges: [pb::RangeRequest; N],
+    ) -> Result<(pb::ResponseHeader, [Option<mvccpb::KeyValue>; N]), Status> {
+        let connection = &self.connection;
+        let _pin = connection.pin_index(Rpc::Range);
+        if !connection.tenant.is_index_loaded() {
+            connection.load_index().await?;
+        }
+        let txn = pb::TxnRequest {
+            success: ranges.map(get).into(),
+            ..pb::TxnRequest::default()
+        };
+        let txn = self.authorize(from_wire::txn(txn, N).map_err(refuse)?)?;
+        let reader = connection.clone();
+        // A stream that cannot send would keep the memory of a long read for good.
+        let read = detached_if_pending(async move { reader.read_txn(txn).await?.decode() });
+        let read = read.await.ok_or_else(background_failed)??;
+        let mut responses = read.responses.into_iter();
+        let found = std::array::from_fn(|_| responses.next().and_then(first_key));
+        Ok((read.header.unwrap_or_default(), found))
+    }
+
+    /// Starts to watch. The watches count like a client's own.
+    pub(crate) fn watch(
+        &self,
+        stream: &HeldStream,
+        requests: impl IntoIterator<Item = pb::WatchCreateRequest>,
+    ) -> Watches {
+        let (connection, id) = (&self.connection, next_stream_id());
+        let inbox = connection.node().tenants.inbox().clone();
+        let sink = connection.sink(id, self.account.clone(), stream.charge.clone());
+        connection.tenant.watch_stream_opened();
+        inbox.push(Message::Open {
+            stream: id,
+            tenant: connection.tenant.id,
+            sink: sink.clone(),
+        });
+        for request in requests {
+            let request: WatchRequest = from_wire::watch(request);
+            inbox.push(Message::Create {
+                stream: id,
+                request,
+                caller: self.who.caller.clone(),
+            });
+        }
+        Watches {
+            observer: self.clone(),
+            end: connection.stream_end(self.wants_leader),
+            id,
+            inbox,
+            sink,
+            memory: JoinSet::new(),
+            share: None,
+        }
+    }
+}
+
+/// A read in a transaction, of at most one key.
+pub(crate) fn get(range: pb::RangeRequest) -> pb::RequestOp {
+    let range = pb::RangeRequest { limit: 1, ..range };
+    pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestRange(range)),
+    }
+}
+
+/// The result of [`get`].
+pub(crate) fn first_key(response: pb::ResponseOp) -> Option<mvccpb::KeyValue> {
+    match response.response? {
+        pb::response_op::Response::ResponseRange(range) => range.kvs.into_iter().next(),
+        _ => None,
+    }
+}
+
+/// The watches of a [`KeyObserver`]. They end when this is dropped.
+pub(crate) struct Watches {
+    observer: KeyObserver,
+    end: StreamEnd,
+    id: StreamId,
+    inbox: Arc<Inbox>,
+    sink: Arc<Sink>,
+    /// Reserves the memory for a large delivery.
+    memory: JoinSet<()>,
+    /// The memory of the last delivery.
+    share: Option<Share>,
+}
+
+impl Watches {
+    /// Waits for encoded events. `None` means that some were missed, so the keys must be read again.
+    ///
+    /// # Errors
+    /// The caller has lost a permission or has too many watches, or streams of this member end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Status> {
+        let KeyObserver {
+            connection,
+            who,
+            needs,
+            ..
+        } = &self.observer;
+        loop {
+            self.share = None;
+            let delivery = poll_fn(|context| {
+                let next = self.sink.poll_next(context);
+                if let Some(memory) = self.sink.memory() {
+                    self.memory = JoinSet::new();
+                    self.memory.spawn(memory);
+                }
+                next
+            });
+            let (delivery, share) = tokio::select! {
+                biased;
+                status = &mut self.end => return Err(status),
+                denied = connection.revoked(who, needs) => return Err(status::denied(denied)),
+                delivery = delivery => delivery,
+            };
+            self.share = share;
+            match delivery.kind {
+                DeliveryKind::Created | DeliveryKind::Progress => {}
+                DeliveryKind::Events { events, .. } => return Ok(Some(events)),
+                DeliveryKind::Rejected { reason } => {
+                    let reason = reason.rsplit(" desc = ").next().unwrap_or_default();
+                    return Err(Status::resource_exhausted(reason));
+                }
+                DeliveryKind::Canceled { reason, .. } => {
+                    let interrupted = reason.strip_prefix(INTERRUPTED);
+                    return interrupted.map_or(Ok(None), |reason| Err(Status::unavailable(reason)));
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Watches {
+    fn drop(&mut self) {
+        self.inbox.push(Message::Close { stream: self.id });
+        self.observer.connection.tenant.watch_stream_closed();
+    }
+}

@@ -1,0 +1,324 @@
+//! The queue of a lock or an election. It has the keys and the order of etcd's `concurrency`
+//! package, so that clients which use that package wait in the same queue.
+//!
+//! Each client has the key `<name>/<lease in hex>`. The oldest key below `<name>/` is the owner's.
+
+use super::key_observer::{KeyObserver, Needs, first_key, get};
+use crate::calls::call::{Call, HeldStream};
+use crate::grpc::kv::{refuse, unexpected};
+use crate::grpc::{Connection, boxed};
+use bytes::Bytes;
+use futures::FutureExt;
+use holdfast_auth::Verb;
+use holdfast_consensus::Failure;
+use holdfast_grpc_api::{from_wire, status};
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::mvccpb::KeyValue;
+use holdfast_state::{Answer, Command};
+use pb::range_request::{SortOrder, SortTarget};
+use pb::request_op::Request as Op;
+use pb::watch_create_request::FilterType;
+use std::sync::Arc;
+use tonic::{Code, Status};
+
+/// TTL of the lease for a client that names none, as in etcd.
+const DEFAULT_TTL_SECS: i64 = 60;
+/// A further attempt to delete a waiter's key is needed only if the owner has just changed.
+const DELETE_ATTEMPTS: usize = 16;
+
+/// Gives an error of the Lock and Election services the code that it has in etcd. Errors after
+/// which a client should try again keep theirs.
+pub(crate) fn with_etcd_code(status: Status) -> Status {
+    match status.code() {
+        Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded | Code::Cancelled => {
+            status
+        }
+        _ => Status::unknown(status.message()),
+    }
+}
+
+/// All keys of a queue, oldest first.
+pub(crate) fn queue_of(name: &[u8]) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: [name, b"/"].concat().into(),
+        range_end: [name, b"0"].concat().into(),
+        sort_target: SortTarget::Create.into(),
+        sort_order: SortOrder::Ascend.into(),
+        ..pb::RangeRequest::default()
+    }
+}
+
+/// The access to these keys.
+pub(crate) fn access(verb: Verb, keys: &pb::RangeRequest) -> Result<Needs, Status> {
+    let keys = from_wire::range(keys.clone()).map_err(refuse)?.keys;
+    Ok(Needs(vec![(verb, keys)]))
+}
+
+fn key_of(name: &[u8], lease: i64) -> Bytes {
+    let sign = if lease < 0 { "-" } else { "" };
+    let lease = format!("/{sign}{:x}", lease.unsigned_abs());
+    [name, lease.as_bytes()].concat().into()
+}
+
+fn only(key: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.clone(),
+        ..pb::RangeRequest::default()
+    }
+}
+
+pub(crate) fn put(key: &Bytes, value: Bytes, lease: i64) -> Op {
+    Op::RequestPut(pb::PutRequest {
+        key: key.clone(),
+        value,
+        lease,
+        ..pb::PutRequest::default()
+    })
+}
+
+pub(crate) fn delete(key: &Bytes) -> Op {
+    Op::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: key.clone(),
+        ..pb::DeleteRangeRequest::default()
+    })
+}
+
+fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
+    pb::Compare {
+        key: key.clone(),
+        target: pb::compare::CompareTarget::Create.into(),
+        target_union: Some(pb::compare::TargetUnion::CreateRevision(revision)),
+        ..pb::Compare::default()
+    }
+}
+
+/// A transaction that executes `op` if the key was created at this revision; 0 if it must not exist.
+pub(crate) fn if_created_at(key: &Bytes, revision: i64, op: Op) -> pb::TxnRequest {
+    pb::TxnRequest {
+        compare: vec![created_at(key, revision)],
+        success: vec![pb::RequestOp { request: Some(op) }],
+        failure: Vec::new(),
+    }
+}
+
+/// A client's key in a queue, and the means to read the queue.
+#[derive(Clone)]
+struct Key {
+    observer: KeyObserver,
+    name: Bytes,
+    key: Bytes,
+    /// The call counts as a stream until its key is deleted.
+    stream: Arc<HeldStream>,
+}
+
+/// What is known about a key when its call ends.
+#[derive(Clone)]
+enum Exit {
+    /// It owns the queue, or does not exist.
+    Keep,
+    /// It has this create revision, and waits for that older key.
+    Waiting(i64, Box<KeyValue>),
+    /// The transaction that creates it may be in flight.
+    Unknown,
+}
+
+/// A call's place in a queue. If it is dropped while it waits, its key is deleted.
+pub(crate) struct Place {
+    key: Key,
+    exit: Exit,
+    pub(crate) lease: i64,
+    /// The create revision of the key.
+    pub(crate) revision: i64,
+    /// The header of the transaction that created or found the key.
+    pub(crate) header: Option<pb::ResponseHeader>,
+    /// Whether the key existed already, with another value.
+    pub(crate) has_other_value: bool,
+}
+
+impl Connection {
+    /// Creates the key of a lease in a queue, unless it exists.
+    pub(crate) async fn enqueue(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        name: Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Place, Status> {
+        let id = if lease == 0 {
+            self.fresh_lease_id()
+        } else {
+            lease
+        };
+        let key = key_of(&name, id);
+        let mut needs = access(Verb::Write, &only(&key))?;
+        needs.0.extend(access(Verb::Read, &queue_of(&name))?.0);
+        let observer = KeyObserver::new(self, call, call.authorize(needs).await?)?;
+        self.check_watched_key(key.len())?;
+        let stream = Arc::new(call.hold_stream()?);
+        if lease == 0 {
+            let ttl = DEFAULT_TTL_SECS;
+            boxed(self.grant(call, pb::LeaseGrantRequest { id, ttl })).await?;
+        }
+        let txn = pb::TxnRequest {
+            failure: vec![get(only(&key))],
+            ..if_created_at(&key, 0, put(&key, value.clone(), id))
+        };
+        let mut place = Place {
+            key: Key {
+                observer,
+                name,
+                key,
+                stream,
+            },
+            exit: Exit::Unknown,
+            lease: id,
+            revision: 0,
+            header: None,
+            has_other_value: false,
+        };
+        let done = boxed(self.execute_txn(call, txn)).await;
+        let done = done.inspect_err(|_| place.exit = Exit::Keep)?.decode()?;
+        let earlier = done.responses.into_iter().next().and_then(first_key);
+        place.header = done.header;
+        place.revision = match &earlier {
+            Some(earlier) => earlier.create_revision,
+            None => done.header.ok_or_else(unexpected)?.revision,
+        };
+        place.has_other_value = earlier.is_some_and(|earlier| earlier.value != value);
+        Ok(place)
+    }
+}
+
+impl Place {
+    pub(crate) fn key(&self) -> Bytes {
+        self.key.key.clone()
+    }
+
+    /// Waits until the key is the oldest of its queue, and returns the header of the read that shows
+    /// it.
+    ///
+    /// # Errors
+    /// `lost` is the text of the error if the key is deleted meanwhile.
+    pub(crate) async fn wait(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
+        let waited = self.wait_for_turn(lost).await;
+        // A member that stops must delete the key before its response. Without a leader, it cannot.
+        match waited.as_ref().err().map(status::failure_of) {
+            None => {}
+            Some(Some(Failure::NoLeader)) => return waited,
+            Some(_) => boxed(self.key.clone().leave(self.exit.clone())).await,
+        }
+        self.exit = Exit::Keep;
+        waited
+    }
+
+    async fn wait_for_turn(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
+        let key = &self.key;
+        loop {
+            let read = key.observer.read([key.own(), key.before(self.revision)]);
+            let (header, [own, before]) = boxed(read).await?;
+            if own.is_none_or(|own| own.create_revision != self.revision) {
+                self.exit = Exit::Keep;
+                return Err(Status::unknown(lost));
+            }
+            let Some(before) = before else {
+                return Ok(header);
+            };
+            self.exit = Exit::Waiting(self.revision, before.clone().into());
+            // Each waiter watches only the key before its own, so an unlock wakes one of them.
+            let deletions = [key.key.clone(), before.key].map(|key| pb::WatchCreateRequest {
+                key,
+                start_revision: header.revision + 1,
+                filters: vec![FilterType::Noput.into()],
+                ..pb::WatchCreateRequest::default()
+            });
+            key.observer.watch(&key.stream, deletions).next().await?;
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        // At shutdown, the runtime may be gone.
+        let is_stopping = *self.key.observer.connection.node().shutdown.borrow();
+        if matches!(self.exit, Exit::Keep) || is_stopping {
+            return;
+        }
+        // The first step is taken here, so that it precedes the client's next request.
+        let mut leaving = boxed(self.key.clone().leave(self.exit.clone()));
+        if leaving.as_mut().now_or_never().is_none() {
+            tokio::spawn(leaving);
+        }
+    }
+}
+
+impl Key {
+    fn own(&self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            keys_only: true,
+            ..only(&self.key)
+        }
+    }
+
+    /// The keys of the queue that are older than this revision, newest first.
+    fn before(&self, revision: i64) -> pb::RangeRequest {
+        pb::RangeRequest {
+            keys_only: true,
+            max_create_revision: revision - 1,
+            sort_order: SortOrder::Descend.into(),
+            ..queue_of(&self.name)
+        }
+    }
+
+    /// Deletes the key of a client that no longer waits, so that it does not block the queue. If the
+    /// caller may not delete it, it ends with its lease.
+    async fn leave(self, exit: Exit) {
+        if let Err(status) = self.delete_unless_owner(exit).await {
+            tracing::debug!(%status, "cannot delete the key of a client that stopped waiting");
+        }
+    }
+
+    /// An owner's key must stay, however late this runs. Its client may have tried again, also on
+    /// another member, and been told that it owns the queue.
+    async fn delete_unless_owner(&self, exit: Exit) -> Result<(), Status> {
+        let (mut revision, mut older) = match exit {
+            Exit::Keep => return Ok(()),
+            Exit::Waiting(revision, older) => (revision, Some(*older)),
+            // The first attempt deletes nothing, but is applied after the transaction in flight.
+            Exit::Unknown => (-1, None),
+        };
+        for _ in 0..DELETE_ATTEMPTS {
+            let mut txn = if_created_at(&self.key, revision, delete(&self.key));
+            let exists = older.map(|older| created_at(&older.key, older.create_revision));
+            txn.compare.extend(exists);
+            if self.commit(txn).await? {
+                break;
+            }
+            // The owner, because the waiters in between may all be leaving.
+            let queue = pb::RangeRequest {
+                keys_only: true,
+                ..queue_of(&self.name)
+            };
+            let (_, [Some(own), Some(owner)]) = self.observer.read([self.own(), queue]).await?
+            else {
+                break;
+            };
+            let is_same = revision < 0 || revision == own.create_revision;
+            if !is_same || owner.create_revision == own.create_revision {
+                break;
+            }
+            (revision, older) = (own.create_revision, Some(owner));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the comparisons held.
+    async fn commit(&self, txn: pb::TxnRequest) -> Result<bool, Status> {
+        let command = Command::Txn(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
+        let command = self.observer.authorize(command)?;
+        let (connection, account) = (&self.observer.connection, &self.observer.account);
+        match connection.write(account, command).await? {
+            (Answer::Txn(answer), _) => Ok(answer.succeeded),
+            _ => Err(unexpected()),
+        }
+    }
+}

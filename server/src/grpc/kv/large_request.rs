@@ -1,0 +1,98 @@
+//! Requests with thousands of fields, which take much time and memory before they are executed.
+
+use crate::grpc::{Connection, boxed};
+use bytes::Bytes;
+use holdfast_connections::answer_body::Reply;
+use holdfast_connections::connection_memory::over_share;
+use holdfast_connections::request_body::decode;
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::Resource;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use tonic::{Request, Status};
+
+/// The memory of a decoded operation. In the request, it may have only two bytes.
+const OPERATION_BYTES: u64 = 256;
+/// Operations that the memory of every call includes.
+const INCLUDED_OPERATIONS: u64 = 16;
+/// A transaction with more operations is decoded off the runtime.
+const QUICK_OPERATIONS_MAX: u64 = 1_024;
+/// The decoder refuses messages that are nested more deeply.
+const DEPTH_MAX: u32 = 100;
+
+impl Connection {
+    async fn charged_txn(
+        self: &Arc<Self>,
+        request: Request<Bytes>,
+        operations: u64,
+    ) -> Result<Reply<pb::TxnResponse>, Status> {
+        let charge = || {
+            self.memory
+                .account()
+                .try_take(Resource::Requests, operations * OPERATION_BYTES)
+        };
+        let _charge = (operations > INCLUDED_OPERATIONS)
+            .then(charge)
+            .transpose()
+            .map_err(over_share)?;
+        self.txn(decode(request)?).await
+    }
+
+    /// Decodes and handles a transaction. With many operations, everything up to its first wait
+    /// is done off the runtime.
+    pub(crate) async fn encoded_txn(
+        self: &Arc<Self>,
+        request: Request<Bytes>,
+    ) -> Result<Reply<pb::TxnResponse>, Status> {
+        let count = operations(request.get_ref(), QUICK_OPERATIONS_MAX);
+        if count <= QUICK_OPERATIONS_MAX {
+            return self.charged_txn(request, count).await;
+        }
+        let connection = self.clone();
+        let mut handler = boxed(async move {
+            let count = operations(request.get_ref(), u64::MAX);
+            connection.charged_txn(request, count).await
+        });
+        let begin = move || {
+            // No wake-up is lost, because the handler is polled again below.
+            let begun = handler
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()));
+            (begun, handler)
+        };
+        let begun = boxed(async {
+            let _turn = self.worker.large_request_turn(&self.memory.account()).await;
+            self.in_turn(Resource::ReadThreads, begin).await
+        });
+        match begun.await? {
+            (Poll::Ready(answer), _) => answer,
+            (Poll::Pending, handler) => handler.await,
+        }
+    }
+}
+
+/// Counts the operations and comparisons of an encoded transaction, until there are more than `most`.
+fn operations(txn: &[u8], most: u64) -> u64 {
+    let mut count = 0;
+    // The decoder may get further in an invalid one, so assume the most that fit.
+    count_fields(txn, 0, most, &mut count).map_or(txn.len() as u64 / 2, |()| count)
+}
+
+/// At even depths, `message` is a `TxnRequest`; at odd ones, a `RequestOp`.
+fn count_fields(mut message: &[u8], depth: u32, most: u64, count: &mut u64) -> Option<()> {
+    let is_txn = depth.is_multiple_of(2);
+    while !message.is_empty() && *count <= most && depth <= DEPTH_MAX {
+        let (tag, kind) = decode_key(&mut message).ok()?;
+        *count += u64::from(is_txn);
+        // The fields `success` and `failure`, and `request_txn`.
+        if kind == WireType::LengthDelimited && matches!((is_txn, tag), (true, 2 | 3) | (false, 4))
+        {
+            let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+            count_fields(message.split_off(..length)?, depth + 1, most, count)?;
+        } else {
+            skip_field(kind, tag, &mut message, DecodeContext::default()).ok()?;
+        }
+    }
+    Some(())
+}

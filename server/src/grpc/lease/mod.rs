@@ -1,0 +1,405 @@
+//! The Lease service.
+
+pub(crate) mod keep_alive;
+
+use super::kv::unexpected;
+use super::{AnswerStream, Connection, background_failed};
+use crate::calls::call::Call;
+use crate::calls::work::Work;
+use holdfast_auth::{Access, Caller, Denied, KeyRange, RequiredAccess, Verb};
+use holdfast_connections::answer_body::Reply;
+use holdfast_connections::request_body::Requests;
+use holdfast_consensus::Failure;
+use holdfast_grpc_api::status;
+use holdfast_metrics::Rpc;
+use holdfast_node::Node;
+use holdfast_node::admission::detached::start_with;
+use holdfast_node::raft::errors;
+use holdfast_peer::{CallError, LeaseTimes, TimeToLive};
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::{Charge, Resource};
+use holdfast_state::{Answer, Command, LeaseLife, caller_bytes};
+use keep_alive::KeepAlives;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::{Code, Request, Status};
+
+/// Maximum number of a lease's keys that the audit log lists individually.
+const TOLD_KEYS_MAX: usize = 1_000;
+
+/// Maximum length of a lease's id in a list of all leases: a field with a message that has one
+/// number.
+const LEASE_STATUS_BYTES: u64 = 13;
+
+/// Access to read or renew a lease.
+pub(crate) struct LeaseOf;
+
+impl RequiredAccess for LeaseOf {
+    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+}
+
+/// The Lease service.
+impl Connection {
+    pub(crate) async fn lease_grant(
+        self: &Arc<Self>,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> Result<Reply<pb::LeaseGrantResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::LeaseGrant, request).await;
+        call.run(self.grant(&call, wire)).await.map(Reply::new)
+    }
+
+    /// Authorizes and grants a lease.
+    pub(crate) async fn grant(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        wire: pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, Status> {
+        let id = match wire.id {
+            0 => self.fresh_lease_id(),
+            id => id,
+        };
+        let command = Command::LeaseGrant {
+            id,
+            ttl: wire.ttl.max(self.minimum_ttl_secs()),
+        };
+        let command = call.authorize(command).await?;
+        match self.commit(call, command).await? {
+            Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
+                header: Some(self.header_at(revision)),
+                id,
+                ttl,
+                error: String::new(),
+            }),
+            _ => Err(unexpected()),
+        }
+    }
+
+    pub(crate) async fn lease_revoke(
+        self: &Arc<Self>,
+        request: Request<pb::LeaseRevokeRequest>,
+    ) -> Result<Reply<pb::LeaseRevokeResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::LeaseRevoke, request).await;
+        call.entry().object(&format!("{:x}", wire.id));
+        call.run(async {
+            // The keys that this member knows.
+            call.entry().concerns(|| self.keys_of(wire.id));
+            let command = Command::LeaseRevoke { id: wire.id };
+            let command = call.authorize(command).await?;
+            match self.commit(&call, command).await? {
+                Answer::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
+                    header: Some(self.header_at(revision)),
+                }),
+                _ => Err(unexpected()),
+            }
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn lease_keep_alive(
+        self: &Arc<Self>,
+        request: Request<Requests<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<AnswerStream<pb::LeaseKeepAliveResponse>, Status> {
+        let call = self
+            .begin_stream(Rpc::LeaseKeepAlive, request.metadata())
+            .await;
+        let mut guard = call.guard();
+        let opened = async {
+            call.check_login()?;
+            call.authorize(LeaseOf).await
+        };
+        let opened = call.open(opened).await;
+        let who = match opened.and_then(|_| call.who().cloned()) {
+            Ok(who) => who,
+            Err(status) => {
+                guard.code = status.code();
+                return Err(status);
+            }
+        };
+        let end = self.stream_end(call.wants_leader());
+        let answers = KeepAlives::new(request.into_inner(), self.clone(), who, end, guard);
+        Ok(Box::pin(answers.answers()))
+    }
+
+    pub(crate) async fn lease_time_to_live(
+        self: &Arc<Self>,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Reply<pb::LeaseTimeToLiveResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::LeaseTimeToLive, request).await;
+        call.entry().object(&format!("{:x}", wire.id));
+        call.run(async {
+            if wire.keys {
+                call.entry().concerns(|| self.keys_of(wire.id));
+            }
+            let authorized = call.authorize(LeaseOf).await?;
+            self.linearizable().await?;
+            let caller = authorized.caller();
+            let (id, keys) = (wire.id, wire.keys);
+            let work = match keys {
+                true => Work::of_names(self.tenant.lease_key_count(id)),
+                false => Work::default(),
+            };
+            let (here, share) = if work.is_long() {
+                let look = |connection: Arc<Self>, _| {
+                    let caller = caller.clone();
+                    move || Ok(connection.lease_here(&caller, id, keys)?)
+                };
+                let (here, share) = self.read_long(work, look).await?;
+                (here, Some(share))
+            } else {
+                (self.lease_here(caller, id, keys)?, None)
+            };
+            // Keys and permissions are replicated; only the leader knows the remaining TTL.
+            let time = match here {
+                Some((_, keys)) => self.life_of(caller, id).await?.map(|time| (time, keys)),
+                None => None,
+            };
+            let header = Some(self.header());
+            let answer = move || {
+                Reply::new(match time {
+                    Some((time, keys)) => pb::LeaseTimeToLiveResponse {
+                        header,
+                        id,
+                        ttl: time.remaining_secs,
+                        granted_ttl: time.granted_secs,
+                        keys: keys.into_iter().map(Into::into).collect(),
+                    },
+                    // An unknown lease gets a response, not an error
+                    // (docs/etcd-behaviour.md §3.8).
+                    None => pb::LeaseTimeToLiveResponse {
+                        header,
+                        id,
+                        ttl: -1,
+                        granted_ttl: 0,
+                        keys: Vec::new(),
+                    },
+                })
+            };
+            Ok(match share {
+                Some(share) => self
+                    .in_turn(Resource::ReadThreads, answer)
+                    .await?
+                    .with_share(share),
+                None => answer(),
+            })
+        })
+        .await
+    }
+
+    pub(crate) async fn lease_leases(
+        self: &Arc<Self>,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Result<Reply<pb::LeaseLeasesResponse>, Status> {
+        let (call, _) = self.begin(Rpc::LeaseLeases, request).await;
+        call.run(async {
+            let authorized = call.authorize(LeaseOf).await?;
+            let caller = authorized.caller().clone();
+            let leases = self.judged(&caller, |access| {
+                Ok(self.tenant.visible_lease_count(access, &caller) as u64)
+            })?;
+            let work = Work {
+                keys: leases,
+                bytes: leases * LEASE_STATUS_BYTES,
+            };
+            self.read_list(work, move |connection| {
+                let tenant = &connection.tenant;
+                let leases =
+                    connection.judged(&caller, |access| tenant.visible_leases(access, &caller))?;
+                Ok(pb::LeaseLeasesResponse {
+                    header: Some(connection.header()),
+                    leases: leases
+                        .into_iter()
+                        .map(|id| pb::LeaseStatus { id })
+                        .collect(),
+                })
+            })
+            .await
+        })
+        .await
+    }
+}
+
+impl Connection {
+    /// Minimum TTL of a lease: one and a half election timeouts, in whole seconds
+    /// (docs/etcd-behaviour.md §3.8).
+    fn minimum_ttl_secs(&self) -> i64 {
+        let millis = self.node().config.election_timeout.as_millis() * 3 / 2;
+        i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
+    }
+
+    /// Reads leases with permissions that are as recent as the data.
+    fn judged<T>(
+        &self,
+        caller: &Caller,
+        read: impl Fn(&Access<'_>) -> Result<T, Denied>,
+    ) -> Result<T, Status> {
+        loop {
+            let auth = self.tenant.auth().clone();
+            let result = auth.access(caller).and_then(|access| read(&access));
+            // A change replaces this `Arc`, so an equal pointer means that nothing has changed.
+            if Arc::ptr_eq(&auth, &self.tenant.auth()) {
+                return result.map_err(status::denied);
+            }
+        }
+    }
+
+    /// The lifetime of a lease as this member knows it, and its keys if requested.
+    fn lease_here(
+        &self,
+        caller: &Caller,
+        id: i64,
+        keys: bool,
+    ) -> Result<Option<LeaseLife>, Status> {
+        let now = self.node().clock.now();
+        self.judged(caller, |access| {
+            self.tenant
+                .lease_time_to_live_for(access, caller, id, keys, now)
+        })
+    }
+
+    /// The keys attached to a lease, for the audit log. Too many are logged as all keys: the caller
+    /// is not authorized yet and must not make the server collect a million keys.
+    fn keys_of(&self, lease: i64) -> Vec<KeyRange> {
+        match self.tenant.lease_keys(lease, TOLD_KEYS_MAX) {
+            Some(keys) => {
+                let keys = keys.into_iter();
+                keys.map(|key| KeyRange::Point(key.into())).collect()
+            }
+            None => vec![KeyRange::All],
+        }
+    }
+
+    pub(crate) fn fresh_lease_id(&self) -> i64 {
+        loop {
+            let id = (rand::random::<u64>() >> 1) as i64;
+            if id != 0 && !self.tenant.has_lease(id) {
+                return id;
+            }
+        }
+    }
+
+    /// The remaining TTL of a lease, according to the leader.
+    async fn life_of(&self, caller: &Caller, id: i64) -> Result<Option<LeaseTimes>, Status> {
+        let node = self.node();
+        let begun = Instant::now();
+        loop {
+            let leader = leader_of(node).await?;
+            let answer = if leader == node.identity.member {
+                let life = self
+                    .tenant
+                    .lease_time_to_live(id, false, node.clock.now())
+                    .map(|(time, _)| LeaseTimes {
+                        granted_secs: time.granted_secs,
+                        remaining_secs: time.remaining_secs(),
+                    });
+                if node.status.leads() {
+                    Ok(life)
+                } else {
+                    Err(not_leader())
+                }
+            } else {
+                let request = TimeToLive {
+                    tenant: self.tenant.id.0,
+                    caller: caller_bytes(caller).into(),
+                    lease: id,
+                };
+                let end = Instant::now() + node.request_timeout();
+                let call = move |node: Arc<Node>, left| async move {
+                    node.cluster.net.time_to_live(leader, request, left).await
+                };
+                self.ask_leader(leader, end, call).await
+            };
+            match answer {
+                Err(status)
+                    if status::is_not_leader(&status)
+                        && begun.elapsed() < node.request_timeout() =>
+                {
+                    tokio::time::sleep(ASK_AGAIN).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Waits for one of a resource, at most until `end`, and runs `work` with it in a task of its
+    /// own. Cancelling the call then does not stop the work.
+    pub(crate) async fn run_with<T: Send + 'static>(
+        &self,
+        resource: Resource,
+        end: Instant,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Status> {
+        let account = self.memory.account();
+        let start = move |charge: Charge| {
+            // A handler that is delayed does not notice its timeout.
+            (Instant::now() < end).then(|| {
+                tokio::spawn(async move {
+                    let _charge = charge;
+                    work.await
+                })
+            })
+        };
+        let started = tokio::time::timeout_at(end.into(), start_with(&account, resource, start));
+        match started.await {
+            Ok(Some(Some(work))) => work.await.map_err(|_| background_failed()),
+            Ok(Some(None)) | Err(_) => Err(errors::timed_out(self.node().timeout_cause())),
+            Ok(None) => Err(background_failed()),
+        }
+    }
+
+    /// Calls the leader, within the account's share of such calls. `call` gets the time that is
+    /// left.
+    pub(crate) async fn ask_leader<T: Send + 'static, F>(
+        &self,
+        leader: u64,
+        end: Instant,
+        call: impl FnOnce(Arc<Node>, Duration) -> F + Send + 'static,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, CallError>> + Send + 'static,
+    {
+        let node = self.worker.node.clone();
+        // A client must not be able to cancel it: many resets close the connection between members.
+        let asked = self.run_with(Resource::LeaderCalls, end, async move {
+            let answer = call(node.clone(), end.saturating_duration_since(Instant::now()));
+            tokio::select! {
+                answer = answer => Some(answer),
+                () = node.another_leads(leader) => None,
+            }
+        });
+        let answer = asked.await?.ok_or_else(not_leader)?;
+        answer.map_err(|error| self.not_asked(error))
+    }
+
+    /// Converts the error of a request to the leader.
+    fn not_asked(&self, error: CallError) -> Status {
+        match error {
+            // For lease requests, the leader uses this code only for `not leader`.
+            CallError::Answered(status) if status.code() == Code::FailedPrecondition => {
+                not_leader()
+            }
+            CallError::Answered(status) => status,
+            CallError::Deadline => errors::timed_out(self.node().timeout_cause()),
+            CallError::Refused(_)
+            | CallError::Revoked
+            | CallError::NobodyListens(_)
+            | CallError::Unreachable(_)
+            | CallError::Malformed(_) => not_leader(),
+        }
+    }
+}
+
+/// Delay before the next leader is asked.
+pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(50);
+
+/// The member is not the leader, or cannot be reached.
+pub(crate) fn not_leader() -> Status {
+    status::failed(Failure::NotLeader)
+}
+
+/// Returns the leader. Without one, lease calls fail with `no leader` and not with a timeout like
+/// writes, as in etcd.
+pub(crate) async fn leader_of(node: &Node) -> Result<u64, Status> {
+    let leader = node.leader().await;
+    leader.map_err(|_| status::failed(Failure::NoLeader))
+}

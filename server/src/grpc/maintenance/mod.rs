@@ -1,0 +1,325 @@
+//! The Maintenance service.
+
+pub(crate) mod snapshot;
+
+use super::kv::{refuse, unexpected};
+use super::{AnswerStream, Connection};
+use crate::calls::call::Call;
+use crate::monitoring::probe::cluster_version;
+use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::{status, to_wire};
+use holdfast_login::Identified;
+use holdfast_metrics::Rpc;
+use holdfast_node::version;
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::{Resource, units};
+use holdfast_state::{Alarm, AlarmKind, Answer, Command, Refusal};
+use holdfast_storage::TenantId;
+use std::sync::Arc;
+use std::time::Instant;
+use tonic::{Request, Status};
+
+pub(crate) struct Whole;
+
+impl RequiredAccess for Whole {
+    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+}
+
+/// Access to change alarms.
+struct ChangeAlarms;
+
+impl RequiredAccess for ChangeAlarms {
+    fn required_role(&self) -> RequiredRole<'_> {
+        RequiredRole::Admin
+    }
+
+    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+}
+
+/// The quota that etcd reports if none is set, in bytes.
+const QUOTA_SHOWN_WITHOUT_LIMIT: i64 = i64::MAX;
+
+/// The Maintenance service.
+impl Connection {
+    pub(crate) async fn alarm(
+        self: &Arc<Self>,
+        request: Request<pb::AlarmRequest>,
+    ) -> Result<Reply<pb::AlarmResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::Alarm, request).await;
+        call.run(async {
+            use pb::alarm_request::AlarmAction;
+            call.authorize(Whole).await?;
+            let kind = match pb::AlarmType::try_from(wire.alarm) {
+                Ok(pb::AlarmType::None) => None,
+                Ok(pb::AlarmType::Nospace) => Some(AlarmKind::NoSpace),
+                Ok(pb::AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
+                Err(_) => return Err(refuse(Refusal::Malformed("unknown alarm type"))),
+            };
+            let action = AlarmAction::try_from(wire.action)
+                .map_err(|_| refuse(Refusal::Malformed("unknown alarm action")))?;
+            let alarm = |kind| Alarm {
+                member: wire.member_id,
+                kind,
+            };
+            if let Some(kind) = kind {
+                call.entry()
+                    .object(&format!("{:x}, {kind:?}", wire.member_id));
+            }
+            let changed = match (action, kind) {
+                (AlarmAction::Get, kind) => {
+                    self.linearizable().await?;
+                    let wanted = |alarm: &Alarm| {
+                        kind.is_none_or(|kind| alarm.kind == kind)
+                            && (wire.member_id == 0 || alarm.member == wire.member_id)
+                    };
+                    self.tenant.alarms().into_iter().filter(wanted).collect()
+                }
+                // Raising no alarm is allowed and has no effect (docs/etcd-behaviour.md §3.10).
+                (_, None) => {
+                    call.authorize(ChangeAlarms).await?;
+                    Vec::new()
+                }
+                (AlarmAction::Activate, Some(kind)) => {
+                    self.change_alarm(&call, Command::RaiseAlarm(alarm(kind)))
+                        .await?
+                }
+                (AlarmAction::Deactivate, Some(kind)) => {
+                    self.change_alarm(&call, Command::ClearAlarm(alarm(kind)))
+                        .await?
+                }
+            };
+            Ok(pb::AlarmResponse {
+                header: Some(self.header()),
+                alarms: changed.into_iter().map(to_wire::alarm).collect(),
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn status(
+        self: &Arc<Self>,
+        request: Request<pb::StatusRequest>,
+    ) -> Result<Reply<pb::StatusResponse>, Status> {
+        let (call, _) = self.begin(Rpc::Status, request).await;
+        call.run(async {
+            call.authorize(Whole).await?;
+            let node = self.node();
+            let status = &node.status;
+            let mut errors: Vec<String> = self
+                .tenant
+                .alarms()
+                .into_iter()
+                .map(|alarm| format!("memberID:{} alarm:{}", alarm.member, alarm.kind.name()))
+                .collect();
+            if status.leader() == 0 {
+                errors.push("etcdserver: no leader".to_owned());
+            }
+            if node.is_revoked() {
+                errors.push(status::REVOKED.to_owned());
+            }
+            if status.disk_full() {
+                errors.push("etcdserver: no space left on the log's disk".to_owned());
+            }
+            if node.disks.is_low() {
+                errors.push("etcdserver: this member's disk is nearly full".to_owned());
+            }
+            errors.extend(node.cluster.certificate_endings.lock().iter().cloned());
+            // The log's index would tell a tenant how much the others write.
+            let (committed, applied) = match self.tenant.id {
+                TenantId::DEFAULT => (status.committed(), status.applied()),
+                _ => {
+                    let revision = self.tenant.revision().unsigned_abs();
+                    (revision, revision)
+                }
+            };
+            // At least 1, because clients divide by the size.
+            let size = (self.tenant.size_bytes() as i64).max(1);
+            Ok(pb::StatusResponse {
+                header: Some(self.header()),
+                version: version::COMPATIBLE.to_owned(),
+                db_size: size,
+                leader: status.leader(),
+                raft_index: committed,
+                raft_term: status.term(),
+                raft_applied_index: applied,
+                errors,
+                db_size_in_use: size,
+                is_learner: node.is_learner(),
+                storage_version: version::STORAGE.to_owned(),
+                db_size_quota: self
+                    .tenant
+                    .quota_bytes()
+                    .map_or(QUOTA_SHOWN_WITHOUT_LIMIT, |quota| quota as i64),
+                downgrade_info: Some(pb::DowngradeInfo::default()),
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn defragment(
+        self: &Arc<Self>,
+        request: Request<pb::DefragmentRequest>,
+    ) -> Result<Reply<pb::DefragmentResponse>, Status> {
+        let (call, _) = self.begin(Rpc::Defragment, request).await;
+        call.run(async {
+            call.authorize(Whole).await?;
+            let begun = Instant::now();
+            // The store frees disk space by itself. This only deletes the rows that compaction has
+            // marked.
+            self.node()
+                .compaction
+                .wait_until_removed(&self.tenant, self.tenant.compacted())
+                .await;
+            self.node().metrics.defragmented(begun.elapsed());
+            // Defragment responses carry no header (docs/etcd-behaviour.md §1.3).
+            Ok(pb::DefragmentResponse { header: None })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn hash(
+        self: &Arc<Self>,
+        request: Request<pb::HashRequest>,
+    ) -> Result<Reply<pb::HashResponse>, Status> {
+        let (call, _) = self.begin(Rpc::Hash, request).await;
+        call.run(async {
+            call.authorize(Whole).await?;
+            let hash = self.hash_of(call.who()?, 0).await?;
+            Ok(pb::HashResponse {
+                header: Some(self.header_at(hash.revision)),
+                hash: hash.hash,
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn hash_kv(
+        self: &Arc<Self>,
+        request: Request<pb::HashKvRequest>,
+    ) -> Result<Reply<pb::HashKvResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::HashKv, request).await;
+        call.run(async {
+            call.authorize(Whole).await?;
+            self.catch_up(Rpc::HashKv).await?;
+            let hash = self.hash_of(call.who()?, wire.revision).await?;
+            Ok(pb::HashKvResponse {
+                header: Some(self.header_at(hash.revision)),
+                hash: hash.hash,
+                compact_revision: hash.compact_revision,
+                hash_revision: hash.hash_revision,
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn snapshot(
+        self: &Arc<Self>,
+        request: Request<pb::SnapshotRequest>,
+    ) -> Result<AnswerStream<pb::SnapshotResponse>, Status> {
+        let call = self.begin_stream(Rpc::Snapshot, request.metadata()).await;
+        call.entry().concerns(|| [KeyRange::All]);
+        let mut guard = call.guard();
+        match call.open(call.authorize(Whole)).await {
+            Ok(_) => {
+                let who = call.who()?.clone();
+                Ok(snapshot::stream(self.clone(), who, guard))
+            }
+            Err(status) => {
+                guard.code = status.code();
+                Err(status)
+            }
+        }
+    }
+
+    pub(crate) async fn move_leader(
+        self: &Arc<Self>,
+        request: Request<pb::MoveLeaderRequest>,
+    ) -> Result<Reply<pb::MoveLeaderResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::MoveLeader, request).await;
+        call.entry().object(&format!("{:x}", wire.target_id));
+        call.run(async {
+            call.authorize(Whole).await?;
+            self.node().move_leader(wire.target_id).await?;
+            Ok(pb::MoveLeaderResponse { header: None })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn downgrade(
+        self: &Arc<Self>,
+        request: Request<pb::DowngradeRequest>,
+    ) -> Result<Reply<pb::DowngradeResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::Downgrade, request).await;
+        call.entry().object(&wire.version);
+        call.run(async {
+            use pb::downgrade_request::DowngradeAction;
+            call.authorize(Whole).await?;
+            self.linearizable().await?;
+            let action = DowngradeAction::try_from(wire.action)
+                .map_err(|_| refuse(Refusal::Malformed("unknown downgrade action")))?;
+            let cluster = cluster_version(self.node()).ok_or_else(|| {
+                let text = "etcdserver: cluster version not found during downgrade";
+                Status::failed_precondition(text)
+            })?;
+            if action != DowngradeAction::Cancel {
+                let target = version::minor(&wire.version).ok_or_else(|| {
+                    Status::invalid_argument("etcdserver: wrong downgrade target version format")
+                })?;
+                if Some(target) != version::below(cluster) {
+                    return Err(Status::invalid_argument(
+                        "etcdserver: invalid downgrade target version",
+                    ));
+                }
+            }
+            if action == DowngradeAction::Enable {
+                // No older Holdfast version can read this data, so a downgrade is impossible.
+                return Err(Status::failed_precondition("etcdserver: not capable"));
+            }
+            Ok(pb::DowngradeResponse {
+                header: Some(self.header()),
+                version: version::of_cluster(cluster),
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+}
+
+impl Connection {
+    async fn change_alarm(&self, call: &Call<'_>, command: Command) -> Result<Vec<Alarm>, Status> {
+        let command = call.authorize(command).await?;
+        match self.commit(call, command).await? {
+            Answer::Done { alarms, .. } => Ok(alarms),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn hash_of(
+        self: &Arc<Self>,
+        who: &Identified,
+        revision: i64,
+    ) -> Result<holdfast_state::KvHash, Status> {
+        self.memory
+            .spend(self.tenant.size_bytes() / units::TRANSFERRED_BYTES);
+        let connection = self.clone();
+        let hash = self
+            .in_turn(Resource::Hashes, move || {
+                let begun = Instant::now();
+                holdfast_traces::enter(holdfast_traces::Phase::Store, begun);
+                let node = connection.node();
+                let hash = node.tenants.hash_kv(&connection.tenant, revision);
+                node.metrics.hashed(begun.elapsed());
+                hash.map_err(refuse)
+            })
+            .await?;
+        snapshot::check(self, who)?;
+        hash
+    }
+}

@@ -1,0 +1,229 @@
+//! The Snapshot stream: the tenant as an etcd database (docs/formats.md, "Backups"), followed by
+//! its SHA-256 hash. That of `default` also has all other tenants, encrypted.
+//!
+//! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
+//! so that no view of the store stays open for long.
+
+use crate::calls::file_stream::{self, QUEUED_MESSAGES, Sender};
+use crate::grpc::{AnswerStream, Connection, StreamGuard, off_runtime};
+use bytes::Bytes;
+use holdfast_auth::Denied;
+use holdfast_backup_file::encryption::KeySet;
+use holdfast_backup_file::{ExportError, Layout, SpareFile};
+use holdfast_grpc_api::status;
+use holdfast_login::Identified;
+use holdfast_node::version;
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_shares::Resource;
+use holdfast_storage::TenantId;
+use holdfast_storage::disk::is_disk_full;
+use holdfast_threads::CpuYielder;
+use sha2::{Digest, Sha256};
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+
+/// Pieces of some 256 KiB that wait between the writing thread and the stream.
+const QUEUED_PIECES: usize = 16;
+/// The writing thread waits for the client this many times as long as its first pass took.
+const WAIT_FACTOR: u32 = 4;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const WAIT_STEP: Duration = Duration::from_micros(500);
+/// Takes about as long to hash as a row takes to write.
+const HASH_STEP_BYTES: usize = 2 << 10;
+/// Bytes in one message, as in etcd.
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// Why the snapshot of a platform is refused, with the remedies.
+pub(crate) const NO_BACKUP_KEY: &str = "a snapshot of default must contain the other tenants, but this member has no key to encrypt them. \
+    Give all members the same --backup-key-file (`openssl rand -hex 32`), or --snapshot-default-only to leave those tenants out";
+
+/// Streams a snapshot. A blocking thread waits for the client for at most [`WAIT_MAX`].
+pub(crate) fn stream(
+    connection: Arc<Connection>,
+    who: Arc<Identified>,
+    guard: StreamGuard,
+) -> AnswerStream<pb::SnapshotResponse> {
+    let handler = move |mut sender| async move {
+        let sent = send(&connection, &who, &mut sender).await;
+        if let Err(status) = &sent {
+            tracing::error!(error = status.message(), "cannot send a snapshot");
+        }
+        sent.map(|()| sender)
+    };
+    file_stream::start(guard, Resource::Snapshots, "snapshot", handler)
+}
+
+fn unwritten(error: io::Error) -> Status {
+    let text = format!("etcdserver: snapshot: {error}");
+    match is_disk_full(&error) {
+        true => Status::resource_exhausted(text),
+        false => Status::internal(text),
+    }
+}
+
+/// Checks that the caller of a running snapshot may still read everything.
+///
+/// # Errors
+/// The status for the client if it may not.
+pub(crate) fn check(connection: &Connection, who: &Identified) -> Result<(), Status> {
+    let auth = connection.tenant.auth();
+    match who.stream_access(&auth) {
+        Ok(access) if access.is_admin() => Ok(()),
+        Ok(_) => Err(status::denied(Denied::NotPermitted)),
+        Err(denied) => Err(status::denied(denied)),
+    }
+}
+
+async fn send(
+    connection: &Arc<Connection>,
+    who: &Identified,
+    sender: &mut Sender<pb::SnapshotResponse>,
+) -> Result<(), Status> {
+    let begun = Instant::now();
+    let node = connection.node();
+    let has_others = node.tenants.registry().iter().len() > 1;
+    if connection.tenant.id == TenantId::DEFAULT && has_others && node.config.lacks_backup_key() {
+        return Err(Status::failed_precondition(format!(
+            "etcdserver: {NO_BACKUP_KEY}"
+        )));
+    }
+    let (place, writer) = (sender.place.clone(), connection.clone());
+    let ((measured, layout), (pieces, mut received)) =
+        (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
+    let writing = tokio::task::spawn_blocking(move || {
+        // Held to the end, even if the client cancels its call.
+        let _place = place;
+        write(&writer, measured, pieces)
+    });
+    // Without these, the thread has failed, and returns the reason below.
+    let (index, length) = layout.await.unwrap_or_default();
+    let mut client = Client {
+        sender,
+        remaining: length,
+    };
+    while let Some(piece) = received.recv().await {
+        check(connection, who)?;
+        client.send(piece).await?;
+    }
+    let written = writing.await.unwrap_or_else(|error| Err(error.into()));
+    let (mut rest, hash) = written.map_err(unwritten)?;
+    while client.remaining > 0 {
+        let mut piece =
+            vec![0; client.remaining.min((QUEUED_MESSAGES * CHUNK_BYTES) as u64) as usize];
+        let place = client.sender.place.clone();
+        let read = move || {
+            let _place = place;
+            rest.read_exact(&mut piece).map(|()| (rest, piece))
+        };
+        (rest, piece) = off_runtime(read).await?.map_err(unwritten)?;
+        check(connection, who)?;
+        client.send(piece.into()).await?;
+    }
+    client.send(hash).await?;
+    node.metrics.snapshot_sent(begun.elapsed());
+    tracing::info!(index, bytes = length, "sent database snapshot");
+    Ok(())
+}
+
+/// The receiver of a snapshot.
+struct Client<'a> {
+    sender: &'a mut Sender<pb::SnapshotResponse>,
+    remaining: u64,
+}
+
+impl Client<'_> {
+    async fn send(&mut self, mut piece: Bytes) -> Result<(), Status> {
+        while !piece.is_empty() {
+            let blob = piece.split_to(piece.len().min(CHUNK_BYTES));
+            // The hash is not counted.
+            self.remaining = self.remaining.saturating_sub(blob.len() as u64);
+            let message = pb::SnapshotResponse {
+                header: None,
+                remaining_bytes: self.remaining,
+                blob,
+                version: version::STORAGE.to_owned(),
+            };
+            self.sender.send(message).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Sends the snapshot's index in the log and its length, and then its pieces. Returns the file with
+/// those that the client did not take in time, and the hash.
+fn write(
+    connection: &Connection,
+    measured: oneshot::Sender<(u64, u64)>,
+    pieces: mpsc::Sender<Bytes>,
+) -> io::Result<(File, Bytes)> {
+    let failed = |error| match error {
+        ExportError::Io(error) => error,
+        error => io::Error::other(error),
+    };
+    let (node, begun) = (connection.node(), Instant::now());
+    let rest = SpareFile::create(&node.snap_dir, connection.tenant.size_bytes())?;
+    let (id, config) = (connection.tenant.id, &node.config);
+    let has_all = id == TenantId::DEFAULT && !config.snapshot_default_only;
+    let keys = config.backup_key_file.as_deref().filter(|_| has_all);
+    let keys = keys
+        .map(KeySet::read)
+        .transpose()
+        .map_err(io::Error::other)?;
+    let view = node.tenants.store().view();
+    let layout = Layout::of(&view, id, node.identity.cluster, keys.as_ref()).map_err(failed)?;
+    // If the client is gone, the first piece finds out.
+    let _ = measured.send((view.position().index, layout.bytes));
+    let mut out = Outlet {
+        pieces,
+        wait: Some((begun.elapsed() * WAIT_FACTOR).min(WAIT_MAX)),
+        rest,
+        hash: Sha256::new(),
+        yielder: CpuYielder::default(),
+    };
+    layout.write(&mut out).map_err(failed)?;
+    out.rest.rewind()?;
+    Ok((
+        out.rest.into_file(),
+        Bytes::copy_from_slice(&out.hash.finalize()),
+    ))
+}
+
+/// Passes bytes to the stream, and to a file once the client has been too slow.
+struct Outlet<'a> {
+    pieces: mpsc::Sender<Bytes>,
+    /// How much longer it may wait. `None` once the file is in use.
+    wait: Option<Duration>,
+    rest: SpareFile<'a>,
+    hash: Sha256,
+    yielder: CpuYielder,
+}
+
+impl Write for Outlet<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.pieces.is_closed() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        for step in bytes.chunks(HASH_STEP_BYTES) {
+            self.hash.update(step);
+            self.yielder.tick();
+        }
+        while let Some(wait) = self.wait {
+            if let Ok(room) = self.pieces.try_reserve() {
+                room.send(Bytes::copy_from_slice(bytes));
+                return Ok(bytes.len());
+            }
+            let begun = Instant::now();
+            std::thread::sleep(WAIT_STEP);
+            self.wait = wait.checked_sub(begun.elapsed());
+        }
+        self.rest.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.rest.flush()
+    }
+}

@@ -1,0 +1,465 @@
+//! The Tenants service: platform administrators create, change and remove tenants.
+
+pub(crate) mod audit;
+
+use super::Connection;
+use super::kv::unexpected;
+use crate::calls::call::Call;
+use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::status;
+use holdfast_login::tenant_identity::{
+    Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge,
+};
+use holdfast_login::unix_now;
+use holdfast_metrics::Rpc;
+use holdfast_proto::admin as pb;
+use holdfast_state::{
+    Answer, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit, TenantLimits,
+    TenantMode, TenantRecord, TenantUid,
+};
+use holdfast_storage::TenantId;
+use std::collections::BTreeSet;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+use tonic::{Request, Status};
+
+/// Tenants in one response.
+const PAGE: usize = 1_000;
+/// How long a deleted tenant can be restored by default: a day.
+const GRACE_SECS: u64 = 86_400;
+/// The longest grace period: ten years. A longer one is probably a wrong unit.
+const GRACE_SECS_MAX: u64 = 10 * 366 * 86_400;
+
+/// Access to the records of tenants, for this role.
+struct LookAtTenants(RequiredRole<'static>);
+
+impl RequiredAccess for LookAtTenants {
+    fn required_role(&self) -> RequiredRole<'_> {
+        self.0
+    }
+
+    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+}
+
+/// The Tenants service.
+impl Connection {
+    pub(crate) async fn tenant_create(
+        self: &Arc<Self>,
+        request: Request<pb::TenantCreateRequest>,
+    ) -> Result<Reply<pb::TenantCreateResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantCreate, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            let accepts_platform_ca = wire.client_ca_pem.is_empty();
+            if !accepts_platform_ca {
+                self.check_future_cas(&wire).await?;
+            }
+            let change = TenantChange::Create {
+                name: wire.name,
+                limits: limits(&wire.limits)?,
+                // Never the choice of the caller: an old UID would revive old proofs and URIs.
+                uid: TenantUid(rand::random()),
+                accepts_platform_ca,
+                now: unix_now(),
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let mut warning = String::new();
+            if self.node().config.lacks_backup_key() {
+                warning.push_str(super::maintenance::snapshot::NO_BACKUP_KEY);
+                tracing::warn!("{warning}");
+            }
+            Ok(pb::TenantCreateResponse { tenant, warning })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_list(
+        self: &Arc<Self>,
+        request: Request<pb::TenantListRequest>,
+    ) -> Result<Reply<pb::TenantListResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantList, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            self.linearizable().await?;
+            call.authorize(LookAtTenants(RequiredRole::PlatformAdmin))
+                .await?;
+            let registry = self.node().tenants.registry();
+            let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
+            let mut more = false;
+            if wire.name.is_empty() {
+                let limit = usize::try_from(wire.limit).ok().filter(|limit| *limit > 0);
+                let limit = limit.map_or(PAGE, |limit| limit.min(PAGE));
+                let mut rest = registry.after(&wire.after);
+                found.extend(
+                    rest.by_ref()
+                        .take(limit)
+                        .map(|(id, record)| (id, record.clone())),
+                );
+                more = rest.next().is_some();
+            } else if wire.name == DEFAULT_LIMITS {
+                found.push((TenantId(0), Arc::new(registry.default_limits_record())));
+            } else {
+                let (id, record) = registry
+                    .named(&wire.name)
+                    .ok_or_else(|| status::refused(&TenantError::NotFound.into()))?;
+                found.push((id, record.clone()));
+            }
+            drop(registry);
+            let tenants = found.iter().map(|(id, record)| self.shown(*id, record));
+            Ok(pb::TenantListResponse {
+                tenants: tenants.collect(),
+                more,
+            })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_update(
+        self: &Arc<Self>,
+        request: Request<pb::TenantUpdateRequest>,
+    ) -> Result<Reply<pb::TenantUpdateResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantUpdate, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            let reset = wire.reset_limits.iter().map(|name| limit(name));
+            let change = TenantChange::Limit {
+                name: wire.name,
+                set: limits(&wire.limits)?,
+                reset: reset.collect::<Result<_, Status>>()?,
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantUpdateResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_rename(
+        self: &Arc<Self>,
+        request: Request<pb::TenantRenameRequest>,
+    ) -> Result<Reply<pb::TenantRenameResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantRename, request).await;
+        call.entry()
+            .object(&format!("{}, {}", wire.name, wire.new_name));
+        call.run(async {
+            let change = TenantChange::Rename {
+                name: wire.name,
+                new_name: wire.new_name,
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantRenameResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_set_mode(
+        self: &Arc<Self>,
+        request: Request<pb::TenantSetModeRequest>,
+    ) -> Result<Reply<pb::TenantSetModeResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantSetMode, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            let mode = match pb::TenantMode::try_from(wire.mode) {
+                Ok(pb::TenantMode::Active) => TenantMode::Active,
+                Ok(pb::TenantMode::ReadOnly) => TenantMode::ReadOnly,
+                Ok(pb::TenantMode::Frozen) => TenantMode::Frozen,
+                Ok(pb::TenantMode::Unspecified) | Err(_) => {
+                    return Err(Status::invalid_argument("etcdserver: unknown tenant mode"));
+                }
+            };
+            let change = TenantChange::SetMode {
+                name: wire.name,
+                mode,
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantSetModeResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_delete(
+        self: &Arc<Self>,
+        request: Request<pb::TenantDeleteRequest>,
+    ) -> Result<Reply<pb::TenantDeleteResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantDelete, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            let grace = match wire.grace_seconds {
+                None => GRACE_SECS,
+                Some(seconds) => u64::try_from(seconds)
+                    .ok()
+                    .filter(|seconds| *seconds <= GRACE_SECS_MAX)
+                    .ok_or_else(|| {
+                        Status::invalid_argument(format!(
+                            "etcdserver: the grace period must be between 0 and {GRACE_SECS_MAX} seconds"
+                        ))
+                    })?,
+            };
+            let change = TenantChange::Delete {
+                name: wire.name,
+                force: wire.force,
+                purged_at: unix_now().saturating_add(grace),
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantDeleteResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_undelete(
+        self: &Arc<Self>,
+        request: Request<pb::TenantUndeleteRequest>,
+    ) -> Result<Reply<pb::TenantUndeleteResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantUndelete, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            let change = TenantChange::Undelete { name: wire.name };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantUndeleteResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_register_client_cas(
+        self: &Arc<Self>,
+        request: Request<pb::TenantRegisterClientCasRequest>,
+    ) -> Result<Reply<pb::TenantRegisterClientCasResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantRegisterClientCas, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            self.linearizable().await?;
+            let (id, record) = {
+                let registry = self.node().tenants.registry();
+                let (id, record) = registry
+                    .named(&wire.name)
+                    .ok_or_else(|| refused(TenantError::NotFound))?;
+                (id, record.clone())
+            };
+            let request = RegistrationRequest {
+                applicant: Applicant::Platform,
+                client_ca_pem: &wire.client_ca_pem,
+                accepts_platform_ca: wire.accepts_platform_ca,
+                proof_pem: &wire.proof_pem,
+                keeps_access: None,
+            };
+            let verified = self.registration_check().verify(id, &record, request);
+            let change = TenantChange::Register {
+                uid: record.uid,
+                registration: verified.map_err(refused)?,
+            };
+            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            Ok(pb::TenantRegisterClientCasResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_get_own(
+        self: &Arc<Self>,
+        request: Request<pb::TenantGetOwnRequest>,
+    ) -> Result<Reply<pb::TenantGetOwnResponse>, Status> {
+        let (call, _) = self.begin(Rpc::TenantGetOwn, request).await;
+        call.run(async {
+            self.linearizable().await?;
+            // A client can then rely on this member accepting the CAs in the response.
+            self.node().until_tenants_known().await;
+            call.authorize(LookAtTenants(RequiredRole::Admin)).await?;
+            let record = self.own_record()?;
+            let tenant = Some(self.shown(self.tenant.id, &record));
+            Ok(pb::TenantGetOwnResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    pub(crate) async fn tenant_set_client_cas(
+        self: &Arc<Self>,
+        request: Request<pb::TenantSetClientCasRequest>,
+    ) -> Result<Reply<pb::TenantSetClientCasResponse>, Status> {
+        let (call, wire) = self.begin(Rpc::TenantSetClientCas, request).await;
+        call.run(async {
+            call.check_policy().await?;
+            self.linearizable().await?;
+            let record = self.own_record()?;
+            let request = RegistrationRequest {
+                applicant: Applicant::Tenant,
+                client_ca_pem: &wire.client_ca_pem,
+                accepts_platform_ca: wire.accepts_platform_ca,
+                proof_pem: &wire.proof_pem,
+                keeps_access: self
+                    .certificate
+                    .as_deref()
+                    .filter(|_| self.is_of_tenant && !wire.force),
+            };
+            let verified = self
+                .registration_check()
+                .verify(self.tenant.id, &record, request);
+            let command = Command::SetClientCas(verified.map_err(refused)?);
+            let tenant = Some(self.change_tenant(&call, command).await?);
+            Ok(pb::TenantSetClientCasResponse { tenant })
+        })
+        .await
+        .map(Reply::new)
+    }
+
+    async fn change_tenant(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        command: Command,
+    ) -> Result<pb::Tenant, Status> {
+        let command = call.authorize(command).await?;
+        match self.commit(call, command).await? {
+            Answer::Tenant(id, record) => {
+                self.node().until_tenants_known().await;
+                Ok(self.shown(id, &record))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn own_record(&self) -> Result<Arc<TenantRecord>, Status> {
+        let record = self.node().tenants.registry().get(self.tenant.id).cloned();
+        record.ok_or_else(|| refused(TenantError::NotFound))
+    }
+
+    fn registration_check(&self) -> RegistrationCheck<'_> {
+        RegistrationCheck {
+            cluster: self.node().identity.cluster,
+            tls: self.tls.as_ref().map(|tls| &tls.tls),
+            now: SystemTime::now(),
+        }
+    }
+
+    /// Avoids creating a tenant whose CAs cannot be registered afterwards.
+    async fn check_future_cas(
+        self: &Arc<Self>,
+        wire: &pb::TenantCreateRequest,
+    ) -> Result<(), Status> {
+        self.linearizable().await?;
+        let cas = self
+            .registration_check()
+            .preview(&wire.client_ca_pem)
+            .map_err(refused)?;
+        let registry = self.node().tenants.registry();
+        if let Some((_, record)) = registry.named(&wire.name)
+            && record.client_cas.is_empty()
+            && !record.accepts_platform_ca
+            && !record.is_deleted()
+        {
+            return Err(Status::already_exists(
+                "etcdserver: tenant already exists, but has no client CA yet: continue with `holdfastctl tenant register-client-ca`",
+            ));
+        }
+        registry.check_name_is_free(&wire.name).map_err(refused)?;
+        registry.check_cas(None, &cas).map_err(refused)
+    }
+
+    /// A tenant as administrators see it.
+    fn shown(&self, id: TenantId, record: &TenantRecord) -> pb::Tenant {
+        let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
+        let mode = match record.mode {
+            TenantMode::Active => pb::TenantMode::Active,
+            TenantMode::ReadOnly => pb::TenantMode::ReadOnly,
+            TenantMode::Frozen => pb::TenantMode::Frozen,
+        };
+        let limits = record.limits.iter();
+        let traffic = self.node().traffic.find(id);
+        let (connections, counts) = traffic
+            .map(|traffic| (traffic.connections(), traffic.counts()))
+            .unwrap_or_default();
+        let tenant = self.node().tenants.get(id);
+        let alarms = tenant.iter().flat_map(|tenant| tenant.alarms());
+        let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
+        let usage = tenant.map(|tenant| pb::TenantUsage {
+            keys: tenant.keys() as i64,
+            bytes: tenant.size_bytes() as i64,
+            revision: tenant.revision(),
+            leases: tenant.lease_count() as i64,
+            watch_streams: tenant.watch_stream_count() as i64,
+            users: tenant.auth().users().len() as i64,
+            connections: connections as i64,
+            requests: counts.all_requests() as i64,
+            received_bytes: counts.received_bytes as i64,
+            sent_bytes: counts.sent_bytes as i64,
+            units: self.node().accounts.units_of(id) as i64,
+        });
+        let pems = record.client_cas.iter();
+        let (uid, challenge) = match record.uid {
+            TenantUid(0) => Default::default(),
+            uid => (
+                uid.to_string(),
+                challenge(self.node().identity.cluster, record).to_string(),
+            ),
+        };
+        pb::Tenant {
+            name: record.name.clone(),
+            id: id.0,
+            mode: mode as i32,
+            created_at_unix: seconds(record.created_at),
+            purged_at_unix: record.purged_at.map_or(0, seconds),
+            limits: limits
+                .map(|(limit, value)| {
+                    let value = i64::try_from(*value).unwrap_or(i64::MAX);
+                    (limit.name().to_owned(), value)
+                })
+                .collect(),
+            client_ca_pem: pems
+                .map(|ca| holdfast_certs::certificate_pem(&ca.certificate))
+                .collect(),
+            usage,
+            alarms: alarms.into_iter().map(str::to_owned).collect(),
+            uid,
+            challenge,
+            accepts_platform_ca: record.accepts_platform_ca,
+            client_ca_expires_at_unix: record.first_ca_expiry().map_or(0, seconds),
+        }
+    }
+}
+
+fn refused(error: impl Into<RegistrationError>) -> Status {
+    match error.into() {
+        RegistrationError::Tenant(error) => status::refused(&error.into()),
+        error @ RegistrationError::Ca(_) => Status::invalid_argument(error.to_string()),
+        error => Status::failed_precondition(error.to_string()),
+    }
+}
+
+fn limit(name: &str) -> Result<TenantLimit, Status> {
+    TenantLimit::from_name(name).ok_or_else(|| {
+        let known: Vec<&str> = TenantLimit::ALL.iter().map(|limit| limit.name()).collect();
+        Status::invalid_argument(format!(
+            "etcdserver: unknown limit {name:?}: the limits are {}",
+            known.join(", ")
+        ))
+    })
+}
+
+fn limits(wire: &HashMap<String, i64>) -> Result<TenantLimits, Status> {
+    let checked = wire.iter().map(|(name, value)| {
+        let value = u64::try_from(*value).map_err(|_| {
+            Status::invalid_argument(format!("etcdserver: limit {name:?} must not be negative"))
+        })?;
+        let limit = limit(name)?;
+        if !limit.values().contains(&value) {
+            let (least, most) = limit.values().into_inner();
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: limit {name:?} must be between {least} and {most}"
+            )));
+        }
+        Ok((limit, value))
+    });
+    checked.collect()
+}

@@ -1,0 +1,114 @@
+//! Resource limits of the process: file descriptors and core files.
+
+use holdfast_config::Config;
+use holdfast_node::admission::accounts::CALL_DESCRIPTORS;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Descriptors for the store (128 cached files, and those that it writes), the listeners for metrics
+/// (128 connections), other members, the audit log, backups, and the calls of clients.
+const FIXED_FILES: u64 = 448 + CALL_DESCRIPTORS;
+/// Descriptors for each worker: its event loop, and what it and a long read have open for a moment.
+const WORKER_FILES: u64 = 8;
+/// The log keeps its segments open. They are this short while it has no spare one.
+const SHORT_SEGMENT_BYTES: u64 = 1 << 20;
+/// Segments besides those for members that catch up.
+const RECENT_SEGMENTS: u64 = 512;
+/// The least descriptors that the log and the clients share.
+const SHARED_FILES_MIN: u64 = 256;
+/// With a core size limit of 1, Linux writes no core file and does not pipe one to a handler either
+/// (core(5)).
+const NO_CORE_FILE: u64 = 1;
+
+/// The limit of open files does not suffice.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the limit of open files is {files}, but {workers} workers need at least {needed}: raise it with `ulimit -n` or LimitNOFILE, or lower --workers"
+)]
+pub(crate) struct TooFewFiles {
+    files: u64,
+    workers: usize,
+    needed: u64,
+}
+
+/// Lowers `--max-connections` until clients cannot take the descriptors that the member needs. A log
+/// or store that cannot open a file stops the process.
+pub(crate) fn reserve_files(config: &mut Config, workers: usize) -> Result<(), TooFewFiles> {
+    let most = connections_within(raise_files(), workers, config.snapshot_catchup_bytes)?;
+    let most = usize::try_from(most).unwrap_or(usize::MAX);
+    if most < config.max_connections {
+        tracing::warn!(
+            max_connections = most,
+            "lowered --max-connections to what the limit of open files permits"
+        );
+        config.max_connections = most;
+    }
+    Ok(())
+}
+
+fn connections_within(files: u64, workers: usize, catchup_bytes: u64) -> Result<u64, TooFewFiles> {
+    let reserved = FIXED_FILES + WORKER_FILES * workers as u64;
+    let needed = reserved + SHARED_FILES_MIN;
+    if files < needed {
+        return Err(TooFewFiles {
+            files,
+            workers,
+            needed,
+        });
+    }
+    let (shared, segments) = (
+        files - reserved,
+        RECENT_SEGMENTS + catchup_bytes / SHORT_SEGMENT_BYTES,
+    );
+    Ok(shared - segments.min(shared / 2))
+}
+
+/// Raises the limit of file descriptors to the hard limit, and returns it. Shells and old service
+/// managers start programs with a limit of 1,024.
+fn raise_files() -> u64 {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    let files = match setrlimit(Resource::Nofile, wanted) {
+        Ok(()) => maximum,
+        Err(error) => {
+            tracing::warn!(%error, "cannot raise the limit of open files");
+            current
+        }
+    };
+    files.unwrap_or(u64::MAX)
+}
+
+/// Disables core files, which would contain keys, values, passwords and private keys.
+pub(crate) fn forbid_core_files() {
+    let limit = Rlimit {
+        current: Some(NO_CORE_FILE),
+        ..getrlimit(Resource::Core)
+    };
+    let limit = match limit.maximum {
+        Some(0) => Rlimit {
+            current: Some(0),
+            ..limit
+        },
+        _ => limit,
+    };
+    if let Err(error) = setrlimit(Resource::Core, limit) {
+        tracing::warn!(%error, "cannot disable core files, which would contain keys and values");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_get_only_the_descriptors_that_the_member_does_not_need() {
+        let connections = |files, workers| connections_within(files, workers, 1 << 30).ok();
+        assert_eq!(connections(256, 2), None);
+        assert_eq!(connections(1_024, 2), Some(254));
+        assert_eq!(connections(1_024, 128), None);
+        assert_eq!(connections(4_096, 2), Some(2_044));
+        assert_eq!(connections(65_536, 128), Some(62_476));
+    }
+}

@@ -1,0 +1,152 @@
+//! Startup of a member, from its restored state to serving clients, with log messages about what it
+//! waits for.
+
+use super::initial_setup;
+use holdfast_config::Feature;
+use holdfast_node::Node;
+use holdfast_node::cluster;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Delay before the next check for a leader.
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// How often the log repeats what the startup waits for.
+const TELL_AGAIN: Duration = Duration::from_secs(5);
+/// How long startup waits for the log's reserved segment. A slow disk may complete it later.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
+const RESERVE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Waits until this member belongs to a working cluster, and has applied all entries that were
+/// committed when it started. Only then may clients read.
+pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
+    node.take_members(&node.tenants.members());
+    tokio::select! {
+        published = cluster::publish(node) => published?,
+        never = tell(node) => match never {}
+    }
+    tokio::select! {
+        () = readable(node) => {}
+        never = tell(node) => match never {}
+    }
+    // The replayed log may have published the version of an earlier start, with a higher level.
+    cluster::publish(node).await?;
+    if node
+        .config
+        .feature_gates
+        .enabled(Feature::InitialCorruptCheck)
+    {
+        node.check_own_data().await?;
+    }
+    initial_setup::initial_auth(node).await?;
+    initial_setup::publish_token_key(node).await?;
+    // With this reserve, deletes and compactions can still be logged when the disk is full.
+    let spares = node.group.spares();
+    let begun = Instant::now();
+    while !spares.has_reserve() && !node.disks.is_low() && begun.elapsed() < RESERVE_TIMEOUT {
+        tokio::time::sleep(RESERVE_POLL_INTERVAL).await;
+    }
+    // The replayed log may have created tenants.
+    node.until_tenants_known().await;
+    node.readiness.set();
+    Ok(())
+}
+
+async fn readable(node: &Node) {
+    while wants_vote(node) {
+        // As a learner, this member would reject most calls.
+        tokio::time::sleep(ASK_AGAIN / 10).await;
+    }
+    while node.linearizable().await.is_err() {
+        // Usually this call has waited for a leader until its timeout. But if raft has failed or
+        // the log is full, the error comes at once.
+        tokio::time::sleep(ASK_AGAIN).await;
+    }
+}
+
+fn wants_vote(node: &Node) -> bool {
+    let members = node.tenants.members();
+    let own = members.get(node.identity.member);
+    own.is_some_and(|member| member.wants_vote)
+}
+
+/// Periodically logs what the startup waits for.
+async fn tell(node: &Node) -> Infallible {
+    loop {
+        tokio::time::sleep(TELL_AGAIN).await;
+        let reason = waits_for(node);
+        let unreachable = unreachable(node);
+        if unreachable.is_empty() {
+            tracing::warn!(reason, "not ready to serve clients yet");
+        } else {
+            tracing::warn!(reason, unreachable, "not ready to serve clients yet");
+        }
+    }
+}
+
+/// Why the other members are unreachable. Often they share one reason, such as an expired
+/// certificate.
+fn unreachable(node: &Node) -> String {
+    let members = node.tenants.members();
+    let net = &node.cluster.net;
+    let mut all: Vec<String> = members
+        .iter()
+        .filter_map(|member| {
+            Some(format!(
+                "{}: {}",
+                member.name,
+                net.last_error_of(member.id)?
+            ))
+        })
+        .collect();
+    all.sort_unstable();
+    all.join("; ")
+}
+
+/// What a member waits for before it serves clients.
+pub(crate) fn waits_for(node: &Node) -> String {
+    if let Some(by) = node.cluster.given_up_by.get() {
+        return format!(
+            "removed from the cluster: member {by} was started with --force-new-cluster"
+        );
+    }
+    if node.is_revoked() {
+        return "the other members reject this member because its certificate is revoked"
+            .to_owned();
+    }
+    let (members, me) = (node.tenants.members(), node.identity.member);
+    let connected = node.cluster.net.connected();
+    if members.is_empty() {
+        return match connected.is_empty() {
+            true => "waiting for the other members: cannot reach any of them".to_owned(),
+            false => "waiting for the cluster's data from the leader".to_owned(),
+        };
+    }
+    if node.status.leader() != 0 && wants_vote(node) {
+        return "waiting to be promoted to a voter, which happens when this member has caught up with the leader".to_owned();
+    }
+    if node.status.leader() != 0 {
+        return "waiting to catch up with the entries that the leader has committed".to_owned();
+    }
+    let voters = members.voters();
+    let mut missing: Vec<&str> = members
+        .iter()
+        .filter(|member| voters.contains(&member.id) && member.id != me)
+        .filter(|member| !connected.contains(&member.id))
+        .map(|member| match &*member.name {
+            "" => member.peer_urls.first().map_or("", String::as_str),
+            name => name,
+        })
+        .collect();
+    missing.sort_unstable();
+    let here = voters.len() - missing.len();
+    if here > voters.len() / 2 {
+        return "waiting for the election of a leader".to_owned();
+    }
+    format!(
+        "waiting for a majority: {here} of {} members, cannot reach {}",
+        voters.len(),
+        missing.join(", ")
+    )
+}

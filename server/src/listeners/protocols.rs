@@ -1,0 +1,160 @@
+//! Serves an established connection with HTTP/2 or HTTP/1, and sets the limits of both.
+
+use super::router::Router;
+use holdfast_config::Config;
+use holdfast_connections::hang_up::NoticesHangUp;
+use holdfast_connections::header_timer::HeaderTimer;
+use holdfast_connections::http2::{
+    ErrorCode, Http2Connection, KeepAlive, Limits, Peeked, ServeError,
+};
+use holdfast_connections::listen::{Purpose, Stream, Throttle};
+use holdfast_connections::metered::Metered;
+use holdfast_node::Node;
+use holdfast_streams::Coalesce;
+use hyper::server::conn::http1::Builder;
+use hyper_util::rt::TokioIo;
+use std::time::{Duration, Instant};
+
+type ClientStream = Peeked<NoticesHangUp>;
+
+/// Serves a connection until it ends. `refusals` limits the log lines about abusive clients.
+pub(crate) async fn serve(node: &Node, stream: Stream, router: Router, refusals: &Throttle) {
+    let chose_http2 = stream.chose_http2();
+    let mut stream = Peeked::new(NoticesHangUp::new(stream));
+    let is_http2 = chose_http2
+        || tokio::select! {
+            found = stream.has_preface() => match found {
+                Ok(has_preface) => has_preface,
+                Err(error) => return tracing::debug!(%error, "connection ended"),
+            },
+            () = stopping(node) => return,
+        };
+    // Boxed, so that a connection has only the memory of its own protocol.
+    match is_http2 {
+        true => Box::pin(serve_http2(node, stream, router, refusals)).await,
+        false => Box::pin(serve_http1(node, stream, router)).await,
+    }
+}
+
+async fn stopping(node: &Node) {
+    // The node holds the sender.
+    let _ = node
+        .shutdown
+        .subscribe()
+        .wait_for(|stopping| *stopping)
+        .await;
+}
+
+fn metered<S>(stream: S, router: &Router) -> Metered<S> {
+    let connection = &router.connection;
+    let (metrics, counts) = (&connection.node().metrics, &connection.traffic.bytes);
+    Metered::new(
+        stream,
+        metrics.clone(),
+        counts.clone(),
+        connection.memory.clone(),
+    )
+}
+
+async fn serve_http2(node: &Node, stream: ClientStream, router: Router, refusals: &Throttle) {
+    let (stream, client) = (metered(stream, &router), router.connection.clone());
+    let (tasks, memory) = (client.tasks.clone(), client.memory.clone());
+    let mut connection = Http2Connection::new(stream, router, limits(&node.config), tasks, memory);
+    match connection
+        .serve(node.readiness.ready(), stopping(node))
+        .await
+    {
+        Ok(()) => {}
+        Err(ServeError::Io(error)) => return tracing::debug!(%error, "connection ended"),
+        // Clients that have gone are no reason for an alert.
+        Err(ServeError::Client(error)) if error.code == ErrorCode::NO_ERROR => {
+            tracing::debug!(%error, "connection ended");
+        }
+        Err(ServeError::Client(error)) => {
+            node.metrics.connection_refused("http2");
+            if let Some(held_back) = refusals.pass(Instant::now()) {
+                tracing::warn!(
+                    "remote-addr" = client.client_address.map(tracing::field::display),
+                    reason = error.reason,
+                    held_back,
+                    "closing a connection whose client breaks a rule or a limit of HTTP/2"
+                );
+            }
+        }
+    }
+    connection.close().await;
+}
+
+fn limits(config: &Config) -> Limits {
+    let timeout = config.grpc_keepalive.timeout;
+    let interval = config.grpc_keepalive.interval;
+    Limits {
+        streams: config.max_concurrent_streams.min(STREAMS_MAX),
+        header_list_bytes: HEADER_LIST_BYTES,
+        stream_window: STREAM_WINDOW,
+        connection_window: CONNECTION_WINDOW,
+        preface_timeout: config.tls_handshake_timeout,
+        keep_alive: interval.map(|interval| KeepAlive { interval, timeout }),
+        ..Limits::default()
+    }
+}
+
+async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
+    let builder = http1_builder(&router);
+    let stream = metered(Coalesce::new(stream), &router);
+    let mut shutdown = node.shutdown.subscribe();
+    let upgraded = router.upgraded.clone();
+    let serving = builder
+        .serve_connection(TokioIo::new(stream), router)
+        .with_upgrades();
+    tokio::pin!(serving);
+    let mut ending = false;
+    loop {
+        tokio::select! {
+            result = serving.as_mut() => {
+                if let Err(error) = result {
+                    return tracing::debug!(%error, "connection ended");
+                }
+                break;
+            }
+            _ = shutdown.wait_for(|stopping| *stopping), if !ending => {
+                ending = true;
+                serving.as_mut().graceful_shutdown();
+            }
+        }
+    }
+    upgraded.run().await;
+}
+
+/// HTTP/2 receive window of a stream, in bytes: more than the largest request by default.
+const STREAM_WINDOW: u32 = 2 << 20;
+/// HTTP/2 receive window of a connection, in bytes.
+const CONNECTION_WINDOW: u32 = 4 << 20;
+/// Maximum size of a request's headers: enough for tokens, but a limit for CONTINUATION floods
+/// (2024).
+const HEADER_LIST_BYTES: u32 = 32 << 10;
+/// Maximum number of streams of a connection, unless the configuration sets a lower one. Each needs
+/// a few kilobytes.
+const STREAMS_MAX: u32 = 20_000;
+
+/// Time limit for the headers of an HTTP/1 request, from their first byte.
+const HEADERS_MAX: Duration = Duration::from_secs(10);
+/// How long a client's HTTP/1 connection may be idle.
+const HTTP1_IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+/// Limit of HTTP/1's buffers in bytes, and so of a request's headers.
+const HTTP1_BUFFER: usize = 64 << 10;
+
+fn http1_builder(router: &Router) -> Builder {
+    let idle_max = match router.surfaces.purpose {
+        Purpose::Clients => HTTP1_IDLE_MAX,
+        Purpose::Metrics => HEADERS_MAX,
+    };
+    let mut builder = Builder::new();
+    builder
+        .timer(HeaderTimer::new(router.connection.memory.clone(), idle_max))
+        .max_buf_size(HTTP1_BUFFER)
+        // Otherwise hyper copies each chunk to a buffer that never shrinks, and is not counted.
+        .writev(true)
+        .header_read_timeout(HEADERS_MAX);
+    builder
+}

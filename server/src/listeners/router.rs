@@ -1,0 +1,380 @@
+//! Routes the requests of a connection: gRPC and JSON to the services, the rest to the pages.
+
+use crate::gateway::{self, Upgraded, browsers};
+use crate::grpc::{Connection, policy_of};
+use crate::lifecycle::startup;
+use crate::monitoring::pages;
+use crate::monitoring::probe::{NodeProbe, TenantProbe};
+use crate::v2;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::Map;
+use holdfast_auth::{HttpPolicy, http_policy};
+use holdfast_config::Profile;
+use holdfast_connections::answer_body::{AnswerBody, PendingResponse};
+use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, Kind};
+use holdfast_connections::http2::{self, RequestHead};
+use holdfast_connections::listen::Purpose;
+use holdfast_connections::request_body::RequestBody;
+use holdfast_metrics::Rpc;
+use holdfast_storage::TenantId;
+use hyper::body::Incoming;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+/// The APIs that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Surfaces {
+    pub(crate) grpc: bool,
+    pub(crate) http: bool,
+    pub(crate) purpose: Purpose,
+}
+
+/// Handles the requests of one connection.
+#[derive(Clone)]
+pub(crate) struct Router {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) probe: Arc<NodeProbe>,
+    pub(crate) surfaces: Surfaces,
+    /// Whether the connection is plaintext: only then the Host header is checked (CVE-2018-1099).
+    pub(crate) is_plaintext: bool,
+    pub(crate) upgraded: Upgraded,
+    pub(crate) v2_login: Arc<v2::LastLogin>,
+}
+
+type HyperResult = Result<http::Response<AnswerBody>, Infallible>;
+
+impl hyper::service::Service<http::Request<Incoming>> for Router {
+    type Response = http::Response<AnswerBody>;
+    type Error = Infallible;
+    type Future = Map<PendingResponse, fn(Self::Response) -> HyperResult>;
+
+    fn call(&self, request: http::Request<Incoming>) -> Self::Future {
+        let response = self.route(request.map(RequestBody::Http1));
+        response.map(|response| Ok(AnswerBody::with_content_type(response)))
+    }
+}
+
+impl http2::Service for Router {
+    fn call(&self, head: &RequestHead, body: RequestBody) -> PendingResponse {
+        // The short way of a gRPC call needs no URI, and few of the headers.
+        if self.surfaces.grpc
+            && http2::is_grpc(head)
+            && let Some(rpc) = str::from_utf8(head.path()).ok().and_then(Rpc::from_path)
+        {
+            let metadata = http2::to_metadata(head);
+            let authority = || http2::to_authority(head);
+            if self.connection.is_misdirected(authority, &metadata) {
+                return self.refuse_misdirected(true);
+            }
+            return self.call_rpc(rpc, metadata, body);
+        }
+        match http2::to_request(head, body) {
+            Some(request) => self.route(request),
+            None => self.refuse(http::StatusCode::BAD_REQUEST),
+        }
+    }
+}
+
+impl Router {
+    fn route(&self, request: http::Request<RequestBody>) -> PendingResponse {
+        let is_grpc = request
+            .headers()
+            .get(http::header::CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let authority = || request.uri().authority().cloned();
+        if self.connection.is_misdirected(authority, request.headers()) {
+            self.refuse_misdirected(is_grpc && request.version() == http::Version::HTTP_2)
+        } else if is_grpc && request.version() != http::Version::HTTP_2 {
+            // gRPC requires HTTP/2. An HTTP/1.1 request may come from a web page in a browser, and
+            // gRPC requests are not checked for Host and Origin.
+            self.refuse(http::StatusCode::HTTP_VERSION_NOT_SUPPORTED)
+        } else if is_grpc && self.surfaces.grpc {
+            self.grpc(request)
+        } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
+            self.counted(request, Router::gateway)
+        } else if !is_grpc && self.has_v2() && holdfast_v2_api::serves(request.uri().path()) {
+            self.v2(request)
+        } else if self.surfaces.http && !is_grpc {
+            self.counted(request, Router::http)
+        } else {
+            self.refuse(http::StatusCode::NOT_FOUND)
+        }
+    }
+
+    /// Counts the head of a request until it has a response. With HPACK, a few bytes of the client can
+    /// be 32 KiB of headers.
+    fn counted(
+        &self,
+        request: http::Request<RequestBody>,
+        handle: fn(&Router, http::Request<RequestBody>) -> PendingResponse,
+    ) -> PendingResponse {
+        let head = CountedRequest::new(self.memory());
+        let uri = request.uri();
+        let uri_bytes = uri
+            .path_and_query()
+            .map_or(0, |target| target.as_str().len())
+            + uri.authority().map_or(0, |host| host.as_str().len());
+        match head
+            .begin(request.headers())
+            .and_then(|()| head.add(uri_bytes))
+        {
+            Ok(()) => Box::pin(handle(self, request).inspect(move |_| drop(head))),
+            Err(_) => self.refuse(http::StatusCode::TOO_MANY_REQUESTS),
+        }
+    }
+
+    fn memory(&self) -> Arc<ConnectionMemory> {
+        self.connection.memory.clone()
+    }
+
+    /// A response with a status and an empty body.
+    fn refuse(&self, status: http::StatusCode) -> PendingResponse {
+        let mut response = http::Response::new(AnswerBody::page(self.memory(), Bytes::new()));
+        *response.status_mut() = status;
+        Box::pin(std::future::ready(response))
+    }
+
+    fn refuse_call(&self, status: tonic::Status) -> PendingResponse {
+        let refusal = AnswerBody::refusal(self.memory(), status);
+        Box::pin(std::future::ready(refusal))
+    }
+
+    /// Refuses a request for the host name of another tenant. Its client or a proxy uses the
+    /// connection for several host names, and would read or write the wrong tenant's keys.
+    fn refuse_misdirected(&self, is_call: bool) -> PendingResponse {
+        if is_call {
+            return self.refuse_call(tonic::Status::invalid_argument(MISDIRECTED));
+        }
+        let page = pages::plain_text(http::StatusCode::MISDIRECTED_REQUEST, MISDIRECTED);
+        let page = page.map(|page| AnswerBody::page(self.memory(), page));
+        Box::pin(std::future::ready(page))
+    }
+
+    fn grpc(&self, request: http::Request<RequestBody>) -> PendingResponse {
+        let (parts, body) = request.into_parts();
+        match Rpc::from_path(parts.uri.path()) {
+            Some(rpc) => self.call_rpc(rpc, parts.headers, body),
+            None => self.refuse_call(unimplemented(parts.uri.path())),
+        }
+    }
+
+    fn call_rpc(&self, rpc: Rpc, headers: http::HeaderMap, body: RequestBody) -> PendingResponse {
+        if policy_of(rpc).is_none() {
+            return self.refuse_call(unimplemented(rpc.path()));
+        }
+        if browsers::is_page_with_certificate(&self.connection, &headers) {
+            return self.refuse(http::StatusCode::FORBIDDEN);
+        }
+        match self.connection.serve_grpc(rpc, headers, body) {
+            Ok(response) => response,
+            Err(status) => self.refuse_call(status),
+        }
+    }
+
+    fn serves_http_clients(&self) -> bool {
+        self.surfaces.http && self.surfaces.purpose == Purpose::Clients
+    }
+
+    fn has_gateway(&self) -> bool {
+        self.serves_http_clients() && self.connection.node().config.enable_grpc_gateway
+    }
+
+    fn has_v2(&self) -> bool {
+        self.serves_http_clients() && self.connection.node().config.v2_prefix.is_some()
+    }
+
+    fn gateway(&self, request: http::Request<RequestBody>) -> PendingResponse {
+        let (connection, upgraded) = (self.connection.clone(), self.upgraded.clone());
+        let is_plaintext = self.is_plaintext;
+        Box::pin(async move {
+            let (node, (mut parts, body)) = (connection.node(), request.into_parts());
+            let response = match refuse_web_page(&connection, &parts, is_plaintext) {
+                Some(refusal) => refusal,
+                None => gateway::respond(&connection, &upgraded, &mut parts, body).await,
+            };
+            pages::with_cors(with_link(response), &parts, &node.settings().cors)
+        })
+    }
+
+    fn v2(&self, request: http::Request<RequestBody>) -> PendingResponse {
+        let (connection, is_plaintext) = (self.connection.clone(), self.is_plaintext);
+        let login = self.v2_login.clone();
+        Box::pin(async move {
+            let (node, (parts, body)) = (connection.node(), request.into_parts());
+            let prefix = node.config.v2_prefix.as_deref().unwrap_or_default();
+            let response = match refuse_web_page(&connection, &parts, is_plaintext) {
+                Some(refusal) => refusal,
+                None => v2::respond(&connection, &login, prefix, &parts, body).await,
+            };
+            pages::with_cors(response, &parts, &node.settings().cors)
+        })
+    }
+
+    fn http(&self, request: http::Request<RequestBody>) -> PendingResponse {
+        let probe = TenantProbe {
+            probe: self.probe.clone(),
+            tenant: self.connection.tenant.clone(),
+            sees_tenants: request.uri().path() == "/metrics"
+                && self.sees_tenants(request.headers()),
+        };
+        let (parts, _) = request.into_parts();
+        let plaintext = self.is_plaintext;
+        let (connection, memory) = (self.connection.clone(), self.memory());
+        let has_gateway = self.has_gateway();
+        let refused = self.refuse_page(&parts);
+        Box::pin(async move {
+            memory.room(Kind::Short).await;
+            let node = connection.node();
+            let page = match (pages::admit(&parts, plaintext, &node.config), refused) {
+                (Err(refused), _) | (Ok(()), Some(refused)) => refused,
+                (Ok(()), None) => pages::respond(&probe, &parts).await,
+            };
+            let page = if has_gateway { with_link(page) } else { page };
+            let page = pages::with_cors(page, &parts, &node.settings().cors);
+            page.map(|page| AnswerBody::page(memory, page))
+        })
+    }
+}
+
+impl Router {
+    /// Whether the client may see the names of all tenants and what they do. Whoever may connect to
+    /// a listener for metrics may.
+    fn sees_tenants(&self, headers: &http::HeaderMap) -> bool {
+        if self.surfaces.purpose == Purpose::Metrics {
+            return true;
+        }
+        let auth = self.connection.tenant.auth().clone();
+        let who = self.connection.identify(headers);
+        who.is_ok_and(|who| {
+            let access = auth.access(&who.caller);
+            access.is_ok_and(|access| access.is_platform_admin())
+        })
+    }
+
+    /// Rejects unauthenticated requests for protected endpoints. They are public on the listeners
+    /// for metrics (`--listen-metrics-urls`), and in profile `etcd`, whose scrapers do not
+    /// authenticate.
+    fn refuse_page(&self, parts: &http::request::Parts) -> Option<http::Response<Bytes>> {
+        let connection = &self.connection;
+        if http_policy(parts.uri.path()) != Some(HttpPolicy::Authenticated) {
+            return None;
+        }
+        if connection.tenant.id != TenantId::DEFAULT && parts.uri.path() != "/metrics" {
+            // The other pages are about all tenants.
+            return Some(pages::plain_text(
+                http::StatusCode::FORBIDDEN,
+                "this page is only for the administrators of the platform\n",
+            ));
+        }
+        // Anyone can connect to a tenant's host name.
+        let is_unknown = connection.identity.is_by_host_name();
+        let open = self.surfaces.purpose == Purpose::Metrics
+            || connection.node().identity.profile == Profile::Etcd && !is_unknown
+            || parts.method == http::Method::OPTIONS;
+        if open {
+            return None;
+        }
+        let node = connection.node();
+        let has_users = connection.tenant.auth().is_enabled();
+        if !node.readiness.is_ready() && node.settings().initial_auth && !has_users {
+            // Access cannot be checked before the initial setup has enabled authentication.
+            let status = http::StatusCode::SERVICE_UNAVAILABLE;
+            let reason = startup::waits_for(node);
+            return Some(pages::plain_text(status, &format!("not ready: {reason}\n")));
+        }
+        let denied = connection.identify(&parts.headers).err()?;
+        Some(pages::plain_text(
+            http::StatusCode::UNAUTHORIZED,
+            &format!("{denied}\n"),
+        ))
+    }
+}
+
+/// The checks of `Host` and `Origin` that precede the data APIs over HTTP.
+fn refuse_web_page(
+    connection: &Connection,
+    parts: &http::request::Parts,
+    is_plaintext: bool,
+) -> Option<http::Response<AnswerBody>> {
+    let refused = pages::admit(parts, is_plaintext, &connection.node().config).err();
+    let page = refused.or_else(|| browsers::refuse(connection, parts, is_plaintext))?;
+    Some(page.map(|page| AnswerBody::page(connection.memory.clone(), page)))
+}
+
+/// Tells the client of an unknown path where the served ones are listed (RFC 8631).
+fn with_link<B>(mut response: http::Response<B>) -> http::Response<B> {
+    if response.status() == http::StatusCode::NOT_FOUND {
+        let link = http::HeaderValue::from_static("</openapi.json>; rel=\"service-desc\"");
+        response.headers_mut().insert(http::header::LINK, link);
+    }
+    response
+}
+
+/// The response to requests for the host name of another tenant than the connection's.
+const MISDIRECTED: &str =
+    "etcdserver: the request's host name belongs to another tenant than its connection";
+
+/// Maximum length of an unknown path in an error, in characters.
+const SHOWN_PATH_CHARS: usize = 200;
+
+fn unimplemented(path: &str) -> tonic::Status {
+    // The path is returned in a header, percent-encoded to up to three times its length, and flow
+    // control does not apply to headers.
+    let path = path
+        .char_indices()
+        .nth(SHOWN_PATH_CHARS)
+        .map_or(path, |(end, _)| &path[..end]);
+    // These texts are from grpc-go.
+    let known = |service: &str| Rpc::ALL.iter().any(|rpc| rpc.service() == service);
+    let text = match path.trim_start_matches('/').split_once('/') {
+        Some((service, method)) if known(service) => {
+            format!("unknown method {method} for service {service}")
+        }
+        Some((service, _)) => format!("unknown service {service}"),
+        None => format!("malformed method name: {path:?}"),
+    };
+    tonic::Status::unimplemented(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prost::Message;
+    use std::collections::BTreeSet;
+
+    fn described() -> BTreeSet<String> {
+        let set = prost_types::FileDescriptorSet::decode(holdfast_proto::FILE_DESCRIPTOR_SET)
+            .expect("our own descriptors decode");
+        let mut paths = BTreeSet::new();
+        for file in &set.file {
+            for service in &file.service {
+                for method in &service.method {
+                    paths.insert(format!(
+                        "/{}.{}/{}",
+                        file.package(),
+                        service.name(),
+                        method.name()
+                    ));
+                }
+            }
+        }
+        paths
+    }
+
+    #[test]
+    fn every_rpc_has_a_policy() {
+        for path in described() {
+            assert!(holdfast_auth::policy(&path).is_some(), "{path}");
+        }
+    }
+
+    #[test]
+    fn every_policy_row_is_an_rpc_that_is_routed() {
+        let described = described();
+        for (path, _) in holdfast_auth::POLICIES {
+            assert!(described.contains(*path), "{path} is not in the API");
+            assert!(Rpc::from_path(path).is_some(), "{path} is not routed");
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! A member's report about all tenants: the source of `holdfastctl status`, the console and the
+//! series `holdfast_health_problems`. It loads no index and needs no quorum.
+
+use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
+use holdfast_login::unix_now;
+use holdfast_metrics::ProblemGauges;
+use holdfast_node::Node;
+use holdfast_proto::admin as pb;
+use holdfast_state::{AlarmKind, Tenant};
+use holdfast_storage::TenantId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+fn problem(kind: &str, summary: &str, is_present: bool) -> pb::HealthProblem {
+    pb::HealthProblem {
+        kind: kind.to_owned(),
+        summary: summary.to_owned(),
+        count: is_present.into(),
+        tenants: Vec::new(),
+    }
+}
+
+/// Each kind has its own list, so tenants cannot hide damage behind alarms that they raise.
+fn of_tenants(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::HealthProblem {
+    names.sort_unstable();
+    pb::HealthProblem {
+        count: names.len() as u64,
+        tenants: names
+            .iter()
+            .take(NAMED_MAX)
+            .map(|name| name.to_string())
+            .collect(),
+        ..problem(kind, summary, false)
+    }
+}
+
+fn damage(node: &Node) -> pb::HealthProblem {
+    let members = node.tenants.members();
+    let damaged = node.cluster.findings.lock().damaged.clone();
+    let (mut tenants, mut names) = (Vec::new(), BTreeSet::new());
+    for (id, on) in damaged {
+        // Removing the member is the repair.
+        let on: Vec<_> = on.iter().filter_map(|id| members.get(*id)).collect();
+        if let Some(tenant) = node.tenants.get(id).filter(|_| !on.is_empty()) {
+            tenants.push(tenant.name());
+            names.extend(on.iter().map(|member| member.name.clone()));
+        }
+    }
+    let summary = format!(
+        "Data is damaged on member {}",
+        Vec::from_iter(names).join(", ")
+    );
+    of_tenants("damaged", &summary, tenants)
+}
+
+/// All kinds of problems, also those with a count of 0. The alarms and the quota of `default` are
+/// in etcd's status and metrics instead.
+fn problems(node: &Node) -> Vec<pb::HealthProblem> {
+    let mut tenants = node.tenants.all();
+    let lacks_key = tenants.len() > 1 && node.config.lacks_backup_key();
+    let registry = node.tenants.registry();
+    tenants.retain(|t| {
+        t.id != TenantId::DEFAULT && registry.get(t.id).is_some_and(|r| !r.is_deleted())
+    });
+    let those = |has: &dyn Fn(&Tenant) -> bool| -> Vec<Arc<str>> {
+        tenants
+            .iter()
+            .filter(|tenant| has(tenant))
+            .map(|tenant| tenant.name())
+            .collect()
+    };
+    let soon = unix_now().saturating_add(NOTICE_SECS);
+    let expiry = |tenant: &Tenant| registry.get(tenant.id)?.first_ca_expiry();
+    let expiring = those(&|tenant| expiry(tenant).is_some_and(|at| at < soon));
+    drop(registry);
+    let alarmed = |kind| those(&|tenant| tenant.is_alarmed(kind));
+    let nearly_full = those(&|tenant| {
+        let is_near = |quota| tenant.size_bytes() > quota / 10 * 9;
+        tenant.quota_bytes().is_some_and(is_near) && !tenant.is_alarmed(AlarmKind::NoSpace)
+    });
+    let failure = node.cluster.findings.lock().failure.clone();
+    let is_unverified = failure.is_some() && node.status.leads();
+    let unverified = format!(
+        "The last verification was incomplete: {}",
+        failure.unwrap_or_default()
+    );
+    vec![
+        damage(node),
+        of_tenants(
+            "corrupt",
+            "The alarm CORRUPT is raised",
+            alarmed(AlarmKind::Corrupt),
+        ),
+        of_tenants(
+            "no_space",
+            "The alarm NOSPACE is raised",
+            alarmed(AlarmKind::NoSpace),
+        ),
+        of_tenants("near_quota", "Over 90 % of the quota is used", nearly_full),
+        of_tenants(
+            "importing",
+            "An import is not finished",
+            those(&Tenant::is_importing),
+        ),
+        of_tenants(
+            "fenced",
+            "A migration has fenced the tenant",
+            those(&Tenant::is_fenced),
+        ),
+        of_tenants(
+            "ca_expires",
+            "A client CA is valid for less than 30 days",
+            expiring,
+        ),
+        problem("not_verified", &unverified, is_unverified),
+        problem(
+            "no_backup_key",
+            "There are tenants, but no backup key",
+            lacks_key,
+        ),
+    ]
+}
+
+/// The problems for the metrics. A reader who may not see tenants gets only their number.
+pub(crate) fn gauges(node: &Node, sees_tenants: bool) -> Vec<ProblemGauges> {
+    let gauges = problems(node).into_iter().map(|problem| ProblemGauges {
+        kind: problem.kind,
+        tenants: if sees_tenants {
+            problem.tenants
+        } else {
+            Vec::new()
+        },
+        count: problem.count,
+    });
+    gauges.collect()
+}
+
+/// The whole report, for administrators of the platform.
+pub(crate) fn report(node: &Node) -> pb::PlatformHealth {
+    let [backup_age, server, peer] = node.metrics.gauge_values([
+        "holdfast_backup_age_seconds",
+        "holdfast_certificate_not_after_seconds",
+        "holdfast_peer_certificate_not_after_seconds",
+    ]);
+    let mut certificates = Vec::new();
+    for (what, ends) in [
+        ("the server certificate", server),
+        ("a peer certificate or CA", peer),
+    ] {
+        let ends = ends.into_iter().filter(|end| *end > 0.0);
+        certificates
+            .extend(ends.map(|end| (end as u64, format!("{what} of {}", node.config.name))));
+    }
+    let first_ca = client_ca_expiry::earliest(node, 1).into_iter().next();
+    certificates.extend(first_ca.map(|ca| {
+        (
+            ca.not_after,
+            format!("a client CA of tenant {}", ca.label()),
+        )
+    }));
+    let (certificate_expires_at_unix, certificate) =
+        certificates.into_iter().min().unwrap_or_default();
+    let tenants = node.tenants.all();
+    let sum = |value: fn(&Tenant) -> u64| {
+        tenants
+            .iter()
+            .map(|t| value(t))
+            .fold(0, u64::saturating_add)
+    };
+    let verified_at = node.cluster.findings.lock().completed_at;
+    pb::PlatformHealth {
+        problems: problems(node)
+            .into_iter()
+            .filter(|problem| problem.count > 0)
+            .collect(),
+        tenants: tenants.len() as u64,
+        data_bytes: sum(Tenant::size_bytes),
+        quota_bytes: sum(|tenant| tenant.quota_bytes().unwrap_or(0)),
+        tenants_without_quota: sum(|tenant| tenant.quota_bytes().is_none().into()),
+        // An import can give a tenant any revision.
+        revisions: tenants
+            .iter()
+            .map(|tenant| tenant.revision())
+            .fold(0, i64::wrapping_add),
+        store_bytes: node.tenants.store().disk_bytes(),
+        disk_free_bytes: node.disks.store_space().ok().map(|space| space.free),
+        backup_age_seconds: backup_age.first().map(|age| *age as u64),
+        certificate,
+        certificate_expires_at_unix,
+        verifies: node.verification_interval().is_some(),
+        verified_age_seconds: verified_at.map(|at| at.elapsed().as_secs()),
+    }
+}
