@@ -94,11 +94,11 @@ impl Jobs {
     }
 
     fn add_requested(&mut self, node: &Node) {
-        let Some(mut requests) = node.compaction.take_requests() else {
+        let Some(mut requests) = node.store.compaction.take_requests() else {
             return;
         };
         if requests.is_for_all {
-            let all = node.tenants.all();
+            let all = node.state.tenants.all();
             requests.tenants.extend(all.iter().map(|tenant| tenant.id));
         }
         for tenant in requests.tenants {
@@ -110,7 +110,7 @@ impl Jobs {
 
 /// Deletes compacted revisions until the node stops. Runs on a dedicated thread.
 pub(crate) fn remove_compacted(node: &Node, uploader: Option<&Uploader>) {
-    while node.compaction.next() && remove_requested(node, uploader) {}
+    while node.store.compaction.next() && remove_requested(node, uploader) {}
 }
 
 /// Runs jobs until none is left. Returns `false` at shutdown.
@@ -134,7 +134,11 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
         if cost_since_pause >= BATCH_COST {
             cost_since_pause = 0;
             // Pause to let writes proceed, as long as etcd does.
-            if !node.compaction.pause(node.config.compaction_sleep_interval) {
+            if !node
+                .store
+                .compaction
+                .pause(node.config.compaction_sleep_interval)
+            {
                 return false;
             }
         }
@@ -142,7 +146,7 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
         // An empty turn has a cost, too. Otherwise a loop of requests would always be first.
         jobs.queue.charge(flow, batch.cost.max(BATCH_COST / 100));
         let is_due = jobs.queue.is_empty() || reclaimed_at.elapsed() >= RECLAIM_INTERVAL;
-        if is_due && node.disks.is_low() {
+        if is_due && node.store.disks.is_low() {
             reclaim(node);
             reclaimed_at = Instant::now();
         }
@@ -157,23 +161,24 @@ fn remove_revisions(
     id: TenantId,
     job: &mut Job,
 ) -> Batch {
-    let Some(tenant) = node.tenants.get(id) else {
+    let Some(tenant) = node.state.tenants.get(id) else {
         // The tenant was removed. Its requests must not wait forever.
-        node.compaction.removed(id, i64::MAX);
+        node.store.compaction.removed(id, i64::MAX);
         return Batch::NOTHING;
     };
-    if job.batches == 0 && node.compaction.is_done(&tenant) {
+    if job.batches == 0 && node.store.compaction.is_done(&tenant) {
         return Batch::NOTHING;
     }
     job.expire_pins(&tenant);
-    let generation = node.status.installed();
+    let generation = node.raft.status.installed();
     let mark = tenant.compacted();
     let most = node.config.compaction_batch_limit.max(1);
-    let pruned = holdfast_replica::prune(&node.tenants, &tenant, most, |rows, bytes| {
+    let pruned = holdfast_replica::prune(&node.state.tenants, &tenant, most, |rows, bytes| {
         if let Some(uploader) = uploader {
             uploader.before_drop(&tenant, &rows);
         }
-        node.group
+        node.raft
+            .group
             .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
     });
     job.rows += pruned.rows;
@@ -181,8 +186,12 @@ fn remove_revisions(
         tracing::warn!(%error, "cannot read the size of compacted rows");
     }
     // Waits for a snapshot installation in progress, since a snapshot may restore deleted rows.
-    let is_last =
-        pruned.is_done && node.group.with_machine(|_| node.status.installed()) == generation;
+    let is_last = pruned.is_done
+        && node
+            .raft
+            .group
+            .with_machine(|_| node.raft.status.installed())
+            == generation;
     if is_last {
         if job.rows > 0 {
             tracing::info!(
@@ -194,7 +203,7 @@ fn remove_revisions(
                 "finished scheduled compaction"
             );
         }
-        node.compaction.removed(id, mark);
+        node.store.compaction.removed(id, mark);
     }
     let by_rows = BATCH_COST * pruned.rows as u64 / most as u64;
     let cost = match pruned.rows == 0 && !pruned.is_done {
@@ -209,9 +218,10 @@ fn remove_revisions(
 fn remove_purged(node: &Node, job: &Job) -> Batch {
     // Nobody waits for this, so the steps are smaller than those of a compaction.
     let most = (node.config.compaction_batch_limit / 4).max(1);
-    match node.tenants.find_purged(most) {
+    match node.state.tenants.find_purged(most) {
         Ok(Some(found)) => {
-            node.group
+            node.raft
+                .group
                 .with_machine(|applier| applier.machine().drop_purged(found));
             return Batch {
                 cost: BATCH_COST,
@@ -232,9 +242,15 @@ fn remove_purged(node: &Node, job: &Job) -> Batch {
 /// Makes the store return the disk space of deleted rows. The store does this itself when it
 /// writes, but a nearly full disk gets no other writes.
 fn reclaim(node: &Node) {
-    let live_bytes = node.tenants.all().iter().map(|t| t.size_bytes()).sum();
-    let is_stopped = || node.store_condition.is_stopped.load(Ordering::Relaxed);
-    match node.tenants.store().reclaim(live_bytes, is_stopped) {
+    let live_bytes = node
+        .state
+        .tenants
+        .all()
+        .iter()
+        .map(|t| t.size_bytes())
+        .sum();
+    let is_stopped = || node.store.condition.is_stopped.load(Ordering::Relaxed);
+    match node.state.tenants.store().reclaim(live_bytes, is_stopped) {
         Ok(Reclaimed::Done { before, after }) => {
             tracing::info!(before, after, "freed the disk space of compacted rows");
         }

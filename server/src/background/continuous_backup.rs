@@ -26,13 +26,14 @@ struct ThisMember {
 impl Member for ThisMember {
     fn leading_term(&self) -> Option<u64> {
         // Until it is ready, a new cluster may lack its initial users.
-        (self.node.status.leads() && self.node.readiness.is_ready())
-            .then(|| self.node.status.term())
+        (self.node.raft.status.leads() && self.node.lifecycle.is_ready())
+            .then(|| self.node.raft.status.term())
     }
 
     fn linearize(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             self.node
+                .raft
                 .linearizable()
                 .await
                 .map_err(|error| error.to_string())
@@ -44,6 +45,7 @@ impl Member for ThisMember {
         Box::pin(async move {
             let applied = self
                 .node
+                .raft
                 .propose_in_term(term, TenantId::DEFAULT, &command)
                 .await;
             applied.map(drop).map_err(|error| error.to_string())
@@ -104,7 +106,7 @@ pub(crate) fn start_uploads(
     };
     let options = UploaderOptions {
         cluster_id: node.identity.cluster,
-        directory: node.snap_dir.clone(),
+        directory: node.store.snap_dir.clone(),
         interval: backup.interval,
         full_interval: backup.full_interval,
         retention: Retention {
@@ -112,7 +114,12 @@ pub(crate) fn start_uploads(
             count: backup.retention_count,
         },
     };
-    let uploader = Uploader::new(archive, node.tenants.clone(), Box::new(member), options);
+    let uploader = Uploader::new(
+        archive,
+        node.state.tenants.clone(),
+        Box::new(member),
+        options,
+    );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("hf-backup-file")

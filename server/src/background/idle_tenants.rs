@@ -19,9 +19,12 @@ pub(crate) fn index_bytes_max(config: &Config) -> u64 {
 pub(crate) fn unload_indexes(node: &Node, stop: &Receiver<()>) {
     let bytes_max = index_bytes_max(&node.config);
     loop {
-        let idle = node.tenants.indexes_to_unload(bytes_max, node.clock.now());
+        let idle = node
+            .state
+            .tenants
+            .indexes_to_unload(bytes_max, node.state.clock.now());
         for some in idle.chunks(UNLOADED_AT_ONCE) {
-            let unloaded: Vec<_> = node.group.with_machine(|applier| {
+            let unloaded: Vec<_> = node.raft.group.with_machine(|applier| {
                 let machine = applier.machine();
                 some.iter()
                     .map(|tenant| machine.unload_index(tenant))

@@ -67,9 +67,12 @@ impl Persister {
                 true => self.pause(GATHER_INTERVAL),
                 false => self.wait(node, &checkpointer, interval),
             };
-            let is_short_of_room = checkpointer.full().is_some() || node.disks.is_low();
+            let is_short_of_room = checkpointer.full().is_some() || node.store.disks.is_low();
             gathers = !(stopped || is_short_of_room)
-                && is_gathering(node.tenants.store().staged_bytes(), persisted_at.elapsed());
+                && is_gathering(
+                    node.state.tenants.store().staged_bytes(),
+                    persisted_at.elapsed(),
+                );
             if !gathers {
                 persisted_at = Instant::now();
                 let bytes = persist(node, &mut checkpointer)?;
@@ -79,10 +82,10 @@ impl Persister {
                     .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
             }
             checkpoint(node, &mut checkpointer, stopped)?;
-            node.tenants.store().adapt_cache(begun.elapsed());
+            node.state.tenants.store().adapt_cache(begun.elapsed());
             report(node, &checkpointer);
-            node.measure_disks();
-            node.report_condition();
+            node.store.measure_disks();
+            node.store.report_condition();
             offer_leadership_if_short_of_room(node, &mut offered_at);
             if stopped {
                 return Ok(());
@@ -102,7 +105,7 @@ impl Persister {
     /// Waits for the next batch. Returns whether to stop.
     fn wait(&self, node: &Node, checkpointer: &Checkpointer, interval: Duration) -> bool {
         let mut stopped = self.stopped.lock();
-        let staged_bytes = node.tenants.store().staged_bytes();
+        let staged_bytes = node.state.tenants.store().staged_bytes();
         if !*stopped && (checkpointer.full().is_some() || staged_bytes < PERSIST_AT_BYTES) {
             self.wake.wait_for(&mut stopped, interval);
         }
@@ -119,7 +122,11 @@ fn is_gathering(staged_bytes: usize, time: Duration) -> bool {
 /// Returns the bytes that were moved.
 fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<usize, CheckpointError> {
     let begun = Instant::now();
-    let moved = checkpointer.persist(node.tenants.store(), &node.disks, node.clock.now())?;
+    let moved = checkpointer.persist(
+        node.state.tenants.store(),
+        &node.store.disks,
+        node.state.clock.now(),
+    )?;
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
         node.metrics.persisted(begun.elapsed());
     }
@@ -131,26 +138,35 @@ fn checkpoint(
     checkpointer: &mut Checkpointer,
     at_once: bool,
 ) -> Result<(), CheckpointError> {
-    let (store, now) = (node.tenants.store(), node.clock.now());
-    checkpointer.checkpoint(store, &node.status, &node.disks, now, at_once, |cut| {
-        // During a transfer the store grows as much as the log, which shrinks the next allowance.
-        // So writers reach their lowest rate at half of this one.
-        node.store_condition
-            .catch_up_bytes_max
-            .store(cut.allowance.after_snapshot / 2, Ordering::Relaxed);
-        node.group.cut_log(cut.position, cut.allowance)?;
-        if cut.entries > 0 {
-            tracing::debug!(index = cut.position.index, "saved snapshot");
-        }
-        Ok(())
-    })
+    let (store, now) = (node.state.tenants.store(), node.state.clock.now());
+    checkpointer.checkpoint(
+        store,
+        &node.raft.status,
+        &node.store.disks,
+        now,
+        at_once,
+        |cut| {
+            // During a transfer the store grows as much as the log, which shrinks the next allowance.
+            // So writers reach their lowest rate at half of this one.
+            node.store
+                .condition
+                .catch_up_bytes_max
+                .store(cut.allowance.after_snapshot / 2, Ordering::Relaxed);
+            node.raft.group.cut_log(cut.position, cut.allowance)?;
+            if cut.entries > 0 {
+                tracing::debug!(index = cut.position.index, "saved snapshot");
+            }
+            Ok(())
+        },
+    )
 }
 
 /// Publishes the state of the store, and logs changes.
 fn report(node: &Node, checkpointer: &Checkpointer) {
     let full = checkpointer.full();
     let was_full = node
-        .store_condition
+        .store
+        .condition
         .is_full
         .swap(full.is_some(), Ordering::Relaxed);
     match full {
@@ -163,14 +179,16 @@ fn report(node: &Node, checkpointer: &Checkpointer) {
         _ => {}
     }
     let was_stopped = node
-        .store_condition
+        .store
+        .condition
         .is_stopped
         .swap(checkpointer.is_stopped(), Ordering::Relaxed);
     if was_stopped && !checkpointer.is_stopped() {
         // Deleted rows may still use the free space.
-        node.compaction.requested();
+        node.store.compaction.requested();
     }
-    node.store_condition
+    node.store
+        .condition
         .log_bytes_max
         .store(checkpointer.log_bytes_max(), Ordering::Relaxed);
 }
@@ -178,7 +196,8 @@ fn report(node: &Node, checkpointer: &Checkpointer) {
 /// Transfers leadership if this member's disk is full or nearly full and others have free space.
 fn offer_leadership_if_short_of_room(node: &Node, offered_at: &mut Option<Instant>) {
     let is_due = offered_at.is_none_or(|at| at.elapsed() > OFFER_INTERVAL);
-    let is_short = node.store_takes_no_more() || (node.disks.is_low() && !node.takes_no_growth());
+    let is_short =
+        node.store.takes_no_more() || (node.store.disks.is_low() && !node.store.takes_no_growth());
     if is_due && is_short && node.offer_leadership() {
         *offered_at = Some(Instant::now());
     }

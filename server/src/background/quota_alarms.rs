@@ -24,11 +24,11 @@ pub(crate) async fn clear_when_free(node: Arc<Node>) {
     loop {
         interval.tick().await;
         let before = std::mem::take(&mut free_since);
-        let term = node.status.term();
-        if !node.status.leads() {
+        let term = node.raft.status.term();
+        if !node.raft.status.leads() {
             continue;
         }
-        for tenant in node.tenants.all() {
+        for tenant in node.state.tenants.all() {
             if !tenant.is_alarmed(AlarmKind::NoSpace)
                 || !tenant.has_space(tenant.quota_bytes().unwrap_or(0) / FREE_PARTS)
             {
@@ -49,8 +49,9 @@ async fn clear(
     term: u64,
     tenant: &Tenant,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    for alarm in node.tenants.quota_alarms(tenant)? {
-        node.propose_in_term(term, tenant.id, &Command::ClearAlarm(alarm))
+    for alarm in node.state.tenants.quota_alarms(tenant)? {
+        node.raft
+            .propose_in_term(term, tenant.id, &Command::ClearAlarm(alarm))
             .await?;
         tracing::info!(
             tenant = &*tenant.name(),

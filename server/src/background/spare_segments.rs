@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The log's disk failed for another reason than lack of space. The process must stop.
 pub(crate) fn keep_ready(node: &Node) -> Result<(), LogError> {
     lower_thread_priority();
-    let spares = node.group.spares();
+    let spares = node.raft.group.spares();
     while spares.wait_for_work() {
         match spares.work_slowly() {
             // Appends within a segment need no space, and there may be space again for the next

@@ -34,17 +34,21 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
             biased;
             _ = interval.tick() => true,
             () = std::future::ready(()), if !expiry.is_done() => false,
-            () = node.lease_expiry.wanted.notified() => {
+            () = node.state.lease_expiry.wanted.notified() => {
                 tokio::time::sleep(GATHER).await;
                 true
             }
         };
         if must_look {
-            expiry.look(&node.status, &node.tenants, node.clock.now());
+            expiry.look(
+                &node.raft.status,
+                &node.state.tenants,
+                node.state.clock.now(),
+            );
         }
-        let commands = expiry.next_entry(&node.tenants, node.clock.now());
+        let commands = expiry.next_entry(&node.state.tenants, node.state.clock.now());
         match propose_for_leases(node, expiry.term(), &commands).await {
-            Ok(()) => node.lease_expiry.made.notify_waiters(),
+            Ok(()) => node.state.lease_expiry.made.notify_waiters(),
             Err(error) => {
                 // After a leader change, the next leader does the work.
                 if !matches!(
@@ -68,7 +72,7 @@ async fn propose_for_leases(
     if commands.is_empty() {
         return Ok(());
     }
-    for result in node.propose_all_in_term(term, commands).await? {
+    for result in node.raft.propose_all_in_term(term, commands).await? {
         match result {
             Ok(Answer::LeaseRevoked { .. }) => node.metrics.lease_expired(),
             // Meanwhile a client has revoked the lease, or its tenant was removed or got an alarm.
@@ -91,15 +95,15 @@ pub(crate) async fn auto_compaction(worker: Arc<Worker>) {
     let mut by_tenant: HashMap<TenantId, AutoCompaction> = HashMap::new();
     loop {
         interval.tick().await;
-        let tenants = node.tenants.all();
-        by_tenant.retain(|id, _| node.tenants.get(*id).is_some());
+        let tenants = node.state.tenants.all();
+        by_tenant.retain(|id, _| node.state.tenants.get(*id).is_some());
         for tenant in tenants {
             let auto = by_tenant.entry(tenant.id).or_insert_with(new);
             // Followers record revisions, too, so that a new leader knows their age.
             let Some(revision) = auto.due(Instant::now(), tenant.revision()) else {
                 continue;
             };
-            if node.status.leads() {
+            if node.raft.status.leads() {
                 compact(&worker, &tenant, revision).await;
             }
         }
@@ -130,15 +134,15 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if !node.status.leads() {
+        if !node.raft.status.leads() {
             continue;
         }
         let now = unix_now();
-        let over = node.tenants.registry().purged_by(now);
+        let over = node.state.tenants.registry().purged_by(now);
         for id in over {
             let command = Command::Tenant(TenantChange::Purge { id, now });
             match worker
-                .propose_internal(&node.default_tenant, &command)
+                .propose_internal(&node.state.default_tenant, &command)
                 .await
             {
                 Ok(_) => tracing::info!(tenant = %id, "removed a deleted tenant"),
@@ -162,10 +166,10 @@ const STAGING_TIMEOUT: Duration = Duration::from_secs(600);
 /// is in flight. Runs as one task and never returns.
 pub(crate) async fn rollbacks(worker: Arc<Worker>) {
     let node = &worker.node;
-    let (mut changes, mut staging) = (node.tenant_changes.clone(), HashMap::new());
+    let (mut changes, mut staging) = (node.state.tenant_changes.clone(), HashMap::new());
     loop {
         let (before, mut has_advanced) = (std::mem::take(&mut staging), false);
-        let tenants = node.status.leads().then(|| node.tenants.all());
+        let tenants = node.raft.status.leads().then(|| node.state.tenants.all());
         for tenant in tenants.unwrap_or_default() {
             let state = tenant.rollback();
             let step = match state.phase {
@@ -208,6 +212,9 @@ pub(crate) async fn review_accounts(node: Arc<Node>) {
         tokio::time::sleep(holdfast_node::admission::accounts::REVIEW_INTERVAL).await;
         // With thousands of tenants, this takes milliseconds. It fails only at shutdown.
         let node = node.clone();
-        let _ = tokio::task::spawn_blocking(move || node.accounts.review(&node.tenants)).await;
+        let _ = tokio::task::spawn_blocking(move || {
+            node.admission.accounts.review(&node.state.tenants)
+        })
+        .await;
     }
 }

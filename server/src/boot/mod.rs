@@ -16,35 +16,31 @@ use holdfast_bootstrap::Identity;
 use holdfast_bootstrap::{self as bootstrap, Bootstrap};
 use holdfast_certs::MemberKey;
 use holdfast_config::{AuditSink, Config, Profile};
-use holdfast_connections::long_answers::LongAnswers;
 use holdfast_consensus::{CoreOptions, GroupOptions};
 use holdfast_grpc_api::to_wire::encode_event;
 use holdfast_login::login::{LoginOptions, Logins};
 use holdfast_login::seed_file;
 use holdfast_login::{TokenScope, Tokens};
 use holdfast_metrics::Metrics;
-use holdfast_node::admission::accounts::Accounts;
-use holdfast_node::admission::log_window::LogWindow;
-use holdfast_node::admission::tenant_traffic::AllTraffic;
+use holdfast_node::Node;
+use holdfast_node::admission::Admission;
 use holdfast_node::audit::PeerAudit;
 use holdfast_node::cluster::state::Cluster;
 use holdfast_node::cluster::{Links, peer_version};
-use holdfast_node::lifecycle::Readiness;
+use holdfast_node::lifecycle::Lifecycle;
 use holdfast_node::raft::mailbox::Mailboxes;
 use holdfast_node::raft::observer::LogObserver;
+use holdfast_node::raft::{NodeGroup, Raft};
+use holdfast_node::state::State;
 use holdfast_node::state::clock::Clock;
-use holdfast_node::state::lease_expiry::LeaseExpiry;
 use holdfast_node::state::observer::StateObserver;
 use holdfast_node::store::compaction::Compaction;
-use holdfast_node::store::condition::StoreCondition;
-use holdfast_node::store::disk_space::Disks;
-use holdfast_node::{Node, NodeGroup, STAGED_BYTES_MAX};
+use holdfast_node::store::{STAGED_BYTES_MAX, Store};
 use holdfast_peer::PeerAddress;
 use holdfast_peer::{Me, PeerNet, PeerOptions, Resolver, Security};
 use holdfast_replica::{CheckpointOptions, Checkpointer, Replica, ReplicaHooks, ReplicaOptions};
 use holdfast_state::watch::{Hub, HubLimits};
-use holdfast_state::{Machine, Membership, Tenants};
-use holdfast_storage::TenantId;
+use holdfast_state::{Machine, Tenants};
 use holdfast_storage::backend::Opened;
 use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
@@ -54,7 +50,7 @@ use holdfast_traces::{Exporter, ExporterError};
 use state::Beginning;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// Bytes of entries that the log keeps for lagging members.
 const KEEP_BYTES: u64 = 256 << 20;
@@ -113,21 +109,22 @@ pub(crate) fn boot(
     let traces = start_traces(&config, &identity, &metrics)?;
     let machine_options = machine.options().clone();
     let tenants = machine.tenants().clone();
-    let default_tenant = tenants
-        .get(TenantId::DEFAULT)
-        .ok_or(BootError::NoDefaultTenant)?;
-    let accounts = Arc::new(Accounts::new(&config, workers));
     let logins = start_logins(&config, &metrics)?;
     let peer_tls = security.tls.clone();
     let is_new = directory.known.is_none();
     let net = start_peer_net(&config, &identity, is_new, security, &metrics)?;
     let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
     let compaction = Arc::new(Compaction::default());
-    let (observer, changes) = observer(&config, &tenants, &metrics, clock, &compaction);
+    let observer = observer(&config, &tenants, &metrics, clock, &compaction);
+    let state = State::new(tenants.clone(), &observer).ok_or(BootError::NoDefaultTenant)?;
+    let member_changes = observer.member_changes.subscribe();
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));
     let audit = peer_audit.clone();
-    let activity = observer.activity.clone();
+    let log_observer = Arc::new(LogObserver {
+        metrics: metrics.clone(),
+        activity: observer.activity.clone(),
+    });
     let replica = Replica::start(
         log,
         machine,
@@ -135,10 +132,7 @@ pub(crate) fn boot(
         replica_options(&config, &identity),
         observer,
         ReplicaHooks {
-            log: Arc::new(LogObserver {
-                metrics: metrics.clone(),
-                activity: activity.clone(),
-            }),
+            log: log_observer.clone(),
             wake: mailboxes.clone(),
             encode_event,
             note_forwarded: Arc::new(move |from, tenant, caller, change| {
@@ -149,48 +143,33 @@ pub(crate) fn boot(
     let links = Arc::new(Links::new(net.clone(), identity.cluster));
     let options = group_options(&config);
     let group = NodeGroup::new(replica.core, mailboxes.clone(), links, options);
-    let (group, data_dir) = (Arc::new(group), directory.data_dir);
+    let raft = Raft::new(group, mailboxes, tenants.clone(), &log_observer);
+    let (data_dir, status) = (directory.data_dir, raft.status.clone());
     let node = Arc::new(Node {
-        lease_expiry: LeaseExpiry::default(),
-        accounts,
-        long_answers: LongAnswers::new(),
-        log_window: LogWindow::new(),
-        hashes: Semaphore::new(1),
-        status: group.status().clone(),
-        snap_dir: data_dir.snap_dir(),
         identity,
-        group,
-        tenants,
-        default_tenant,
-        clock,
-        metrics,
-        activity,
-        traces,
-        mailbox: mailboxes.of_main_thread().clone(),
-        mailboxes,
-        compaction,
+        raft,
+        state,
+        store: Store::new(
+            &data_dir,
+            &replica.checkpointer,
+            compaction,
+            tenants,
+            status,
+        ),
         cluster: Cluster::new(
             net,
             peer_tls,
             machine_options,
             contacts,
             peer_audit,
-            changes.members,
+            member_changes,
             removed_tx,
         ),
-        auth_changes: changes.auth,
-        traffic: AllTraffic::default(),
-        tenant_changes: changes.tenants,
-        tenants_known: watch::Sender::new(0),
-        tokens,
-        changing_passwords: parking_lot::Mutex::default(),
-        logins,
-        auditor,
-        audit_key,
-        disks: Disks::new(data_dir.log_dir(), &data_dir.store_dir()),
-        store_condition: StoreCondition::new(&replica.checkpointer),
-        readiness: Readiness::default(),
-        shutdown: watch::Sender::new(false),
+        security: holdfast_node::security::Security::new(tokens, logins, auditor, audit_key),
+        admission: Admission::new(&config, workers),
+        lifecycle: Lifecycle::default(),
+        traces,
+        metrics,
         config,
     });
     Ok(Booted {
@@ -218,41 +197,26 @@ fn start_traces(
     config.tracing.as_ref().map(start).transpose()
 }
 
-/// What a [`StateObserver`] notifies.
-struct Changes {
-    auth: watch::Receiver<u64>,
-    tenants: watch::Receiver<u64>,
-    members: watch::Receiver<Arc<Membership>>,
-}
-
 fn observer(
     config: &Config,
     tenants: &Tenants,
     metrics: &Arc<Metrics>,
     clock: Clock,
     compaction: &Arc<Compaction>,
-) -> (StateObserver, Changes) {
-    let (auth_changes, auth) = watch::channel(tenants.auth_changes());
-    let (tenant_changes, changed_tenants) = watch::channel(tenants.registry().changes());
-    let (member_changes, members) = watch::channel(tenants.members());
-    let observer = StateObserver {
+) -> StateObserver {
+    let tenant_changes = tenants.registry().changes();
+    StateObserver {
         compactions: tenants.compactions(),
-        auth_changes,
-        tenant_changes,
-        member_changes,
+        auth_changes: watch::Sender::new(tenants.auth_changes()),
+        tenant_changes: watch::Sender::new(tenant_changes),
+        member_changes: watch::Sender::new(tenants.members()),
         compaction: compaction.clone(),
         clock,
         metrics: metrics.clone(),
         activity: Arc::default(),
         slow_apply: config.warning_apply_duration,
         begun: Instant::now(),
-    };
-    let changes = Changes {
-        auth,
-        tenants: changed_tenants,
-        members,
-    };
-    (observer, changes)
+    }
 }
 
 /// A member's identity and its restored state.

@@ -112,7 +112,7 @@ impl Connection {
 
     /// Rejects invalid commands, and those that would stop all other writes for long.
     fn validate(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
-        let (tenants, settings) = (&self.node().tenants, self.node().settings());
+        let (tenants, settings) = (&self.node().state.tenants, self.node().settings());
         match command {
             Command::Put(put) => validate_put(put)?,
             Command::Txn(txn) => validate_txn(txn)?,
@@ -168,6 +168,7 @@ impl Connection {
             .await;
             let at_once = self
                 .node()
+                .admission
                 .long_answers
                 .try_take(resource, most, &self.memory);
             waits |= at_once.is_none();

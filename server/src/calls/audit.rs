@@ -16,7 +16,7 @@ impl Connection {
     /// Starts the audit record of a call. `who` is `None` if the client was not authenticated.
     pub(crate) fn audit_entry(&self, rpc: Rpc, who: Option<&Arc<Identified>>) -> Entry {
         let who = who.unwrap_or(self.identity.unchecked());
-        let auditor = &self.node().auditor;
+        let auditor = &self.node().security.auditor;
         let generation = auditor.generation();
         let mut plans = self.plans.lock();
         let same = plans

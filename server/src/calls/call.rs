@@ -134,7 +134,7 @@ impl Connection {
     /// Whether this member may not have applied a recent grant yet. Then it must catch up with the
     /// leader before it denies a request.
     pub(crate) fn may_lag(&self) -> bool {
-        !self.node().status.leads_alone() && !self.node().is_learner()
+        !self.node().raft.status.leads_alone() && !self.node().is_learner()
     }
 
     /// Waits until this member has applied everything that was committed before this call.
@@ -142,7 +142,7 @@ impl Connection {
     /// # Errors
     /// The wait exceeded the request timeout, and the RPC cannot be served from local state.
     pub(crate) async fn catch_up(&self, rpc: Rpc) -> Result<(), Status> {
-        if self.node().status.leader() == 0
+        if self.node().raft.status.leader() == 0
             && matches!(rpc, Rpc::Status | Rpc::Range | Rpc::Snapshot | Rpc::HashKv)
         {
             return Ok(());
@@ -289,7 +289,7 @@ impl Call<'_> {
         }
         if !self.for_learners && node.is_learner() {
             // A removed member is about to stop, so send clients to another one.
-            let members = node.tenants.members();
+            let members = node.state.tenants.members();
             return Err(if members.is_removed(node.identity.member) {
                 status::failed(Failure::Stopped)
             } else {
@@ -483,7 +483,7 @@ impl Call<'_> {
         {
             return Ok(None);
         }
-        let tokens = &self.connection.node().tokens;
+        let tokens = &self.connection.node().security.tokens;
         let who = identity.identify(auth, tenant, tokens, &http::HeaderMap::new());
         let who = who.map_err(|denied| self.deny(denied))?;
         Ok(Some(self.certified.get_or_init(|| who)))

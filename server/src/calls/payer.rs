@@ -49,7 +49,7 @@ impl Connection {
         let Some(name) = who.name.as_ref().filter(|_| is_user) else {
             return Ok(payer.clone());
         };
-        let accounts = &self.node().accounts;
+        let accounts = &self.node().admission.accounts;
         let account = accounts.of_user(&self.tenant, name.clone(), &who.caller);
         if !Arc::ptr_eq(&account, &payer.account) {
             let move_connection = || {

@@ -39,7 +39,8 @@ impl Connection {
             Box::pin(self.record_writers()).await?;
         }
         let reserve = |bytes| {
-            node.tenants
+            node.state
+                .tenants
                 .reserve_space(tenant, caller, command, bytes, quota)
         };
         let mut delay = RETRY_DELAY_MIN;
@@ -48,7 +49,7 @@ impl Connection {
             self.check_growth()?;
             // Kept values are read only when the command need not wait: they may change until then.
             let reserved = reserve(bytes).and_then(|reserved| {
-                match node.tenants.kept_bytes(tenant, command) {
+                match node.state.tenants.kept_bytes(tenant, command) {
                     0 => Ok(reserved),
                     kept => {
                         drop(reserved);
@@ -64,7 +65,8 @@ impl Connection {
                 }
                 Err(SpaceRefusal::Tenant) if may_shrink && tenant.compacted() > 0 => {
                     // One more attempt follows: the removal may have ended since this one.
-                    may_shrink = attempt < REMOVAL_ATTEMPTS && !node.compaction.is_done(tenant);
+                    may_shrink =
+                        attempt < REMOVAL_ATTEMPTS && !node.store.compaction.is_done(tenant);
                     Box::pin(tokio::time::sleep(delay)).await;
                 }
                 Err(SpaceRefusal::Tenant) => return Err(Box::pin(self.raise_no_space()).await),
@@ -77,7 +79,7 @@ impl Connection {
 
     /// Rejects a request that adds data while a disk is nearly full or NOSPACE is raised.
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
-        if self.node().takes_no_growth() {
+        if self.node().store.takes_no_growth() {
             return Err(errors::disk_low(self.node()));
         }
         if self.tenant.is_alarmed(AlarmKind::NoSpace) {

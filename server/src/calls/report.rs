@@ -63,7 +63,7 @@ impl Connection {
 
     /// Reports a call that was slow or is sampled.
     pub(crate) fn report(&self, call: &Ended<'_>) {
-        let Some(timings) = Timeline::timings(&self.node().activity, call.now) else {
+        let Some(timings) = Timeline::timings(&self.node().raft.activity, call.now) else {
             return;
         };
         let account = call.account.unwrap_or(u64::MAX);

@@ -173,6 +173,7 @@ impl Connection {
             filter: RevisionFilter::default(),
         };
         self.node()
+            .state
             .tenants
             .range(&self.tenant, &count)
             .map_or(u64::MAX, |answer| answer.count)

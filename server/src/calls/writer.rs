@@ -106,7 +106,7 @@ impl Connection {
         if held.is_for(bytes) {
             return Ok(share);
         }
-        let answers = &self.node().long_answers;
+        let answers = &self.node().admission.long_answers;
         if let Some(larger) = answers.try_take(Resource::ManyRows, bytes, &self.memory) {
             return Ok(RowsShare::UntilRead(larger));
         }
@@ -138,7 +138,7 @@ impl Connection {
         // A cancelled call does not stop the read, so the read owns the reservation.
         let read = move || {
             enter(Phase::Store, Instant::now());
-            let tenants = &connection.node().tenants;
+            let tenants = &connection.node().state.tenants;
             (tenants.complete(&connection.tenant, deferred), share)
         };
         let (answer, share) = self.in_turn(Resource::ReadThreads, read).await?;

@@ -171,7 +171,7 @@ impl Answers {
         }
         let more = needed + needed / 4 - self.reserved_bytes;
         let (pool, memory) = (
-            &self.connection.node().long_answers,
+            &self.connection.node().admission.long_answers,
             &self.connection.memory,
         );
         let Some(share) = pool.try_take(Resource::LongEvents, more as u64, memory) else {

@@ -51,7 +51,7 @@ impl Connection {
     /// The members, for any caller. Only the tenant that administers the platform sees the URLs for
     /// peers.
     fn shown_members(&self) -> Vec<pb::Member> {
-        let mut members = raise_all(&self.node().tenants.members());
+        let mut members = raise_all(&self.node().state.tenants.members());
         if self.tenant.id != TenantId::DEFAULT {
             for member in &mut members {
                 member.peer_ur_ls.clear();
@@ -79,7 +79,7 @@ impl Connection {
             call.entry().object(&format!("{id:x}, {named}"));
             let wants_vote = !wire.is_learner
                 && config.strict_reconfig_check
-                && self.node().tenants.members().gives_vote_later();
+                && self.node().state.tenants.members().gives_vote_later();
             let max_learners = if wants_vote {
                 u32::MAX
             } else {

@@ -63,7 +63,7 @@ impl Connection {
                 "etcdserver: invalid client api version",
             ));
         }
-        if !node.readiness.is_ready() {
+        if !node.lifecycle.is_ready() {
             let reason = startup::waits_for(node);
             return Err(Status::unavailable(format!(
                 "etcdserver: not ready: {reason}"

@@ -30,9 +30,9 @@ impl Connection {
     /// `false` during shutdown, and while a full disk stops this member but others could serve.
     fn is_serving(&self) -> bool {
         let node = self.node();
-        let is_full = node.status.disk_full() || node.store_takes_no_more();
-        let is_out = is_full && node.tenants.members().len() > 1;
-        !*node.shutdown.borrow() && !is_out
+        let is_full = node.raft.status.disk_full() || node.store.takes_no_more();
+        let is_out = is_full && node.state.tenants.members().len() > 1;
+        !*node.lifecycle.shutdown.borrow() && !is_out
     }
 
     /// Learners reject health checks, so that load balancers send them no clients.
@@ -85,7 +85,7 @@ impl Connection {
             return Ok(Box::pin(stream));
         }
         let connection = self.clone();
-        let shutdown = self.node().shutdown.subscribe();
+        let shutdown = self.node().lifecycle.shutdown.subscribe();
         let stream = futures::stream::unfold((shutdown, None), move |(mut shutdown, told)| {
             let _counted = &open;
             let connection = connection.clone();

@@ -43,6 +43,7 @@ impl Connection {
                 .filter(|_| tenant.auth().is_enabled());
             let uid = self
                 .node()
+                .state
                 .tenants
                 .registry()
                 .get(tenant.id)
@@ -161,7 +162,7 @@ impl Connection {
         let (call, wire) = self.begin(Rpc::ImportStage, request).await;
         self.import(&call, || {
             // The tenant's own alarm is no obstacle: a rollback may be its remedy.
-            if self.node().takes_no_growth() {
+            if self.node().store.takes_no_growth() {
                 return Err(Refusal::NoSpace);
             }
             Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {

@@ -105,7 +105,7 @@ impl Connection {
             cluster_id: node.identity.cluster,
             member_id: node.identity.member,
             revision,
-            raft_term: node.status.term(),
+            raft_term: node.raft.status.term(),
         }
     }
 
@@ -116,11 +116,11 @@ impl Connection {
     pub(crate) fn identify(&self, headers: &http::HeaderMap) -> Result<Arc<Identified>, Denied> {
         let auth = self.tenant.auth();
         self.identity
-            .identify(&auth, &self.tenant, &self.node().tokens, headers)
+            .identify(&auth, &self.tenant, &self.node().security.tokens, headers)
     }
 
     pub(crate) fn is_outdated(&self, headers: &http::HeaderMap) -> bool {
-        let tokens = &self.node().tokens;
+        let tokens = &self.node().security.tokens;
         self.identity
             .is_outdated(&self.tenant.auth(), &self.tenant, tokens, headers)
     }
@@ -168,7 +168,7 @@ impl Connection {
     pub(crate) fn stream_end(&self, wants_leader: bool) -> StreamEnd {
         let node = self.worker.node.clone();
         let mut without_leader = node.cluster.without_leader.subscribe();
-        let mut stopping = node.shutdown.subscribe();
+        let mut stopping = node.lifecycle.shutdown.subscribe();
         Box::pin(async move {
             // An error means that the node was dropped, and its streams with it.
             let is_over = |without: &bool| *without && wants_leader || node.is_revoked();

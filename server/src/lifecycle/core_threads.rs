@@ -40,7 +40,7 @@ impl CoreThreads {
         uploader: Option<Arc<Uploader>>,
         failed: &UnboundedSender<String>,
     ) -> Result<CoreThreads, AnyError> {
-        let (raft, applying) = (node.group.clone(), node.group.clone());
+        let (raft, applying) = (node.raft.group.clone(), node.raft.group.clone());
         let (spares, compacting, persisting) = (node.clone(), node.clone(), node.clone());
         let slow_lane = hub.slow_lane();
         let (unloading, (stop_unloading, stop)) = (node.clone(), mpsc::channel());
@@ -88,10 +88,10 @@ impl CoreThreads {
     /// thread.
     pub(super) fn stop(self, node: &Node, outcome: Result<(), AnyError>) -> Result<(), AnyError> {
         drop(self.stop_unloading);
-        node.group.stop();
-        node.compaction.stop();
-        node.group.spares().end_waiting();
-        node.tenants.inbox().push(Message::Stop);
+        node.raft.group.stop();
+        node.store.compaction.stop();
+        node.raft.group.spares().end_waiting();
+        node.state.tenants.inbox().push(Message::Stop);
         let others = self.threads.into_iter().map(join);
         let outcome = others.fold(outcome, Result::and);
         // Stop this thread last. It moves the logged rows to the store, which speeds up the next

@@ -37,7 +37,7 @@ const STATE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// certificate of that name, or with the password that the container image was given.
 pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
     if !node.settings().initial_auth || !is_untouched(node) {
-        if node.config.root_password.is_some() && !node.default_tenant.auth().is_enabled() {
+        if node.config.root_password.is_some() && !node.state.default_tenant.auth().is_enabled() {
             tracing::warn!(
                 "ETCD_ROOT_PASSWORD has no effect, because only a new cluster takes it: add the user root, and run `auth enable`"
             );
@@ -48,14 +48,19 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
     node.config.check_founding(node.identity.profile)?;
     let password = match &node.config.root_password {
         Some(password) => {
-            let (tenant, password) = (node.default_tenant.id, password.expose().into());
-            Some(node.logins.hash(tenant, ROOT, None, password).await?)
+            let (tenant, password) = (node.state.default_tenant.id, password.expose().into());
+            Some(
+                node.security
+                    .logins
+                    .hash(tenant, ROOT, None, password)
+                    .await?,
+            )
         }
         None => None,
     };
     // The leader does this. If it fails, the next leader does.
     let begun = Instant::now();
-    while !node.status.leads() {
+    while !node.raft.status.leads() {
         if !is_untouched(node) {
             return Ok(());
         }
@@ -78,7 +83,7 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
         AuthChange::Enable,
     ];
     submit(node, changes.map(Command::Auth).into())?;
-    wait(|| node.default_tenant.auth().is_enabled()).await?;
+    wait(|| node.state.default_tenant.auth().is_enabled()).await?;
     let proof = match node.config.root_password {
         Some(_) => "the password of",
         None => "a certificate for",
@@ -90,28 +95,32 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
 /// Whether no user, role or key was ever written. A cluster that already runs without users stays
 /// without them.
 fn is_untouched(node: &Node) -> bool {
-    let auth = node.default_tenant.auth();
+    let auth = node.state.default_tenant.auth();
     !auth.is_enabled()
         && auth.revision() == 1
         && auth.users().next().is_none()
-        && node.default_tenant.revision() == 1
+        && node.state.default_tenant.revision() == 1
 }
 
 /// Publishes this member's token key, so that other members, and this one after a restart, accept
 /// its tokens.
 pub(crate) async fn publish_token_key(node: &Node) -> Result<(), InitialSetupError> {
-    let Some(key) = node.tokens.unpublished(unix_now())? else {
+    let Some(key) = node.security.tokens.unpublished(unix_now())? else {
         return Ok(());
     };
     let kid = key.kid.clone();
     let publish = Command::PublishTokenKey {
         // An older key is lost or compromised. Retire it when its last token expires.
-        retire_older_at: Some(key.made_at.saturating_add(node.tokens.ttl().as_secs())),
+        retire_older_at: Some(
+            key.made_at
+                .saturating_add(node.security.tokens.ttl().as_secs()),
+        ),
         key,
     };
     submit(node, vec![publish])?;
     wait(|| {
-        node.tenants
+        node.state
+            .tenants
             .token_keys()
             .iter()
             .any(|known| known.kid == kid)
@@ -123,16 +132,17 @@ pub(crate) async fn publish_token_key(node: &Node) -> Result<(), InitialSetupErr
 fn submit(node: &Node, commands: Vec<Command>) -> Result<(), InitialSetupError> {
     let mut submission = Submission::default();
     for command in &commands {
-        node.tenants.check_readable(command)?;
+        node.state.tenants.check_readable(command)?;
         command.encode(
-            node.default_tenant.id,
+            node.state.default_tenant.id,
             &Caller::Server,
             &mut submission.data,
         );
         // The caller checks the state instead of waiting for results.
         submission.tickets.push(Ticket::NOBODY);
     }
-    node.group
+    node.raft
+        .group
         .submit(submission)
         .map_err(InitialSetupError::Refused)
 }

@@ -237,8 +237,8 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     runtime.shutdown_background();
     node.cluster.net.stop();
     let outcome = core_threads.stop(&node, outcome);
-    node.auditor.stop(AUDIT_STOP);
-    node.logins.stop();
+    node.security.auditor.stop(AUDIT_STOP);
+    node.security.logins.stop();
     tracing::info!("stopped");
     outcome
 }
@@ -271,7 +271,7 @@ fn start_tasks(
     mut removed_rx: UnboundedReceiver<String>,
 ) -> Result<(), AnyError> {
     let limit = holdfast_node::request_timeout(&node.config);
-    tokio::spawn(node.mailbox.clone().serve(limit));
+    tokio::spawn(node.raft.mailbox.clone().serve(limit));
     tokio::spawn(crate::background::tasks::review_accounts(node.clone()));
     for task in tasks(node) {
         tokio::spawn(task);
@@ -324,11 +324,11 @@ async fn serve_clients(
         never = root_socket.run(&node.config, accept) => match never {},
     };
     supervisor.notifier.stopping();
-    if outcome.is_ok() && node.readiness.is_ready() {
+    if outcome.is_ok() && node.lifecycle.is_ready() {
         node.hand_over(HAND_OVER_MAX).await;
     }
     acceptor.stop();
-    node.shutdown.send_replace(true);
+    node.lifecycle.shutdown.send_replace(true);
     workers.join();
     outcome
 }
@@ -358,12 +358,12 @@ fn tell_ready(node: &Node, places: &[ClientListener]) {
         // Supervisors wait for this line (docs/etcd-behaviour.md §6.1).
         tracing::info!(address = %url, "ready to serve client requests");
     }
-    if !node.default_tenant.auth().is_enabled() {
+    if !node.state.default_tenant.auth().is_enabled() {
         tracing::warn!(
             "authentication is off: anyone who can connect to this server can read and change everything, and become root"
         );
     }
     // Delete compacted rows that the previous process left, including those of replayed
     // compactions.
-    node.compaction.requested();
+    node.store.compaction.requested();
 }

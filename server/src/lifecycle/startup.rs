@@ -21,7 +21,7 @@ const RESERVE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Waits until this member belongs to a working cluster, and has applied all entries that were
 /// committed when it started. Only then may clients read.
 pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
-    node.take_members(&node.tenants.members());
+    node.take_members(&node.state.tenants.members());
     tokio::select! {
         published = cluster::publish(node) => published?,
         never = tell(node) => match never {}
@@ -42,14 +42,14 @@ pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
     initial_setup::initial_auth(node).await?;
     initial_setup::publish_token_key(node).await?;
     // With this reserve, deletes and compactions can still be logged when the disk is full.
-    let spares = node.group.spares();
+    let spares = node.raft.group.spares();
     let begun = Instant::now();
-    while !spares.has_reserve() && !node.disks.is_low() && begun.elapsed() < RESERVE_TIMEOUT {
+    while !spares.has_reserve() && !node.store.disks.is_low() && begun.elapsed() < RESERVE_TIMEOUT {
         tokio::time::sleep(RESERVE_POLL_INTERVAL).await;
     }
     // The replayed log may have created tenants.
-    node.until_tenants_known().await;
-    node.readiness.set();
+    node.state.until_tenants_known().await;
+    node.lifecycle.set_ready();
     Ok(())
 }
 
@@ -58,7 +58,7 @@ async fn readable(node: &Node) {
         // As a learner, this member would reject most calls.
         tokio::time::sleep(ASK_AGAIN / 10).await;
     }
-    while node.linearizable().await.is_err() {
+    while node.raft.linearizable().await.is_err() {
         // Usually this call has waited for a leader until its timeout. But if raft has failed or
         // the log is full, the error comes at once.
         tokio::time::sleep(ASK_AGAIN).await;
@@ -66,7 +66,7 @@ async fn readable(node: &Node) {
 }
 
 fn wants_vote(node: &Node) -> bool {
-    let members = node.tenants.members();
+    let members = node.state.tenants.members();
     let own = members.get(node.identity.member);
     own.is_some_and(|member| member.wants_vote)
 }
@@ -88,7 +88,7 @@ async fn tell(node: &Node) -> Infallible {
 /// Why the other members are unreachable. Often they share one reason, such as an expired
 /// certificate.
 fn unreachable(node: &Node) -> String {
-    let members = node.tenants.members();
+    let members = node.state.tenants.members();
     let net = &node.cluster.net;
     let mut all: Vec<String> = members
         .iter()
@@ -115,7 +115,7 @@ pub(crate) fn waits_for(node: &Node) -> String {
         return "the other members reject this member because its certificate is revoked"
             .to_owned();
     }
-    let (members, me) = (node.tenants.members(), node.identity.member);
+    let (members, me) = (node.state.tenants.members(), node.identity.member);
     let connected = node.cluster.net.connected();
     if members.is_empty() {
         return match connected.is_empty() {
@@ -123,10 +123,10 @@ pub(crate) fn waits_for(node: &Node) -> String {
             false => "waiting for the cluster's data from the leader".to_owned(),
         };
     }
-    if node.status.leader() != 0 && wants_vote(node) {
+    if node.raft.status.leader() != 0 && wants_vote(node) {
         return "waiting to be promoted to a voter, which happens when this member has caught up with the leader".to_owned();
     }
-    if node.status.leader() != 0 {
+    if node.raft.status.leader() != 0 {
         return "waiting to catch up with the entries that the leader has committed".to_owned();
     }
     let voters = members.voters();

@@ -86,9 +86,9 @@ impl Supervisor<'_> {
                         self.node.cluster.net.clocks().own_was_set(set_by);
                     }
                     self.reload(set_by.is_some());
-                    self.node.tokens.withdraw_keys(unix_now());
+                    self.node.security.tokens.withdraw_keys(unix_now());
                     self.keep_profile(&mut unkept);
-                    for notice in self.node.auditor.notices() {
+                    for notice in self.node.security.auditor.notices() {
                         tracing::warn!(%notice, "audit log");
                     }
                 }
@@ -123,7 +123,7 @@ impl Supervisor<'_> {
         if let Err(error) = reload_audit(node) {
             tracing::error!(error = %chain(&*error), "cannot reload the audit log's rules; keeping the current ones");
         }
-        if let Err(error) = node.tokens.reload() {
+        if let Err(error) = node.security.tokens.reload() {
             tracing::error!(error = %chain(&error), "cannot reload the token keys; keeping the current ones");
         }
     }
@@ -183,9 +183,9 @@ fn reload_audit(node: &Node) -> Result<(), AnyError> {
         &node.config,
         node.identity.profile,
         node.identity.cluster,
-        node.audit_key.clone(),
+        node.security.audit_key.clone(),
     )?;
-    for notice in node.auditor.reload(config)? {
+    for notice in node.security.auditor.reload(config)? {
         tracing::warn!(%notice, "audit log");
     }
     tracing::info!("reloaded the audit log's rules");

@@ -31,7 +31,7 @@ impl Workers {
             refusals: Throttle::new(1),
         });
         let started =
-            (0..node.mailboxes.workers()).map(|index| spawn_worker(index, shared.clone()));
+            (0..node.raft.mailboxes.workers()).map(|index| spawn_worker(index, shared.clone()));
         let (dealers, threads): (Vec<_>, Vec<_>) =
             started.collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
         Ok(Workers {

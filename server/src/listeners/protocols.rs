@@ -39,6 +39,7 @@ pub(crate) async fn serve(node: &Node, stream: Stream, router: Router, refusals:
 async fn stopping(node: &Node) {
     // The node holds the sender.
     let _ = node
+        .lifecycle
         .shutdown
         .subscribe()
         .wait_for(|stopping| *stopping)
@@ -61,7 +62,7 @@ async fn serve_http2(node: &Node, stream: ClientStream, router: Router, refusals
     let (tasks, memory) = (client.tasks.clone(), client.memory.clone());
     let mut connection = Http2Connection::new(stream, router, limits(&node.config), tasks, memory);
     match connection
-        .serve(node.readiness.ready(), stopping(node))
+        .serve(node.lifecycle.ready(), stopping(node))
         .await
     {
         Ok(()) => {}
@@ -102,7 +103,7 @@ fn limits(config: &Config) -> Limits {
 async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
     let builder = http1_builder(&router);
     let stream = metered(Coalesce::new(stream), &router);
-    let mut shutdown = node.shutdown.subscribe();
+    let mut shutdown = node.lifecycle.shutdown.subscribe();
     let upgraded = router.upgraded.clone();
     let serving = builder
         .serve_connection(TokioIo::new(stream), router)

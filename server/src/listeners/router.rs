@@ -277,7 +277,7 @@ impl Router {
         }
         let node = connection.node();
         let has_users = connection.tenant.auth().is_enabled();
-        if !node.readiness.is_ready() && node.settings().initial_auth && !has_users {
+        if !node.lifecycle.is_ready() && node.settings().initial_auth && !has_users {
             // Access cannot be checked before the initial setup has enabled authentication.
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
             let reason = startup::waits_for(node);

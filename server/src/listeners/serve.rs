@@ -77,7 +77,7 @@ pub(crate) fn spawn_worker(
     let (dealer, incoming) = mpsc::unbounded_channel();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(blocking_threads(shared.node.mailboxes.workers()))
+        .max_blocking_threads(blocking_threads(shared.node.raft.mailboxes.workers()))
         .on_thread_start(lower_thread_priority)
         .thread_name(format!("hf-blocking-{index}"))
         .build()?;
@@ -114,14 +114,14 @@ async fn work(
             worker.node.clone(),
         ));
     }
-    let mut shutdown = node.shutdown.subscribe();
+    let mut shutdown = node.lifecycle.shutdown.subscribe();
     // Every connection holds a clone, so the channel closes with the last connection.
     let (alive, mut all_done) = mpsc::channel::<()>(1);
     loop {
         tokio::select! {
             arrival = incoming.recv() => match arrival {
                 Some(arrival) => {
-                    let tasks = scheduler.tasks(node.accounts.of_client(None, None, arrival.peer));
+                    let tasks = scheduler.tasks(node.admission.accounts.of_client(None, None, arrival.peer));
                     let (shared, worker) = (shared.clone(), worker.clone());
                     let served = connection(shared, worker, tasks.clone(), arrival, alive.clone());
                     // So the end of the runtime cancels it.
@@ -180,7 +180,7 @@ async fn connection(
     let Some(client) = client else {
         return;
     };
-    let traffic = node.traffic.of(client.tenant.id);
+    let traffic = node.admission.traffic.of(client.tenant.id);
     let (payer, open) = match count(node, &client, client_address, &mut permit, &traffic) {
         Ok(counted) => counted,
         Err(excess) => {
@@ -317,7 +317,7 @@ fn identify(
     // Without a certificate, anyone could fill the audit log with names of tenants.
     if let Some(certificate) = certificate {
         audit::client_refused(
-            &node.auditor,
+            &node.security.auditor,
             &worker.audit,
             certificate,
             client_address,

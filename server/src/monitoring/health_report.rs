@@ -35,13 +35,13 @@ fn of_tenants(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::Health
 }
 
 fn damage(node: &Node) -> pb::HealthProblem {
-    let members = node.tenants.members();
+    let members = node.state.tenants.members();
     let damaged = node.cluster.findings.lock().damaged.clone();
     let (mut tenants, mut names) = (Vec::new(), BTreeSet::new());
     for (id, on) in damaged {
         // Removing the member is the repair.
         let on: Vec<_> = on.iter().filter_map(|id| members.get(*id)).collect();
-        if let Some(tenant) = node.tenants.get(id).filter(|_| !on.is_empty()) {
+        if let Some(tenant) = node.state.tenants.get(id).filter(|_| !on.is_empty()) {
             tenants.push(tenant.name());
             names.extend(on.iter().map(|member| member.name.clone()));
         }
@@ -56,9 +56,9 @@ fn damage(node: &Node) -> pb::HealthProblem {
 /// All kinds of problems, also those with a count of 0. The alarms and the quota of `default` are
 /// in etcd's status and metrics instead.
 fn problems(node: &Node) -> Vec<pb::HealthProblem> {
-    let mut tenants = node.tenants.all();
+    let mut tenants = node.state.tenants.all();
     let lacks_key = tenants.len() > 1 && node.config.lacks_backup_key();
-    let registry = node.tenants.registry();
+    let registry = node.state.tenants.registry();
     tenants.retain(|t| {
         t.id != TenantId::DEFAULT && registry.get(t.id).is_some_and(|r| !r.is_deleted())
     });
@@ -79,7 +79,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         tenant.quota_bytes().is_some_and(is_near) && !tenant.is_alarmed(AlarmKind::NoSpace)
     });
     let failure = node.cluster.findings.lock().failure.clone();
-    let is_unverified = failure.is_some() && node.status.leads();
+    let is_unverified = failure.is_some() && node.raft.status.leads();
     let unverified = format!(
         "The last verification was incomplete: {}",
         failure.unwrap_or_default()
@@ -160,7 +160,7 @@ pub(crate) fn report(node: &Node) -> pb::PlatformHealth {
     }));
     let (certificate_expires_at_unix, certificate) =
         certificates.into_iter().min().unwrap_or_default();
-    let tenants = node.tenants.all();
+    let tenants = node.state.tenants.all();
     let sum = |value: fn(&Tenant) -> u64| {
         tenants
             .iter()
@@ -182,8 +182,8 @@ pub(crate) fn report(node: &Node) -> pb::PlatformHealth {
             .iter()
             .map(|tenant| tenant.revision())
             .fold(0, i64::wrapping_add),
-        store_bytes: node.tenants.store().disk_bytes(),
-        disk_free_bytes: node.disks.store_space().ok().map(|space| space.free),
+        store_bytes: node.state.tenants.store().disk_bytes(),
+        disk_free_bytes: node.store.disks.store_space().ok().map(|space| space.free),
         backup_age_seconds: backup_age.first().map(|age| *age as u64),
         certificate,
         certificate_expires_at_unix,

@@ -55,10 +55,10 @@ impl TenantProbe {
     /// The metrics for another tenant than `default`.
     fn own_metrics_text(&self) -> String {
         let node = &self.probe.node;
-        let traffic = node.traffic.of(self.tenant.id);
+        let traffic = node.admission.traffic.of(self.tenant.id);
         render_own(&OwnGauges {
             tenant: gauges_of(&self.tenant, &traffic),
-            has_leader: node.status.leader() != 0,
+            has_leader: node.raft.status.leader() != 0,
             revision: self.tenant.revision(),
             compacted: self.tenant.compacted(),
             client_ca: client_ca_expiry::of_tenant(node, self.tenant.id),
@@ -82,6 +82,7 @@ impl TenantProbe {
         };
         self.probe
             .node
+            .state
             .tenants
             .range(&self.tenant, &range)
             .map(drop)
@@ -92,17 +93,17 @@ impl TenantProbe {
 /// The lowest version of all members, as major and minor. `None` until a member has published its
 /// version.
 pub(crate) fn cluster_version(node: &Node) -> Option<(u64, u64)> {
-    version::minor(&node.tenants.members().version()?.text)
+    version::minor(&node.state.tenants.members().version()?.text)
 }
 
 /// The current values of all tenants that had a client since this process started.
 fn tenant_gauges(node: &Node) -> Vec<TenantGauges> {
-    let all = node.traffic.all().into_iter();
-    all.filter_map(|(id, traffic)| match node.tenants.get(id) {
+    let all = node.admission.traffic.all().into_iter();
+    all.filter_map(|(id, traffic)| match node.state.tenants.get(id) {
         Some(tenant) => Some(gauges_of(&tenant, &traffic)),
         None => {
             // A late connection may have counted after the tenant's removal.
-            node.traffic.remove(id);
+            node.admission.traffic.remove(id);
             None
         }
     })
@@ -131,7 +132,7 @@ impl Probe for TenantProbe {
     }
 
     fn has_leader(&self) -> bool {
-        self.probe.node.status.leader() != 0
+        self.probe.node.raft.status.leader() != 0
     }
 
     fn is_learner(&self) -> bool {
@@ -140,10 +141,10 @@ impl Probe for TenantProbe {
 
     fn linearizable_read(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
-            if !self.probe.node.readiness.is_ready() {
+            if !self.probe.node.lifecycle.is_ready() {
                 return Err(waits_for(&self.probe.node));
             }
-            match self.probe.node.linearizable().await {
+            match self.probe.node.raft.linearizable().await {
                 Ok(()) => self.read(),
                 Err(error) => Err(unanswered(&self.probe.node, error).message().to_owned()),
             }
@@ -172,21 +173,21 @@ impl Probe for TenantProbe {
         if self.tenant.id != TenantId::DEFAULT {
             return self.own_metrics_text();
         }
-        let tenant = &node.default_tenant;
-        let watches = node.tenants.inbox().load();
+        let tenant = &node.state.default_tenant;
+        let watches = node.state.tenants.inbox().load();
         let named = if self.sees_tenants { NAMED_MAX } else { 0 };
         self.probe.node.metrics.render(&Gauges {
             server_version: version::COMPATIBLE.to_owned(),
             cluster_version: cluster_version(&self.probe.node)
                 .map(|(major, minor)| format!("{major}.{minor}")),
             member_id: node.identity.member,
-            has_leader: node.status.leader() != 0,
-            is_leader: node.status.leader() == node.identity.member,
+            has_leader: node.raft.status.leader() != 0,
+            is_leader: node.raft.status.leader() == node.identity.member,
             is_learner: node.is_learner(),
-            leader_changes: node.status.leader_changes(),
-            proposals_committed: node.status.committed(),
-            proposals_applied: node.status.applied(),
-            proposals_pending: node.group.pending() as u64,
+            leader_changes: node.raft.status.leader_changes(),
+            proposals_committed: node.raft.status.committed(),
+            proposals_applied: node.raft.status.applied(),
+            proposals_pending: node.raft.group.pending() as u64,
             quota_bytes: tenant.quota_bytes(),
             db_size_bytes: tenant.size_bytes(),
             db_size_in_use_bytes: tenant.size_bytes(),
@@ -203,28 +204,28 @@ impl Probe for TenantProbe {
                 .map(|alarm| (alarm.member, alarm.kind.name()))
                 .collect(),
             defragmenting: false,
-            staged_bytes: node.tenants.store().staged_bytes() as u64,
-            index_bytes: node.tenants.index_bytes(),
-            loaded_tenants: node.tenants.loaded_indexes(),
-            index_loads: node.tenants.index_loads(),
-            log_bytes: node.status.log_bytes(),
-            disk_low: node.disks.is_low(),
-            writes_slowed: node.store_condition.writes_slowed.load(Ordering::Relaxed),
-            messages_refused: node.status.refused_messages(),
-            read_rounds: node.status.read_rounds(),
-            snapshots_installed: node.status.installed(),
+            staged_bytes: node.state.tenants.store().staged_bytes() as u64,
+            index_bytes: node.state.tenants.index_bytes(),
+            loaded_tenants: node.state.tenants.loaded_indexes(),
+            index_loads: node.state.tenants.index_loads(),
+            log_bytes: node.raft.status.log_bytes(),
+            disk_low: node.store.disks.is_low(),
+            writes_slowed: node.store.condition.writes_slowed.load(Ordering::Relaxed),
+            messages_refused: node.raft.status.refused_messages(),
+            read_rounds: node.raft.status.read_rounds(),
+            snapshots_installed: node.raft.status.installed(),
             tenants: match self.sees_tenants {
                 true => tenant_gauges(node),
                 false => Vec::new(),
             },
             client_cas: client_ca_expiry::earliest(node, named),
             problems: crate::monitoring::health_report::gauges(node, self.sees_tenants),
-            accounts: node.accounts.gauges(),
+            accounts: node.admission.accounts.gauges(),
             security: SecurityGauges {
                 auth_revision: tenant.auth().revision(),
                 auth_enabled: tenant.auth().is_enabled(),
-                logins: node.logins.stats(),
-                audit: node.auditor.stats(),
+                logins: node.security.logins.stats(),
+                audit: node.security.auditor.stats(),
             },
         })
     }
@@ -251,10 +252,10 @@ impl Probe for TenantProbe {
     fn raft(&self) -> RaftState {
         RaftState {
             member: self.probe.node.identity.member,
-            term: self.probe.node.status.term(),
-            leader: self.probe.node.status.leader(),
-            committed: self.probe.node.status.committed(),
-            applied: self.probe.node.status.applied(),
+            term: self.probe.node.raft.status.term(),
+            leader: self.probe.node.raft.status.leader(),
+            committed: self.probe.node.raft.status.committed(),
+            applied: self.probe.node.raft.status.applied(),
         }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const NAMED_MAX: usize = 100;
 
 /// The `named` tenants whose CAs expire first, and then the next expiry among all others.
 pub(crate) fn earliest(node: &Node, named: usize) -> Vec<ClientCaExpiry> {
-    let registry = node.tenants.registry();
+    let registry = node.state.tenants.registry();
     let live = registry.iter().filter(|(_, record)| !record.is_deleted());
     let mut all: Vec<_> = live
         .filter_map(|(_, record)| Some((record.first_ca_expiry()?, &record.name)))
@@ -33,7 +33,7 @@ pub(crate) fn earliest(node: &Node, named: usize) -> Vec<ClientCaExpiry> {
 
 /// The first expiry among the CAs of one tenant.
 pub(crate) fn of_tenant(node: &Node, id: TenantId) -> Option<ClientCaExpiry> {
-    let registry = node.tenants.registry();
+    let registry = node.state.tenants.registry();
     let record = registry.get(id)?;
     Some(ClientCaExpiry {
         tenant: Some(record.name.clone()),

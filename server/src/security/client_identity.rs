@@ -38,8 +38,8 @@ impl ClientIdentity {
     /// The user `user` of the tenant `default`.
     pub(crate) fn fixed(node: &Node, user: Arc<str>) -> ClientIdentity {
         ClientIdentity {
-            tenant: node.default_tenant.clone(),
-            tenant_name: node.default_tenant.name(),
+            tenant: node.state.default_tenant.clone(),
+            tenant_name: node.state.default_tenant.name(),
             is_by_platform_ca: false,
             user: CertifiedUser::OfTenant(Some(user)),
             certificate: None,
@@ -80,7 +80,7 @@ impl ClientIdentity {
         let is_certified = by_certificate.is_some();
         let found = by_certificate
             .or(by_host)
-            .unwrap_or_else(|| NamedTenant::now(node.default_tenant.clone()));
+            .unwrap_or_else(|| NamedTenant::now(node.state.default_tenant.clone()));
         // A certificate that names no tenant names a user of `default`: root there is not root of
         // the tenant to whose host name it connects.
         let user = match is_certified || found.tenant.id == TenantId::DEFAULT {
@@ -113,7 +113,10 @@ impl ClientIdentity {
                 id: user.id,
                 token: None,
             };
-            return node.accounts.of_user(&self.tenant, name.clone(), &caller);
+            return node
+                .admission
+                .accounts
+                .of_user(&self.tenant, name.clone(), &caller);
         }
         let tenant = (self.is_of_tenant() && !auth.is_enabled()).then_some(&*self.tenant);
         // A tenant can issue any number of certificates, so they count together.
@@ -121,7 +124,7 @@ impl ClientIdentity {
             tenant.is_none() && self.is_of_tenant() && self.tenant.id != TenantId::DEFAULT;
         let issuer = is_issued.then(|| format!("of tenant {}", self.tenant_name));
         let name = issuer.as_deref().or(self.certificate.as_deref());
-        node.accounts.of_client(tenant, name, address)
+        node.admission.accounts.of_client(tenant, name, address)
     }
 
     /// Whether the client has shown a certificate.
@@ -157,7 +160,7 @@ impl NamedTenant {
 }
 
 fn tenant(node: &Node, id: TenantId) -> Result<Arc<Tenant>, String> {
-    let tenant = node.tenants.get(id);
+    let tenant = node.state.tenants.get(id);
     tenant.ok_or_else(|| "its tenant was removed".to_owned())
 }
 
@@ -181,7 +184,7 @@ fn named_by_certificate(
         None => (None, None),
     };
     let id = certified_tenant(
-        &node.tenants.registry(),
+        &node.state.tenants.registry(),
         certificate.ca_owner,
         in_uri.as_deref(),
     )?;
@@ -198,7 +201,7 @@ fn named_by_host(node: &Node, host: Option<&str>) -> Result<Option<NamedTenant>,
         return Ok(None);
     };
     let name = name.to_ascii_lowercase();
-    let id = node.tenants.registry().named(&name).map(|(id, _)| id);
+    let id = node.state.tenants.registry().named(&name).map(|(id, _)| id);
     let id = id
         .ok_or_else(|| format!("the client connects to {host}, but there is no tenant {name:?}"))?;
     Ok(Some(NamedTenant {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(crate) fn obstacles(node: &Node) -> Vec<String> {
     let config = &node.config;
     let mut found = Vec::new();
-    if !node.default_tenant.auth().is_enabled() {
+    if !node.state.default_tenant.auth().is_enabled() {
         found.push("authentication is off: add users, and enable it (auth enable)".to_owned());
     }
     if config.profile_is_given && config.profile == Profile::Etcd {
@@ -27,7 +27,7 @@ pub(crate) fn obstacles(node: &Node) -> Vec<String> {
             .check_profile(Profile::Strict)
             .map_err(|error| error.to_string()),
     );
-    let members = node.tenants.members();
+    let members = node.state.tenants.members();
     if members.iter().count() > 1 {
         let urls = members.iter().flat_map(|member| &member.peer_urls);
         let urls: Vec<_> = urls
@@ -55,9 +55,9 @@ pub(crate) fn obstacles(node: &Node) -> Vec<String> {
 
 /// Changes of behaviour that may affect users.
 pub(crate) fn changes(node: &Node) -> Vec<String> {
-    let leases = node.default_tenant.lease_count();
+    let leases = node.state.default_tenant.lease_count();
     let mut changes = Vec::new();
-    if leases > 0 && !node.default_tenant.has_owned_leases() {
+    if leases > 0 && !node.state.default_tenant.has_owned_leases() {
         changes.push(format!(
             "{leases} leases belong to the users who created them: other users need role root, or WRITE on all of their keys; those of deleted users expire"
         ));
@@ -78,7 +78,7 @@ pub(crate) fn changes(node: &Node) -> Vec<String> {
 /// # Errors
 /// The file `identity` cannot be read or written.
 pub(crate) fn keep_profile(node: &Node, data_dir: &DataDir) -> Result<bool, IdentityError> {
-    if node.identity.profile == Profile::Strict || !node.default_tenant.has_owned_leases() {
+    if node.identity.profile == Profile::Strict || !node.state.default_tenant.has_owned_leases() {
         return Ok(false);
     }
     let Some(mut identity) = data_dir.identity()? else {

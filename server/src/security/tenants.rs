@@ -28,7 +28,7 @@ impl TenantConnections {
     /// Begins with the current tenants. Must be called before clients are accepted.
     pub(crate) fn start(&self, node: &Node) -> Known {
         let known: Known = {
-            let registry = node.tenants.registry();
+            let registry = node.state.tenants.registry();
             let all = registry.iter();
             all.map(|(id, record)| (id, record.clone())).collect()
         };
@@ -44,7 +44,7 @@ impl TenantConnections {
 
     /// Follows the changes of the tenants until the node stops.
     pub(crate) async fn follow(&self, node: &Node, mut known: Known) {
-        let mut changes = node.tenant_changes.clone();
+        let mut changes = node.state.tenant_changes.clone();
         // The first value may be a change since `start`.
         changes.mark_changed();
         let mut seen = 0;
@@ -63,10 +63,10 @@ impl TenantConnections {
                 }
                 self.notify(change.id);
                 if change.after.is_none() {
-                    node.traffic.remove(change.id);
+                    node.admission.traffic.remove(change.id);
                 }
             }
-            node.tenants_known.send_replace(seen);
+            node.state.tenants_known.send_replace(seen);
         }
     }
 
@@ -123,7 +123,7 @@ impl Change {
 /// has the first `seen` of them.
 fn changed(known: &mut Known, seen: u64, node: &Node) -> (Vec<Change>, u64) {
     let (changed, now) = {
-        let registry = node.tenants.registry();
+        let registry = node.state.tenants.registry();
         let recent = registry.changed_since(seen);
         let ids = recent.unwrap_or_else(|| {
             let all = registry.iter().map(|(id, _)| id);
@@ -159,12 +159,12 @@ pub(crate) fn end_of(
 ) -> Option<&'static str> {
     let tenant = &client.tenant;
     let accepts_platform_ca = || {
-        let registry = node.tenants.registry();
+        let registry = node.state.tenants.registry();
         registry
             .get(tenant.id)
             .is_some_and(|record| record.accepts_platform_ca)
     };
-    if node.tenants.get(tenant.id).is_none() {
+    if node.state.tenants.get(tenant.id).is_none() {
         Some("its tenant was removed")
     } else if tenant.is_frozen() && !was_frozen {
         Some("its tenant was suspended")

@@ -5,4 +5,34 @@ pub mod detached;
 pub mod log_window;
 pub(crate) mod queues;
 pub mod tenant_traffic;
-pub(crate) mod write_pace;
+
+use accounts::Accounts;
+use holdfast_config::Config;
+use holdfast_connections::long_answers::LongAnswers;
+use log_window::LogWindow;
+use std::sync::Arc;
+use tenant_traffic::AllTraffic;
+
+/// What the clients of this member hold, use and wait for.
+pub struct Admission {
+    /// The accounts of tenants and users.
+    pub accounts: Arc<Accounts>,
+    /// What the clients of each tenant do.
+    pub traffic: AllTraffic,
+    /// Large responses that clients have not read yet.
+    pub long_answers: Arc<LongAnswers>,
+    /// The queue of clients' commands before the log.
+    pub log_window: Arc<LogWindow>,
+}
+
+impl Admission {
+    /// Sizes the shared resources for this many workers.
+    pub fn new(config: &Config, workers: usize) -> Admission {
+        Admission {
+            accounts: Arc::new(Accounts::new(config, workers)),
+            traffic: AllTraffic::default(),
+            long_answers: LongAnswers::new(),
+            log_window: LogWindow::new(),
+        }
+    }
+}

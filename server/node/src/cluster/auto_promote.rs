@@ -28,7 +28,7 @@ pub async fn promote_ready_learners(node: &Node) {
         // Skip learners that never started, for example because of a wrong URL, to promote the
         // others.
         for next in waiting().filter(|member| member.has_published()) {
-            if !node.status.leads() {
+            if !node.raft.status.leads() {
                 break;
             }
             let command = Command::MemberPromote { id: next.id };

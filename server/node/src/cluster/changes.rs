@@ -99,9 +99,9 @@ impl Node {
         caller: &Caller,
         command: &Command,
     ) -> Result<Arc<Membership>, ChangeError> {
-        self.tenants.check_readable(command)?;
+        self.state.tenants.check_readable(command)?;
         let mut bytes = Vec::new();
-        command.encode(self.default_tenant.id, caller, &mut bytes);
+        command.encode(self.state.default_tenant.id, caller, &mut bytes);
         let Some(change) = member_change(command) else {
             return Err(Refusal::Malformed("not a membership change").into());
         };
@@ -134,7 +134,7 @@ impl Node {
             let left = left.max(IS_MADE_MIN);
             let is_made = async { may_be_made && self.is_made(change.change).await };
             if tokio::time::timeout(left, is_made).await == Ok(true) {
-                return Ok(self.tenants.members());
+                return Ok(self.state.tenants.members());
             }
             let is_temporary = error.may_be_made() || error.is_not_leader();
             if !is_temporary || begun.elapsed() >= self.request_timeout() {
@@ -146,10 +146,10 @@ impl Node {
 
     /// Whether a change has been applied, after a linearizable read.
     async fn is_made(&self, change: MemberChange) -> bool {
-        if self.linearizable().await.is_err() {
+        if self.raft.linearizable().await.is_err() {
             return false;
         }
-        let members = self.tenants.members();
+        let members = self.state.tenants.members();
         match change {
             MemberChange::Voter(id) => members.voters().contains(&id),
             MemberChange::Learner(id) => members.get(id).is_some(),
@@ -169,7 +169,7 @@ impl Node {
         if leader == self.identity.member {
             let bytes = requested.bytes.to_vec();
             self.lead_change(command, change, bytes).await?;
-            return Ok(self.tenants.members());
+            return Ok(self.state.tenants.members());
         }
         let request = ChangeMembers {
             change: requested.wire,
@@ -208,10 +208,10 @@ impl Node {
     /// quorum until the new member has started.
     async fn members_after(&self, command: &Command, index: u64) -> Arc<Membership> {
         let begun = Instant::now();
-        while self.status.applied() < index && begun.elapsed() < FOLLOW_MAX {
+        while self.raft.status.applied() < index && begun.elapsed() < FOLLOW_MAX {
             tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
         }
-        let members = self.tenants.members();
+        let members = self.state.tenants.members();
         // A removed member may never receive the entry that removes it.
         match members.after(command) {
             Ok(after) => Arc::new(after),
@@ -225,7 +225,7 @@ impl Node {
         let me = self.identity.member;
         while begun.elapsed() < FOLLOW_MAX {
             let told = self.cluster.removed.load(Ordering::Relaxed);
-            if told || self.status.removed() || self.tenants.members().is_removed(me) {
+            if told || self.raft.status.removed() || self.state.tenants.members().is_removed(me) {
                 return true;
             }
             tokio::time::sleep(CHANGE_POLL_INTERVAL).await;
@@ -247,18 +247,19 @@ impl Node {
         loop {
             // Check again after each concurrent change: two changes that are safe alone can lose
             // the quorum together.
-            self.linearizable().await?;
+            self.raft.linearizable().await?;
             // The member that was asked may have known fewer members.
-            self.tenants.check_readable(command)?;
-            let members = self.tenants.members();
+            self.state.tenants.check_readable(command)?;
+            let members = self.state.tenants.members();
             self.validator(&members).check(command)?;
             if change == MemberChange::Remove(self.identity.member) {
                 self.step_down(&members).await?;
                 // The next leader proposes the change.
                 return Err(ProposeError::Failure(Failure::NotLeader).into());
             }
-            let (ticket, expected) = self.mailbox.register(Instant::now());
-            self.group
+            let (ticket, expected) = self.raft.mailbox.register(Instant::now());
+            self.raft
+                .group
                 .propose_change(change, of_raft(&members), bytes.clone(), ticket)
                 .map_err(ProposeError::Failure)?;
             match applied(expected.await) {
@@ -277,7 +278,7 @@ impl Node {
         // Raft detects a failed member only after an election timeout; a closed stream shows it at
         // once.
         let connected = self.cluster.net.connected();
-        let mut active = self.group.progress();
+        let mut active = self.raft.group.progress();
         active.retain(|p| p.active && (p.id == me || connected.contains(&p.id)));
         ChangeValidator {
             me,
@@ -295,11 +296,12 @@ impl Node {
         let Some(next) = self.validator(members).successor() else {
             return Err(Refusal::NotEnoughStarted.into());
         };
-        self.group
+        self.raft
+            .group
             .transfer_leader(next.id)
             .map_err(ProposeError::Failure)?;
         let begun = Instant::now();
-        while self.status.leader() == self.identity.member || self.status.leader() == 0 {
+        while self.raft.status.leader() == self.identity.member || self.raft.status.leader() == 0 {
             if begun.elapsed() > TRANSFER_MAX {
                 return Err(ProposeError::TimedOut.into());
             }
@@ -311,10 +313,10 @@ impl Node {
     /// Starts a leadership transfer to a member with free disk space, without waiting for the
     /// result. Returns `false` if this member is not the leader or no such member exists.
     pub fn offer_leadership(&self) -> bool {
-        if self.status.leads()
-            && let Some(next) = self.validator(&self.tenants.members()).successor()
+        if self.raft.status.leads()
+            && let Some(next) = self.validator(&self.state.tenants.members()).successor()
             && !next.is_disk_low
-            && self.group.transfer_leader(next.id).is_ok()
+            && self.raft.group.transfer_leader(next.id).is_ok()
         {
             tracing::info!(
                 to = format!("{:x}", next.id),
@@ -328,23 +330,23 @@ impl Node {
     /// Transfers leadership before shutdown, so that the other members need not wait for an
     /// election timeout.
     pub async fn hand_over(&self, limit: Duration) {
-        if !self.status.leads() {
+        if !self.raft.status.leads() {
             return;
         }
-        let Some(next) = self.validator(&self.tenants.members()).successor() else {
+        let Some(next) = self.validator(&self.state.tenants.members()).successor() else {
             return;
         };
         let next = next.id;
-        if self.group.transfer_leader(next).is_err() {
+        if self.raft.group.transfer_leader(next).is_err() {
             return;
         }
         let begun = Instant::now();
-        while self.status.leads() && begun.elapsed() < limit {
+        while self.raft.status.leads() && begun.elapsed() < limit {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         tracing::info!(
             to = format!("{next:x}"),
-            done = !self.status.leads(),
+            done = !self.raft.status.leads(),
             took_ms = begun.elapsed().as_millis() as u64,
             "transferred leadership before shutdown"
         );
@@ -355,10 +357,10 @@ impl Node {
     /// # Errors
     /// A status with the error text of etcd.
     pub async fn move_leader(&self, target: u64) -> Result<(), Status> {
-        if self.status.leader() != self.identity.member {
+        if self.raft.status.leader() != self.identity.member {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
-        let members = self.tenants.members();
+        let members = self.state.tenants.members();
         if !members.voters().contains(&target) {
             return Err(Status::failed_precondition(
                 "etcdserver: bad leader transferee",
@@ -367,11 +369,12 @@ impl Node {
         if target == self.identity.member {
             return Ok(());
         }
-        self.group
+        self.raft
+            .group
             .transfer_leader(target)
             .map_err(|_| Status::failed_precondition("etcdserver: not leader"))?;
         let begun = Instant::now();
-        while self.status.leader() != target {
+        while self.raft.status.leader() != target {
             if begun.elapsed() > self.config.election_timeout {
                 return Err(Status::unknown(
                     "etcdserver: request timed out, leader transfer took too long",

@@ -104,9 +104,9 @@ impl Node {
         revision: i64,
     ) -> Result<Hashes, Status> {
         // The semaphore is never closed.
-        let _turn = self.hashes.acquire().await;
-        let tenants = self.tenants.clone();
-        let applied_index = self.status.applied();
+        let _turn = self.store.hashes.acquire().await;
+        let tenants = self.state.tenants.clone();
+        let applied_index = self.raft.status.applied();
         let hashed = tokio::task::spawn_blocking(move || {
             let hash = tenants.hash_kv(&tenant, revision);
             hash.map(|hash| (hash, tenant.auth_hash()))
@@ -137,7 +137,7 @@ impl Node {
             tenant: tenant.id.0,
             revision: own.hash_revision,
         };
-        let members = self.tenants.members();
+        let members = self.state.tenants.members();
         let is_voter = |id| members.get(id).is_some_and(|member| !member.is_learner);
         let mut others = Vec::new();
         for member in members.iter().filter(|m| m.id != self.identity.member) {
@@ -183,7 +183,7 @@ impl Node {
     /// [`Corrupt`].
     pub async fn check_own_data(&self) -> Result<(), Corrupt> {
         let connect_end = Instant::now() + CONNECT_MAX;
-        for tenant in self.tenants.all() {
+        for tenant in self.state.tenants.all() {
             self.check_own_data_of(&tenant, connect_end).await?;
         }
         Ok(())

@@ -34,13 +34,13 @@ impl Handler {
     }
 
     fn tenant(&self, id: u32) -> Result<Arc<Tenant>, Status> {
-        let tenant = self.node.tenants.get(TenantId(id));
+        let tenant = self.node.state.tenants.get(TenantId(id));
         tenant.ok_or_else(|| Status::not_found("unknown tenant"))
     }
 
     /// Only the leader knows the remaining TTL of leases.
     fn lead(&self) -> Result<(), Status> {
-        if self.node.status.leads() {
+        if self.node.raft.status.leads() {
             Ok(())
         } else {
             Err(Status::failed_precondition("etcdserver: not leader"))
@@ -50,7 +50,7 @@ impl Handler {
 
 impl PeerHandler for Handler {
     fn check(&self, hello: &Hello) -> Result<Known, Refusal> {
-        let members = self.node.tenants.members();
+        let members = self.node.state.tenants.members();
         if members.is_removed(hello.from) {
             return Err(Refusal::Removed);
         }
@@ -96,7 +96,7 @@ impl PeerHandler for Handler {
     }
 
     fn receive(&self, from: u64, messages: Vec<Bytes>, are_late: bool) {
-        self.node.group.deliver(from, messages, are_late);
+        self.node.raft.group.deliver(from, messages, are_late);
     }
 
     fn connected(&self, peer: u64) {
@@ -107,11 +107,11 @@ impl PeerHandler for Handler {
     }
 
     fn lost(&self, peer: u64) {
-        self.node.group.unreachable(peer);
+        self.node.raft.group.unreachable(peer);
     }
 
     fn gone(&self, peer: u64) {
-        self.node.group.gone(peer);
+        self.node.raft.group.gone(peer);
     }
 
     fn refused(&self, peer: u64, refusal: Refusal) {
@@ -130,10 +130,10 @@ impl PeerHandler for Handler {
         let cluster = &self.node.cluster;
         // Members that were wiped together can form a quorum and serve an empty cluster beside the
         // one with the data. So a member without data stops at the first such rejection.
-        let tenants = self.node.tenants.all();
+        let tenants = self.node.state.tenants.all();
         let has_nothing = tenants.len() == 1 && tenants.iter().all(|tenant| tenant.revision() == 1);
         let is_out = self.node.is_out_after(peer) || refusal == Refusal::Wiped && has_nothing;
-        if refusal == Refusal::Removed && (is_out || self.node.status.leader() == peer) {
+        if refusal == Refusal::Removed && (is_out || self.node.raft.status.leader() == peer) {
             cluster.removed.store(true, Ordering::Relaxed);
         }
         if !is_out {
@@ -149,19 +149,20 @@ impl PeerHandler for Handler {
     fn store_state(&self) -> StoreState {
         let node = &self.node;
         StoreState {
-            is_stopped: node.store_condition.is_stopped.load(Ordering::Relaxed),
-            is_disk_low: node.disks.is_low(),
-            bytes: node.tenants.store().disk_bytes(),
+            is_stopped: node.store.condition.is_stopped.load(Ordering::Relaxed),
+            is_disk_low: node.store.disks.is_low(),
+            bytes: node.state.tenants.store().disk_bytes(),
         }
     }
 
     fn snapshot_sent(&self, to: u64, ok: bool) {
-        self.node.group.snapshot_sent(to, ok);
+        self.node.raft.group.snapshot_sent(to, ok);
     }
 
     fn begin_snapshot(&self, from: u64, message: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
         let node = &self.node;
         let wanted = node
+            .raft
             .group
             .wants(from, message.clone())
             .map_err(|fault| Status::invalid_argument(fault.to_string()))?;
@@ -169,6 +170,7 @@ impl PeerHandler for Handler {
             return Err(not_ahead());
         }
         let installer = node
+            .state
             .tenants
             .store()
             .incoming(Some(node.identity.cluster))
@@ -201,10 +203,10 @@ impl PeerHandler for Handler {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
             let node = &self.node;
-            let readable = node.linearizable().await;
+            let readable = node.raft.linearizable().await;
             readable.map_err(|error| unanswered(node, error))?;
             self.lead()?;
-            let now = self.node.clock.now();
+            let now = self.node.state.clock.now();
             let life = tenant.lease_time_to_live(request.lease, false, now);
             Ok(life.map(|(time, _)| LeaseTimes {
                 granted_secs: time.granted_secs,
@@ -247,7 +249,7 @@ impl PeerHandler for Handler {
                     ChangeError::Propose(error) => unanswered(&self.node, error),
                 })
                 .map_err(status::to_member)?;
-            Ok(self.node.status.applied())
+            Ok(self.node.raft.status.applied())
         })
     }
 
@@ -263,7 +265,7 @@ impl PeerHandler for Handler {
     }
 
     fn has_removed(&self, member: u64) -> bool {
-        self.node.tenants.members().is_removed(member)
+        self.node.state.tenants.members().is_removed(member)
     }
 
     fn was_removed_meanwhile(&self, member: u64) -> Reply<'_, bool> {
@@ -272,7 +274,7 @@ impl PeerHandler for Handler {
 
     fn describe(&self) -> Description {
         let node = &self.node;
-        let members = node.tenants.members();
+        let members = node.state.tenants.members();
         Description {
             cluster: node.identity.cluster,
             member: node.identity.member,
@@ -281,8 +283,8 @@ impl PeerHandler for Handler {
             version: super::peer_version(),
             // The cluster's profile; this member may need a restart to use it.
             strict: node.identity.profile == holdfast_config::Profile::Strict
-                || node.default_tenant.has_owned_leases(),
-            leader: node.status.leader(),
+                || node.state.default_tenant.has_owned_leases(),
+            leader: node.raft.status.leader(),
             members: members
                 .iter()
                 .map(|member| DescribedMember {
@@ -325,7 +327,7 @@ impl SnapshotSink for Sink {
         if self.judged.elapsed() >= JUDGE_INTERVAL {
             self.judged = Instant::now();
             // The snapshot may be obsolete after a leader change.
-            let wanted = self.node.group.wants(self.from, self.message.clone());
+            let wanted = self.node.raft.group.wants(self.from, self.message.clone());
             if !wanted.map_err(|fault| Status::invalid_argument(fault.to_string()))? {
                 return Err(not_ahead());
             }
@@ -342,11 +344,12 @@ impl SnapshotSink for Sink {
         let node = &self.node;
         // Build the index on this thread, so that the raft thread is not blocked.
         let options = &node.cluster.machine_options;
-        let state = IncomingState::read(incoming, options, node.clock.now())
+        let state = IncomingState::read(incoming, options, node.state.clock.now())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let index = state.position().index;
         let read = begun.elapsed();
         let taken = node
+            .raft
             .group
             .deliver_snapshot(self.from, self.message, state)
             .map_err(|fault| Status::invalid_argument(fault.to_string()))?;
@@ -362,7 +365,7 @@ impl SnapshotSink for Sink {
         );
         // Respond only after the snapshot is installed, since the sender then counts this member as
         // caught up.
-        while node.status.applied() < index {
+        while node.raft.status.applied() < index {
             if begun.elapsed() > INSTALL_MAX {
                 return Err(Status::deadline_exceeded(
                     "the snapshot was not installed in time",

@@ -15,7 +15,7 @@ pub async fn watch_leader(node: &Node) {
     let mut since: Option<Instant> = None;
     loop {
         interval.tick().await;
-        if node.status.leader() != 0 {
+        if node.raft.status.leader() != 0 {
             since = None;
             node.cluster
                 .without_leader

@@ -46,7 +46,7 @@ impl Node {
 
     /// The likely cause of request timeouts at present.
     pub fn timeout_cause(&self) -> TimeoutCause {
-        let leader = self.status.leader();
+        let leader = self.raft.status.leader();
         let lately = self.request_timeout() + self.config.election_timeout;
         let was_lost = (*self.cluster.leaderless.lock()).is_some_and(|at| at.elapsed() < lately);
         if leader == 0 || was_lost {
@@ -82,7 +82,7 @@ impl Node {
     /// Waits until a member other than `leader` leads. Callers stop waiting for a response of
     /// `leader` then, since it may hang.
     pub async fn another_leads(&self, leader: u64) {
-        while matches!(self.status.leader(), now if now == 0 || now == leader) {
+        while matches!(self.raft.status.leader(), now if now == 0 || now == leader) {
             tokio::time::sleep(LOOK_FOR_LEADER).await;
         }
     }
@@ -90,7 +90,7 @@ impl Node {
     async fn leader_within(&self, patience: Duration) -> Option<u64> {
         let begun = Instant::now();
         loop {
-            match self.status.leader() {
+            match self.raft.status.leader() {
                 0 if begun.elapsed() >= patience => return None,
                 0 => tokio::time::sleep(LOOK_FOR_LEADER).await,
                 leader => return Some(leader),

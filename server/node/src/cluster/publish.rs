@@ -39,7 +39,7 @@ fn publication(node: &Node) -> Publication {
 pub async fn publish(node: &Node) -> Result<(), PublishError> {
     let publication = publication(node);
     loop {
-        let command = match publication.compare(&node.tenants.members()) {
+        let command = match publication.compare(&node.state.tenants.members()) {
             Unpublished::Nothing => return Ok(()),
             Unpublished::Removed => return Err(PublishError::Removed),
             Unpublished::Wiped => return Err(PublishError::Wiped),
@@ -47,7 +47,7 @@ pub async fn publish(node: &Node) -> Result<(), PublishError> {
             Unpublished::NotYetAdded => None,
         };
         if let Some(command) = command {
-            match node.propose(TenantId::DEFAULT, &command).await {
+            match node.raft.propose(TenantId::DEFAULT, &command).await {
                 Ok(_) => continue,
                 Err(ProposeError::Refused(Refusal::MemberInstance)) => {
                     return Err(PublishError::Wiped);

@@ -25,7 +25,7 @@ impl Node {
         if self.cluster.given_up_by.get().is_some() {
             return true;
         }
-        let (leader, term) = (self.status.leader(), self.status.term());
+        let (leader, term) = (self.raft.status.leader(), self.raft.status.term());
         if leader == member || term <= FOUNDING_TERM {
             return false;
         }
@@ -35,13 +35,13 @@ impl Node {
             return false;
         }
         if leader != 0 {
-            let readable = tokio::time::timeout(ANSWER_MAX, self.linearizable()).await;
-            if matches!(readable, Ok(Ok(()))) && self.status.term() == term {
+            let readable = tokio::time::timeout(ANSWER_MAX, self.raft.linearizable()).await;
+            if matches!(readable, Ok(Ok(()))) && self.raft.status.term() == term {
                 in_step.store(term, Ordering::Relaxed);
-                return self.tenants.members().is_removed(member);
+                return self.state.tenants.members().is_removed(member);
             }
         }
-        let (me, members) = (self.identity.member, self.tenants.members());
+        let (me, members) = (self.identity.member, self.state.tenants.members());
         let others = members
             .iter()
             .filter(|other| other.id != me && other.id != member);
@@ -69,7 +69,7 @@ impl Node {
 
     /// Whether `member` reports, and proves with its key, that it has removed all others.
     async fn went_on_alone(&self, member: u64) -> bool {
-        let (me, members) = (self.identity.member, self.tenants.members());
+        let (me, members) = (self.identity.member, self.state.tenants.members());
         for url in members
             .get(member)
             .iter()
@@ -111,7 +111,7 @@ pub async fn remove_forced_members(node: &Node) {
         let refusing: Vec<u64> = node.cluster.refusals.lock().iter().copied().collect();
         for id in refusing {
             // Only a leader can know that it has a quorum.
-            if !node.status.leads() || !node.went_on_alone(id).await {
+            if !node.raft.status.leads() || !node.went_on_alone(id).await {
                 continue;
             }
             let member = format!("{id:x}");

@@ -82,20 +82,25 @@ impl Node {
 
     /// Continues the verification at a log index. Returns `None` if more steps are needed.
     pub(super) async fn verify_step(&self, index: u64) -> Result<Option<VerifiedTenants>, Status> {
-        if self.status.applied() < index {
+        if self.raft.status.applied() < index {
             return Ok(None);
         }
-        let Some(verification) = self.tenants.verification().filter(|v| v.index == index) else {
+        let Some(verification) = self
+            .state
+            .tenants
+            .verification()
+            .filter(|v| v.index == index)
+        else {
             return Err(Status::failed_precondition(
                 "it has restarted, received a snapshot or lacks disk space",
             ));
         };
         self.cluster.findings.lock().steps += 1;
         // The semaphore is never closed.
-        let _turn = self.hashes.acquire().await;
+        let _turn = self.store.hashes.acquire().await;
         let step = tokio::task::spawn_blocking(move || verification.step(STEP_BYTES)).await;
         let step = step.map_err(|_| Status::internal("a background computation failed"))?;
-        if self.store_condition.is_stopped.load(Ordering::Relaxed) {
+        if self.store.condition.is_stopped.load(Ordering::Relaxed) {
             // Reads of a closed store fail without any damage.
             return Err(Status::failed_precondition("its disk is full"));
         }
@@ -117,7 +122,7 @@ impl Node {
     }
 
     fn note_damage(&self, id: TenantId, member: u64, reason: &str) {
-        let Some(tenant) = self.tenants.get(id) else {
+        let Some(tenant) = self.state.tenants.get(id) else {
             return;
         };
         if self
@@ -168,10 +173,11 @@ impl Node {
 
     /// Verifies all tenants. A member that fails is left out from then on, and named in the error.
     async fn verify_all(&self) -> Result<(), String> {
-        let term = self.status.term();
-        let mut members: Vec<u64> = self.tenants.members().iter().map(|m| m.id).collect();
+        let term = self.raft.status.term();
+        let mut members: Vec<u64> = self.state.tenants.members().iter().map(|m| m.id).collect();
         let mut outcome = Ok(());
         let sizes = self
+            .state
             .tenants
             .all()
             .into_iter()
@@ -181,15 +187,17 @@ impl Node {
             let ids = batch.first..=batch.last;
             // The tenants may have grown while earlier batches were read.
             let tenants = self
+                .state
                 .tenants
                 .all()
                 .into_iter()
                 .filter(|t| ids.contains(&t.id));
             let bytes: u64 = tenants.map(|tenant| tenant.size_bytes()).sum();
             let command = Command::Verify(ids);
-            let proposed = self.propose_in_term(term, TenantId::DEFAULT, &command);
+            let proposed = self.raft.propose_in_term(term, TenantId::DEFAULT, &command);
             proposed.await.map_err(|error| error.to_string())?;
             let index = self
+                .state
                 .tenants
                 .verification()
                 .ok_or("the leader lacks disk space")?
@@ -217,7 +225,7 @@ impl Node {
     /// Only different data raises CORRUPT. A member that cannot read gives no wrong answers, so it
     /// is no reason to stop the tenant's writes.
     async fn judge(&self, term: u64, id: TenantId, hashes: &BTreeMap<u64, VerifiedTenants>) {
-        let members = self.tenants.members();
+        let members = self.state.tenants.members();
         let mut others = Vec::new();
         for member in members.iter() {
             match hashes
@@ -250,7 +258,7 @@ impl Node {
                 member,
                 kind: AlarmKind::Corrupt,
             });
-            if let Err(error) = self.propose_in_term(term, id, &command).await {
+            if let Err(error) = self.raft.propose_in_term(term, id, &command).await {
                 tracing::warn!(%error, "cannot raise the alarm CORRUPT");
             }
         }
@@ -271,8 +279,9 @@ async fn verify_when_due(node: &Node) {
         tokio::time::sleep(interval.min(POLL_INTERVAL)).await;
         let may_retry = since.elapsed() >= RETRY_DELAY
             && node.cluster.findings.lock().failure.is_some()
-            && node.cluster.net.connected().len() + 1 >= node.tenants.members().iter().count();
-        if !node.status.leads() || (since.elapsed() < wait && !may_retry) {
+            && node.cluster.net.connected().len() + 1
+                >= node.state.tenants.members().iter().count();
+        if !node.raft.status.leads() || (since.elapsed() < wait && !may_retry) {
             continue;
         }
         let failure = node.verify_all().await.err();
@@ -293,16 +302,16 @@ async fn release_unused_views(node: &Node) {
     let (mut seen, mut seen_at) = ((0, 0), Instant::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(verification) = node.tenants.verification() else {
+        let Some(verification) = node.state.tenants.verification() else {
             continue;
         };
         let progress = (verification.index, node.cluster.findings.lock().steps);
         if progress != seen {
             (seen, seen_at) = (progress, Instant::now());
         }
-        let is_stopped = node.store_condition.is_stopped.load(Ordering::Relaxed);
-        if is_stopped || node.disks.is_low() || seen_at.elapsed() > STEP_TIMEOUT {
-            node.tenants.end_verification(verification.index);
+        let is_stopped = node.store.condition.is_stopped.load(Ordering::Relaxed);
+        if is_stopped || node.store.disks.is_low() || seen_at.elapsed() > STEP_TIMEOUT {
+            node.state.tenants.end_verification(verification.index);
         }
     }
 }

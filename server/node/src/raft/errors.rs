@@ -15,7 +15,7 @@ pub fn unanswered(node: &Node, error: ProposeError) -> Status {
         ProposeError::Failure(Failure::NoLeader) => timed_out(TimeoutCause::LeaderLost),
         // Other members still accept writes. UNAVAILABLE makes clients try them, and means that the
         // result of a write is unknown.
-        ProposeError::Failure(Failure::DiskFull) if node.tenants.members().len() > 1 => {
+        ProposeError::Failure(Failure::DiskFull) if node.state.tenants.members().len() > 1 => {
             Status::unavailable(Failure::DiskFull.to_string())
         }
         ProposeError::Failure(failure) => failed(failure),
@@ -41,7 +41,7 @@ pub fn timed_out(cause: TimeoutCause) -> Status {
 
 /// The status of a write that needs more disk space than is free.
 pub fn disk_low(node: &Node) -> Status {
-    if node.status.disk_full() {
+    if node.raft.status.disk_full() {
         return unanswered(node, ProposeError::Failure(Failure::DiskFull));
     }
     let text = "etcdserver: no space left on the members' disks: only deletes and compactions are accepted";

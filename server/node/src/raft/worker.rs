@@ -5,12 +5,13 @@ use super::propose::{ProposeError, applied, readable};
 use crate::admission::detached::detached;
 use crate::admission::log_window::{Lane, Place};
 use crate::admission::queues::Queues;
+use crate::store::write_pace::write_pause;
 use crate::{Node, request_timeout};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Done, Failure, Submission, Ticket};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{Answer, Command, Refusal, Tenant, TenantError, TenantLimit, WriteCost};
+use holdfast_state::{Answer, Command, Refusal, Tenant, TenantError, WriteCost};
 use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ impl Proposal {
         command: Authorized<Command>,
     ) -> Result<Proposal, ProposeError> {
         let cost = node
+            .state
             .tenants
             .write_cost(tenant, command.caller(), command.request());
         let take = || account.try_take(Resource::KeptValues, cost.kept_bytes);
@@ -83,8 +85,14 @@ impl Proposal {
             _ => Lane::Administration,
         };
         let units = self.cost.units().saturating_add(units::REQUEST);
-        let units = units.max(node.log_window.units_of_values(self.cost.examined_values));
-        node.log_window.try_enter(account.flow(), units, lane)
+        let units = units.max(
+            node.admission
+                .log_window
+                .units_of_values(self.cost.examined_values),
+        );
+        node.admission
+            .log_window
+            .try_enter(account.flow(), units, lane)
     }
 }
 
@@ -152,8 +160,8 @@ impl Worker {
     /// The worker with this index, from 0.
     pub fn new(node: Arc<Node>, worker: usize) -> Worker {
         Worker {
-            mailbox: node.mailboxes.of(worker).clone(),
-            audit: node.auditor.writer(),
+            mailbox: node.raft.mailboxes.of(worker).clone(),
+            audit: node.security.auditor.writer(),
             node,
             gathered: Mutex::default(),
             gathered_reads: Mutex::default(),
@@ -204,7 +212,7 @@ impl Worker {
                     .unwrap_or(Err(ProposeError::Failure(Failure::Stopped)))
             }
         };
-        self.node.count_failed(&result);
+        self.node.raft.count_failed(&result);
         result
     }
 
@@ -228,7 +236,7 @@ impl Worker {
             proposal = Proposal::new(&self.node, tenant, account, proposal.command)?;
             if proposal.cost.units() > placed_units {
                 let (caller, command) = (proposal.command.caller(), proposal.command.request());
-                let (tenants, settings) = (&self.node.tenants, self.node.settings());
+                let (tenants, settings) = (&self.node.state.tenants, self.node.settings());
                 tenants.check_apply_limits(tenant, caller, command, settings.max_deleted_keys)?;
             }
             if proposal.cost.units() / 2 <= placed_units {
@@ -259,23 +267,26 @@ impl Worker {
         account.spend(cost.units());
         let (caller, request) = (command.caller(), command.request());
         let expected = self.submit(tenant, caller, request, cost.kept_bytes, Some(place), begun)?;
-        enter_log(&self.node.activity, self.idle_phase());
+        enter_log(&self.node.raft.activity, self.idle_phase());
         let (completion, (permit, _)) = expected.with((permit, kept)).await;
-        leave_log(&self.node.activity);
+        leave_log(&self.node.raft.activity);
         if let Some(Ok(Done::Applied(applied))) = &completion
             && let excess @ 1.. = cost.excess_units(applied.cost)
         {
             account.spend(excess);
-            self.node.log_window.charge(account.flow(), excess);
+            self.node
+                .admission
+                .log_window
+                .charge(account.flow(), excess);
         }
         Ok((applied(completion)?, permit))
     }
 
     /// What a submitted command waits for while this member neither syncs nor applies.
     fn idle_phase(&self) -> Phase {
-        if self.node.is_store_behind() {
+        if self.node.store.is_behind() {
             Phase::Store
-        } else if self.node.status.leads_alone() {
+        } else if self.node.raft.status.leads_alone() {
             Phase::Queue
         } else {
             Phase::Quorum
@@ -291,7 +302,7 @@ impl Worker {
     ) -> Result<Answer, ProposeError> {
         let expected = self.submit(tenant, &Caller::Server, command, 0, None, Instant::now())?;
         let result = applied(expected.await);
-        self.node.count_failed(&result);
+        self.node.raft.count_failed(&result);
         result
     }
 
@@ -305,7 +316,7 @@ impl Worker {
         place: Option<Place>,
         begun: Instant,
     ) -> Result<Expected, ProposeError> {
-        self.node.tenants.check_readable(command)?;
+        self.node.state.tenants.check_readable(command)?;
         let expected = {
             let mut gathered = self.gathered.lock();
             if gathered.bytes > GATHERED_BYTES_MAX {
@@ -332,16 +343,16 @@ impl Worker {
     /// Waits until a read of the applied state is linearizable. A single member needs no wait. One
     /// ReadIndex round serves all waiting reads.
     pub async fn linearizable(&self) -> Result<(), ProposeError> {
-        if self.node.status.leads_alone() {
+        if self.node.raft.status.leads_alone() {
             return Ok(());
         }
         let begun = Instant::now();
         let (ticket, expected) = self.mailbox.register(begun);
         self.gathered_reads.lock().push(ticket);
         self.flush.notify_one();
-        enter_log(&self.node.activity, Phase::Quorum);
+        enter_log(&self.node.raft.activity, Phase::Quorum);
         let result = readable(expected.await);
-        leave_log(&self.node.activity);
+        leave_log(&self.node.raft.activity);
         self.node
             .metrics
             .read_index(begun.elapsed(), result.is_ok());
@@ -358,15 +369,19 @@ impl Worker {
                 continue;
             }
             let mut have_waited = false;
-            while self.node.is_store_behind() {
+            while self.node.store.is_behind() {
                 have_waited = true;
                 // Writes wait here, limited by the size of the clients' requests. Reads continue.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 self.flush_reads();
             }
-            self.node.measure_disks();
+            self.node.store.measure_disks();
             let gathered = self.gathered.lock().bytes;
-            if let Some(pause) = self.node.write_pause(gathered as u64) {
+            let (raft, store) = (&self.node.raft, &self.node.store);
+            let workers = raft.mailboxes.workers();
+            if let Some(pause) =
+                write_pause(&raft.status, &store.condition, workers, gathered as u64)
+            {
                 have_waited = true;
                 let until = Instant::now() + pause;
                 while Instant::now() < until {
@@ -383,10 +398,10 @@ impl Worker {
             }
             let tickets: Vec<_> = submissions.iter().flat_map(|s| s.tickets.clone()).collect();
             // The store may lag again by now, but only a full one rejects commands.
-            let submitted = if self.node.store_takes_no_more() {
+            let submitted = if self.node.store.takes_no_more() {
                 Err(Failure::DiskFull)
             } else {
-                self.node.group.submit_all(submissions)
+                self.node.raft.group.submit_all(submissions)
             };
             if let Err(failure) = submitted {
                 self.complete(tickets, failure);
@@ -397,7 +412,7 @@ impl Worker {
     fn flush_reads(&self) {
         let reads = std::mem::take(&mut *self.gathered_reads.lock());
         if !reads.is_empty()
-            && let Err(failure) = self.node.group.read(&reads)
+            && let Err(failure) = self.node.raft.group.read(&reads)
         {
             self.complete(reads, failure);
         }
@@ -409,7 +424,7 @@ impl Worker {
             .into_iter()
             .map(|ticket| (ticket, Err(failure)))
             .collect();
-        self.node.mailboxes.complete(&mut done);
+        self.node.raft.mailboxes.complete(&mut done);
     }
 }
 
@@ -419,16 +434,5 @@ fn command_bytes_max(node: &Node, tenant: &Tenant, caller: &Caller, command: &Co
         _ if *caller == Caller::Server => node.config.max_request_bytes,
         Command::Import(_) => node.request_bytes_max(tenant) + IMPORT_OVERHEAD_BYTES,
         _ => node.request_bytes_max(tenant),
-    }
-}
-
-impl Node {
-    /// Maximum size of a request of this tenant's clients, in bytes.
-    pub fn request_bytes_max(&self, tenant: &Tenant) -> usize {
-        let limit = tenant.limit(TenantLimit::RequestBytes);
-        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-        limit
-            .unwrap_or(usize::MAX)
-            .min(self.config.max_request_bytes)
     }
 }

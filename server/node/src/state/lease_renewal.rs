@@ -22,27 +22,29 @@ pub async fn renew_leases(
     leases: &[i64],
 ) -> Result<Vec<i64>, Status> {
     let readable = async || {
-        let readable = node.linearizable().await;
+        let readable = node.raft.linearizable().await;
         readable.map_err(|error| errors::unanswered(node, error))?;
         let checked = tenant.check_authoritative();
         checked.map_err(|error| status::refused(&error.into()))
     };
     readable().await?;
-    let now = || node.clock.now();
+    let now = || node.state.clock.now();
     let mut renewal =
-        Renewal::begin(&node.status, tenant, caller, leases, now).map_err(not_renewed)?;
+        Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(not_renewed)?;
     if let Some(command) = renewal.record() {
-        node.propose_in_term(renewal.term(), tenant.id, &command)
+        node.raft
+            .propose_in_term(renewal.term(), tenant.id, &command)
             .await
             .map_err(|error| errors::unanswered(node, error))?;
     }
     if !renewal.expired().is_empty() {
-        node.lease_expiry
-            .wait(&node.status, tenant, renewal.expired())
+        node.state
+            .lease_expiry
+            .wait(&node.raft.status, tenant, renewal.expired())
             .await;
     }
     readable().await?;
-    renewal.finish(&node.status).map_err(not_renewed)
+    renewal.finish(&node.raft.status).map_err(not_renewed)
 }
 
 fn not_renewed(error: RenewalError) -> Status {

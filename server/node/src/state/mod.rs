@@ -4,3 +4,53 @@ pub mod clock;
 pub mod lease_expiry;
 pub mod lease_renewal;
 pub mod observer;
+
+use clock::Clock;
+use holdfast_state::{Tenant, Tenants};
+use holdfast_storage::TenantId;
+use lease_expiry::LeaseExpiry;
+use observer::StateObserver;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The replicated state, as request handlers read and follow it.
+pub struct State {
+    /// All tenants, and the membership.
+    pub tenants: Arc<Tenants>,
+    /// The tenant of callers that belong to no other.
+    pub default_tenant: Arc<Tenant>,
+    /// The clock for leases.
+    pub clock: Clock,
+    /// Notifications between requests that wait for lease expiry and the task that revokes leases.
+    pub lease_expiry: LeaseExpiry,
+    /// Notifies streams about changed users and roles.
+    pub auth_changes: watch::Receiver<u64>,
+    /// Notifies about changed tenants: [`holdfast_state::Registry::changes`].
+    pub tenant_changes: watch::Receiver<u64>,
+    /// The changes of tenants that this member's listeners know. Until then, they refuse
+    /// certificates of a new CA.
+    pub tenants_known: watch::Sender<u64>,
+}
+
+impl State {
+    /// The state whose changes `observer` reports. `None` if the tenant `default` is missing.
+    pub fn new(tenants: Arc<Tenants>, observer: &StateObserver) -> Option<State> {
+        Some(State {
+            default_tenant: tenants.get(TenantId::DEFAULT)?,
+            tenants,
+            clock: observer.clock,
+            lease_expiry: LeaseExpiry::default(),
+            auth_changes: observer.auth_changes.subscribe(),
+            tenant_changes: observer.tenant_changes.subscribe(),
+            tenants_known: watch::Sender::new(0),
+        })
+    }
+
+    /// Waits until this member's listeners accept the clients of all tenants that it has applied.
+    pub async fn until_tenants_known(&self) {
+        let changes = self.tenants.registry().changes();
+        let mut known = self.tenants_known.subscribe();
+        // `self` has the sender, so this cannot fail.
+        let _ = known.wait_for(|known| *known >= changes).await;
+    }
+}

@@ -3,3 +3,99 @@
 pub mod compaction;
 pub mod condition;
 pub mod disk_space;
+pub(crate) mod write_pace;
+
+use compaction::Compaction;
+use condition::StoreCondition;
+use disk_space::Disks;
+use holdfast_consensus::{Condition, Status};
+use holdfast_replica::Checkpointer;
+use holdfast_state::Tenants;
+use holdfast_storage::datadir::DataDir;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::Semaphore;
+use write_pace::catch_up_rate;
+
+/// Decides whether the store and the disks take more writes.
+pub struct Store {
+    /// The deletion of compacted rows.
+    pub compaction: Arc<Compaction>,
+    /// The state of the store.
+    pub condition: StoreCondition,
+    /// The free space on the disks.
+    pub disks: Disks,
+    /// The folder for snapshots that are being sent to clients.
+    pub snap_dir: PathBuf,
+    /// Limits concurrent hash computations for the members, each of which reads the whole store on a
+    /// blocking thread.
+    pub(crate) hashes: Semaphore,
+    tenants: Arc<Tenants>,
+    status: Arc<Status>,
+}
+
+/// Limit for applied rows that wait in memory for the store, in bytes. Beyond it, writes of this
+/// member's clients wait. This limits memory and the replay after a crash. Messages of other
+/// members wait only at twice this limit.
+pub const STAGED_BYTES_MAX: usize = 96 << 20;
+
+impl Store {
+    /// The store of `tenants` in `data_dir`, which `checkpointer` writes.
+    pub fn new(
+        data_dir: &DataDir,
+        checkpointer: &Checkpointer,
+        compaction: Arc<Compaction>,
+        tenants: Arc<Tenants>,
+        status: Arc<Status>,
+    ) -> Store {
+        Store {
+            compaction,
+            condition: StoreCondition::new(checkpointer),
+            disks: Disks::new(data_dir.log_dir(), &data_dir.store_dir()),
+            snap_dir: data_dir.snap_dir(),
+            hashes: Semaphore::new(1),
+            tenants,
+            status,
+        }
+    }
+
+    /// Whether the store's disk is full and the limit of rows waiting in memory is reached.
+    pub fn takes_no_more(&self) -> bool {
+        self.condition.is_full.load(Ordering::Relaxed)
+            && self.tenants.store().staged_bytes() > STAGED_BYTES_MAX
+    }
+
+    /// Checks the free disk space. Cheap enough to be called for each batch of commands.
+    pub fn measure_disks(&self) {
+        let staged = self.tenants.store().staged_bytes() as u64;
+        if self.disks.measure_if_due(staged) {
+            // Deleted rows may still use disk space.
+            self.compaction.requested();
+        }
+    }
+
+    /// Reports this member's condition to the leader.
+    pub fn report_condition(&self) {
+        self.status.set_condition(Condition {
+            is_disk_low: self.disks.is_low(),
+            write_rate: catch_up_rate(&self.status, &self.condition),
+        });
+    }
+
+    /// Whether writes that add data are rejected because of low disk space. This depends on all
+    /// members: each write uses space on all disks, and the group needs a quorum.
+    pub fn takes_no_growth(&self) -> bool {
+        // A single member uses its own current state, not the one reported at the last tick.
+        self.status.is_group_low() || (self.status.leads_alone() && self.disks.is_low())
+    }
+
+    /// Whether the store lags too far behind the applied or logged entries. Writes then wait for
+    /// it.
+    pub fn is_behind(&self) -> bool {
+        let is_long =
+            self.status.log_bytes() > self.condition.log_bytes_max.load(Ordering::Relaxed);
+        let is_staged = self.tenants.store().staged_bytes() > STAGED_BYTES_MAX;
+        (is_long || is_staged) && !self.condition.is_full.load(Ordering::Relaxed)
+    }
+}

@@ -46,7 +46,7 @@ impl Connection {
         let (call, wire) = self.begin(Rpc::RotateTokenKey, request).await;
         call.run(async {
             call.authorize(TokenKeys).await?;
-            let tokens = &self.node().tokens;
+            let tokens = &self.node().security.tokens;
             let overlap = match wire.overlap_seconds {
                 0 => tokens.ttl().as_secs(),
                 secs @ 1..=OVERLAP_MAX_SECS => secs.unsigned_abs(),
@@ -76,7 +76,7 @@ impl Connection {
             self.linearizable().await?;
             call.authorize(TokenKeys).await?;
             let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
-            let keys = self.node().tenants.token_keys();
+            let keys = self.node().state.tenants.token_keys();
             Ok(pb::ListTokenKeysResponse {
                 keys: keys
                     .iter()
@@ -172,11 +172,11 @@ impl Connection {
 /// Repeats a rotation, without an overlap, if the clock was ahead at that time. Never returns.
 pub(crate) async fn correct_rotations(worker: Arc<Worker>) {
     let node = &worker.node;
-    let is_due = || node.readiness.is_ready() && node.tokens.was_rotated_after(unix_now());
+    let is_due = || node.lifecycle.is_ready() && node.security.tokens.was_rotated_after(unix_now());
     loop {
         tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
         // An earlier attempt may have reached the log after its timeout.
-        if is_due() && node.linearizable().await.is_ok() && is_due() {
+        if is_due() && node.raft.linearizable().await.is_ok() && is_due() {
             tracing::warn!(
                 "the clock was set back behind the last rotation of the token key: rotating it again"
             );
@@ -191,10 +191,10 @@ async fn rotate_whole(worker: &Arc<Worker>, retire_at: u64) -> Result<String, St
         tracing::error!(%error, "cannot rotate the token key");
         Status::internal("etcdserver: cannot create a new token key, see the server's log")
     }
-    let _turn = worker.node.tokens.rotation().await;
+    let _turn = worker.node.security.tokens.rotation().await;
     let node = worker.node.clone();
     // Off the runtime, because it writes files.
-    let made = off_runtime(move || node.tokens.make_next(unix_now())).await?;
+    let made = off_runtime(move || node.security.tokens.make_next(unix_now())).await?;
     let Some(key) = made.map_err(failed)? else {
         return Err(Status::failed_precondition(
             "etcdserver: cannot rotate the token key, because --auth-token sets it",
@@ -206,11 +206,11 @@ async fn rotate_whole(worker: &Arc<Worker>, retire_at: u64) -> Result<String, St
         retire_older_at: Some(retire_at),
     };
     worker
-        .propose_internal(&worker.node.default_tenant, &publish)
+        .propose_internal(&worker.node.state.default_tenant, &publish)
         .await
         .map_err(|error| unanswered(&worker.node, error))?;
     let node = worker.node.clone();
-    off_runtime(move || node.tokens.take_next())
+    off_runtime(move || node.security.tokens.take_next())
         .await?
         .map_err(failed)?;
     tracing::info!(key = kid, retire_at, "rotated the token key");

@@ -52,7 +52,7 @@ impl Connection {
             };
             let node = self.node();
             let tenants = match of_all {
-                true => node.accounts.tenants(),
+                true => node.admission.accounts.tenants(),
                 false => vec![Some(self.tenant.id)],
             };
             let mut top = pb::TopResponse {
@@ -90,8 +90,8 @@ fn rank(usage: &pb::AccountUsage, order: pb::TopOrder) -> impl Ord {
 
 /// Adds a tenant and its accounts, if it has clients.
 fn add_tenant(node: &Node, id: Option<TenantId>, top: &mut pb::TopResponse) {
-    let entries = node.accounts.entries(id);
-    let tenant = id.and_then(|id| node.tenants.get(id));
+    let entries = node.admission.accounts.entries(id);
+    let tenant = id.and_then(|id| node.state.tenants.get(id));
     let Some(first) = entries.first().filter(|_| id.is_some() == tenant.is_some()) else {
         return;
     };

@@ -259,7 +259,7 @@ impl Connection {
             }
             let _turn = self
                 .node()
-                .password_change(self.tenant.id, &call.who()?.caller, &wire.name)
+                .security.password_change(self.tenant.id, &call.who()?.caller, &wire.name)
                 .ok_or_else(|| Status::resource_exhausted("etcdserver: too many requests"))?;
             self.linearizable().await?;
             if self.tenant.auth().user(&wire.name).is_none() {
@@ -558,6 +558,7 @@ impl Connection {
         }
         let caller = call.who()?.name.as_deref().unwrap_or_default();
         self.node()
+            .security
             .logins
             .hash(
                 self.tenant.id,
@@ -583,6 +584,7 @@ impl Connection {
         let node = self.node();
         let stored = user.as_ref().and_then(|user| user.password.clone());
         let checked = node
+            .security
             .logins
             .check(
                 self.tenant.id,
@@ -624,9 +626,9 @@ impl Connection {
                     password: now.password.as_ref().map(PasswordHash::mark),
                     member: Some(node.identity.member),
                     issued_at: unix_now(),
-                    expires_at: unix_now() + node.tokens.ttl().as_secs(),
+                    expires_at: unix_now() + node.security.tokens.ttl().as_secs(),
                 };
-                let token = node.tokens.mint(&claims).map_err(|error| {
+                let token = node.security.tokens.mint(&claims).map_err(|error| {
                     tracing::error!(%error, "cannot sign a token");
                     Status::internal("etcdserver: cannot sign a token")
                 })?;

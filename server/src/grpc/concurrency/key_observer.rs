@@ -98,7 +98,7 @@ impl KeyObserver {
         requests: impl IntoIterator<Item = pb::WatchCreateRequest>,
     ) -> Watches {
         let (connection, id) = (&self.connection, next_stream_id());
-        let inbox = connection.node().tenants.inbox().clone();
+        let inbox = connection.node().state.tenants.inbox().clone();
         let sink = connection.sink(id, self.account.clone(), stream.charge.clone());
         connection.tenant.watch_stream_opened();
         inbox.push(Message::Open {

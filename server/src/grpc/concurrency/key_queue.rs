@@ -239,7 +239,14 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         // At shutdown, the runtime may be gone.
-        let is_stopping = *self.key.observer.connection.node().shutdown.borrow();
+        let is_stopping = *self
+            .key
+            .observer
+            .connection
+            .node()
+            .lifecycle
+            .shutdown
+            .borrow();
         if matches!(self.exit, Exit::Keep) || is_stopping {
             return;
         }

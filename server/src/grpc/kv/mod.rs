@@ -180,7 +180,7 @@ impl Connection {
                 return Err(unexpected());
             };
             if wire.physical {
-                let compaction = &self.node().compaction;
+                let compaction = &self.node().store.compaction;
                 let removed = compaction.wait_until_removed(&self.tenant, wire.revision);
                 during(Phase::Store, removed).await;
             }
@@ -391,7 +391,7 @@ impl Connection {
     }
 
     fn read_txn_now(&self, txn: &Authorized<Txn>, most: u64) -> Result<pb::TxnResponse, Unread> {
-        let tenants = &self.node().tenants;
+        let tenants = &self.node().state.tenants;
         enter(Phase::Store, Instant::now());
         let answer = tenants.read_txn(&self.tenant, txn.request(), most);
         enter(Phase::Encoding, Instant::now());
@@ -404,7 +404,11 @@ impl Connection {
 
     /// Reserves memory for a response.
     pub(crate) async fn share_of(&self, resource: Resource, bytes: u64) -> Result<Share, Status> {
-        let share = self.node().long_answers.take(resource, bytes, &self.memory);
+        let share = self
+            .node()
+            .admission
+            .long_answers
+            .take(resource, bytes, &self.memory);
         // Boxed, because few calls get here.
         let share = Box::pin(tokio::time::timeout(MEMORY_WAIT_MAX, share));
         let share = during(Phase::Queue, share).await;
@@ -416,6 +420,7 @@ impl Connection {
         enter(Phase::Store, begun);
         let node = self.node();
         let answer = node
+            .state
             .tenants
             .range_within(&self.tenant, range.request(), most);
         let took = begun.elapsed();

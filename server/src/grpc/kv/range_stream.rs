@@ -78,12 +78,13 @@ impl Pages {
         is_short: bool,
     ) -> Result<Pages, Refusal> {
         let node = connection.node();
-        let snapshot = node.tenants.snapshot(&connection.tenant)?;
+        let snapshot = node.state.tenants.snapshot(&connection.tenant)?;
         let count = Range {
             count_only: true,
             ..range.clone()
         };
         let total = node
+            .state
             .tenants
             .range_in(connection.tenant.id, &snapshot, &count, u64::MAX)?
             .count;
@@ -181,7 +182,7 @@ impl Pages {
 
     fn read(&mut self, mut range: Range) -> Result<Option<pb::RangeStreamResponse>, Refusal> {
         let connection = self.connection.clone();
-        let tenants = &connection.node().tenants;
+        let tenants = &connection.node().state.tenants;
         let header = Some(connection.header_at(self.revision));
         if range.count_only {
             return Ok(Some(page(pb::RangeResponse {

@@ -97,7 +97,7 @@ impl KeepAlives {
             denied = self.connection.revoked(&self.who, &LeaseOf) => {
                 let node = self.connection.node();
                 // With a member, its token keys are removed. Clients should try another member.
-                let is_removed = node.tenants.members().is_removed(node.identity.member);
+                let is_removed = node.state.tenants.members().is_removed(node.identity.member);
                 return self.refuse(match is_removed {
                     true => status::failed(Failure::Stopped),
                     false => status::denied(denied),
@@ -168,7 +168,7 @@ impl KeepAlives {
 impl Connection {
     /// Waits until the caller of a stream has lost the access that it needs.
     pub(crate) async fn revoked(&self, who: &Identified, needs: &impl RequiredAccess) -> Denied {
-        let mut changes = self.node().auth_changes.clone();
+        let mut changes = self.node().state.auth_changes.clone();
         // Earlier changes are part of the state read below.
         changes.mark_unchanged();
         loop {

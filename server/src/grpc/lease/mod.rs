@@ -250,7 +250,7 @@ impl Connection {
         id: i64,
         keys: bool,
     ) -> Result<Option<LeaseLife>, Status> {
-        let now = self.node().clock.now();
+        let now = self.node().state.clock.now();
         self.judged(caller, |access| {
             self.tenant
                 .lease_time_to_live_for(access, caller, id, keys, now)
@@ -287,12 +287,12 @@ impl Connection {
             let answer = if leader == node.identity.member {
                 let life = self
                     .tenant
-                    .lease_time_to_live(id, false, node.clock.now())
+                    .lease_time_to_live(id, false, node.state.clock.now())
                     .map(|(time, _)| LeaseTimes {
                         granted_secs: time.granted_secs,
                         remaining_secs: time.remaining_secs(),
                     });
-                if node.status.leads() {
+                if node.raft.status.leads() {
                     Ok(life)
                 } else {
                     Err(not_leader())

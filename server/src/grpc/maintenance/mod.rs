@@ -106,7 +106,7 @@ impl Connection {
         call.run(async {
             call.authorize(Whole).await?;
             let node = self.node();
-            let status = &node.status;
+            let status = &node.raft.status;
             let mut errors: Vec<String> = self
                 .tenant
                 .alarms()
@@ -122,7 +122,7 @@ impl Connection {
             if status.disk_full() {
                 errors.push("etcdserver: no space left on the log's disk".to_owned());
             }
-            if node.disks.is_low() {
+            if node.store.disks.is_low() {
                 errors.push("etcdserver: this member's disk is nearly full".to_owned());
             }
             errors.extend(node.cluster.certificate_endings.lock().iter().cloned());
@@ -170,6 +170,7 @@ impl Connection {
             // The store frees disk space by itself. This only deletes the rows that compaction has
             // marked.
             self.node()
+                .store
                 .compaction
                 .wait_until_removed(&self.tenant, self.tenant.compacted())
                 .await;
@@ -314,7 +315,7 @@ impl Connection {
                 let begun = Instant::now();
                 holdfast_traces::enter(holdfast_traces::Phase::Store, begun);
                 let node = connection.node();
-                let hash = node.tenants.hash_kv(&connection.tenant, revision);
+                let hash = node.state.tenants.hash_kv(&connection.tenant, revision);
                 node.metrics.hashed(begun.elapsed());
                 hash.map_err(refuse)
             })

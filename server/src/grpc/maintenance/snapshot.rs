@@ -85,7 +85,7 @@ async fn send(
 ) -> Result<(), Status> {
     let begun = Instant::now();
     let node = connection.node();
-    let has_others = node.tenants.registry().iter().len() > 1;
+    let has_others = node.state.tenants.registry().iter().len() > 1;
     if connection.tenant.id == TenantId::DEFAULT && has_others && node.config.lacks_backup_key() {
         return Err(Status::failed_precondition(format!(
             "etcdserver: {NO_BACKUP_KEY}"
@@ -165,7 +165,7 @@ fn write(
         error => io::Error::other(error),
     };
     let (node, begun) = (connection.node(), Instant::now());
-    let rest = SpareFile::create(&node.snap_dir, connection.tenant.size_bytes())?;
+    let rest = SpareFile::create(&node.store.snap_dir, connection.tenant.size_bytes())?;
     let (id, config) = (connection.tenant.id, &node.config);
     let has_all = id == TenantId::DEFAULT && !config.snapshot_default_only;
     let keys = config.backup_key_file.as_deref().filter(|_| has_all);
@@ -173,7 +173,7 @@ fn write(
         .map(KeySet::read)
         .transpose()
         .map_err(io::Error::other)?;
-    let view = node.tenants.store().view();
+    let view = node.state.tenants.store().view();
     let layout = Layout::of(&view, id, node.identity.cluster, keys.as_ref()).map_err(failed)?;
     // If the client is gone, the first piece finds out.
     let _ = measured.send((view.position().index, layout.bytes));

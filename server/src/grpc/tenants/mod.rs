@@ -87,7 +87,7 @@ impl Connection {
             self.linearizable().await?;
             call.authorize(LookAtTenants(RequiredRole::PlatformAdmin))
                 .await?;
-            let registry = self.node().tenants.registry();
+            let registry = self.node().state.tenants.registry();
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
             if wire.name.is_empty() {
@@ -242,7 +242,7 @@ impl Connection {
             call.check_policy().await?;
             self.linearizable().await?;
             let (id, record) = {
-                let registry = self.node().tenants.registry();
+                let registry = self.node().state.tenants.registry();
                 let (id, record) = registry
                     .named(&wire.name)
                     .ok_or_else(|| refused(TenantError::NotFound))?;
@@ -275,7 +275,7 @@ impl Connection {
         call.run(async {
             self.linearizable().await?;
             // A client can then rely on this member accepting the CAs in the response.
-            self.node().until_tenants_known().await;
+            self.node().state.until_tenants_known().await;
             call.authorize(LookAtTenants(RequiredRole::Admin)).await?;
             let record = self.own_record()?;
             let tenant = Some(self.shown(self.tenant.id, &record));
@@ -323,7 +323,7 @@ impl Connection {
         let command = call.authorize(command).await?;
         match self.commit(call, command).await? {
             Answer::Tenant(id, record) => {
-                self.node().until_tenants_known().await;
+                self.node().state.until_tenants_known().await;
                 Ok(self.shown(id, &record))
             }
             _ => Err(unexpected()),
@@ -331,7 +331,13 @@ impl Connection {
     }
 
     fn own_record(&self) -> Result<Arc<TenantRecord>, Status> {
-        let record = self.node().tenants.registry().get(self.tenant.id).cloned();
+        let record = self
+            .node()
+            .state
+            .tenants
+            .registry()
+            .get(self.tenant.id)
+            .cloned();
         record.ok_or_else(|| refused(TenantError::NotFound))
     }
 
@@ -353,7 +359,7 @@ impl Connection {
             .registration_check()
             .preview(&wire.client_ca_pem)
             .map_err(refused)?;
-        let registry = self.node().tenants.registry();
+        let registry = self.node().state.tenants.registry();
         if let Some((_, record)) = registry.named(&wire.name)
             && record.client_cas.is_empty()
             && !record.accepts_platform_ca
@@ -376,11 +382,11 @@ impl Connection {
             TenantMode::Frozen => pb::TenantMode::Frozen,
         };
         let limits = record.limits.iter();
-        let traffic = self.node().traffic.find(id);
+        let traffic = self.node().admission.traffic.find(id);
         let (connections, counts) = traffic
             .map(|traffic| (traffic.connections(), traffic.counts()))
             .unwrap_or_default();
-        let tenant = self.node().tenants.get(id);
+        let tenant = self.node().state.tenants.get(id);
         let alarms = tenant.iter().flat_map(|tenant| tenant.alarms());
         let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
         let usage = tenant.map(|tenant| pb::TenantUsage {
@@ -394,7 +400,7 @@ impl Connection {
             requests: counts.all_requests() as i64,
             received_bytes: counts.received_bytes as i64,
             sent_bytes: counts.sent_bytes as i64,
-            units: self.node().accounts.units_of(id) as i64,
+            units: self.node().admission.accounts.units_of(id) as i64,
         });
         let pems = record.client_cas.iter();
         let (uid, challenge) = match record.uid {

@@ -49,9 +49,9 @@ impl Connection {
     ) -> Arc<Sink> {
         Arc::new(Sink::new(
             id,
-            self.node().tenants.inbox().clone(),
+            self.node().state.tenants.inbox().clone(),
             self.worker.mailbox.clone(),
-            self.node().long_answers.clone(),
+            self.node().admission.long_answers.clone(),
             self.memory.clone(),
             account,
             charge,
@@ -105,7 +105,7 @@ impl Connection {
         let sink = self.sink(id, call.account().clone(), guard.charge.clone());
         self.tenant.watch_stream_opened();
         let shared: SharedSink = sink.clone();
-        self.node().tenants.inbox().push(Message::Open {
+        self.node().state.tenants.inbox().push(Message::Open {
             stream: id,
             tenant: self.tenant.id,
             sink: shared,
@@ -186,7 +186,7 @@ fn permit(
 
 impl WatchStream {
     fn push(&self, message: Message) {
-        self.connection.node().tenants.inbox().push(message);
+        self.connection.node().state.tenants.inbox().push(message);
     }
 
     /// Sends a request of the client to the hub.

@@ -2,7 +2,8 @@
 //! it, the log that this member needs could exceed its size limit and be truncated. The member
 //! would then need another snapshot.
 
-use crate::Node;
+use super::condition::StoreCondition;
+use holdfast_consensus::Status;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,38 +16,35 @@ const WARN_EVERY: u64 = 1000;
 /// Maximum delay of a batch.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-impl Node {
-    /// The write rate in bytes per second that lets a lagging member catch up; 0 for no limit.
-    /// There is no limit while it needs at most half of `catch_up_bytes_max`.
-    pub fn catch_up_rate(&self) -> u64 {
-        let needed = self.status.catch_up_log_bytes();
-        let limit = self
-            .store_condition
-            .catch_up_bytes_max
-            .load(Ordering::Relaxed);
-        rate(needed, limit)
-    }
+/// The write rate in bytes per second that lets a lagging member catch up; 0 for no limit.
+/// There is no limit while it needs at most half of `catch_up_bytes_max`.
+pub(super) fn catch_up_rate(status: &Status, condition: &StoreCondition) -> u64 {
+    let needed = status.catch_up_log_bytes();
+    let limit = condition.catch_up_bytes_max.load(Ordering::Relaxed);
+    rate(needed, limit)
+}
 
-    /// How long `bytes` of commands must wait, given the rate set by the leader.
-    pub fn write_pause(&self, bytes: u64) -> Option<Duration> {
-        let rate = self.status.write_rate();
-        if rate == 0 {
-            return None;
-        }
-        let workers = self.mailboxes.workers().max(1) as f64;
-        let pause = Duration::from_secs_f64(bytes as f64 * workers / rate as f64).min(PAUSE_MAX);
-        let slowed = self
-            .store_condition
-            .writes_slowed
-            .fetch_add(1, Ordering::Relaxed);
-        if slowed.is_multiple_of(WARN_EVERY) {
-            tracing::warn!(
-                bytes_per_second = rate,
-                "rate limiting writes, so that a member can catch up after its snapshot"
-            );
-        }
-        Some(pause)
+/// How long `bytes` of commands must wait, given the rate set by the leader.
+pub(crate) fn write_pause(
+    status: &Status,
+    condition: &StoreCondition,
+    workers: usize,
+    bytes: u64,
+) -> Option<Duration> {
+    let rate = status.write_rate();
+    if rate == 0 {
+        return None;
     }
+    let workers = workers.max(1) as f64;
+    let pause = Duration::from_secs_f64(bytes as f64 * workers / rate as f64).min(PAUSE_MAX);
+    let slowed = condition.writes_slowed.fetch_add(1, Ordering::Relaxed);
+    if slowed.is_multiple_of(WARN_EVERY) {
+        tracing::warn!(
+            bytes_per_second = rate,
+            "rate limiting writes, so that a member can catch up after its snapshot"
+        );
+    }
+    Some(pause)
 }
 
 /// The rate in bytes per second if `needed` bytes of log are kept. It is lowest at `limit`.
