@@ -10,12 +10,12 @@ use crate::bootstrap::{DiscoverySrv, InitialMember};
 use crate::discovery_service::DiscoveryService;
 use crate::feature::FeatureGates;
 use crate::issuer::ExternalIssuerConfig;
-use crate::log::LogConfig;
 use crate::print;
 use crate::profile::{ByProfile, Profile};
 use crate::security::TransportSecurity;
 use crate::settings::{Secret, Settings};
 use crate::url::ListenUrl;
+use holdfast_logs::LogConfig;
 
 /// A validated configuration. Fields are named after the flags that `--help` describes.
 #[derive(Debug, Clone)]

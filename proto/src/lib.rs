@@ -5,8 +5,10 @@
 //! Its types are used only at the boundaries of the server and of the command line tools.
 
 pub mod encoded;
+mod rpc;
 mod without_details;
 
+pub use rpc::{CODES, Rpc, RpcKind};
 pub use without_details::WithoutDetails;
 
 /// Keys and the events that change them.

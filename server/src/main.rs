@@ -13,6 +13,7 @@ mod gateway;
 mod grpc;
 mod lifecycle;
 mod listeners;
+mod metrics;
 mod monitoring;
 mod security;
 mod v2;

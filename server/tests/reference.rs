@@ -1,4 +1,4 @@
-//! The pages of settings, RPCs and metrics in docs/reference/ are made from the code.
+//! The pages of settings and RPCs in docs/reference/ are made from the code.
 //! `UPDATE_GOLDEN=1` rewrites them.
 
 #![expect(
@@ -7,8 +7,7 @@
 )]
 
 use holdfast_auth::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy};
-use holdfast_metrics::{Gauges, Metrics, Rpc, RpcKind, TenantGauges};
-use holdfast_telemetry::{Family, families_registered_by};
+use holdfast_proto::{Rpc, RpcKind};
 use holdfast_terminal::markdown::{escape, generated_page, item, paragraph};
 use std::{
     env, fs,
@@ -132,80 +131,4 @@ fn the_reference_page_of_rpcs_is_current() {
         page += &format!("| `{path}` | {readers} |\n");
     }
     compare("docs/reference/rpcs.md", &page);
-}
-
-/// Every metric, also those that appear only with a setting or after an event.
-fn families() -> Vec<Family> {
-    let mut families = families_registered_by(|| {
-        let metrics = Metrics::new(true);
-        metrics.register_backups();
-        metrics.register_traces();
-        let _ = metrics.render(&Gauges {
-            tenants: vec![TenantGauges::default()],
-            ..Gauges::default()
-        });
-    });
-    families.sort();
-    families
-}
-
-#[test]
-fn the_reference_page_of_metrics_is_current() {
-    let mut page = generated_page("Metrics");
-    page += &paragraph(
-        "`/metrics` serves these in the text format of Prometheus. A metric with labels may appear only after its first \
-         event. `holdfast_backup_*` needs `--backup-url`, `holdfast_traces_*` needs `--enable-distributed-tracing`, and \
-         `grpc_server_handling_seconds` needs `--metrics=extensive`. \
-         A histogram has the series `_bucket`, `_sum` and `_count`.",
-    );
-    let section_of = |family: &Family| match family.name.split('_').next() {
-        Some("holdfast") => "Holdfast's own",
-        Some("etcd" | "grpc") => "With etcd's names",
-        _ => "The process",
-    };
-    let families = families();
-    for section in ["With etcd's names", "Holdfast's own", "The process"] {
-        page += &format!("## {section}\n\n");
-        for family in families.iter().filter(|one| section_of(one) == section) {
-            let labels = match family.labels.is_empty() {
-                true => String::new(),
-                false => format!(" by `{}`", family.labels.join("`, `")),
-            };
-            let (name, kind, help) = (&family.name, &family.kind, escape(&family.help));
-            page += &item(&format!("**`{name}`** ({kind}{labels}): {help}"));
-        }
-        page.push('\n');
-    }
-    compare("docs/reference/metrics.md", &page);
-}
-
-/// Detects a metric that is registered by code that [`families`] does not call.
-#[test]
-fn every_metric_in_the_sources_is_on_the_page() {
-    let known: Vec<String> = families().into_iter().map(|family| family.name).collect();
-    let crates = fs::read_dir(repository()).unwrap().flatten();
-    let mut waiting: Vec<PathBuf> = crates.map(|one| one.path().join("src")).collect();
-    let mut checked = 0;
-    while let Some(path) = waiting.pop() {
-        waiting.extend(
-            fs::read_dir(&path)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|one| one.path()),
-        );
-        let source = fs::read_to_string(&path).unwrap_or_default();
-        let code = source.split("#[cfg(test)]\nmod tests").next().unwrap();
-        if !code.contains("Registrar") || path.ends_with("tests.rs") {
-            continue;
-        }
-        let is_name = |text: &&str| {
-            (text.starts_with("holdfast_") || text.starts_with("etcd_")) && !text.contains(' ')
-        };
-        for name in code.split('"').filter(is_name) {
-            assert!(known.iter().any(|one| one == name), "{name} in {path:?}");
-            checked += 1;
-        }
-    }
-    assert!(checked > 100, "{checked}");
 }

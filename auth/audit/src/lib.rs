@@ -27,6 +27,7 @@ mod hex;
 pub mod keys;
 mod line;
 mod lines;
+pub mod metrics;
 mod plan;
 mod ranges;
 pub mod read;

@@ -1,11 +1,11 @@
 //! Metrics of the traffic between members, with etcd's names where they exist. As in etcd, labels
 //! have member IDs in hexadecimal.
 
-use holdfast_telemetry::{Registrar, doubling, unix_seconds};
-use parking_lot::Mutex;
-use prometheus::{
-    GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+use holdfast_metrics::{
+    GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
+    doubling, unix_seconds,
 };
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -48,7 +48,7 @@ fn label(member: u64) -> String {
 impl PeerMetrics {
     /// Registers the metrics.
     #[expect(clippy::too_many_lines, reason = "one series after the other")]
-    pub fn new(r: &Registrar<'_>) -> PeerMetrics {
+    pub fn new(r: &Registry) -> PeerMetrics {
         let to = &["To"];
         let from = &["From"];
         let both = &["Local", "Remote"];
@@ -164,9 +164,7 @@ impl PeerMetrics {
     /// Metrics that are not exported, for tests.
     #[cfg(test)]
     pub(crate) fn detached() -> PeerMetrics {
-        PeerMetrics::new(&Registrar {
-            registry: &prometheus::Registry::new(),
-        })
+        PeerMetrics::new(&Registry::default())
     }
 
     /// Sets the ID of this member.

@@ -38,7 +38,8 @@ pub enum Phase {
 const PHASES: usize = Phase::Other as usize + 1;
 
 impl Phase {
-    pub(crate) fn name(self) -> &'static str {
+    /// The name of its span in a trace.
+    pub fn name(self) -> &'static str {
         match self {
             Phase::Queue => "queue",
             Phase::Receive => "receive",
@@ -72,7 +73,7 @@ pub struct Counts {
 pub struct Timings {
     totals: [Duration; PHASES],
     /// The phases in their order, if they are recorded.
-    pub(crate) periods: Option<Vec<(Phase, Duration)>>,
+    pub periods: Option<Vec<(Phase, Duration)>>,
     /// The size of the call.
     pub counts: Counts,
 }

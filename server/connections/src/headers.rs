@@ -59,6 +59,19 @@ pub fn allowed_origin(cors: &Allowed, origin: Option<&HeaderValue>) -> Option<He
     }
 }
 
+/// The longest text accepted as an API version.
+const API_VERSION_BYTES_MAX: usize = 16;
+
+/// Whether the value of the header `client-api-version` is a version such as `3`, `3.7` or `3.7.1`:
+/// up to three numbers.
+pub fn is_api_version(text: &[u8]) -> bool {
+    text.len() <= API_VERSION_BYTES_MAX
+        && text.split(|byte| *byte == b'.').count() <= 3
+        && text
+            .split(|byte| *byte == b'.')
+            .all(|part| !part.is_empty() && part.iter().all(u8::is_ascii_digit))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,7 @@ mod large_buffer;
 pub mod listen;
 pub mod long_answers;
 pub mod metered;
+pub mod metrics;
 pub mod request_body;
 pub mod scheduler;
 mod unread;

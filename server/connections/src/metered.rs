@@ -1,8 +1,8 @@
 //! Counts the bytes that clients send and receive, and limits those of one turn.
 
 use crate::connection_memory::ConnectionMemory;
+use crate::metrics::ConnectionMetrics;
 use crate::scheduler;
-use holdfast_metrics::Metrics;
 use holdfast_shares::units;
 use std::io;
 use std::pin::Pin;
@@ -61,7 +61,7 @@ impl ByteCounts {
 /// A client's stream with byte counters, above TLS. Only tasks of a [`scheduler`] can use it.
 pub struct Metered<S> {
     stream: S,
-    metrics: Arc<Metrics>,
+    metrics: Arc<ConnectionMetrics>,
     counts: Arc<ByteCounts>,
     memory: Arc<ConnectionMemory>,
     reading: Turn,
@@ -74,7 +74,7 @@ impl<S> Metered<S> {
     /// Counts in the server's metrics, in `counts`, and in the connection's memory accounting.
     pub fn new(
         stream: S,
-        metrics: Arc<Metrics>,
+        metrics: Arc<ConnectionMetrics>,
         counts: Arc<ByteCounts>,
         memory: Arc<ConnectionMemory>,
     ) -> Metered<S> {

@@ -6,6 +6,7 @@
 mod identity;
 mod key_in_use;
 pub mod login;
+pub mod metrics;
 pub mod seed_file;
 pub mod tenant_identity;
 mod token_uses;

@@ -5,19 +5,19 @@ pub mod admission;
 pub mod audit;
 pub mod cluster;
 pub mod lifecycle;
+pub mod metrics;
 pub mod raft;
 pub mod security;
 pub mod state;
 pub mod store;
+pub mod traces;
 pub mod version;
 
 use admission::Admission;
 use cluster::state::Cluster;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
-use holdfast_metrics::Metrics;
 use holdfast_state::{Tenant, TenantLimit};
-use holdfast_traces::Exporter;
 use lifecycle::Lifecycle;
 use raft::Raft;
 use security::Security;
@@ -25,6 +25,7 @@ use state::State;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
+use traces::Exporter;
 
 /// The components of a member, which all its threads share.
 pub struct Node {
@@ -48,8 +49,6 @@ pub struct Node {
     pub lifecycle: Lifecycle,
     /// The export of traces, if it is enabled.
     pub traces: Option<Exporter>,
-    /// The metrics.
-    pub metrics: Arc<Metrics>,
 }
 
 impl Node {

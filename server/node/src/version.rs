@@ -1,5 +1,7 @@
 //! Version numbers.
 
+use holdfast_state::Tenants;
+
 /// The version of Holdfast.
 pub const HOLDFAST: &str = env!("CARGO_PKG_VERSION");
 /// The etcd release that Holdfast is compatible with.
@@ -36,6 +38,12 @@ pub fn of_cluster((major, minor): (u64, u64)) -> String {
 /// The previous minor release, the only valid target of a downgrade.
 pub fn below((major, minor): (u64, u64)) -> Option<(u64, u64)> {
     Some((major, minor.checked_sub(1)?))
+}
+
+/// The lowest version of all members, as major and minor. `None` until a member has published its
+/// version.
+pub fn cluster_version(tenants: &Tenants) -> Option<(u64, u64)> {
+    minor(&tenants.members().version()?.text)
 }
 
 #[cfg(test)]

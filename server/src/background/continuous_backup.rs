@@ -2,10 +2,11 @@
 
 use futures::future::BoxFuture;
 use holdfast_config::Config;
+use holdfast_continuous_backup::metrics::BackupMetrics;
 use holdfast_continuous_backup::{
     Archive, ArchiveError, Member, Retention, Uploader, UploaderOptions,
 };
-use holdfast_metrics::BackupMetrics;
+use holdfast_metrics::Registry;
 use holdfast_node::Node;
 use holdfast_state::{Command, TenantChange, Timeline};
 use holdfast_storage::TenantId;
@@ -95,6 +96,7 @@ pub(crate) fn open_archive(config: &Config) -> Result<Option<Archive>, ArchiveEr
 pub(crate) fn start_uploads(
     node: &Arc<Node>,
     archive: Option<Archive>,
+    registry: &Registry,
 ) -> io::Result<Option<Arc<Uploader>>> {
     let (Some(archive), Some(backup)) = (archive, &node.config.backup) else {
         return Ok(None);
@@ -102,7 +104,7 @@ pub(crate) fn start_uploads(
     let member = ThisMember {
         node: node.clone(),
         started: Instant::now(),
-        metrics: node.metrics.register_backups(),
+        metrics: BackupMetrics::new(registry),
     };
     let options = UploaderOptions {
         cluster_id: node.identity.cluster,

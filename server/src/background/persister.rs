@@ -128,7 +128,7 @@ fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<usize, Checkp
         node.state.clock.now(),
     )?;
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
-        node.metrics.persisted(begun.elapsed());
+        node.store.metrics.persisted(begun.elapsed());
     }
     Ok(moved.map_or(0, |moved| moved.bytes))
 }

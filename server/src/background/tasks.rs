@@ -74,7 +74,7 @@ async fn propose_for_leases(
     }
     for result in node.raft.propose_all_in_term(term, commands).await? {
         match result {
-            Ok(Answer::LeaseRevoked { .. }) => node.metrics.lease_expired(),
+            Ok(Answer::LeaseRevoked { .. }) => node.state.metrics.lease_expired(),
             // Meanwhile a client has revoked the lease, or its tenant was removed or got an alarm.
             Ok(_) | Err(ProposeError::Refused(_)) => {}
             Err(error) => return Err(error),

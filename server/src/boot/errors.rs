@@ -73,7 +73,7 @@ pub(crate) enum BootError {
         asked: &'static str,
     },
     #[error(transparent)]
-    Traces(#[from] holdfast_traces::ExporterError),
+    Traces(#[from] holdfast_node::traces::ExporterError),
     #[error("the member's key cannot be used")]
     MemberKey,
     #[error("cannot start the threads that check passwords: {0}")]

@@ -7,6 +7,7 @@ mod state;
 pub(crate) use disk::FOUNDING_INDEX;
 
 use crate::grpc::MESSAGE_OVERHEAD_BYTES;
+use crate::metrics::Metrics;
 use crate::security::tls;
 use disk::Directory;
 use errors::BootError;
@@ -21,7 +22,6 @@ use holdfast_grpc_api::to_wire::encode_event;
 use holdfast_login::login::{LoginOptions, Logins};
 use holdfast_login::seed_file;
 use holdfast_login::{TokenScope, Tokens};
-use holdfast_metrics::Metrics;
 use holdfast_node::Node;
 use holdfast_node::admission::Admission;
 use holdfast_node::audit::PeerAudit;
@@ -36,6 +36,7 @@ use holdfast_node::state::clock::Clock;
 use holdfast_node::state::observer::StateObserver;
 use holdfast_node::store::compaction::Compaction;
 use holdfast_node::store::{STAGED_BYTES_MAX, Store};
+use holdfast_node::traces::{Exporter, ExporterError, TraceMetrics};
 use holdfast_peer::PeerAddress;
 use holdfast_peer::{Me, PeerNet, PeerOptions, Resolver, Security};
 use holdfast_replica::{CheckpointOptions, Checkpointer, Replica, ReplicaHooks, ReplicaOptions};
@@ -46,7 +47,6 @@ use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
-use holdfast_traces::{Exporter, ExporterError};
 use state::Beginning;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -91,7 +91,7 @@ pub(crate) struct Booted {
 /// password hashing threads run already.
 pub(crate) fn boot(
     config: Arc<Config>,
-    metrics: Arc<Metrics>,
+    metrics: &Metrics,
     workers: usize,
     removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
 ) -> Result<Booted, BootError> {
@@ -106,23 +106,23 @@ pub(crate) fn boot(
         clock,
         audit: (auditor, audit_key),
     } = restore(&config)?;
-    let traces = start_traces(&config, &identity, &metrics)?;
+    let traces = start_traces(&config, &identity, metrics)?;
     let machine_options = machine.options().clone();
     let tenants = machine.tenants().clone();
-    let logins = start_logins(&config, &metrics)?;
+    let logins = start_logins(&config, metrics)?;
     let peer_tls = security.tls.clone();
     let is_new = directory.known.is_none();
-    let net = start_peer_net(&config, &identity, is_new, security, &metrics)?;
+    let net = start_peer_net(&config, &identity, is_new, security, metrics)?;
     let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
     let compaction = Arc::new(Compaction::default());
-    let observer = observer(&config, &tenants, &metrics, clock, &compaction);
+    let observer = observer(&config, &tenants, metrics, clock, &compaction);
     let state = State::new(tenants.clone(), &observer).ok_or(BootError::NoDefaultTenant)?;
     let member_changes = observer.member_changes.subscribe();
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));
     let audit = peer_audit.clone();
     let log_observer = Arc::new(LogObserver {
-        metrics: metrics.clone(),
+        metrics: metrics.raft.clone(),
         activity: observer.activity.clone(),
     });
     let replica = Replica::start(
@@ -155,6 +155,7 @@ pub(crate) fn boot(
             compaction,
             tenants,
             status,
+            metrics.store.clone(),
         ),
         cluster: Cluster::new(
             net,
@@ -169,7 +170,6 @@ pub(crate) fn boot(
         admission: Admission::new(&config, workers),
         lifecycle: Lifecycle::default(),
         traces,
-        metrics,
         config,
     });
     Ok(Booted {
@@ -191,7 +191,7 @@ fn start_traces(
             tracing,
             identity.profile,
             version,
-            metrics.register_traces(),
+            TraceMetrics::new(&metrics.registry),
         )
     };
     config.tracing.as_ref().map(start).transpose()
@@ -200,7 +200,7 @@ fn start_traces(
 fn observer(
     config: &Config,
     tenants: &Tenants,
-    metrics: &Arc<Metrics>,
+    metrics: &Metrics,
     clock: Clock,
     compaction: &Arc<Compaction>,
 ) -> StateObserver {
@@ -212,7 +212,7 @@ fn observer(
         member_changes: watch::Sender::new(tenants.members()),
         compaction: compaction.clone(),
         clock,
-        metrics: metrics.clone(),
+        metrics: metrics.state.clone(),
         activity: Arc::default(),
         slow_apply: config.warning_apply_duration,
         begun: Instant::now(),
@@ -301,8 +301,7 @@ fn start_logins(config: &Config, metrics: &Metrics) -> Result<Arc<Logins>, BootE
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         share_of_cores: HASHING_SHARE,
         params: HashParams::default(),
-        hashing_seconds: metrics.hashing_seconds(),
-        waiting_seconds: metrics.waiting_seconds(),
+        metrics: metrics.hashing.clone(),
     })
     .map_err(BootError::Threads)
 }
@@ -331,7 +330,7 @@ fn start_peer_net(
         write_timeout: config.raft_write_timeout,
         late_after: config.election_timeout,
         patience: holdfast_node::request_timeout(config),
-        metrics: metrics.peers().clone(),
+        metrics: metrics.peers.clone(),
     })
     .map_err(BootError::PeerNet)
 }

@@ -9,10 +9,9 @@ use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_login::{How, Identified, token_of};
-use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_node::admission::tenant_traffic::OpenStream;
 use holdfast_node::audit::Entry;
-use holdfast_proto::MIGRATION_HEADER;
+use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
 use holdfast_state::{ImportError, IndexPin, TenantError};
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
@@ -105,7 +104,7 @@ impl Connection {
         let (metadata, _, wire) = request.into_parts();
         let mut call = self.call(rpc, &metadata).await;
         call.trace = self.sample(&metadata);
-        let metrics = &self.node().metrics;
+        let metrics = &self.metrics.calls;
         metrics.started(rpc);
         metrics.messages_received(rpc, 1);
         call.entry.request_bytes(|| wire.encoded_len());
@@ -127,7 +126,7 @@ impl Connection {
             Ok(charge) => call.stream = Some(Arc::new(charge)),
             Err(over) => call.failed = Some(over_share(over)),
         }
-        self.node().metrics.started(rpc);
+        self.metrics.calls.started(rpc);
         call
     }
 
@@ -184,7 +183,7 @@ impl Connection {
         if let Err(denied) = &who
             && !is_public
         {
-            self.node().metrics.denied(*denied);
+            self.metrics.calls.denied(*denied);
         }
         let entry = self.audit_entry(rpc, who.as_ref().ok());
         let payer = who.as_ref().ok().map(|who| self.payer_for(who));
@@ -491,7 +490,7 @@ impl Call<'_> {
 
     /// Counts a denial, and returns its error.
     fn deny(&self, denied: Denied) -> Status {
-        self.connection.node().metrics.denied(denied);
+        self.connection.metrics.calls.denied(denied);
         status::denied(denied)
     }
 
@@ -566,11 +565,10 @@ impl Call<'_> {
         unfinished.done();
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         let took = self.begun.elapsed();
-        let node = self.connection.node();
         let counts = self.counts_for_tenant();
         self.connection.handled(self.rpc, code, took, counts);
         if code == Code::Ok {
-            node.metrics.messages_sent(self.rpc, 1);
+            self.connection.metrics.calls.messages_sent(self.rpc, 1);
         }
         self.record(result.as_ref().err(), took);
         self.report(result.as_ref().err(), took);

@@ -2,8 +2,8 @@
 
 use crate::grpc::{Connection, background_failed, off_runtime};
 use holdfast_grpc_api::status;
-use holdfast_metrics::Rpc;
 use holdfast_node::admission::detached::detached;
+use holdfast_proto::Rpc;
 use holdfast_state::IndexPin;
 use holdfast_storage::TenantId;
 use tonic::Status;

@@ -3,10 +3,11 @@
 use crate::grpc::Connection;
 use holdfast_audit::{OutcomeClass, ShownKeys};
 use holdfast_connections::answer_body::Reply;
-use holdfast_metrics::{CODES, Rpc};
 use holdfast_node::audit::Entry;
+use holdfast_node::traces::Trace;
+use holdfast_proto::{CODES, Rpc};
 use holdfast_state::{StepAnswer, TxnAnswer};
-use holdfast_traces::{Phase, Timeline, Timings, Trace, TraceContext, count};
+use holdfast_traces::{Phase, Timeline, Timings, TraceContext, count};
 use std::time::{Instant, SystemTime};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};

@@ -21,7 +21,7 @@ use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::CountedRequest;
 use holdfast_connections::request_body::{CountedBody, Input, RequestBody};
 use holdfast_json_api::{Route, error_body, error_line, http_status};
-use holdfast_metrics::Rpc;
+use holdfast_proto::Rpc;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};

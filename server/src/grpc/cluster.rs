@@ -8,9 +8,8 @@ use holdfast_bootstrap::{member_id, texts};
 use holdfast_config::ListenUrl;
 use holdfast_connections::answer_body::Reply;
 use holdfast_grpc_api::status::refusal_of;
-use holdfast_metrics::Rpc;
 use holdfast_node::cluster::ChangeError;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_state::{Answer, Command, Member, Membership, Refusal};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
@@ -159,7 +158,7 @@ impl Connection {
             let command = Command::MemberPromote { id: wire.id };
             let promoted = self.change_members(&call, command).await;
             let failure = promoted.as_ref().err().map(promotion_failure);
-            self.node().metrics.promoted(failure);
+            self.node().raft.metrics.promoted(failure);
             let members = promoted?;
             Ok(pb::MemberPromoteResponse {
                 header: Some(self.header_at(0)),

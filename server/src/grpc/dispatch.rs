@@ -11,8 +11,8 @@ use holdfast_connections::connection_memory::{CountedRequest, Kind};
 use holdfast_connections::request_body::{
     CountedBody, Input, RequestBody, decode_counted, read_one, read_stream,
 };
-use holdfast_metrics::{Rpc, RpcKind};
 use holdfast_proto::encoded::WatchResponse;
+use holdfast_proto::{Rpc, RpcKind};
 use holdfast_traces::{Phase, count, during};
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -56,7 +56,8 @@ impl Connection {
     /// Counts a new call, and checks that the server takes any.
     pub(crate) fn admit(&self, rpc: Rpc, headers: &http::HeaderMap) -> Result<(), Status> {
         let (node, version) = (self.node(), headers.get(&API_VERSION));
-        node.metrics
+        self.metrics
+            .calls
             .client_request(rpc, version.map(http::HeaderValue::as_bytes));
         if version.is_some_and(|version| version.to_str().is_err()) {
             return Err(Status::invalid_argument(

@@ -7,8 +7,7 @@ use crate::calls::call::Call;
 use bytes::Bytes;
 use holdfast_auth::RequiredRole;
 use holdfast_connections::answer_body::Reply;
-use holdfast_metrics::Rpc;
-use holdfast_proto::admin as pb;
+use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, RollbackPart,
     RollbackStep, TenantLimit,

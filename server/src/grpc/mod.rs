@@ -18,6 +18,7 @@ pub(crate) use crate::calls::payer::Payer;
 pub(crate) use admin::correct_rotations;
 pub(crate) use auth::is_good_for;
 
+use crate::metrics::Metrics;
 use crate::security::tenant_domain;
 use crate::security::tls::ListenerTls;
 use holdfast_auth::Denied;
@@ -27,14 +28,13 @@ use holdfast_connections::scheduler::Tasks;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_login::{ConnectionIdentity, Identified};
-use holdfast_metrics::Rpc;
 use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::{OpenConnection, OpenStream, TenantTraffic};
 use holdfast_node::audit::Plans;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::Charge;
 use holdfast_state::{Refusal, Tenant};
 use parking_lot::Mutex;
@@ -49,6 +49,7 @@ use tonic::{Code, Status};
 /// A client's connection with its identity and tenant, which are fixed when it is accepted.
 pub(crate) struct Connection {
     pub(crate) worker: Arc<Worker>,
+    pub(crate) metrics: Arc<Metrics>,
     pub(crate) tenant: Arc<Tenant>,
     /// What all clients of the tenant do.
     pub(crate) traffic: Arc<TenantTraffic>,
@@ -133,7 +134,7 @@ impl Connection {
 
     /// Counts an RPC that has ended, also for the tenant if it is one of its clients.
     pub(crate) fn handled(&self, rpc: Rpc, code: Code, took: Duration, is_of_tenant: bool) {
-        self.node().metrics.handled(rpc, code, took);
+        self.metrics.calls.handled(rpc, code, took);
         if is_of_tenant {
             self.traffic.handled(code);
         }

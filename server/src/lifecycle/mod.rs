@@ -18,17 +18,16 @@ use crate::boot::{self, Booted};
 use crate::listeners::client_listeners::ClientListener;
 use crate::listeners::root_socket::RootSocket;
 use crate::listeners::serve::Listener;
+use crate::metrics::Metrics;
 use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
-use holdfast_metrics::Metrics;
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, Handler};
 use holdfast_peer::PeerListener;
 use holdfast_storage::datadir::DataDir;
-use holdfast_telemetry::logging;
 use listeners::{ClientSockets, peer_listeners};
 use notify::Notifier;
 use quickstart::QuickStart;
@@ -52,7 +51,7 @@ pub(crate) fn run(mut config: Config) -> ExitCode {
     if std::io::stderr().is_terminal() {
         config.adapt_log_to_terminal(holdfast_terminal::width_of(std::io::stderr()));
     }
-    let logging = match logging::init(&config.log) {
+    let logging = match holdfast_logs::init(&config.log) {
         Ok(logging) => logging,
         Err(error) => {
             // The log is unavailable, so report the error on stderr.
@@ -191,7 +190,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         data_dir,
         hub,
         checkpointer,
-    } = boot::boot(config.clone(), metrics, workers, removed_tx)?;
+    } = boot::boot(config.clone(), &metrics, workers, removed_tx)?;
     let banner = quick_start.as_ref().map(|quick_start| {
         quick_start.write_variable_files();
         quick_start.banner(holdfast_terminal::width_of(std::io::stdout()))
@@ -201,14 +200,15 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let known_tenants = tenants.start(&node);
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;
     let listeners = client_sockets.listeners(tls.as_ref())?;
-    tell_when_certificates_expire(&node, tls.as_deref());
-    let uploader = continuous_backup::start_uploads(&node, archive)?;
+    tell_when_certificates_expire(&node, &metrics, tls.as_deref());
+    let uploader = continuous_backup::start_uploads(&node, archive, &metrics.registry)?;
     let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader.clone(), &failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let supervisor = Supervisor {
         node: &node,
+        metrics: &metrics,
         data_dir: &data_dir,
         tls: tls.as_deref(),
         tenants: tenants.clone(),
@@ -253,12 +253,12 @@ async fn flush(node: &Node, uploader: Option<&holdfast_continuous_backup::Upload
     }
 }
 
-fn tell_when_certificates_expire(node: &Node, tls: Option<&ListenerTls>) {
+fn tell_when_certificates_expire(node: &Node, metrics: &Metrics, tls: Option<&ListenerTls>) {
     if let Some(tls) = tls {
-        tls::clients_expire(&tls.tls.report(), &node.metrics);
+        tls::clients_expire(&tls.tls.report(), metrics);
     }
     if let Some(tls) = &node.cluster.tls {
-        tls::peers_expire(&tls.listener().report(), &node.metrics);
+        tls::peers_expire(&tls.listener().report(), metrics);
     }
 }
 
@@ -300,7 +300,12 @@ async fn serve_clients(
     let root_socket = RootSocket::new(&node.config.data_dir);
     let root_listener = listeners.len();
     listeners.push(root_socket.listener());
-    let workers = Workers::start(node, supervisor.tenants.clone(), listeners)?;
+    let workers = Workers::start(
+        node,
+        supervisor.metrics,
+        supervisor.tenants.clone(),
+        listeners,
+    )?;
     let acceptor = workers.accept(node, sockets, 0)?;
     for place in places.iter().filter(|place| !place.surfaces.grpc) {
         for url in &place.urls {

@@ -5,6 +5,7 @@ use super::clock_watch::ClockWatch;
 use super::notify::Notifier;
 use super::stop_signals::Stop;
 use super::{AnyError, chain};
+use crate::metrics::Metrics;
 use crate::security::profile_upgrade;
 use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
@@ -53,6 +54,7 @@ fn end_if_moved(data_dir: &DataDir) {
 /// Periodic work of the main thread.
 pub(super) struct Supervisor<'a> {
     pub(super) node: &'a Arc<Node>,
+    pub(super) metrics: &'a Arc<Metrics>,
     pub(super) data_dir: &'a DataDir,
     pub(super) tls: Option<&'a ListenerTls>,
     pub(super) tenants: Arc<TenantConnections>,
@@ -130,10 +132,10 @@ impl Supervisor<'_> {
 
     fn reload(&self, clock_was_set: bool) {
         if let Some(tls) = self.tls {
-            tls.poll(&self.node.metrics, clock_was_set);
+            tls.poll(self.metrics, clock_was_set);
         }
         if let Some(tls) = &self.node.cluster.tls {
-            tls::poll_peers(tls, &self.node.metrics);
+            tls::poll_peers(tls, self.metrics);
         }
     }
 
@@ -141,7 +143,7 @@ impl Supervisor<'_> {
     fn tell_endings(&self) {
         let cluster = &self.node.cluster;
         let now = tls::endings(self.tls, cluster.tls.as_deref());
-        self.node.metrics.certificates_ending(now.len());
+        self.metrics.certificates.certificates_ending(now.len());
         let mut known = cluster.certificate_endings.lock();
         for ending in now.iter().filter(|ending| !known.contains(ending)) {
             tracing::warn!("{ending}");

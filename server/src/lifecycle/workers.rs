@@ -1,6 +1,7 @@
 //! The worker threads, and the acceptor that distributes connections to them.
 
 use crate::listeners::serve::{Dealer, Listener, Shared, spawn_worker};
+use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
 use crate::security::tenants::TenantConnections;
 use holdfast_connections::listen::{
@@ -13,17 +14,20 @@ use std::thread::JoinHandle;
 
 pub(super) struct Workers {
     dealers: Arc<[Dealer]>,
+    metrics: Arc<Metrics>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Workers {
     pub(super) fn start(
         node: &Arc<Node>,
+        metrics: &Arc<Metrics>,
         tenants: Arc<TenantConnections>,
         listeners: Vec<Listener>,
     ) -> io::Result<Workers> {
         let shared = Arc::new(Shared {
-            probe: Arc::new(NodeProbe::new(node.clone())),
+            probe: Arc::new(NodeProbe::new(node.clone(), metrics.clone())),
+            metrics: metrics.clone(),
             node: node.clone(),
             listeners,
             tenants,
@@ -36,6 +40,7 @@ impl Workers {
             started.collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
         Ok(Workers {
             dealers: dealers.into(),
+            metrics: metrics.clone(),
             threads,
         })
     }
@@ -56,7 +61,7 @@ impl Workers {
         Acceptor::start(
             sockets,
             options,
-            node.metrics.clone(),
+            self.metrics.connections.clone(),
             move |worker, incoming| {
                 let incoming = Incoming {
                     listener: first_listener + incoming.listener,

@@ -48,7 +48,7 @@ async fn stopping(node: &Node) {
 
 fn metered<S>(stream: S, router: &Router) -> Metered<S> {
     let connection = &router.connection;
-    let (metrics, counts) = (&connection.node().metrics, &connection.traffic.bytes);
+    let (metrics, counts) = (&connection.metrics.connections, &connection.traffic.bytes);
     Metered::new(
         stream,
         metrics.clone(),
@@ -72,7 +72,7 @@ async fn serve_http2(node: &Node, stream: ClientStream, router: Router, refusals
             tracing::debug!(%error, "connection ended");
         }
         Err(ServeError::Client(error)) => {
-            node.metrics.connection_refused("http2");
+            client.metrics.connections.connection_refused("http2");
             if let Some(held_back) = refusals.pass(Instant::now()) {
                 tracing::warn!(
                     "remote-addr" = client.client_address.map(tracing::field::display),

@@ -16,7 +16,7 @@ use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, 
 use holdfast_connections::http2::{self, RequestHead};
 use holdfast_connections::listen::Purpose;
 use holdfast_connections::request_body::RequestBody;
-use holdfast_metrics::Rpc;
+use holdfast_proto::Rpc;
 use holdfast_storage::TenantId;
 use hyper::body::Incoming;
 use std::convert::Infallible;

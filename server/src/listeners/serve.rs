@@ -6,6 +6,7 @@ use super::router::{Router, Surfaces};
 use crate::background::tasks;
 use crate::gateway::Upgraded;
 use crate::grpc::{Connection, Payer};
+use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
 use crate::security::client_identity::ClientIdentity;
 use crate::security::tenants::{self, TenantConnections};
@@ -54,6 +55,7 @@ impl Listener {
 /// State shared by all workers.
 pub(crate) struct Shared {
     pub(crate) node: Arc<Node>,
+    pub(crate) metrics: Arc<Metrics>,
     pub(crate) probe: Arc<NodeProbe>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) handshakes: PendingHandshakes,
@@ -160,7 +162,7 @@ async fn connection(
         listener.tls_mode(),
         shared.node.config.tls_handshake_timeout,
         &shared.handshakes,
-        &shared.node.metrics,
+        &shared.metrics.connections,
     )
     .await;
     let Some((stream, identity, mut permit)) = handshaken else {
@@ -181,7 +183,7 @@ async fn connection(
         return;
     };
     let traffic = node.admission.traffic.of(client.tenant.id);
-    let (payer, open) = match count(node, &client, client_address, &mut permit, &traffic) {
+    let (payer, open) = match count(&shared, &client, client_address, &mut permit, &traffic) {
         Ok(counted) => counted,
         Err(excess) => {
             if let Some(held_back) = shared.refusals.pass(Instant::now()) {
@@ -206,6 +208,7 @@ async fn connection(
         is_of_tenant: client.is_of_tenant(),
         open: Mutex::new(open),
         worker,
+        metrics: shared.metrics.clone(),
         identity: client.authentication(node.identity.profile),
         certificate: identity.clone(),
         tls: shared.listeners.iter().find_map(|other| other.tls.clone()),
@@ -232,14 +235,14 @@ async fn connection(
         reason = ended => tracing::info!(%reason, "closing a connection whose client certificate is no longer valid"),
         reason = tenant_ended => tracing::info!(reason, "closing a connection of a tenant"),
         () = stalled(&memory) => {
-            shared.node.metrics.connection_refused("does_not_read");
+            shared.metrics.connections.connection_refused("does_not_read");
             tracing::warn!(
                 "remote-addr" = client_address.map(tracing::field::display),
                 "closing a connection whose client does not read its responses"
             );
         }
         () = silent(&memory, listener.surfaces.purpose, node.config.tls_handshake_timeout) => {
-            shared.node.metrics.connection_refused("silent");
+            shared.metrics.connections.connection_refused("silent");
             tracing::debug!(
                 "remote-addr" = client_address.map(tracing::field::display),
                 "closing an idle connection: the client sent no request"
@@ -260,13 +263,13 @@ struct Excess {
 /// Counts a connection for its account and its tenant, or refuses it. Whoever only knows a tenant's
 /// host name does not count for it, and so cannot use up its limit.
 fn count(
-    node: &Node,
+    shared: &Shared,
     client: &ClientIdentity,
     address: Option<SocketAddr>,
     permit: &mut Permit,
     traffic: &Arc<TenantTraffic>,
 ) -> Result<(Arc<Payer>, Option<OpenConnection>), Excess> {
-    let metrics = &node.metrics;
+    let (node, metrics) = (&shared.node, &shared.metrics.connections);
     let account = client.account(node, address);
     let has_share = client.has_certificate() && permit.leave_source();
     let charge = has_share.then(|| account.try_take(Resource::Connections, 1));
@@ -313,7 +316,7 @@ fn identify(
         Ok(client) => return Some(client),
         Err(reason) => reason,
     };
-    node.metrics.connection_refused("identity");
+    shared.metrics.connections.connection_refused("identity");
     // Without a certificate, anyone could fill the audit log with names of tenants.
     if let Some(certificate) = certificate {
         audit::client_refused(

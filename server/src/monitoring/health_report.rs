@@ -1,9 +1,10 @@
 //! A member's report about all tenants: the source of `holdfastctl status`, the console and the
 //! series `holdfast_health_problems`. It loads no index and needs no quorum.
 
+use crate::metrics::problems::ProblemGauges;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
 use holdfast_login::unix_now;
-use holdfast_metrics::ProblemGauges;
+use holdfast_metrics::Registry;
 use holdfast_node::Node;
 use holdfast_proto::admin as pb;
 use holdfast_state::{AlarmKind, Tenant};
@@ -136,8 +137,8 @@ pub(crate) fn gauges(node: &Node, sees_tenants: bool) -> Vec<ProblemGauges> {
 }
 
 /// The whole report, for administrators of the platform.
-pub(crate) fn report(node: &Node) -> pb::PlatformHealth {
-    let [backup_age, server, peer] = node.metrics.gauge_values([
+pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
+    let [backup_age, server, peer] = metrics.gauge_values([
         "holdfast_backup_age_seconds",
         "holdfast_certificate_not_after_seconds",
         "holdfast_peer_certificate_not_after_seconds",

@@ -4,6 +4,7 @@
 //! `HTTP_POLICIES` in the auth crate defines which endpoints are public. None of them reveals a
 //! tenant's data.
 
+use crate::metrics::Metrics;
 use ::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW,
     CONTENT_TYPE, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS,
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use holdfast_config::{Allowed, Config};
 use holdfast_connections::headers::{allowed_origin, host_permitted};
-use holdfast_metrics::{Metrics, fd_limit};
+use holdfast_metrics::fd_limit;
 use holdfast_state::AlarmKind;
 use serde_json::json;
 use std::fmt::Write;
@@ -271,7 +272,7 @@ fn version(versions: &Versions) -> Response<Bytes> {
 async fn health(probe: &dyn Probe, query: Query<'_>) -> Response<Bytes> {
     let reason = illness(probe, query).await;
     if let Some(metrics) = probe.metrics() {
-        metrics.health(reason.is_none());
+        metrics.health_checks.health(reason.is_none());
     }
     // Requests that exclude alarms have a separate state, since their results differ.
     let asked = match query.0.is_empty() {
@@ -344,7 +345,9 @@ async fn checks(
         }
         let result = check.run(probe).await;
         if let Some(metrics) = probe.metrics() {
-            metrics.health_check(endpoint.name, name, result.is_ok());
+            metrics
+                .health_checks
+                .health_check(endpoint.name, name, result.is_ok());
         }
         let is_news = probe.is_news(name, result.as_ref().err().map(String::as_str));
         // Writing to a String cannot fail.

@@ -2,11 +2,12 @@
 
 use super::pages::{Probe, RaftState, Versions};
 use crate::lifecycle::startup::waits_for;
+use crate::metrics::tenants::{OwnGauges, TenantGauges, render_own};
+use crate::metrics::{Metrics, VisibleTenants};
 use crate::security::client_ca_expiry::{self, NAMED_MAX};
 use futures::future::BoxFuture;
 use holdfast_auth::KeyRange;
 use holdfast_config::Profile;
-use holdfast_metrics::{Gauges, Metrics, OwnGauges, SecurityGauges, TenantGauges, render_own};
 use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_node::raft::errors::unanswered;
@@ -17,7 +18,6 @@ use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often a persistent check failure is logged again.
@@ -37,15 +37,17 @@ type Told = (String, Instant);
 /// What all connections share.
 pub(crate) struct NodeProbe {
     node: Arc<Node>,
+    metrics: Arc<Metrics>,
     /// Failing checks, with the last logged error and its time. Without it, frequent probes would
     /// flood the log.
     told: Mutex<BTreeMap<(TenantId, &'static str), Told>>,
 }
 
 impl NodeProbe {
-    pub(crate) fn new(node: Arc<Node>) -> NodeProbe {
+    pub(crate) fn new(node: Arc<Node>, metrics: Arc<Metrics>) -> NodeProbe {
         NodeProbe {
             node,
+            metrics,
             told: Mutex::default(),
         }
     }
@@ -88,12 +90,6 @@ impl TenantProbe {
             .map(drop)
             .map_err(|refusal| refusal.to_string())
     }
-}
-
-/// The lowest version of all members, as major and minor. `None` until a member has published its
-/// version.
-pub(crate) fn cluster_version(node: &Node) -> Option<(u64, u64)> {
-    version::minor(&node.state.tenants.members().version()?.text)
 }
 
 /// The current values of all tenants that had a client since this process started.
@@ -158,7 +154,8 @@ impl Probe for TenantProbe {
     fn versions(&self) -> Versions {
         Versions {
             server: version::COMPATIBLE.to_owned(),
-            cluster: cluster_version(&self.probe.node).map(version::of_cluster),
+            cluster: version::cluster_version(&self.probe.node.state.tenants)
+                .map(version::of_cluster),
             storage: Some(version::STORAGE.to_owned()),
             holdfast: version::HOLDFAST.to_owned(),
             profile: match self.probe.node.identity.profile {
@@ -173,65 +170,20 @@ impl Probe for TenantProbe {
         if self.tenant.id != TenantId::DEFAULT {
             return self.own_metrics_text();
         }
-        let tenant = &node.state.default_tenant;
-        let watches = node.state.tenants.inbox().load();
         let named = if self.sees_tenants { NAMED_MAX } else { 0 };
-        self.probe.node.metrics.render(&Gauges {
-            server_version: version::COMPATIBLE.to_owned(),
-            cluster_version: cluster_version(&self.probe.node)
-                .map(|(major, minor)| format!("{major}.{minor}")),
-            member_id: node.identity.member,
-            has_leader: node.raft.status.leader() != 0,
-            is_leader: node.raft.status.leader() == node.identity.member,
-            is_learner: node.is_learner(),
-            leader_changes: node.raft.status.leader_changes(),
-            proposals_committed: node.raft.status.committed(),
-            proposals_applied: node.raft.status.applied(),
-            proposals_pending: node.raft.group.pending() as u64,
-            quota_bytes: tenant.quota_bytes(),
-            db_size_bytes: tenant.size_bytes(),
-            db_size_in_use_bytes: tenant.size_bytes(),
-            keys: tenant.keys() as u64,
-            current_revision: tenant.revision(),
-            compact_revision: tenant.compacted(),
-            watch_streams: tenant.watch_stream_count() as u64,
-            watchers: watches.watches as u64,
-            slow_watchers: watches.behind as u64,
-            pending_events: watches.transactions as u64,
-            alarms: tenant
-                .alarms()
-                .into_iter()
-                .map(|alarm| (alarm.member, alarm.kind.name()))
-                .collect(),
-            defragmenting: false,
-            staged_bytes: node.state.tenants.store().staged_bytes() as u64,
-            index_bytes: node.state.tenants.index_bytes(),
-            loaded_tenants: node.state.tenants.loaded_indexes(),
-            index_loads: node.state.tenants.index_loads(),
-            log_bytes: node.raft.status.log_bytes(),
-            disk_low: node.store.disks.is_low(),
-            writes_slowed: node.store.condition.writes_slowed.load(Ordering::Relaxed),
-            messages_refused: node.raft.status.refused_messages(),
-            read_rounds: node.raft.status.read_rounds(),
-            snapshots_installed: node.raft.status.installed(),
+        let visible = VisibleTenants {
             tenants: match self.sees_tenants {
                 true => tenant_gauges(node),
                 false => Vec::new(),
             },
             client_cas: client_ca_expiry::earliest(node, named),
             problems: crate::monitoring::health_report::gauges(node, self.sees_tenants),
-            accounts: node.admission.accounts.gauges(),
-            security: SecurityGauges {
-                auth_revision: tenant.auth().revision(),
-                auth_enabled: tenant.auth().is_enabled(),
-                logins: node.security.logins.stats(),
-                audit: node.security.auditor.stats(),
-            },
-        })
+        };
+        self.probe.metrics.render(node, visible)
     }
 
     fn metrics(&self) -> Option<&Metrics> {
-        Some(&*self.probe.node.metrics).filter(|_| self.tenant.id == TenantId::DEFAULT)
+        Some(&*self.probe.metrics).filter(|_| self.tenant.id == TenantId::DEFAULT)
     }
 
     fn is_news(&self, check: &'static str, failure: Option<&str>) -> bool {

@@ -1,8 +1,8 @@
 //! Reports when the client CAs of tenants expire, which locks out their clients.
 
+use crate::metrics::tenants::ClientCaExpiry;
 use holdfast_certs::utc;
 use holdfast_login::unix_now;
-use holdfast_metrics::ClientCaExpiry;
 use holdfast_node::Node;
 use holdfast_storage::TenantId;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,13 +1,13 @@
 //! TLS for listeners: configuration, reloads, and closing connections whose certificate is no
 //! longer valid.
 
+use crate::metrics::Metrics;
 use holdfast_certs::{
     CRL_GRACE, ClientAuth, CrlExpiry, CrlUnknown, EkuPolicy, IssueError, OwnedCas, PeerPolicy,
     PeerTls, PeerTlsSettings, Polled, Reloaded, ServerTls, ServerTlsSettings, TlsError, TlsVersion,
     utc,
 };
 use holdfast_config::{CertificateFiles, Config, Host, Profile, TransportSecurity};
-use holdfast_metrics::Metrics;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -119,13 +119,13 @@ impl ListenerTls {
                     tracing::warn!("{warning}");
                 }
                 tracing::info!(generation = report.generation, "reloaded TLS files");
-                metrics.certificates_reloaded(true);
+                metrics.certificates.certificates_reloaded(true);
                 clients_expire(&report, metrics);
                 self.reloads.send_modify(|count| *count += 1);
             }
             Polled::Failed(error) => {
                 tracing::error!(%error, "cannot reload TLS files; keeping the current ones");
-                metrics.certificates_reloaded(false);
+                metrics.certificates.certificates_reloaded(false);
             }
         }
     }
@@ -209,12 +209,12 @@ pub(crate) fn poll_peers(tls: &PeerTls, metrics: &Metrics) {
                 generation = report.generation,
                 "reloaded TLS files for peer connections"
             );
-            metrics.certificates_reloaded(true);
+            metrics.certificates.certificates_reloaded(true);
             peers_expire(&report, metrics);
         }
         Polled::Failed(error) => {
             tracing::error!(%error, "cannot reload TLS files for peer connections; keeping the current ones");
-            metrics.certificates_reloaded(false);
+            metrics.certificates.certificates_reloaded(false);
         }
     }
 }
@@ -270,16 +270,20 @@ pub(crate) fn endings(clients: Option<&ListenerTls>, members: Option<&PeerTls>) 
 
 /// Updates the metrics with the expiry of the current certificate for clients.
 pub(crate) fn clients_expire(report: &Reloaded, metrics: &Metrics) {
-    metrics.certificate_expires(report.not_after);
-    metrics.revocation_lists_end("clients", report.crl_next_update);
+    metrics.certificates.certificate_expires(report.not_after);
+    metrics
+        .certificates
+        .revocation_lists_end("clients", report.crl_next_update);
 }
 
 /// Updates the metrics with the expiry of the current certificates for members.
 pub(crate) fn peers_expire(report: &Reloaded, metrics: &Metrics) {
-    metrics.revocation_lists_end("members", report.crl_next_update);
+    metrics
+        .certificates
+        .revocation_lists_end("members", report.crl_next_update);
     let (client, ca) = (report.outgoing_not_after, report.ca_not_after);
     metrics
-        .peers()
+        .peers
         .certificates_expire(report.not_after, client, ca);
 }
 

@@ -7,8 +7,8 @@ use super::bind::{Bound, Listener, SocketFile};
 use super::permit::{Connections, Permit};
 use super::stream::Socket;
 use super::throttle::Throttle;
+use crate::metrics::ConnectionMetrics;
 use futures::future::join_all;
-use holdfast_metrics::Metrics;
 use holdfast_threads::CpuYielder;
 use std::io;
 use std::net::SocketAddr;
@@ -80,7 +80,7 @@ impl Acceptor {
     pub fn start(
         listeners: Vec<(Bound, Purpose)>,
         options: AcceptorOptions,
-        metrics: Arc<Metrics>,
+        metrics: Arc<ConnectionMetrics>,
         deal: impl Fn(usize, Incoming) + Send + 'static,
     ) -> io::Result<Acceptor> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -200,7 +200,7 @@ impl AsyncListener {
 struct Distributor<F> {
     clients: Arc<Connections>,
     scrapers: Arc<Connections>,
-    metrics: Arc<Metrics>,
+    metrics: Arc<ConnectionMetrics>,
     refusals: Throttle,
     failures: Throttle,
     deal: F,

@@ -9,8 +9,8 @@ use super::acceptor::Incoming;
 use super::permit::Permit;
 use super::stream::{Socket, Stream};
 use super::throttle::Throttle;
+use crate::metrics::ConnectionMetrics;
 use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, TcpOrUnix, accept};
-use holdfast_metrics::Metrics;
 use holdfast_streams::Source;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -88,7 +88,7 @@ impl PendingHandshakes {
     fn begin<'a>(
         &'a self,
         source: Option<Source>,
-        metrics: &'a Metrics,
+        metrics: &'a ConnectionMetrics,
     ) -> (Turn<'a>, oneshot::Receiver<()>) {
         let (give_way, told) = oneshot::channel();
         let mut pending = self.shared.pending.lock();
@@ -122,7 +122,7 @@ impl PendingHandshakes {
 /// A slot among the handshakes in progress.
 struct Turn<'a> {
     shared: &'a Shared,
-    metrics: &'a Metrics,
+    metrics: &'a ConnectionMetrics,
     source: Option<Source>,
     id: u64,
 }
@@ -185,7 +185,7 @@ pub async fn establish(
     tls_mode: TlsMode<'_>,
     deadline: Duration,
     pending: &PendingHandshakes,
-    metrics: &Metrics,
+    metrics: &ConnectionMetrics,
 ) -> Option<(Stream, Option<CertificateIdentity>, Permit)> {
     let Incoming {
         stream,
@@ -258,7 +258,12 @@ async fn begins_tls(stream: &tokio::net::TcpStream) -> Result<bool, Rejection> {
     }
 }
 
-fn report(rejection: &Rejection, peer: Option<SocketAddr>, lines: &Throttle, metrics: &Metrics) {
+fn report(
+    rejection: &Rejection,
+    peer: Option<SocketAddr>,
+    lines: &Throttle,
+    metrics: &ConnectionMetrics,
+) {
     metrics.handshake_failed(rejection.label());
     // Load balancers and port scans connect and disconnect; etcd fills its log with these errors.
     let harmless = matches!(
@@ -287,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_handshakes_displaces_only_those_of_its_own_source() {
-        let (pending, metrics) = (PendingHandshakes::new(4), Metrics::new(false));
+        let (pending, metrics) = (PendingHandshakes::new(4), ConnectionMetrics::detached());
         let begin = |host| pending.begin(Some(Source::V4([10, 0, 0, host])), &metrics);
         let mut all: Vec<_> = [1, 2, 2, 2, 2, 2].map(begin).into();
         let cancelled: Vec<_> = all

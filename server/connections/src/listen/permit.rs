@@ -1,6 +1,6 @@
 //! Connection limits: in total and per source. Also the connection count of each worker.
 
-use holdfast_metrics::Metrics;
+use crate::metrics::ConnectionMetrics;
 use holdfast_streams::Source;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -37,7 +37,7 @@ impl Refusal {
     }
 
     /// Counts a refused connection.
-    pub fn count(self, metrics: &Metrics) {
+    pub fn count(self, metrics: &ConnectionMetrics) {
         metrics.connection_refused(self.reason());
     }
 }
@@ -46,7 +46,7 @@ impl Refusal {
 pub(super) struct Connections {
     most: usize,
     most_per_source: Option<usize>,
-    metrics: Arc<Metrics>,
+    metrics: Arc<ConnectionMetrics>,
     open: Mutex<Open>,
 }
 
@@ -63,7 +63,7 @@ impl Connections {
         workers: usize,
         most: usize,
         most_per_source: Option<usize>,
-        metrics: Arc<Metrics>,
+        metrics: Arc<ConnectionMetrics>,
     ) -> Arc<Connections> {
         Arc::new(Connections {
             most,
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn connections_go_where_the_fewest_are() {
-        let connections = Connections::new(3, 100, None, Metrics::new(false));
+        let connections = Connections::new(3, 100, None, ConnectionMetrics::detached());
         let mut permits: Vec<_> = (0..6)
             .map(|_| connections.admit(None).expect("room"))
             .collect();
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn caps_hold_and_are_given_back() {
-        let connections = Connections::new(1, 3, Some(2), Metrics::new(false));
+        let connections = Connections::new(1, 3, Some(2), ConnectionMetrics::detached());
         let ip = |text: &str| Some(text.parse().expect("address"));
         let one = connections.admit(ip("2001:db8::1")).expect("room");
         let _two = connections.admit(ip("2001:db8::2")).expect("room");
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn who_has_a_certificate_counts_for_itself() {
-        let connections = Connections::new(1, 8, Some(2), Metrics::new(false));
+        let connections = Connections::new(1, 8, Some(2), ConnectionMetrics::detached());
         let ip = Some("10.0.0.1".parse().expect("address"));
         let mut permits: Vec<_> = (0..6)
             .map(|_| {

@@ -2,9 +2,10 @@ use super::bind::{ListenError, Options, bind_with};
 use super::permit::Permit;
 use super::stream::Socket;
 use super::*;
+use crate::metrics::ConnectionMetrics;
 use holdfast_certs::{ClientTls, ClientTlsSettings, DevCa, ServerTls, ServerTlsSettings, connect};
 use holdfast_config::{Host, ListenUrl, Place, Scheme};
-use holdfast_metrics::{Gauges, Metrics};
+use holdfast_metrics::Registry;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -45,8 +46,8 @@ fn options(workers: usize, max_connections: usize) -> AcceptorOptions {
     }
 }
 
-fn value(metrics: &Metrics, series: &str) -> Option<f64> {
-    let text = metrics.render(&Gauges::default());
+fn value(registry: &Registry, series: &str) -> Option<f64> {
+    let text = registry.text();
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
@@ -66,12 +67,14 @@ struct TestAcceptor {
     inner: Acceptor,
     address: SocketAddr,
     arrivals: mpsc::Receiver<(usize, Incoming)>,
-    metrics: Arc<Metrics>,
+    registry: Registry,
+    metrics: Arc<ConnectionMetrics>,
 }
 
 impl TestAcceptor {
     fn new(options: AcceptorOptions) -> TestAcceptor {
-        let metrics = Metrics::new(false);
+        let registry = Registry::default();
+        let metrics = Arc::new(ConnectionMetrics::new(&registry));
         let bound = bind_with(&loopback(), Options::default()).expect("bind");
         let address = bound.local_addrs()[0];
         let (dealer, arrivals) = mpsc::channel();
@@ -87,6 +90,7 @@ impl TestAcceptor {
             inner,
             address,
             arrivals,
+            registry,
             metrics,
         }
     }
@@ -124,12 +128,12 @@ fn connections_are_dealt_evenly() {
         );
     }
     assert_eq!(
-        value(&acceptor.metrics, "holdfast_connections_open"),
+        value(&acceptor.registry, "holdfast_connections_open"),
         Some(6.0)
     );
     drop(arrivals);
     assert_eq!(
-        value(&acceptor.metrics, "holdfast_connections_open"),
+        value(&acceptor.registry, "holdfast_connections_open"),
         Some(0.0)
     );
 }
@@ -144,7 +148,7 @@ fn connections_beyond_the_cap_are_closed_at_once() {
         assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     }
     let refused = r#"holdfast_connections_refused_total{reason="too_many"}"#;
-    assert_eq!(value(&acceptor.metrics, refused), Some(3.0));
+    assert_eq!(value(&acceptor.registry, refused), Some(3.0));
     drop(first);
     let _client = acceptor.client();
     acceptor.next();
@@ -225,7 +229,7 @@ fn unix_sockets_are_private_and_stale_ones_are_replaced() {
     let acceptor = Acceptor::start(
         vec![(bound, Purpose::Clients)],
         options(1, 10),
-        Metrics::new(false),
+        ConnectionMetrics::detached(),
         deal,
     )
     .expect("start");
@@ -332,9 +336,9 @@ fn client_runtime() -> tokio::runtime::Runtime {
         .expect("runtime")
 }
 
-fn failed(metrics: &Metrics, reason: &str) -> f64 {
+fn failed(registry: &Registry, reason: &str) -> f64 {
     let series = format!("holdfast_handshakes_failed_total{{reason=\"{reason}\"}}");
-    value(metrics, &series).unwrap_or(0.0)
+    value(registry, &series).unwrap_or(0.0)
 }
 
 /// Many clients that never send a ClientHello do not delay a well-behaved client and are
@@ -360,11 +364,11 @@ fn cve_2026_73500_silent_sockets_do_not_delay_a_good_client() {
         assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
     }
     assert_eq!(
-        failed(&acceptor.metrics, "gave_way"),
+        failed(&acceptor.registry, "gave_way"),
         (SILENT - MOST) as f64
     );
     assert_eq!(
-        value(&acceptor.metrics, "holdfast_handshakes_pending"),
+        value(&acceptor.registry, "holdfast_handshakes_pending"),
         Some(MOST as f64)
     );
 
@@ -387,7 +391,7 @@ fn cve_2026_73500_silent_sockets_do_not_delay_a_good_client() {
             break established;
         }
     };
-    assert_eq!(failed(&acceptor.metrics, "timeout"), 0.0);
+    assert_eq!(failed(&acceptor.registry, "timeout"), 0.0);
     assert!(stream.is_tls());
     let identity = identity.expect("certificate");
     assert_eq!(identity.common_name.as_deref(), Some("root"));
@@ -415,10 +419,10 @@ fn a_silent_client_is_dropped_at_the_deadline() {
         jobs.send(acceptor.next().1).expect("worker");
         assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
         assert!(matches!(client.read(&mut [0]), Ok(0) | Err(_)));
-        assert_eq!(failed(&acceptor.metrics, "timeout"), 1.0);
+        assert_eq!(failed(&acceptor.registry, "timeout"), 1.0);
         wait_for("the connection is given back", || {
-            value(&acceptor.metrics, "holdfast_connections_open") == Some(0.0)
-                && value(&acceptor.metrics, "holdfast_handshakes_pending") == Some(0.0)
+            value(&acceptor.registry, "holdfast_connections_open") == Some(0.0)
+                && value(&acceptor.registry, "holdfast_handshakes_pending") == Some(0.0)
         });
     }
 }
@@ -444,7 +448,7 @@ fn the_wrong_language_is_recognised() {
         .expect("write");
     jobs.send(acceptor.next().1).expect("worker");
     assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
-    assert_eq!(failed(&acceptor.metrics, "not_tls"), 1.0);
+    assert_eq!(failed(&acceptor.registry, "not_tls"), 1.0);
 
     // A TLS client on a plaintext listener.
     let acceptor = TestAcceptor::new(options(1, 10));
@@ -458,7 +462,7 @@ fn the_wrong_language_is_recognised() {
     });
     jobs.send(acceptor.next().1).expect("worker");
     assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
-    assert_eq!(failed(&acceptor.metrics, "unexpected_tls"), 1.0);
+    assert_eq!(failed(&acceptor.registry, "unexpected_tls"), 1.0);
     assert!(confused.join().expect("client").is_err());
 
     // A plaintext client on a plaintext listener loses no bytes.

@@ -16,13 +16,13 @@ mod tests;
 
 pub(crate) use backoff::BlockedBy;
 
+use crate::metrics::{HashingMetrics, LoginStats};
 use backoff::{Attempt, Backoff, Source, Verdict};
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use pool::{Begin, Pool, PoolLimits, Work};
-use prometheus::Histogram;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use remembered::{Remembered, Was};
@@ -57,10 +57,8 @@ pub struct LoginOptions {
     pub share_of_cores: f64,
     /// Cost of new hashes, and of the check for unknown users.
     pub params: HashParams,
-    /// Receives the duration of each hash in seconds.
-    pub hashing_seconds: Histogram,
-    /// Receives the queue time of each password in seconds.
-    pub waiting_seconds: Histogram,
+    /// Receives the queue time and the hashing time of each password.
+    pub metrics: HashingMetrics,
 }
 
 /// Result of a password check.
@@ -96,35 +94,6 @@ pub enum LoginError {
     Failed,
 }
 
-/// Counters since the start, and current usage.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LoginStats {
-    /// Successful checks.
-    pub right: u64,
-    /// Wrong passwords, including those for unknown users.
-    pub wrong: u64,
-    /// Refused because of the user's earlier failures.
-    pub blocked_user: u64,
-    /// Refused because of earlier failures from the same address.
-    pub blocked_source: u64,
-    /// Refused because the queue was full, or the wait too long.
-    pub busy: u64,
-    /// Refused because of the length.
-    pub too_long: u64,
-    /// New hashes to be stored, including upgrades of old ones.
-    pub stored: u64,
-    /// Total hashing time of all threads, in nanoseconds.
-    pub hashing_nanos: u64,
-    /// Passwords in the queue.
-    pub waiting: usize,
-    /// Passwords being hashed.
-    pub(crate) running: usize,
-    /// Memory in use for hashing, in bytes.
-    pub memory_bytes: u64,
-    /// Number of pairs, sources or users with recorded failures, whichever is greatest.
-    pub(crate) remembered: usize,
-}
-
 /// Checks and hashes passwords. There is one per process.
 pub struct Logins {
     pool: Pool,
@@ -144,8 +113,7 @@ struct Shared {
     /// The hash that passwords of unknown users are compared with.
     decoy: PasswordHash,
     counts: Counts,
-    hashing_seconds: Histogram,
-    waiting_seconds: Histogram,
+    metrics: HashingMetrics,
 }
 
 #[derive(Default)]
@@ -202,8 +170,7 @@ impl Logins {
             own_memory_bytes,
             decoy,
             counts: Counts::default(),
-            hashing_seconds: options.hashing_seconds,
-            waiting_seconds: options.waiting_seconds,
+            metrics: options.metrics,
         });
         Ok(Arc::new(Logins {
             pool,
@@ -521,7 +488,7 @@ impl Work for Job {
         let Some(checked) = shared.recall(attempt, &self.password, stored.as_ref()) else {
             return Some(self);
         };
-        shared.waiting_seconds.observe(waited.as_secs_f64());
+        shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
         if let Task::Check { answer, .. } = self.task {
             // The receiver may have been cancelled.
             let _ = answer.send(Ok(checked));
@@ -531,11 +498,11 @@ impl Work for Job {
 
     fn run(self: Box<Self>, waited: Duration) {
         let shared = &self.shared;
-        shared.waiting_seconds.observe(waited.as_secs_f64());
+        shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
         let begun = Instant::now();
         let finished = || {
             let took = begun.elapsed();
-            shared.hashing_seconds.observe(took.as_secs_f64());
+            shared.metrics.hashing_seconds.observe(took.as_secs_f64());
             let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
             shared
                 .counts

@@ -3,8 +3,8 @@ mod pool;
 
 use super::backoff::PAIR;
 use super::*;
+use holdfast_metrics::Registry;
 use holdfast_threads::thread_time;
-use prometheus::HistogramOpts;
 
 /// Longer than any operation here takes on a busy machine.
 const LONG: Duration = Duration::from_secs(60);
@@ -14,14 +14,12 @@ fn address(number: u32) -> SocketAddr {
 }
 
 fn logins_with(memory_bytes: u64, cores: usize) -> io::Result<Arc<Logins>> {
-    let histogram = |name| Histogram::with_opts(HistogramOpts::new(name, name)).unwrap();
     let options = LoginOptions {
         memory_bytes,
         cores,
         share_of_cores: 1.0,
         params: HashParams::default(),
-        hashing_seconds: histogram("hashing"),
-        waiting_seconds: histogram("waiting"),
+        metrics: HashingMetrics::new(&Registry::default()),
     };
     Logins::with_patience(options, LONG)
 }
@@ -211,7 +209,7 @@ async fn an_old_password_again_and_again_keeps_nobody_out() {
     let stats = logins.stats();
     assert_eq!((stats.wrong, stats.right), (20, 1));
     // Each password was hashed only once, but each answer takes as long as a hash.
-    assert_eq!(logins.shared.hashing_seconds.get_sample_count(), 2);
+    assert_eq!(logins.shared.metrics.hashing_seconds.get_sample_count(), 2);
     assert!(shortest > hash_time_min(), "{shortest:?}");
 }
 
@@ -245,7 +243,7 @@ async fn unknown_users_take_as_long() {
         assert_eq!(checked, Ok(false));
         assert!(begun.elapsed() > least, "no hash was computed");
     }
-    assert_eq!(logins.shared.hashing_seconds.get_sample_count(), 5);
+    assert_eq!(logins.shared.metrics.hashing_seconds.get_sample_count(), 5);
 }
 
 /// The flood comes from many sources, so the back-off does not stop it. The fair queue must.

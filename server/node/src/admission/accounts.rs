@@ -1,8 +1,8 @@
 //! The accounts of this member's clients (docs/admission-control.md).
 
+use super::metrics::AccountGauges;
 use holdfast_auth::{Caller, UserId};
 use holdfast_config::Config;
-use holdfast_metrics::AccountGauges;
 use holdfast_shares::{Account, Class, Ledger, Pool, TenantAccount, Usage, Weight};
 use holdfast_state::{Tenant, TenantLimit, Tenants};
 use holdfast_storage::TenantId;

@@ -3,6 +3,7 @@
 pub mod accounts;
 pub mod detached;
 pub mod log_window;
+pub mod metrics;
 pub(crate) mod queues;
 pub mod tenant_traffic;
 

@@ -1,10 +1,11 @@
 //! What the clients of each tenant do on this member: counters, and the limits that each member
 //! checks on its own.
 
+use super::metrics::TenantCounts;
 use super::queues::Queues;
 use holdfast_auth::AuthChange;
 use holdfast_connections::metered::ByteCounts;
-use holdfast_metrics::{CODES, TenantCounts};
+use holdfast_proto::CODES;
 use holdfast_shares::Account;
 use holdfast_state::{Refusal, Tenant, TenantLimit};
 use holdfast_storage::TenantId;

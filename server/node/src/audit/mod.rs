@@ -10,12 +10,12 @@ pub use client::client_refused;
 pub use peer::PeerAudit;
 pub use settings::{config, short_name};
 
+use holdfast_proto::Rpc;
 use ids::next_id;
 
 use holdfast_audit::{KeySpan, Keys, OutcomeClass, Plan, Record, ShownKeys};
 use holdfast_auth::{KeyRange, Policy, RequiredAccess};
 use holdfast_login::Identified;
-use holdfast_metrics::Rpc;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

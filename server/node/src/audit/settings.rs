@@ -6,7 +6,7 @@ use holdfast_audit::{
     AuditorConfig, FileConfig, NodeKey, Rules, RulesError, SinkConfig, SyncPolicy, SyslogTarget,
 };
 use holdfast_config::{AuditSink, AuditSync, Config, Host, Profile};
-use holdfast_metrics::Rpc;
+use holdfast_proto::Rpc;
 use holdfast_storage::disk::{Purpose, space_at};
 use std::time::Duration;
 

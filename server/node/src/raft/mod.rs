@@ -2,6 +2,7 @@
 
 pub mod errors;
 pub mod mailbox;
+pub mod metrics;
 pub mod observer;
 pub mod propose;
 pub mod worker;
@@ -9,13 +10,13 @@ pub mod worker;
 use crate::state::observer::StateObserver;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Group, Status, Submission};
-use holdfast_metrics::Metrics;
 use holdfast_replica::Applier;
 use holdfast_state::{Answer, Command, Tenants};
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::RealDisk;
 use holdfast_traces::Activity;
 use mailbox::{Expected, Mailbox, Mailboxes};
+use metrics::RaftMetrics;
 use observer::LogObserver;
 use propose::{ProposeError, applied, readable};
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub struct Raft {
     /// What commands wait for in the log.
     pub activity: Arc<Activity>,
     /// Counts proposals and reads.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<RaftMetrics>,
     tenants: Arc<Tenants>,
 }
 

@@ -1,7 +1,7 @@
 //! Measures the raft log.
 
+use super::metrics::RaftMetrics;
 use holdfast_consensus::Observer;
-use holdfast_metrics::Metrics;
 use holdfast_traces::Activity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// Reports writes and syncs of the log to the metrics, and to the calls that wait for them.
 pub struct LogObserver {
     /// Counts them.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<RaftMetrics>,
     /// Adds up their time.
     pub activity: Arc<Activity>,
 }

@@ -354,6 +354,7 @@ impl Worker {
         let result = readable(expected.await);
         leave_log(&self.node.raft.activity);
         self.node
+            .raft
             .metrics
             .read_index(begun.elapsed(), result.is_ok());
         result

@@ -1,14 +1,17 @@
 //! The replicated state of all tenants, its leases, and notifications about its changes.
 
+mod apply_metrics;
 pub mod clock;
 pub mod lease_expiry;
 pub mod lease_renewal;
+pub mod metrics;
 pub mod observer;
 
 use clock::Clock;
 use holdfast_state::{Tenant, Tenants};
 use holdfast_storage::TenantId;
 use lease_expiry::LeaseExpiry;
+use metrics::StateMetrics;
 use observer::StateObserver;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -30,6 +33,8 @@ pub struct State {
     /// The changes of tenants that this member's listeners know. Until then, they refuse
     /// certificates of a new CA.
     pub tenants_known: watch::Sender<u64>,
+    /// Counts commands, reads, events and leases.
+    pub metrics: Arc<StateMetrics>,
 }
 
 impl State {
@@ -43,6 +48,7 @@ impl State {
             auth_changes: observer.auth_changes.subscribe(),
             tenant_changes: observer.tenant_changes.subscribe(),
             tenants_known: watch::Sender::new(0),
+            metrics: observer.metrics.clone(),
         })
     }
 

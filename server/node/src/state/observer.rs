@@ -1,9 +1,9 @@
 //! Notifies the rest of the server about changes of the replicated state.
 
 use super::clock::Clock;
+use super::metrics::StateMetrics;
 use crate::store::compaction::Compaction;
 use bytes::Bytes;
-use holdfast_metrics::Metrics;
 use holdfast_replica::Observer;
 use holdfast_state::{Machine, Membership, Outcome};
 use holdfast_storage::LogPosition;
@@ -18,7 +18,7 @@ pub struct StateObserver {
     /// The clock for leases.
     pub clock: Clock,
     /// Counts entries and their duration.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<StateMetrics>,
     /// Adds up the time of applying.
     pub activity: Arc<Activity>,
     /// Entries that take longer to apply are logged.

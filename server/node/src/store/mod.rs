@@ -3,6 +3,7 @@
 pub mod compaction;
 pub mod condition;
 pub mod disk_space;
+pub mod metrics;
 pub(crate) mod write_pace;
 
 use compaction::Compaction;
@@ -12,6 +13,7 @@ use holdfast_consensus::{Condition, Status};
 use holdfast_replica::Checkpointer;
 use holdfast_state::Tenants;
 use holdfast_storage::datadir::DataDir;
+use metrics::StoreMetrics;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,6 +33,8 @@ pub struct Store {
     /// Limits concurrent hash computations for the members, each of which reads the whole store on a
     /// blocking thread.
     pub(crate) hashes: Semaphore,
+    /// Measures writes and maintenance.
+    pub metrics: Arc<StoreMetrics>,
     tenants: Arc<Tenants>,
     status: Arc<Status>,
 }
@@ -48,6 +52,7 @@ impl Store {
         compaction: Arc<Compaction>,
         tenants: Arc<Tenants>,
         status: Arc<Status>,
+        metrics: Arc<StoreMetrics>,
     ) -> Store {
         Store {
             compaction,
@@ -55,6 +60,7 @@ impl Store {
             disks: Disks::new(data_dir.log_dir(), &data_dir.store_dir()),
             snap_dir: data_dir.snap_dir(),
             hashes: Semaphore::new(1),
+            metrics,
             tenants,
             status,
         }

@@ -11,10 +11,9 @@ use holdfast_auth::{KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
 use holdfast_login::TokensError;
 use holdfast_login::unix_now;
-use holdfast_metrics::Rpc;
 use holdfast_node::raft::errors::unanswered;
 use holdfast_node::raft::worker::Worker;
-use holdfast_proto::admin as pb;
+use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::Command;
 use holdfast_storage::TenantId;
 use std::sync::Arc;
@@ -107,11 +106,14 @@ impl Connection {
                 && auth
                     .authorize(authorized.caller(), Some(Policy::PlatformAdmin), Whole)
                     .is_ok();
-            let node = self.worker.node.clone();
+            let (node, metrics) = (self.worker.node.clone(), self.metrics.clone());
             Ok(pb::HealthResponse {
                 tenant: self.tenant.name().to_string(),
                 platform: match sees_all {
-                    true => Some(off_runtime(move || health_report::report(&node)).await?),
+                    true => Some(
+                        off_runtime(move || health_report::report(&node, &metrics.registry))
+                            .await?,
+                    ),
                     false => None,
                 },
             })

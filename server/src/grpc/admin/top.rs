@@ -3,10 +3,9 @@
 use crate::grpc::Connection;
 use holdfast_auth::{Caller, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
-use holdfast_metrics::Rpc;
 use holdfast_node::Node;
 use holdfast_node::admission::accounts::{Entry, UNAUTHENTICATED};
-use holdfast_proto::admin as pb;
+use holdfast_proto::{Rpc, admin as pb};
 use holdfast_shares::{Pool, Resource};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;

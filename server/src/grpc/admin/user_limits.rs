@@ -7,8 +7,7 @@ use holdfast_auth::{
     AuthChange, AuthError, Caller, LimitChanges, RequiredRole, UserLimit, UserLimits,
 };
 use holdfast_connections::answer_body::Reply;
-use holdfast_metrics::Rpc;
-use holdfast_proto::admin as pb;
+use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::Refusal;
 use std::sync::Arc;
 use tonic::{Request, Status};

@@ -8,13 +8,12 @@ use crate::grpc::{AnswerStream, Connection, StreamGuard, boxed};
 use bytes::Bytes;
 use holdfast_auth::Verb;
 use holdfast_connections::answer_body::Reply;
-use holdfast_metrics::Rpc;
-use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::{Event, KeyValue, event::EventType};
 use holdfast_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -188,7 +187,7 @@ impl Leaders {
         loop {
             if let Some((header, kv)) = self.step().await? {
                 self.sent = kv.mod_revision;
-                let metrics = &self.observer.connection.node().metrics;
+                let metrics = &self.observer.connection.metrics.calls;
                 metrics.messages_sent(Rpc::Observe, 1);
                 return Ok(LeaderResponse {
                     header: Some(header),

@@ -4,8 +4,7 @@ use super::key_queue::{delete, with_etcd_code};
 use crate::grpc::Connection;
 use bytes::Bytes;
 use holdfast_connections::answer_body::Reply;
-use holdfast_metrics::Rpc;
-use holdfast_proto::{etcdserverpb as pb, v3lockpb};
+use holdfast_proto::{Rpc, etcdserverpb as pb, v3lockpb};
 use std::sync::Arc;
 use tonic::{Request, Status};
 

@@ -13,8 +13,7 @@ use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory;
 use holdfast_connections::long_answers::Share;
 use holdfast_grpc_api::{from_wire, status, to_wire};
-use holdfast_metrics::Rpc;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::Resource;
 use holdfast_state::request::{Order, Range, Txn};
 use holdfast_state::{Answer, Command, Refusal};
@@ -425,7 +424,7 @@ impl Connection {
             .range_within(&self.tenant, range.request(), most);
         let took = begun.elapsed();
         enter(Phase::Encoding, begun + took);
-        node.metrics.ranged(took, answer.is_ok());
+        node.state.metrics.ranged(took, answer.is_ok());
         self.recheck(range)?;
         let answer = answer?;
         count(|counts| counts.keys_returned = Some(answer.rows.len() as u64));

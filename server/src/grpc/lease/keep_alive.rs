@@ -8,12 +8,11 @@ use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_login::Identified;
-use holdfast_metrics::Rpc;
 use holdfast_node::Node;
 use holdfast_node::raft::errors;
 use holdfast_node::state::lease_renewal::renew_leases;
 use holdfast_peer::KeepAlive;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Resource, units};
 use holdfast_state::caller_bytes;
 use std::collections::VecDeque;
@@ -159,7 +158,7 @@ impl KeepAlives {
     }
 
     fn broken(&mut self, status: Status) {
-        let metrics = &self.connection.node().metrics;
+        let metrics = &self.connection.metrics.calls;
         metrics.stream_failed("receive", "lease-keepalive");
         self.ready.push_back(Err(status));
     }
@@ -199,9 +198,9 @@ impl Connection {
         let before = self.header();
         let ttls = self.renew_in_parts(caller, ids).await?;
         let after = self.header();
-        let metrics = &self.node().metrics;
+        let metrics = &self.metrics.calls;
         let answers = ids.iter().zip(ttls).map(|(id, ttl)| {
-            metrics.lease_renewed();
+            self.node().state.metrics.lease_renewed();
             pb::LeaseKeepAliveResponse {
                 header: Some(if ttl > 0 { before } else { after }),
                 id: *id,

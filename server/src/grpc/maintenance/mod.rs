@@ -5,14 +5,12 @@ pub(crate) mod snapshot;
 use super::kv::{refuse, unexpected};
 use super::{AnswerStream, Connection};
 use crate::calls::call::Call;
-use crate::monitoring::probe::cluster_version;
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
 use holdfast_grpc_api::{status, to_wire};
 use holdfast_login::Identified;
-use holdfast_metrics::Rpc;
 use holdfast_node::version;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Resource, units};
 use holdfast_state::{Alarm, AlarmKind, Answer, Command, Refusal};
 use holdfast_storage::TenantId;
@@ -174,7 +172,7 @@ impl Connection {
                 .compaction
                 .wait_until_removed(&self.tenant, self.tenant.compacted())
                 .await;
-            self.node().metrics.defragmented(begun.elapsed());
+            self.node().store.metrics.defragmented(begun.elapsed());
             // Defragment responses carry no header (docs/etcd-behaviour.md §1.3).
             Ok(pb::DefragmentResponse { header: None })
         })
@@ -265,10 +263,11 @@ impl Connection {
             self.linearizable().await?;
             let action = DowngradeAction::try_from(wire.action)
                 .map_err(|_| refuse(Refusal::Malformed("unknown downgrade action")))?;
-            let cluster = cluster_version(self.node()).ok_or_else(|| {
-                let text = "etcdserver: cluster version not found during downgrade";
-                Status::failed_precondition(text)
-            })?;
+            let cluster =
+                version::cluster_version(&self.node().state.tenants).ok_or_else(|| {
+                    let text = "etcdserver: cluster version not found during downgrade";
+                    Status::failed_precondition(text)
+                })?;
             if action != DowngradeAction::Cancel {
                 let target = version::minor(&wire.version).ok_or_else(|| {
                     Status::invalid_argument("etcdserver: wrong downgrade target version format")
@@ -316,7 +315,7 @@ impl Connection {
                 holdfast_traces::enter(holdfast_traces::Phase::Store, begun);
                 let node = connection.node();
                 let hash = node.state.tenants.hash_kv(&connection.tenant, revision);
-                node.metrics.hashed(begun.elapsed());
+                node.store.metrics.hashed(begun.elapsed());
                 hash.map_err(refuse)
             })
             .await?;

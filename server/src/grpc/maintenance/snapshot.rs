@@ -124,7 +124,7 @@ async fn send(
         client.send(piece.into()).await?;
     }
     client.send(hash).await?;
-    node.metrics.snapshot_sent(begun.elapsed());
+    node.store.metrics.snapshot_sent(begun.elapsed());
     tracing::info!(index, bytes = length, "sent database snapshot");
     Ok(())
 }

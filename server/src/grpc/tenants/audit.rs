@@ -7,8 +7,7 @@ use holdfast_audit::read::{self, Filter, FilterError, Grep, ReadError, TimePrefi
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_config::AuditSink;
 use holdfast_login::Identified;
-use holdfast_metrics::Rpc;
-use holdfast_proto::admin as pb;
+use holdfast_proto::{Rpc, admin as pb};
 use holdfast_shares::Resource;
 use holdfast_state::DEFAULT_TENANT;
 use std::path::PathBuf;

@@ -12,8 +12,7 @@ use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge,
 };
 use holdfast_login::unix_now;
-use holdfast_metrics::Rpc;
-use holdfast_proto::admin as pb;
+use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Answer, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit, TenantLimits,
     TenantMode, TenantRecord, TenantUid,

@@ -10,9 +10,8 @@ use holdfast_connections::long_answers::Share;
 use holdfast_connections::request_body::Requests;
 use holdfast_grpc_api::{from_wire, status};
 use holdfast_login::{How, Identified};
-use holdfast_metrics::Rpc;
 use holdfast_node::audit::Entry;
-use holdfast_proto::{encoded, etcdserverpb as pb};
+use holdfast_proto::{Rpc, encoded, etcdserverpb as pb};
 use holdfast_shares::{Account, Charge, units};
 use holdfast_state::Refusal;
 use holdfast_state::watch::{
@@ -202,7 +201,7 @@ impl WatchStream {
     fn authorize(&self, request: &WatchRequest) -> Result<Caller, Status> {
         let who = self.who.as_ref().map_err(Status::clone)?;
         permit(&self.connection, who, request).map_err(|denied| {
-            self.connection.node().metrics.denied(denied);
+            self.connection.metrics.calls.denied(denied);
             status::denied(denied)
         })
     }
@@ -305,8 +304,8 @@ impl WatchStream {
     fn handle(&mut self, wire: pb::WatchRequest) {
         use pb::watch_request::RequestUnion;
         self.connection
-            .node()
             .metrics
+            .calls
             .messages_received(Rpc::Watch, 1);
         self.sink.account.spend(units::MESSAGE);
         match wire.request_union {
@@ -331,7 +330,7 @@ impl WatchStream {
     }
 
     fn raise(&self, delivery: Delivery) -> encoded::WatchResponse {
-        let metrics = &self.connection.node().metrics;
+        let metrics = &self.connection.metrics.calls;
         metrics.messages_sent(Rpc::Watch, 1);
         let mut response = encoded::WatchResponse {
             header: Some(self.connection.header_at(delivery.revision)),
@@ -351,7 +350,8 @@ impl WatchStream {
                 response.cancel_reason = reason;
             }
             DeliveryKind::Events { events, fragment } => {
-                metrics.events_sent(events.len() as u64);
+                let state = &self.connection.node().state;
+                state.metrics.events_sent(events.len() as u64);
                 response.events = events;
                 response.fragment = fragment;
             }
@@ -380,7 +380,7 @@ impl Stream for WatchStream {
             match Pin::new(requests).poll_next(context) {
                 Poll::Ready(Some(Ok(wire))) => this.handle(wire),
                 Poll::Ready(Some(Err(status))) => {
-                    let metrics = &this.connection.node().metrics;
+                    let metrics = &this.connection.metrics.calls;
                     metrics.stream_failed("receive", "watch");
                     return Poll::Ready(this.fail(status));
                 }

@@ -254,7 +254,7 @@ fn checks_are_counted() {
     ask(&probe, "GET", "/readyz");
     ask(&probe, "GET", "/livez");
     ask(&probe, "GET", "/health");
-    let text = probe.metrics.render(&holdfast_metrics::Gauges::default());
+    let text = probe.metrics.registry.text();
     for line in [
         r#"etcd_server_healthcheck{name="linearizable_read",type="readyz"} 0"#,
         r#"etcd_server_healthcheck{name="serializable_read",type="livez"} 1"#,

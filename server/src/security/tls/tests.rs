@@ -1,12 +1,11 @@
 use super::*;
 use holdfast_certs::testing::{TestCa, TestLeaf, TestPeers};
 use holdfast_certs::{CaCertificate, Issued, OwnedCas};
-use holdfast_metrics::Gauges;
 use std::time::{Duration, SystemTime};
 
 /// The expiry times of these certificates in the metrics; `None` if missing.
 fn ends(metrics: &Metrics) -> [Option<f64>; 3] {
-    let page = metrics.render(&Gauges::default());
+    let page = metrics.registry.text();
     ["server", "client", "ca"].map(|label| {
         let series =
             format!("holdfast_peer_certificate_not_after_seconds{{certificate=\"{label}\"}} ");

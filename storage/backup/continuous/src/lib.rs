@@ -9,6 +9,7 @@ mod error;
 mod file;
 mod manifest;
 mod merge;
+pub mod metrics;
 mod recovery;
 mod restores;
 mod retention;

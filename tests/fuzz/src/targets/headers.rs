@@ -11,9 +11,8 @@
 use crate::input::Input;
 use holdfast_auth::http_policy;
 use holdfast_config::Allowed;
-use holdfast_connections::headers::{allowed_origin, host_permitted};
+use holdfast_connections::headers::{allowed_origin, host_permitted, is_api_version};
 use holdfast_login::token_of;
-use holdfast_metrics::is_api_version;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, Uri};
 

@@ -1,0 +1,219 @@
+//! Metrics whose values the member already has. Each component counts its events itself.
+
+use crate::{Node, version};
+use holdfast_metrics::{Registry, Sampler};
+use std::sync::atomic::Ordering;
+
+/// Registers the metrics that are read from the node at each scrape.
+pub fn sampler(registry: &Registry) -> Sampler<Node> {
+    let mut sampler = Sampler::new(registry);
+    add_identity(&mut sampler);
+    add_raft(&mut sampler);
+    add_default_tenant(&mut sampler);
+    add_watches(&mut sampler);
+    add_store(&mut sampler);
+    sampler
+}
+
+fn add_identity(sampler: &mut Sampler<Node>) {
+    sampler.info(
+        "etcd_server_version",
+        "The version of etcd that this server is compatible with.",
+        "server_version",
+        |_| Some(version::COMPATIBLE.to_owned()),
+    );
+    sampler.info(
+        "etcd_cluster_version",
+        "The version of etcd that the cluster is compatible with.",
+        "cluster_version",
+        |node| {
+            let (major, minor) = version::cluster_version(&node.state.tenants)?;
+            Some(format!("{major}.{minor}"))
+        },
+    );
+    sampler.info(
+        "etcd_server_id",
+        "The id of this member.",
+        "server_id",
+        |node| Some(format!("{:x}", node.identity.member)),
+    );
+    sampler.info(
+        "holdfast_build_info",
+        "The version of Holdfast.",
+        "version",
+        |_| Some(env!("CARGO_PKG_VERSION").to_owned()),
+    );
+}
+
+fn add_raft(sampler: &mut Sampler<Node>) {
+    sampler.gauge(
+        "etcd_server_has_leader",
+        "1 if this member knows a leader.",
+        |node| node.raft.status.leader() != 0,
+    );
+    sampler.gauge(
+        "etcd_server_is_leader",
+        "1 if this member is the leader.",
+        |node| node.raft.status.leader() == node.identity.member,
+    );
+    sampler.gauge(
+        "etcd_server_is_learner",
+        "1 if this member is a learner.",
+        |node| node.is_learner(),
+    );
+    sampler.counter(
+        "etcd_server_leader_changes_seen_total",
+        "Leader changes seen by this member.",
+        |node| node.raft.status.leader_changes(),
+    );
+    sampler.gauge(
+        "etcd_server_proposals_committed_total",
+        "Index of the last committed Raft entry.",
+        |node| node.raft.status.committed(),
+    );
+    sampler.gauge(
+        "etcd_server_proposals_applied_total",
+        "Index of the last applied Raft entry.",
+        |node| node.raft.status.applied(),
+    );
+    sampler.gauge(
+        "etcd_server_proposals_pending",
+        "Proposals that are not applied yet.",
+        |node| node.raft.group.pending(),
+    );
+    sampler.gauge(
+        "holdfast_raft_log_bytes",
+        "Disk space used by the Raft log in bytes, without preallocated segments.",
+        |node| node.raft.status.log_bytes(),
+    );
+    sampler.counter(
+        "holdfast_raft_messages_refused_total",
+        "Invalid Raft messages from other members, which were dropped.",
+        |node| node.raft.status.refused_messages(),
+    );
+    sampler.counter(
+        "holdfast_raft_read_rounds_total",
+        "ReadIndex requests sent to the leader; one request serves all waiting reads.",
+        |node| node.raft.status.read_rounds(),
+    );
+    sampler.counter(
+        "holdfast_raft_snapshots_installed_total",
+        "Snapshots from the leader installed by this member.",
+        |node| node.raft.status.installed(),
+    );
+}
+
+fn add_default_tenant(sampler: &mut Sampler<Node>) {
+    sampler.gauge(
+        "etcd_server_quota_backend_bytes",
+        "Quota for the logical size of the data, in bytes; 0 without a quota.",
+        |node| node.state.default_tenant.quota_bytes().unwrap_or(0),
+    );
+    sampler.gauge(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "Logical size of the data in bytes, including old revisions.",
+        |node| node.state.default_tenant.size_bytes(),
+    );
+    sampler.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Logical size of the data in bytes, without what compaction has marked for removal.",
+        |node| node.state.default_tenant.size_bytes(),
+    );
+    sampler.gauge(
+        "etcd_debugging_mvcc_keys_total",
+        "Number of keys.",
+        |node| node.state.default_tenant.keys(),
+    );
+    sampler.gauge(
+        "etcd_debugging_mvcc_current_revision",
+        "The current revision.",
+        |node| node.state.default_tenant.revision(),
+    );
+    sampler.gauge(
+        "etcd_debugging_mvcc_compact_revision",
+        "The revision of the last compaction.",
+        |node| node.state.default_tenant.compacted(),
+    );
+    sampler.gauge(
+        "etcd_debugging_mvcc_watch_stream_total",
+        "Open watch streams.",
+        |node| node.state.default_tenant.watch_stream_count(),
+    );
+    sampler.gauges(
+        "etcd_debugging_server_alarms",
+        "1 for each alarm that is raised.",
+        ["server_id", "alarm_type"],
+        |node| {
+            let alarms = node.state.default_tenant.alarms().into_iter();
+            let labels =
+                alarms.map(|alarm| [format!("{:x}", alarm.member), alarm.kind.name().to_owned()]);
+            labels.map(|labels| (labels, 1)).collect()
+        },
+    );
+    sampler.gauge(
+        "etcd_debugging_auth_revision",
+        "The revision of users, roles and permissions.",
+        |node| node.state.default_tenant.auth().revision(),
+    );
+    sampler.gauge(
+        "holdfast_auth_enabled",
+        "1 if authentication is enabled.",
+        |node| node.state.default_tenant.auth().is_enabled(),
+    );
+}
+
+fn add_watches(sampler: &mut Sampler<Node>) {
+    sampler.gauge(
+        "etcd_debugging_mvcc_watcher_total",
+        "Open watches.",
+        |node| node.state.tenants.inbox().load().watches,
+    );
+    sampler.gauge(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        "Watches that are behind the current revision.",
+        |node| node.state.tenants.inbox().load().behind,
+    );
+    sampler.gauge(
+        "etcd_debugging_mvcc_pending_events_total",
+        "Watch events waiting to be sent.",
+        |node| node.state.tenants.inbox().load().transactions,
+    );
+}
+
+fn add_store(sampler: &mut Sampler<Node>) {
+    sampler.gauge(
+        "etcd_disk_defrag_inflight",
+        "1 while a defragmentation is running.",
+        |_| false,
+    );
+    sampler.gauge(
+        "holdfast_staged_bytes",
+        "Bytes applied and durable in the Raft log, but not yet written to the store.",
+        |node| node.state.tenants.store().staged_bytes(),
+    );
+    sampler.gauge(
+        "holdfast_index_bytes",
+        "Estimated memory of the loaded indexes of all tenants.",
+        |node| node.state.tenants.index_bytes(),
+    );
+    sampler.gauge(
+        "holdfast_index_loaded_tenants",
+        "Tenants whose index is in memory.",
+        |node| node.state.tenants.loaded_indexes(),
+    );
+    sampler.counter(
+        "holdfast_index_loads_total",
+        "Indexes of idle tenants that were rebuilt from the store.",
+        |node| node.state.tenants.index_loads(),
+    );
+    sampler.gauge(
+        "holdfast_disk_low",
+        "1 while a disk is nearly full; puts and new leases are refused then.",
+        |node| node.store.disks.is_low(),
+    );
+    sampler.counter(
+        "holdfast_writes_slowed_total",
+        "Write batches delayed so that a follower can catch up after a snapshot.",
+        |node| node.store.condition.writes_slowed.load(Ordering::Relaxed),
+    );
+}

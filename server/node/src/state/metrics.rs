@@ -1,0 +1,100 @@
+//! Metrics of the state machine. The state crate has none, because the simulator runs it.
+
+use super::apply_metrics::Applies;
+use holdfast_metrics::{Histogram, IntCounter, IntGauge, Registry, doubling};
+use holdfast_state::Outcome;
+use std::time::Duration;
+
+/// Counts applied commands, reads, watch events and leases.
+pub struct StateMetrics {
+    applies: Applies,
+    slow_applies: IntCounter,
+    installing: IntGauge,
+    ranges: IntCounter,
+    /// For failed and successful ranges. Resolved once, because every read updates it.
+    range_duration: [Histogram; 2],
+    events: IntCounter,
+    leases_renewed: IntCounter,
+    leases_expired: IntCounter,
+}
+
+impl StateMetrics {
+    /// Registers the metrics.
+    pub fn new(r: &Registry) -> StateMetrics {
+        StateMetrics {
+            applies: Applies::new(r),
+            slow_applies: r.counter(
+                "etcd_server_slow_apply_total",
+                "Raft entries that took longer than --warning-apply-duration to apply.",
+            ),
+            installing: r.gauge(
+                "etcd_server_snapshot_apply_in_progress_total",
+                "1 while a received snapshot replaces this member's state.",
+            ),
+            ranges: r.counter(
+                "etcd_mvcc_range_total",
+                "Ranges read by this member, including those in transactions.",
+            ),
+            range_duration: {
+                let all = r.histograms(
+                    "etcd_server_range_duration_seconds",
+                    "Time to read a range.",
+                    &["success"],
+                    doubling(0.0001, 20),
+                );
+                ["false", "true"].map(|success| all.with_label_values(&[success]))
+            },
+            events: r.counter(
+                "etcd_debugging_mvcc_events_total",
+                "Events sent to watchers.",
+            ),
+            leases_renewed: r.counter(
+                "etcd_debugging_lease_renewed_total",
+                "Leases renewed by this member as leader.",
+            ),
+            leases_expired: r.counter(
+                "etcd_debugging_server_lease_expired_total",
+                "Leases that expired.",
+            ),
+        }
+    }
+
+    /// Counts a Raft entry that was applied with these outcomes.
+    pub fn applied(&self, duration: Duration, outcomes: &[Outcome]) {
+        let ranges = self.applies.count(duration, outcomes);
+        if ranges > 0 {
+            self.ranges.inc_by(ranges);
+        }
+    }
+
+    /// Counts an entry that took longer than `--warning-apply-duration` to apply.
+    pub fn slow_apply(&self) {
+        self.slow_applies.inc();
+    }
+
+    /// Records that installing a received snapshot begins or has ended.
+    pub fn installing(&self, begins: bool) {
+        self.installing.set(i64::from(begins));
+    }
+
+    /// Counts a range that was read without a Raft entry.
+    pub fn ranged(&self, took: Duration, success: bool) {
+        self.ranges.inc();
+        self.range_duration[usize::from(success)].observe(took.as_secs_f64());
+    }
+
+    /// Counts events sent to watchers.
+    pub fn events_sent(&self, events: u64) {
+        self.events.inc_by(events);
+    }
+
+    /// Counts a lease renewal.
+    pub fn lease_renewed(&self) {
+        self.leases_renewed.inc();
+    }
+
+    /// Counts a lease that expired.
+    pub fn lease_expired(&self) {
+        self.leases_expired.inc();
+    }
+}
