@@ -7,7 +7,7 @@ use std::path::PathBuf;
 fn logged(level: LogLevel, format: LogFormat, work: impl FnOnce()) -> Vec<String> {
     let dir = tempfile::tempdir().expect("dir");
     let path: PathBuf = dir.path().join("log");
-    let output = crate::config::LogOutput::File(path.clone());
+    let output = LogOutput::File(path.clone());
     let lines = Lines {
         format,
         level,

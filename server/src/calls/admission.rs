@@ -1,19 +1,25 @@
 //! Admission of writes: the checks and reservations between authorization and the queue before the
 //! log.
 
-use super::work::returns_rows;
-use super::writer::RowsShare;
-use crate::grpc::Connection;
-use crate::grpc::kv::refuse;
+use super::connection::Connection;
+use super::errors::refuse;
+use super::quota::Quota;
+use super::work::{Estimator, returns_rows};
 use holdfast_auth::{Authorized, Caller};
-use holdfast_connections::connection_memory;
+use holdfast_config::{Config, ProfileSettings};
+use holdfast_connections::connection_memory::{self, ConnectionMemory};
+use holdfast_connections::long_answers::Share;
+use holdfast_node::admission::Admission;
+use holdfast_node::admission::tenant_traffic::TenantTraffic;
+use holdfast_node::state::State;
 use holdfast_shares::{Account, Resource};
 use holdfast_state::{
     Command, GrantReservation, ImportStep, KeyReservation, LEASE_QUOTA_BYTES, LeaseReservation,
-    ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, check_key_lengths, put_quota_bytes,
+    ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, check_key_lengths, put_quota_bytes,
     txn_quota_bytes, validate_put, validate_txn,
 };
 use holdfast_traces::{Phase, during};
+use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
@@ -47,7 +53,32 @@ impl WritePermit {
     }
 }
 
-impl Connection {
+/// Decides whether a connection's command may enter the log.
+pub(crate) struct WriteAdmission<'a> {
+    connection: &'a Connection,
+    tenant: &'a Arc<Tenant>,
+    memory: &'a Arc<ConnectionMemory>,
+    traffic: &'a Arc<TenantTraffic>,
+    state: &'a State,
+    admission: &'a Admission,
+    config: &'a Config,
+    settings: &'a ProfileSettings,
+}
+
+impl<'a> WriteAdmission<'a> {
+    pub(crate) fn new(connection: &'a Connection) -> Self {
+        WriteAdmission {
+            connection,
+            tenant: &connection.tenant,
+            memory: &connection.memory,
+            traffic: &connection.traffic,
+            state: &connection.node().state,
+            admission: &connection.node().admission,
+            config: &connection.node().config,
+            settings: connection.node().settings(),
+        }
+    }
+
     /// Admits a client's command. The checks are in the order of etcd's errors. They follow the
     /// authorization, because other clients must not learn about the quota or raise its alarm.
     ///
@@ -58,16 +89,20 @@ impl Connection {
         account: &Account,
         authorized: &Authorized<Command>,
     ) -> Result<WritePermit, Status> {
-        let (tenant, caller, command) = (&self.tenant, authorized.caller(), authorized.request());
+        let (tenant, caller, command) = (self.tenant, authorized.caller(), authorized.request());
         let space = match self.quota_bytes(command) {
             0 => None,
-            bytes => Some(self.reserve_space(account, authorized, bytes).await?),
+            bytes => Some(
+                Quota::new(self.connection)
+                    .reserve_space(account, authorized, bytes)
+                    .await?,
+            ),
         };
         // A lease needs free space, as in etcd, but does not add to the size.
         let space = space.filter(|_| !matches!(command, Command::LeaseGrant { .. }));
         self.validate(caller, command).map_err(refuse)?;
         let keys = tenant.check_request_limits(command).map_err(refuse)?;
-        let lease_keys = match self.node().settings().max_deleted_keys {
+        let lease_keys = match self.settings.max_deleted_keys {
             Some(limit) => tenant
                 .reserve_lease_keys(command, limit.get())
                 .map_err(refuse)?,
@@ -81,7 +116,10 @@ impl Connection {
             _ => None,
         };
         let response = match returns_rows(command) {
-            true => Some(self.reserve_response(self.rows_answered(command)).await?),
+            true => Some(
+                self.reserve_response(Estimator::new(self.connection).rows_answered(command))
+                    .await?,
+            ),
             false => None,
         };
         Ok(WritePermit {
@@ -112,7 +150,7 @@ impl Connection {
 
     /// Rejects invalid commands, and those that would stop all other writes for long.
     fn validate(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
-        let (tenants, settings) = (&self.node().state.tenants, self.node().settings());
+        let (tenants, settings) = (&self.state.tenants, self.settings);
         match command {
             Command::Put(put) => validate_put(put)?,
             Command::Txn(txn) => validate_txn(txn)?,
@@ -121,7 +159,7 @@ impl Connection {
             }
             _ => {}
         }
-        tenants.check_apply_limits(&self.tenant, caller, command, settings.max_deleted_keys)?;
+        tenants.check_apply_limits(self.tenant, caller, command, settings.max_deleted_keys)?;
         settings
             .max_key_bytes
             .map_or(Ok(()), |limit| check_key_lengths(command, limit.get()))
@@ -133,7 +171,7 @@ impl Connection {
         caller: &Caller,
         command: &Command,
     ) -> Result<Vec<GrantReservation>, Refusal> {
-        let (tenant, most) = (&self.tenant, self.node().config.max_leases as u64);
+        let (tenant, most) = (self.tenant, self.config.max_leases as u64);
         let reserve = |id| tenant.reserve_lease(caller, id, most);
         match command {
             Command::LeaseGrant { id, .. } => Ok(vec![reserve(*id)?]),
@@ -151,7 +189,7 @@ impl Connection {
     /// until the client has read them.
     async fn reserve_response(&self, rows: u64) -> Result<ResponsePermit, Status> {
         // Commands before it may add keys to ranges that are empty now.
-        let most = self.bytes_of_rows(rows.max(1));
+        let most = Estimator::new(self.connection).bytes_of_rows(rows.max(1));
         let is_many = rows > FEW_ROWS;
         let resource = match is_many {
             true => Resource::ManyRows,
@@ -167,14 +205,13 @@ impl Connection {
             )
             .await;
             let at_once = self
-                .node()
                 .admission
                 .long_answers
-                .try_take(resource, most, &self.memory);
+                .try_take(resource, most, self.memory);
             waits |= at_once.is_none();
             let share = match at_once {
                 Some(share) => share,
-                None => self.share_of(resource, most).await?,
+                None => self.connection.share_of(resource, most).await?,
             };
             // Other responses of the connection may have been built during the wait.
             if self.memory.has_room(connection_memory::Kind::Short) {
@@ -196,4 +233,10 @@ impl Connection {
             _turn: turn,
         })
     }
+}
+
+/// The memory reserved for the rows that a command returns.
+pub(crate) enum RowsShare {
+    UntilMade(Share),
+    UntilRead(Share),
 }

@@ -1,24 +1,44 @@
 //! Audit records of the calls on a connection.
 
-use crate::grpc::Connection;
+use super::connection::Connection;
 use holdfast_audit::{AuthMethod, Code, End, Outcome, Subject};
 use holdfast_grpc_api::status::is_denial;
 use holdfast_login::{How, Identified};
 use holdfast_node::audit::{Entry, Plans, short_name};
+use holdfast_node::raft::worker::Worker;
+use holdfast_node::security::Security;
 use holdfast_proto::Rpc;
+use holdfast_state::Tenant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-impl Connection {
+/// Writes the audit records of a connection.
+pub(crate) struct CallAudit<'a> {
+    connection: &'a Connection,
+    tenant: &'a Arc<Tenant>,
+    worker: &'a Arc<Worker>,
+    security: &'a Security,
+}
+
+impl<'a> CallAudit<'a> {
+    pub(crate) fn new(connection: &'a Connection) -> Self {
+        CallAudit {
+            connection,
+            tenant: &connection.tenant,
+            worker: &connection.worker,
+            security: &connection.node().security,
+        }
+    }
+
     /// Starts the audit record of a call. `who` is `None` if the client was not authenticated.
     pub(crate) fn audit_entry(&self, rpc: Rpc, who: Option<&Arc<Identified>>) -> Entry {
-        let who = who.unwrap_or(self.identity.unchecked());
-        let auditor = &self.node().security.auditor;
+        let who = who.unwrap_or(self.connection.identity.unchecked());
+        let auditor = &self.security.auditor;
         let generation = auditor.generation();
-        let mut plans = self.plans.lock();
+        let mut plans = self.connection.plans.lock();
         let same = plans
             .who
             .as_ref()
@@ -44,7 +64,7 @@ impl Connection {
                 How::Token => AuthMethod::Token,
                 How::External => AuthMethod::External,
             },
-            source: self.client_address,
+            source: self.connection.client_address,
         };
         let plan = auditor.plan(&subject, &short_name(rpc));
         plans.known.push((rpc, plan.clone()));

@@ -1,7 +1,12 @@
 //! One call: authentication, authorization, audit log and metrics.
 
-use super::report::Ended;
-use crate::grpc::{Connection, Payer, StreamGuard};
+use super::audit::CallAudit;
+use super::connection::Connection;
+use super::index_load::{load_index, pin_index};
+use super::payer::Payer;
+use super::report::{Ended, Reporter};
+use super::stream::{HeldStream, StreamGuard};
+use super::tasks::boxed;
 use holdfast_auth::{
     AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy,
 };
@@ -9,7 +14,6 @@ use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_login::{How, Identified, token_of};
-use holdfast_node::admission::tenant_traffic::OpenStream;
 use holdfast_node::audit::Entry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
@@ -50,22 +54,6 @@ fn waits_for_clients(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Lock | Rpc::Campaign)
 }
 
-/// Counts a call as a stream of its account and its tenant, until it is dropped.
-pub(crate) struct HeldStream {
-    pub(crate) charge: Option<Arc<Charge>>,
-    _open: Option<OpenStream>,
-}
-
-impl StreamGuard {
-    /// The stream that this guard counts.
-    pub(crate) fn held(&self) -> HeldStream {
-        HeldStream {
-            charge: self.charge.clone(),
-            _open: None,
-        }
-    }
-}
-
 /// A call in progress.
 pub(crate) struct Call<'a> {
     connection: &'a Arc<Connection>,
@@ -94,30 +82,30 @@ pub(crate) struct Call<'a> {
     trace: Option<TraceContext>,
 }
 
-impl Connection {
+impl<'a> Call<'a> {
     /// Starts a unary call.
     pub(crate) async fn begin<M: Message>(
-        self: &Arc<Self>,
+        connection: &'a Arc<Connection>,
         rpc: Rpc,
         request: Request<M>,
-    ) -> (Call<'_>, M) {
+    ) -> (Call<'a>, M) {
         let (metadata, _, wire) = request.into_parts();
-        let mut call = self.call(rpc, &metadata).await;
-        call.trace = self.sample(&metadata);
-        let metrics = &self.metrics.calls;
+        let mut call = Call::new(connection, rpc, &metadata).await;
+        call.trace = Reporter::new(connection).sample(&metadata);
+        let metrics = &connection.metrics.calls;
         metrics.started(rpc);
         metrics.messages_received(rpc, 1);
         call.entry.request_bytes(|| wire.encoded_len());
         (call, wire)
     }
 
-    /// Starts a streaming call. A [`crate::grpc::StreamGuard`] counts its end.
+    /// Starts a streaming call. A [`crate::calls::stream::StreamGuard`] counts its end.
     pub(crate) async fn begin_stream(
-        self: &Arc<Self>,
+        connection: &'a Arc<Connection>,
         rpc: Rpc,
         metadata: &MetadataMap,
-    ) -> Call<'_> {
-        let mut call = self.call(rpc, metadata).await;
+    ) -> Call<'a> {
+        let mut call = Call::new(connection, rpc, metadata).await;
         let resource = match rpc {
             Rpc::LeaseKeepAlive => Resource::KeepAliveStreams,
             _ => Resource::Streams,
@@ -126,35 +114,20 @@ impl Connection {
             Ok(charge) => call.stream = Some(Arc::new(charge)),
             Err(over) => call.failed = Some(over_share(over)),
         }
-        self.metrics.calls.started(rpc);
+        connection.metrics.calls.started(rpc);
         call
     }
 
-    /// Whether this member may not have applied a recent grant yet. Then it must catch up with the
-    /// leader before it denies a request.
-    pub(crate) fn may_lag(&self) -> bool {
-        !self.node().raft.status.leads_alone() && !self.node().is_learner()
-    }
-
-    /// Waits until this member has applied everything that was committed before this call.
-    ///
-    /// # Errors
-    /// The wait exceeded the request timeout, and the RPC cannot be served from local state.
-    pub(crate) async fn catch_up(&self, rpc: Rpc) -> Result<(), Status> {
-        if self.node().raft.status.leader() == 0
-            && matches!(rpc, Rpc::Status | Rpc::Range | Rpc::Snapshot | Rpc::HashKv)
-        {
-            return Ok(());
-        }
-        self.linearizable().await
-    }
-
     /// Finds the caller of an RPC. Some RPCs are for every valid certificate.
-    fn identify_for(&self, rpc: Rpc, metadata: &MetadataMap) -> Result<Arc<Identified>, Denied> {
-        let who = self.identify(metadata.as_ref());
+    fn identify_for(
+        connection: &Connection,
+        rpc: Rpc,
+        metadata: &MetadataMap,
+    ) -> Result<Arc<Identified>, Denied> {
+        let who = connection.identify(metadata.as_ref());
         if matches!(who, Err(Denied::NotPermitted))
             && tells_how_the_cluster_is(rpc)
-            && let Some(holder) = self.identity.without_user(metadata.as_ref())
+            && let Some(holder) = connection.identity.without_user(metadata.as_ref())
         {
             return Ok(holder);
         }
@@ -162,38 +135,38 @@ impl Connection {
     }
 
     /// Authenticates the caller.
-    async fn call(self: &Arc<Self>, rpc: Rpc, metadata: &MetadataMap) -> Call<'_> {
+    async fn new(connection: &'a Arc<Connection>, rpc: Rpc, metadata: &MetadataMap) -> Call<'a> {
         let begun = Instant::now();
         enter(Phase::Other, begun);
         let is_public = policy_of(rpc) == Some(Policy::Public);
-        let mut who = self.identify_for(rpc, metadata);
+        let mut who = Call::identify_for(connection, rpc, metadata);
         let mut failed = None;
         let may_be_outdated = matches!(
             who,
             Err(Denied::InvalidToken | Denied::NotPermitted | Denied::NeedsCertificate)
         );
-        if may_be_outdated && !is_public && self.may_lag() {
+        if may_be_outdated && !is_public && connection.may_lag() {
             // Another member may have just created the user, changed the password, or enabled
             // authentication.
-            failed = self.catch_up(rpc).await.err();
-            who = self.identify_for(rpc, metadata);
+            failed = connection.catch_up(rpc).await.err();
+            who = Call::identify_for(connection, rpc, metadata);
         }
         let is_outdated =
-            matches!(who, Err(Denied::InvalidToken)) && self.is_outdated(metadata.as_ref());
+            matches!(who, Err(Denied::InvalidToken)) && connection.is_outdated(metadata.as_ref());
         if let Err(denied) = &who
             && !is_public
         {
-            self.metrics.calls.denied(*denied);
+            connection.metrics.calls.denied(*denied);
         }
-        let entry = self.audit_entry(rpc, who.as_ref().ok());
-        let payer = who.as_ref().ok().map(|who| self.payer_for(who));
+        let entry = CallAudit::new(connection).audit_entry(rpc, who.as_ref().ok());
+        let payer = who.as_ref().ok().map(|who| connection.payer_for(who));
         let payer = payer.and_then(|payer| payer.map_err(|status| failed = Some(status)).ok());
-        let payer = payer.unwrap_or_else(|| self.payer.lock().clone());
+        let payer = payer.unwrap_or_else(|| connection.payer.lock().clone());
         payer.account.count_request();
         Call {
             payer,
             stream: None,
-            connection: self,
+            connection,
             rpc,
             begun,
             who,
@@ -205,17 +178,15 @@ impl Connection {
                 .as_ref()
                 .get(&HAS_LEADER)
                 .is_some_and(|value| value == "true"),
-            is_of_migration: self.tenant.check_authoritative().is_err()
+            is_of_migration: connection.tenant.check_authoritative().is_err()
                 && metadata.contains_key(MIGRATION_HEADER),
             for_learners: matches!(rpc, Rpc::Status | Rpc::Snapshot),
-            index_pin: self.pin_index(rpc),
+            index_pin: pin_index(connection, rpc),
             entry,
             trace: None,
         }
     }
-}
 
-impl Call<'_> {
     /// The account that is charged for the call.
     pub(crate) fn account(&self) -> &Arc<Account> {
         &self.payer.account
@@ -302,11 +273,7 @@ impl Call<'_> {
             && !self.connection.tenant.is_index_loaded()
             && self.counts_for_tenant()
         {
-            during(
-                Phase::Store,
-                crate::grpc::boxed(self.connection.load_index()),
-            )
-            .await?;
+            during(Phase::Store, boxed(load_index(self.connection))).await?;
         }
         Ok(())
     }
@@ -416,7 +383,9 @@ impl Call<'_> {
     /// If a strict audit rule applies, waits until the audit log has accepted the begin record.
     async fn check_audit(&self) -> Result<(), Status> {
         if self.entry.is_strict() {
-            let taken = self.connection.record_begin(&self.entry).await;
+            let taken = CallAudit::new(self.connection)
+                .record_begin(&self.entry)
+                .await;
             taken.map_err(|()| status::audit_unavailable())?;
         }
         Ok(())
@@ -590,7 +559,7 @@ impl Call<'_> {
             // A certificate without a user has an account for each of its addresses.
             let is_user = matches!(who.caller, Caller::User { .. }) || who.how == How::External;
             let has_own_share = is_user || !self.connection.tenant.auth().is_enabled();
-            self.connection.report(&Ended {
+            Reporter::new(self.connection).report(&Ended {
                 rpc: self.rpc,
                 error,
                 user: who.name.as_deref(),
@@ -632,7 +601,7 @@ impl Call<'_> {
     }
 
     fn record(&self, error: Option<&Status>, took: Duration) {
-        self.connection.record(&self.entry, error, took);
+        CallAudit::new(self.connection).record(&self.entry, error, took);
     }
 }
 

@@ -3,7 +3,7 @@
 //! Such a stream waits for a place in a small pool, for which descriptors and memory are reserved.
 //! It runs in a task of its own, because a response is not polled while its client does not read.
 
-use crate::grpc::{AnswerStream, StreamGuard};
+use super::stream::{AnswerStream, StreamGuard};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_shares::{Charge, Resource};
 use parking_lot::Mutex;

@@ -1,6 +1,8 @@
 //! Loads the index of a tenant that was idle, off the connections' runtime.
 
-use crate::grpc::{Connection, background_failed, off_runtime};
+use super::connection::Connection;
+use super::errors::background_failed;
+use super::tasks::off_runtime;
 use holdfast_grpc_api::status;
 use holdfast_node::admission::detached::detached;
 use holdfast_proto::Rpc;
@@ -8,46 +10,48 @@ use holdfast_state::IndexPin;
 use holdfast_storage::TenantId;
 use tonic::Status;
 
-impl Connection {
-    /// Keeps the index from being unloaded during a call. `None` if the RPC does not need the
-    /// index, and for `default`, which is always loaded.
-    pub(crate) fn pin_index(&self, rpc: Rpc) -> Option<IndexPin<'_>> {
-        let needs_index = matches!(
-            rpc,
-            Rpc::Range
-                | Rpc::RangeStream
-                | Rpc::Put
-                | Rpc::DeleteRange
-                | Rpc::Txn
-                | Rpc::Compact
-                | Rpc::Watch
-                | Rpc::LeaseRevoke
-                | Rpc::ImportRows
-                | Rpc::ImportStage
-                | Rpc::Lock
-                | Rpc::Unlock
-                | Rpc::Campaign
-                | Rpc::Proclaim
-                | Rpc::Resign
-        );
-        (needs_index && self.tenant.id != TenantId::DEFAULT).then(|| self.tenant.pin_index())
-    }
+/// Keeps the index from being unloaded during a call. `None` if the RPC does not need the
+/// index, and for `default`, which is always loaded.
+pub(crate) fn pin_index(connection: &Connection, rpc: Rpc) -> Option<IndexPin<'_>> {
+    let needs_index = matches!(
+        rpc,
+        Rpc::Range
+            | Rpc::RangeStream
+            | Rpc::Put
+            | Rpc::DeleteRange
+            | Rpc::Txn
+            | Rpc::Compact
+            | Rpc::Watch
+            | Rpc::LeaseRevoke
+            | Rpc::ImportRows
+            | Rpc::ImportStage
+            | Rpc::Lock
+            | Rpc::Unlock
+            | Rpc::Campaign
+            | Rpc::Proclaim
+            | Rpc::Resign
+    );
+    (needs_index && connection.tenant.id != TenantId::DEFAULT)
+        .then(|| connection.tenant.pin_index())
+}
 
-    /// Waits until the index is loaded.
-    pub(crate) async fn load_index(&self) -> Result<(), Status> {
-        let (tenant, lock) = (self.tenant.clone(), self.traffic.index_load.clone());
-        let loaded = detached(async move {
-            let loading = lock.lock_owned().await;
-            if tenant.is_index_loaded() {
-                return Ok(());
-            }
-            let loaded = off_runtime(move || {
-                // Held to the end, even if the client cancels its call.
-                let _loading = loading;
-                tenant.load_index()
-            });
-            loaded.await?.map_err(|refusal| status::refused(&refusal))
+/// Waits until the index is loaded.
+pub(crate) async fn load_index(connection: &Connection) -> Result<(), Status> {
+    let (tenant, lock) = (
+        connection.tenant.clone(),
+        connection.traffic.index_load.clone(),
+    );
+    let loaded = detached(async move {
+        let loading = lock.lock_owned().await;
+        if tenant.is_index_loaded() {
+            return Ok(());
+        }
+        let loaded = off_runtime(move || {
+            // Held to the end, even if the client cancels its call.
+            let _loading = loading;
+            tenant.load_index()
         });
-        loaded.await.ok_or_else(background_failed)?
-    }
+        loaded.await?.map_err(|refusal| status::refused(&refusal))
+    });
+    loaded.await.ok_or_else(background_failed)?
 }

@@ -1,12 +1,15 @@
 //! Admission control by quota and by free disk space. The first rejection raises the quota alarm,
 //! so this runs after authorization.
 
-use crate::grpc::Connection;
+use super::connection::Connection;
 use holdfast_auth::{AuthChange, Authorized};
 use holdfast_grpc_api::status;
+use holdfast_node::Node;
 use holdfast_node::raft::errors;
+use holdfast_node::raft::worker::Worker;
 use holdfast_shares::Account;
-use holdfast_state::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation};
+use holdfast_state::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation, Tenant};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
@@ -22,7 +25,24 @@ const ATTEMPTS_MAX: usize = 45;
 /// For these attempts, about 2.5 s, it may wait for the removal of compacted rows.
 const REMOVAL_ATTEMPTS: usize = 25;
 
-impl Connection {
+/// Checks the quotas of a tenant and its users.
+pub(crate) struct Quota<'a> {
+    connection: &'a Connection,
+    tenant: &'a Arc<Tenant>,
+    worker: &'a Arc<Worker>,
+    node: &'a Node,
+}
+
+impl<'a> Quota<'a> {
+    pub(crate) fn new(connection: &'a Connection) -> Self {
+        Quota {
+            connection,
+            tenant: &connection.tenant,
+            worker: &connection.worker,
+            node: connection.node(),
+        }
+    }
+
     /// Reserves `bytes` in the quotas of the caller and of the tenant, and the values that the
     /// command keeps. Commands in flight may store nothing, so near a quota this waits for them.
     /// Compacted rows count until they are removed, again after a crash, so it waits for that, too.
@@ -32,7 +52,8 @@ impl Connection {
         command: &Authorized<Command>,
         bytes: u64,
     ) -> Result<SpaceReservation, Status> {
-        let (node, tenant) = (self.node(), &self.tenant);
+        let node = self.node;
+        let tenant = self.tenant;
         let (caller, command) = (command.caller(), command.request());
         let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
         if quota.is_some() && !tenant.auth().records_writers() {
@@ -79,8 +100,8 @@ impl Connection {
 
     /// Rejects a request that adds data while a disk is nearly full or NOSPACE is raised.
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
-        if self.node().store.takes_no_growth() {
-            return Err(errors::disk_low(self.node()));
+        if self.node.store.takes_no_growth() {
+            return Err(errors::disk_low(self.node));
         }
         if self.tenant.is_alarmed(AlarmKind::NoSpace) {
             return Err(status::refused(&Refusal::NoSpace));
@@ -91,8 +112,8 @@ impl Connection {
     /// Begins to count the bytes of each user.
     async fn record_writers(&self) -> Result<(), Status> {
         let command = Command::Auth(AuthChange::RecordWriters);
-        let proposed = self.worker.propose_internal(&self.tenant, &command).await;
-        proposed.map_err(|error| self.unanswered(error))?;
+        let proposed = self.worker.propose_internal(self.tenant, &command).await;
+        proposed.map_err(|error| self.connection.unanswered(error))?;
         Ok(())
     }
 
@@ -105,12 +126,12 @@ impl Connection {
             "quota exceeded, raising the NOSPACE alarm"
         );
         let raise = Command::RaiseAlarm(Alarm {
-            member: self.node().identity.member,
+            member: self.node.identity.member,
             kind: AlarmKind::NoSpace,
         });
-        match self.worker.propose_internal(&self.tenant, &raise).await {
+        match self.worker.propose_internal(self.tenant, &raise).await {
             Ok(_) => status::refused(&Refusal::NoSpace),
-            Err(error) => self.unanswered(error),
+            Err(error) => self.connection.unanswered(error),
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Reports where the time of a unary call went: in the log if it was slow, and in a trace.
 
-use crate::grpc::Connection;
+use super::connection::Connection;
 use holdfast_audit::{OutcomeClass, ShownKeys};
 use holdfast_connections::answer_body::Reply;
+use holdfast_node::Node;
+use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_node::audit::Entry;
 use holdfast_node::traces::Trace;
 use holdfast_proto::{CODES, Rpc};
 use holdfast_state::{StepAnswer, TxnAnswer};
 use holdfast_traces::{Phase, Timeline, Timings, TraceContext, count};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -49,22 +52,32 @@ impl Ended<'_> {
     }
 }
 
-impl Connection {
-    /// The timeline of a unary call that has just arrived.
-    pub(crate) fn timeline(&self) -> Timeline {
-        Timeline::start(self.node().traces.is_some())
+/// Reports the slow and the sampled calls of a connection.
+pub(crate) struct Reporter<'a> {
+    connection: &'a Connection,
+    traffic: &'a Arc<TenantTraffic>,
+    node: &'a Node,
+}
+
+impl<'a> Reporter<'a> {
+    pub(crate) fn new(connection: &'a Connection) -> Self {
+        Reporter {
+            connection,
+            traffic: &connection.traffic,
+            node: connection.node(),
+        }
     }
 
     /// Decides whether a call is traced.
     pub(crate) fn sample(&self, metadata: &MetadataMap) -> Option<TraceContext> {
-        let exporter = self.node().traces.as_ref()?;
+        let exporter = self.node.traces.as_ref()?;
         let header = metadata.get("traceparent").map(|value| value.as_bytes());
         TraceContext::sample(header, exporter.sampled_per_million())
     }
 
     /// Reports a call that was slow or is sampled.
     pub(crate) fn report(&self, call: &Ended<'_>) {
-        let Some(timings) = Timeline::timings(&self.node().raft.activity, call.now) else {
+        let Some(timings) = Timeline::timings(&self.node.raft.activity, call.now) else {
             return;
         };
         let account = call.account.unwrap_or(u64::MAX);
@@ -74,7 +87,7 @@ impl Connection {
         {
             self.log_slow(call, &timings, omitted);
         }
-        let (Some(context), Some(exporter)) = (call.context, &self.node().traces) else {
+        let (Some(context), Some(exporter)) = (call.context, &self.node.traces) else {
             return;
         };
         if traces.admit(account, TRACES_PER_SECOND, call.now).is_none() {
@@ -84,9 +97,9 @@ impl Connection {
             context,
             rpc: call.rpc,
             code: call.code(),
-            tenant: self.tenant_name.clone(),
+            tenant: self.connection.tenant_name.clone(),
             user: call.user.map(shortened),
-            client: self.client_address,
+            client: self.connection.client_address,
             ended: SystemTime::now(),
             timings,
         });
@@ -103,9 +116,9 @@ impl Connection {
         let counts = &timings.counts;
         tracing::warn!(
             method = call.rpc.path(),
-            tenant = &*self.tenant_name,
+            tenant = &*self.connection.tenant_name,
             user = call.user.map(shortened),
-            "remote-addr" = self.client_address.map(tracing::field::display),
+            "remote-addr" = self.connection.client_address.map(tracing::field::display),
             code = CODES[call.code() as usize % CODES.len()],
             keys,
             keys_hashed,

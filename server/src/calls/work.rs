@@ -1,9 +1,12 @@
 //! Estimates the cost of reads, so that expensive ones run off the runtime.
 
-use crate::grpc::Connection;
+use super::connection::Connection;
 use holdfast_auth::KeyRange;
+use holdfast_config::Config;
+use holdfast_node::state::State;
 use holdfast_state::request::{Op, Order, Range, RevisionFilter, Txn};
-use holdfast_state::{Command, OwnPuts};
+use holdfast_state::{ANSWER_BYTES_MAX, Command, OwnPuts, Tenant};
+use std::sync::Arc;
 
 /// Ranges of more keys are read and encoded off the connections' runtime, because that takes
 /// milliseconds.
@@ -63,7 +66,22 @@ pub(crate) fn returns_rows(command: &Command) -> bool {
     }
 }
 
-impl Connection {
+/// Estimates from a tenant's index what a request reads and returns.
+pub(crate) struct Estimator<'a> {
+    tenant: &'a Arc<Tenant>,
+    state: &'a State,
+    config: &'a Config,
+}
+
+impl<'a> Estimator<'a> {
+    pub(crate) fn new(connection: &'a Connection) -> Self {
+        Estimator {
+            tenant: &connection.tenant,
+            state: &connection.node().state,
+            config: &connection.node().config,
+        }
+    }
+
     /// Maximum number of rows that a command returns of the keys that exist now, and of its own.
     pub(crate) fn rows_answered(&self, command: &Command) -> u64 {
         match command {
@@ -172,10 +190,20 @@ impl Connection {
             count_only: true,
             filter: RevisionFilter::default(),
         };
-        self.node()
-            .state
+        self.state
             .tenants
-            .range(&self.tenant, &count)
+            .range(self.tenant, &count)
             .map_or(u64::MAX, |answer| answer.count)
     }
+
+    /// The memory to reserve for rows of unknown size.
+    pub(crate) fn bytes_of_rows(&self, rows: u64) -> u64 {
+        // A value is at most as long as a request. If that limit is above 2 MiB, assume that few
+        // values are longer.
+        let value = (self.config.max_request_bytes as u64).min(VALUE_BYTES_ASSUMED);
+        rows.saturating_mul(value).min(ANSWER_BYTES_MAX)
+    }
 }
+
+/// Assumed maximum length of a value, to reserve memory before it is read.
+const VALUE_BYTES_ASSUMED: u64 = 2 << 20;

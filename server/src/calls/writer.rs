@@ -1,26 +1,25 @@
 //! Commits a call's command through the log, and completes the rows that it returns.
 
-use super::admission::ResponsePermit;
+use super::admission::{ResponsePermit, RowsShare, WriteAdmission};
 use super::call::Call;
-use crate::grpc::Connection;
-use crate::grpc::kv::refuse;
+use super::connection::Connection;
+use super::errors::refuse;
+use super::reader::{Reader, SHORT_ANSWER_BYTES};
+use super::report::encoded;
+use super::work::{Estimator, LONG_RANGE_BYTES};
 use holdfast_auth::Authorized;
-use holdfast_connections::long_answers::Share;
+use holdfast_connections::answer_body::Reply;
+use holdfast_connections::connection_memory::ConnectionMemory;
+use holdfast_node::admission::Admission;
+use holdfast_node::raft::worker::Worker;
 use holdfast_shares::{Account, Resource};
-use holdfast_state::{ANSWER_BYTES_MAX, Answer, AnswerSize, Command, DeferredAnswer, Refusal};
+use holdfast_state::{
+    ANSWER_BYTES_MAX, Answer, AnswerSize, Command, DeferredAnswer, Refusal, Tenant,
+};
 use holdfast_traces::{Phase, enter};
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::Status;
-
-/// The memory reserved for the rows that a command returns.
-pub(crate) enum RowsShare {
-    UntilMade(Share),
-    UntilRead(Share),
-}
-
-/// Assumed maximum length of a value, to reserve memory before it is read.
-const VALUE_BYTES_ASSUMED: u64 = 2 << 20;
 
 /// The store revision in a response.
 fn revision_of(answer: &Answer) -> i64 {
@@ -38,7 +37,26 @@ fn revision_of(answer: &Answer) -> i64 {
     }
 }
 
-impl Connection {
+/// Writes to the tenant of a connection. Each command passes admission first.
+pub(crate) struct Writer<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    memory: &'a Arc<ConnectionMemory>,
+    worker: &'a Arc<Worker>,
+    admission: &'a Admission,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        Writer {
+            connection,
+            tenant: &connection.tenant,
+            memory: &connection.memory,
+            worker: &connection.worker,
+            admission: &connection.node().admission,
+        }
+    }
+
     /// Admits a command, commits it through the log and waits for its result.
     ///
     /// # Errors
@@ -48,9 +66,13 @@ impl Connection {
         account: &Arc<Account>,
         command: Authorized<Command>,
     ) -> Result<(Answer, Option<ResponsePermit>), Status> {
-        let permit = self.admit_write(account, &command).await?;
-        let proposed = self.worker.propose(&self.tenant, account, command, permit);
-        let (answer, permit) = proposed.await.map_err(|error| self.unanswered(error))?;
+        let permit = WriteAdmission::new(self.connection)
+            .admit_write(account, &command)
+            .await?;
+        let proposed = self.worker.propose(self.tenant, account, command, permit);
+        let (answer, permit) = proposed
+            .await
+            .map_err(|error| self.connection.unanswered(error))?;
         Ok((answer, permit.applied()))
     }
 
@@ -67,7 +89,7 @@ impl Connection {
 
     /// Like [`commit`](Self::commit), for commands that may return rows.
     pub(crate) async fn commit_rows(
-        self: &Arc<Self>,
+        &self,
         call: &Call<'_>,
         command: Authorized<Command>,
     ) -> Result<(Answer, Option<RowsShare>), Status> {
@@ -90,24 +112,17 @@ impl Connection {
         Ok((answer, Some(share)))
     }
 
-    /// The memory to reserve for rows of unknown size.
-    pub(crate) fn bytes_of_rows(&self, rows: u64) -> u64 {
-        // A value is at most as long as a request. If that limit is above 2 MiB, assume that few
-        // values are longer.
-        let value = (self.node().config.max_request_bytes as u64).min(VALUE_BYTES_ASSUMED);
-        rows.saturating_mul(value).min(ANSWER_BYTES_MAX)
-    }
-
     /// Replaces a reservation that is too small, because commands before this one in the log have
     /// added keys.
     async fn enlarged(&self, share: RowsShare, size: AnswerSize) -> Result<RowsShare, Status> {
-        let bytes = (size.bytes + self.bytes_of_rows(size.missing_rows)).min(ANSWER_BYTES_MAX);
+        let bytes = (size.bytes + Estimator::new(self.connection).bytes_of_rows(size.missing_rows))
+            .min(ANSWER_BYTES_MAX);
         let (RowsShare::UntilMade(held) | RowsShare::UntilRead(held)) = &share;
         if held.is_for(bytes) {
             return Ok(share);
         }
-        let answers = &self.node().admission.long_answers;
-        if let Some(larger) = answers.try_take(Resource::ManyRows, bytes, &self.memory) {
+        let answers = &self.admission.long_answers;
+        if let Some(larger) = answers.try_take(Resource::ManyRows, bytes, self.memory) {
             return Ok(RowsShare::UntilRead(larger));
         }
         // `too many requests` would say that the command was not executed.
@@ -118,30 +133,63 @@ impl Connection {
             RowsShare::UntilMade(held) if held.is_for(size.bytes) => held,
             other => {
                 drop(other);
-                let taken = answers.try_take(Resource::FewRows, size.bytes, &self.memory);
+                let taken = answers.try_take(Resource::FewRows, size.bytes, self.memory);
                 taken.ok_or_else(lost)?
             }
         };
         meanwhile.shrink(size.bytes);
-        let share = self.share_of(Resource::ManyRows, bytes).await;
+        let share = self.connection.share_of(Resource::ManyRows, bytes).await;
         share.map(RowsShare::UntilRead).map_err(|_| lost())
     }
 
     /// Reads the remaining rows of a command's response off the runtime, like a long read.
     async fn complete(
-        self: &Arc<Self>,
+        &self,
         deferred: DeferredAnswer,
         share: RowsShare,
     ) -> Result<(Answer, RowsShare), Status> {
         self.memory.spend(deferred.missing_rows());
-        let connection = self.clone();
+        let connection = self.connection.clone();
         // A cancelled call does not stop the read, so the read owns the reservation.
         let read = move || {
             enter(Phase::Store, Instant::now());
             let tenants = &connection.node().state.tenants;
             (tenants.complete(&connection.tenant, deferred), share)
         };
-        let (answer, share) = self.in_turn(Resource::ReadThreads, read).await?;
+        let (answer, share) = self.connection.in_turn(Resource::ReadThreads, read).await?;
         Ok((answer.map_err(refuse)?, share))
+    }
+
+    /// Encodes a response that may have reserved memory; large ones are encoded off the runtime.
+    pub(crate) async fn answer<M: prost::Message + 'static>(
+        &self,
+        answer: M,
+        share: Option<RowsShare>,
+    ) -> Result<Reply<M>, Status> {
+        let share = match share {
+            None => return Ok(encoded(answer)),
+            Some(RowsShare::UntilMade(_)) if !self.memory.is_crowded() => {
+                return Ok(Reader::new(self.connection).reply(answer));
+            }
+            Some(RowsShare::UntilMade(share) | RowsShare::UntilRead(share)) => share,
+        };
+        let bytes = answer.encoded_len() as u64;
+        if bytes < SHORT_ANSWER_BYTES {
+            return Ok(encoded(answer));
+        }
+        share.shrink(bytes);
+        let encode = || {
+            enter(Phase::Encoding, Instant::now());
+            encoded(answer)
+        };
+        let reply = match bytes > LONG_RANGE_BYTES {
+            true => {
+                self.connection
+                    .in_turn(Resource::ReadThreads, encode)
+                    .await?
+            }
+            false => encode(),
+        };
+        Ok(reply.with_share(share))
     }
 }

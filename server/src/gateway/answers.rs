@@ -1,6 +1,6 @@
 //! Translates the response of a handler to JSON, as fast as the client reads it.
 
-use crate::grpc::Connection;
+use crate::calls::connection::Connection;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use holdfast_connections::answer_body::{AnswerBody, counted_translation};

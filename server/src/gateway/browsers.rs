@@ -4,7 +4,7 @@
 //! certificate and cookies (CVE-2018-1098). By DNS rebinding it can also read the response
 //! (CVE-2018-1099). Holdfast serves no page, so a request from any page is a cross-origin one.
 
-use crate::grpc::Connection;
+use crate::calls::connection::Connection;
 use crate::monitoring::pages::plain_text;
 use crate::security::tenant_domain::tenant_label;
 use bytes::Bytes;

@@ -11,7 +11,8 @@ mod websocket;
 
 pub(crate) use websocket::Upgraded;
 
-use crate::grpc::Connection;
+use crate::calls::connection::Connection;
+use crate::grpc::dispatch;
 use crate::monitoring::pages::plain_text;
 use answers::Answers;
 use bytes::Bytes;
@@ -128,7 +129,7 @@ pub(crate) async fn respond(
         metadata,
     };
     let begun = exchange.inbound.begin(&parts.headers);
-    let begun = begun.and_then(|()| connection.admit(rpc, &exchange.metadata));
+    let begun = begun.and_then(|()| dispatch::admit(connection, rpc, &exchange.metadata));
     let response = match begun.and_then(|()| deadline(&parts.headers)) {
         Ok(_) if is_upgrade => websocket::accept(exchange, parts, upgraded).map(page),
         Ok(deadline) => exchange.respond(body, parts.version, deadline).await,
@@ -226,14 +227,14 @@ impl Exchange {
 
     /// The limit of an encoded request, in bytes.
     fn bytes_max(&self) -> usize {
-        self.connection.message_bytes_max(self.rpc)
+        dispatch::message_bytes_max(&self.connection, self.rpc)
     }
 
     /// Calls the handler of an RPC with one request.
     async fn call(self, message: Bytes) -> Answers {
         let metadata = MetadataMap::from_headers(self.metadata);
         let input = Input::One(Request::from_parts(metadata, Extensions::new(), message));
-        let response = self.connection.serve(self.rpc, input, self.inbound).await;
+        let response = dispatch::serve(&self.connection, self.rpc, input, self.inbound).await;
         Answers::new(response, self.route, self.connection)
     }
 
@@ -241,7 +242,7 @@ impl Exchange {
     async fn call_with_stream(self, messages: requests::Encoded) -> Answers {
         let metadata = MetadataMap::from_headers(self.metadata);
         let input = Input::Many(Request::from_parts(metadata, Extensions::new(), messages));
-        let response = self.connection.serve(self.rpc, input, self.inbound).await;
+        let response = dispatch::serve(&self.connection, self.rpc, input, self.inbound).await;
         Answers::new(response, self.route, self.connection)
     }
 }

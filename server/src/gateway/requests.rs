@@ -1,6 +1,6 @@
 //! Reads JSON requests, and encodes them for the handlers.
 
-use crate::grpc::Connection;
+use crate::calls::connection::Connection;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::BoxStream;

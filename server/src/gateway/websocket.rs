@@ -4,7 +4,7 @@
 use super::Exchange;
 use super::frame_lengths::FrameLengths;
 use super::requests::{Reader, text_bytes_max};
-use crate::grpc::Connection;
+use crate::calls::connection::Connection;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{SplitSink, SplitStream};

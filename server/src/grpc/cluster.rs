@@ -1,16 +1,18 @@
 //! The Cluster service: the members and membership changes.
 
-use super::Connection;
-use super::kv::refuse;
 use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::{refuse, unexpected};
+use crate::calls::writer::Writer;
 use holdfast_auth::{Authorized, KeyRange, RequiredAccess, Verb};
 use holdfast_bootstrap::{member_id, texts};
 use holdfast_config::ListenUrl;
 use holdfast_connections::answer_body::Reply;
 use holdfast_grpc_api::status::refusal_of;
+use holdfast_node::Node;
 use holdfast_node::cluster::ChangeError;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_state::{Answer, Command, Member, Membership, Refusal};
+use holdfast_state::{Answer, Command, Member, Membership, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -25,21 +27,37 @@ impl RequiredAccess for Look {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-/// The Cluster service.
-impl Connection {
+/// The handlers of `etcdserverpb.Cluster`.
+pub(crate) struct ClusterService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    node: &'a Node,
+    writer: Writer<'a>,
+}
+
+impl<'a> ClusterService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        ClusterService {
+            connection,
+            tenant: &connection.tenant,
+            node: connection.node(),
+            writer: Writer::new(connection),
+        }
+    }
+
     pub(crate) async fn member_list(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Reply<pb::MemberListResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::MemberList, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::MemberList, request).await;
         call.run(async {
             if wire.linearizable {
-                self.linearizable().await?;
+                self.connection.linearizable().await?;
             }
             call.authorize(Look).await?;
             Ok(pb::MemberListResponse {
                 // Cluster responses carry no revision (docs/etcd-behaviour.md §1.3).
-                header: Some(self.header_at(0)),
+                header: Some(self.connection.header_at(0)),
                 members: self.shown_members(),
             })
         })
@@ -50,7 +68,7 @@ impl Connection {
     /// The members, for any caller. Only the tenant that administers the platform sees the URLs for
     /// peers.
     fn shown_members(&self) -> Vec<pb::Member> {
-        let mut members = raise_all(&self.node().state.tenants.members());
+        let mut members = raise_all(&self.node.state.tenants.members());
         if self.tenant.id != TenantId::DEFAULT {
             for member in &mut members {
                 member.peer_ur_ls.clear();
@@ -60,16 +78,16 @@ impl Connection {
     }
 
     pub(crate) async fn member_add(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Reply<pb::MemberAddResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::MemberAdd, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::MemberAdd, request).await;
         let named = wire.peer_ur_ls.join(",");
         call.entry().object(&named);
         call.run(async {
             call.check_policy().await?;
             let urls = self.peer_urls(&wire.peer_ur_ls)?;
-            let config = &self.node().config;
+            let config = &self.node.config;
             let id = member_id(
                 &urls,
                 &config.initial_cluster_token,
@@ -78,7 +96,7 @@ impl Connection {
             call.entry().object(&format!("{id:x}, {named}"));
             let wants_vote = !wire.is_learner
                 && config.strict_reconfig_check
-                && self.node().state.tenants.members().gives_vote_later();
+                && self.node.state.tenants.members().gives_vote_later();
             let max_learners = if wants_vote {
                 u32::MAX
             } else {
@@ -93,7 +111,7 @@ impl Connection {
             };
             let members = self.change_members(&call, command).await?;
             Ok(pb::MemberAddResponse {
-                header: Some(self.header_at(0)),
+                header: Some(self.connection.header_at(0)),
                 member: members.get(id).map(raise),
                 members: raise_all(&members),
             })
@@ -103,16 +121,16 @@ impl Connection {
     }
 
     pub(crate) async fn member_remove(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Reply<pb::MemberRemoveResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::MemberRemove, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::MemberRemove, request).await;
         call.entry().object(&format!("{:x}", wire.id));
         call.run(async {
             let command = Command::MemberRemove { id: wire.id };
             let members = self.change_members(&call, command).await?;
             Ok(pb::MemberRemoveResponse {
-                header: Some(self.header_at(0)),
+                header: Some(self.connection.header_at(0)),
                 members: raise_all(&members),
             })
         })
@@ -121,10 +139,10 @@ impl Connection {
     }
 
     pub(crate) async fn member_update(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Reply<pb::MemberUpdateResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::MemberUpdate, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::MemberUpdate, request).await;
         call.entry()
             .object(&format!("{:x}, {}", wire.id, wire.peer_ur_ls.join(",")));
         call.run(async {
@@ -136,11 +154,11 @@ impl Connection {
             };
             let command = call.authorize(command).await?;
             // This does not change the quorum, so it needs no raft membership change.
-            let Answer::Members(members) = self.commit(&call, command).await? else {
-                return Err(super::kv::unexpected());
+            let Answer::Members(members) = self.writer.commit(&call, command).await? else {
+                return Err(unexpected());
             };
             Ok(pb::MemberUpdateResponse {
-                header: Some(self.header_at(0)),
+                header: Some(self.connection.header_at(0)),
                 members: raise_all(&members),
             })
         })
@@ -149,28 +167,26 @@ impl Connection {
     }
 
     pub(crate) async fn member_promote(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Reply<pb::MemberPromoteResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::MemberPromote, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::MemberPromote, request).await;
         call.entry().object(&format!("{:x}", wire.id));
         call.run(async {
             let command = Command::MemberPromote { id: wire.id };
             let promoted = self.change_members(&call, command).await;
             let failure = promoted.as_ref().err().map(promotion_failure);
-            self.node().raft.metrics.promoted(failure);
+            self.node.raft.metrics.promoted(failure);
             let members = promoted?;
             Ok(pb::MemberPromoteResponse {
-                header: Some(self.header_at(0)),
+                header: Some(self.connection.header_at(0)),
                 members: raise_all(&members),
             })
         })
         .await
         .map(Reply::new)
     }
-}
 
-impl Connection {
     /// Parses peer URLs like those in the flags.
     fn peer_urls(&self, texts: &[String]) -> Result<Vec<ListenUrl>, Status> {
         self.check_peer_urls(texts).map_err(|reason| {
@@ -184,7 +200,7 @@ impl Connection {
         if texts.is_empty() {
             return Err("at least one URL is needed".to_owned());
         }
-        let node = self.node();
+        let node = self.node;
         if node.settings().listen_peer_urls.is_empty() {
             return Err(
                 "this member has no --listen-peer-urls, so other members cannot connect to it"
@@ -211,12 +227,12 @@ impl Connection {
         command: Command,
     ) -> Result<Arc<Membership>, Status> {
         let authorized: Authorized<Command> = call.authorize(command).await?;
-        self.node()
+        self.node
             .change_members(authorized.caller(), authorized.request())
             .await
             .map_err(|error| match error {
                 ChangeError::Answered(status) => status,
-                ChangeError::Propose(error) => self.unanswered(error),
+                ChangeError::Propose(error) => self.connection.unanswered(error),
             })
     }
 }

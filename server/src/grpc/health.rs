@@ -1,13 +1,17 @@
 //! The gRPC health protocol. It knows only the empty service name, which stands for the whole
 //! server.
 
-use super::{AnswerStream, Connection};
+use crate::calls::connection::Connection;
+use crate::calls::stream::AnswerStream;
 use holdfast_connections::answer_body::Reply;
-use holdfast_connections::connection_memory::over_share;
+use holdfast_connections::connection_memory::{ConnectionMemory, over_share};
 use holdfast_grpc_api::status;
+use holdfast_node::Node;
+use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use holdfast_shares::Resource;
+use holdfast_state::Tenant;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
@@ -26,10 +30,29 @@ fn answer(serving: bool) -> HealthCheckResponse {
     }
 }
 
-impl Connection {
+/// The handlers of `grpc.health.v1.Health`.
+pub(crate) struct HealthService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    memory: &'a Arc<ConnectionMemory>,
+    traffic: &'a Arc<TenantTraffic>,
+    node: &'a Node,
+}
+
+impl<'a> HealthService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        HealthService {
+            connection,
+            tenant: &connection.tenant,
+            memory: &connection.memory,
+            traffic: &connection.traffic,
+            node: connection.node(),
+        }
+    }
+
     /// `false` during shutdown, and while a full disk stops this member but others could serve.
     fn is_serving(&self) -> bool {
-        let node = self.node();
+        let node = self.node;
         let is_full = node.raft.status.disk_full() || node.store.takes_no_more();
         let is_out = is_full && node.state.tenants.members().len() > 1;
         !*node.lifecycle.shutdown.borrow() && !is_out
@@ -37,17 +60,14 @@ impl Connection {
 
     /// Learners reject health checks, so that load balancers send them no clients.
     fn check_member(&self) -> Result<(), Status> {
-        if self.node().is_learner() {
+        if self.node.is_learner() {
             return Err(status::not_for_learners());
         }
         Ok(())
     }
-}
 
-/// The Health service.
-impl Connection {
     pub(crate) async fn health_check(
-        self: &Arc<Self>,
+        &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Reply<HealthCheckResponse>, Status> {
         self.check_member()?;
@@ -58,13 +78,16 @@ impl Connection {
     }
 
     pub(crate) async fn health_watch(
-        self: &Arc<Self>,
+        &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<AnswerStream<HealthCheckResponse>, Status> {
         self.check_member()?;
-        let open = self.is_of_tenant.then(|| self.traffic.open_stream());
+        let open = self
+            .connection
+            .is_of_tenant
+            .then(|| self.traffic.open_stream());
         if open.is_some() {
-            let checked = self.traffic.check_streams(&self.tenant);
+            let checked = self.traffic.check_streams(self.tenant);
             checked.map_err(|refusal| status::refused(&refusal))?;
         }
         let charge = self.memory.account().try_take(Resource::Streams, 1);
@@ -84,14 +107,14 @@ impl Connection {
                 });
             return Ok(Box::pin(stream));
         }
-        let connection = self.clone();
-        let shutdown = self.node().lifecycle.shutdown.subscribe();
+        let connection = self.connection.clone();
+        let shutdown = self.node.lifecycle.shutdown.subscribe();
         let stream = futures::stream::unfold((shutdown, None), move |(mut shutdown, told)| {
             let _counted = &open;
             let connection = connection.clone();
             async move {
                 loop {
-                    let serving = connection.is_serving();
+                    let serving = HealthService::new(&connection).is_serving();
                     if told != Some(serving) {
                         return Some((Ok(answer(serving)), (shutdown, Some(serving))));
                     }

@@ -1,16 +1,18 @@
 //! The Import service: fills a new tenant with the keys of another etcd.
 
-use super::Connection;
-use super::auth::Look;
-use super::kv::{refuse, unexpected};
+use super::access::Look;
 use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::{refuse, unexpected};
+use crate::calls::writer::Writer;
 use bytes::Bytes;
 use holdfast_auth::RequiredRole;
 use holdfast_connections::answer_body::Reply;
+use holdfast_node::Node;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, RollbackPart,
-    RollbackStep, TenantLimit,
+    RollbackStep, Tenant, TenantLimit,
 };
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
@@ -20,16 +22,33 @@ use tonic::{Request, Status};
 
 type Response = Result<Reply<pb::ImportResponse>, Status>;
 
-impl Connection {
+/// The handlers of `holdfast.admin.v1.Import`.
+pub(crate) struct ImportService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    node: &'a Node,
+    writer: Writer<'a>,
+}
+
+impl<'a> ImportService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        ImportService {
+            connection,
+            tenant: &connection.tenant,
+            node: connection.node(),
+            writer: Writer::new(connection),
+        }
+    }
+
     pub(crate) async fn import_status(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::ImportStatusRequest>,
     ) -> Result<Reply<pb::ImportStatusResponse>, Status> {
-        let (call, _) = self.begin(Rpc::ImportStatus, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::ImportStatus, request).await;
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             call.authorize(Look(RequiredRole::Admin)).await?;
-            let (tenant, progress) = (&self.tenant, self.tenant.import_progress());
+            let (tenant, progress) = (self.tenant, self.tenant.import_progress());
             let phase = match &progress {
                 None => pb::ImportPhase::None,
                 Some(progress) if progress.is_following => pb::ImportPhase::Following,
@@ -41,7 +60,7 @@ impl Connection {
                 .as_deref()
                 .filter(|_| tenant.auth().is_enabled());
             let uid = self
-                .node()
+                .node
                 .state
                 .tenants
                 .registry()
@@ -60,18 +79,15 @@ impl Connection {
                 compacted: tenant.compacted().max(0),
                 keys: tenant.keys() as u64,
                 bytes: tenant.size_bytes(),
-                request_bytes_max: self.node().request_bytes_max(tenant) as u64,
+                request_bytes_max: self.node.request_bytes_max(tenant) as u64,
             })
         })
         .await
         .map(Reply::new)
     }
 
-    pub(crate) async fn import_begin(
-        self: &Arc<Self>,
-        request: Request<pb::ImportBeginRequest>,
-    ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportBegin, request).await;
+    pub(crate) async fn import_begin(&self, request: Request<pb::ImportBeginRequest>) -> Response {
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportBegin, request).await;
         self.import(&call, || {
             if wire.source.len() > IMPORT_SOURCE_BYTES_MAX {
                 return Err(Refusal::Malformed("the source of an import is too long"));
@@ -85,11 +101,8 @@ impl Connection {
         .await
     }
 
-    pub(crate) async fn import_rows(
-        self: &Arc<Self>,
-        request: Request<pb::ImportRowsRequest>,
-    ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportRows, request).await;
+    pub(crate) async fn import_rows(&self, request: Request<pb::ImportRowsRequest>) -> Response {
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportRows, request).await;
         self.import(&call, || {
             Ok(ImportStep::Rows {
                 after: Revision {
@@ -105,39 +118,36 @@ impl Connection {
     }
 
     pub(crate) async fn import_follow(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::ImportFollowRequest>,
     ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportFollow, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportFollow, request).await;
         let compacted = wire.compacted;
         self.import(&call, || Ok(ImportStep::Follow { compacted }))
             .await
     }
 
     pub(crate) async fn import_leases(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::ImportLeasesRequest>,
     ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportLeases, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportLeases, request).await;
         self.import(&call, || leases(&wire).map(ImportStep::Leases))
             .await
     }
 
     pub(crate) async fn import_finish(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::ImportFinishRequest>,
     ) -> Response {
-        let (call, _) = self.begin(Rpc::ImportFinish, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::ImportFinish, request).await;
         let lease_keys_max = self.deleted_keys_max();
         self.import(&call, || Ok(ImportStep::Finish { lease_keys_max }))
             .await
     }
 
-    pub(crate) async fn import_fence(
-        self: &Arc<Self>,
-        request: Request<pb::ImportFenceRequest>,
-    ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportFence, request).await;
+    pub(crate) async fn import_fence(&self, request: Request<pb::ImportFenceRequest>) -> Response {
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportFence, request).await;
         self.import(&call, || {
             if !(1..=IMPORT_SOURCE_BYTES_MAX).contains(&wire.target.len()) {
                 return Err(Refusal::Malformed(
@@ -154,14 +164,11 @@ impl Connection {
         .await
     }
 
-    pub(crate) async fn import_stage(
-        self: &Arc<Self>,
-        request: Request<pb::ImportStageRequest>,
-    ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportStage, request).await;
+    pub(crate) async fn import_stage(&self, request: Request<pb::ImportStageRequest>) -> Response {
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportStage, request).await;
         self.import(&call, || {
             // The tenant's own alarm is no obstacle: a rollback may be its remedy.
-            if self.node().store.takes_no_growth() {
+            if self.node.store.takes_no_growth() {
                 return Err(Refusal::NoSpace);
             }
             Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {
@@ -177,22 +184,22 @@ impl Connection {
     }
 
     pub(crate) async fn import_commit(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::ImportCommitRequest>,
     ) -> Response {
-        let (call, wire) = self.begin(Rpc::ImportCommit, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::ImportCommit, request).await;
         self.import(&call, || {
             Ok(ImportStep::Rollback(RollbackStep::Commit {
                 id: wire.id,
                 parts: wire.parts,
-                leases_max: self.tenant.leases_max(self.node().config.max_leases as u64),
+                leases_max: self.tenant.leases_max(self.node.config.max_leases as u64),
             }))
         })
         .await
     }
 
     fn import_limits(&self) -> impl Iterator<Item = (String, u64)> {
-        let (node, all) = (self.node(), TenantLimit::ALL.iter());
+        let (node, all) = (self.node, TenantLimit::ALL.iter());
         let key_bytes = node.settings().max_key_bytes;
         all.map(|limit| (limit.name(), self.tenant.limit(*limit)))
             .chain([
@@ -208,13 +215,13 @@ impl Connection {
     }
 
     fn deleted_keys_max(&self) -> u64 {
-        let limit = self.node().settings().max_deleted_keys;
+        let limit = self.node.settings().max_deleted_keys;
         limit.map_or(u64::MAX, |limit| limit.get())
     }
 
     /// Commits a step, within the same limits as other writes.
     async fn import(
-        self: &Arc<Self>,
+        &self,
         call: &Call<'_>,
         step: impl FnOnce() -> Result<ImportStep, Refusal>,
     ) -> Response {
@@ -222,7 +229,7 @@ impl Connection {
             call.check_policy().await?;
             let command = Command::Import(step().map_err(refuse)?);
             let command = call.authorize(command).await?;
-            match self.commit(call, command).await? {
+            match self.writer.commit(call, command).await? {
                 Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
                 _ => Err(unexpected()),
             }

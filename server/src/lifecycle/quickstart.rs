@@ -3,11 +3,9 @@
 use holdfast_certs::{DevCa, IssueError, Warning};
 use holdfast_config::Config;
 use holdfast_terminal::{shell, wrap};
-use std::env;
-use std::fs;
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{self, Path, PathBuf};
+use std::{env, fs, io};
 
 const CLIENT: &str = "holdfastctl";
 /// Files with the variables for root, and for users who log in with a password.

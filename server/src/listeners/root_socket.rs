@@ -9,10 +9,9 @@ use holdfast_auth::ROOT;
 use holdfast_config::{Config, ListenUrl, Place, Scheme};
 use holdfast_connections::listen::{self, Acceptor, Bound, Purpose};
 use std::convert::Infallible;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 use tokio::sync::watch;
 
 /// Created by `holdfastctl recover root`.

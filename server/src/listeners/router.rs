@@ -1,8 +1,9 @@
 //! Routes the requests of a connection: gRPC and JSON to the services, the rest to the pages.
 
+use crate::calls::call::policy_of;
+use crate::calls::connection::Connection;
 use crate::gateway::{self, Upgraded, browsers};
-use crate::grpc::{Connection, policy_of};
-use crate::lifecycle::startup;
+use crate::grpc::dispatch;
 use crate::monitoring::pages;
 use crate::monitoring::probe::{NodeProbe, TenantProbe};
 use crate::v2;
@@ -16,6 +17,7 @@ use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, 
 use holdfast_connections::http2::{self, RequestHead};
 use holdfast_connections::listen::Purpose;
 use holdfast_connections::request_body::RequestBody;
+use holdfast_node::cluster::waits_for;
 use holdfast_proto::Rpc;
 use holdfast_storage::TenantId;
 use hyper::body::Incoming;
@@ -166,7 +168,7 @@ impl Router {
         if browsers::is_page_with_certificate(&self.connection, &headers) {
             return self.refuse(http::StatusCode::FORBIDDEN);
         }
-        match self.connection.serve_grpc(rpc, headers, body) {
+        match dispatch::serve_grpc(&self.connection, rpc, headers, body) {
             Ok(response) => response,
             Err(status) => self.refuse_call(status),
         }
@@ -280,7 +282,7 @@ impl Router {
         if !node.lifecycle.is_ready() && node.settings().initial_auth && !has_users {
             // Access cannot be checked before the initial setup has enabled authentication.
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
-            let reason = startup::waits_for(node);
+            let reason = waits_for(node);
             return Some(pages::plain_text(status, &format!("not ready: {reason}\n")));
         }
         let denied = connection.identify(&parts.headers).err()?;

@@ -4,8 +4,9 @@
 use super::protocols;
 use super::router::{Router, Surfaces};
 use crate::background::tasks;
+use crate::calls::connection::Connection;
+use crate::calls::payer::Payer;
 use crate::gateway::Upgraded;
-use crate::grpc::{Connection, Payer};
 use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
 use crate::security::client_identity::ClientIdentity;
@@ -19,9 +20,8 @@ use holdfast_connections::listen::{
 use holdfast_connections::scheduler::{Scheduler, Tasks};
 use holdfast_node::admission::accounts::blocking_threads;
 use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
-use holdfast_node::audit;
 use holdfast_node::raft::worker::Worker;
-use holdfast_node::{Node, request_timeout};
+use holdfast_node::{Node, audit, request_timeout};
 use holdfast_shares::Resource;
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;

@@ -1,17 +1,16 @@
 //! Connects the HTTP endpoints to the node.
 
 use super::pages::{Probe, RaftState, Versions};
-use crate::lifecycle::startup::waits_for;
 use crate::metrics::tenants::{OwnGauges, TenantGauges, render_own};
 use crate::metrics::{Metrics, VisibleTenants};
 use crate::security::client_ca_expiry::{self, NAMED_MAX};
 use futures::future::BoxFuture;
 use holdfast_auth::KeyRange;
 use holdfast_config::Profile;
-use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
+use holdfast_node::cluster::waits_for;
 use holdfast_node::raft::errors::unanswered;
-use holdfast_node::version;
+use holdfast_node::{Node, version};
 use holdfast_state::request::{Order, Range, RevisionFilter};
 use holdfast_state::{AlarmKind, Tenant};
 use holdfast_storage::TenantId;

@@ -5,8 +5,8 @@ mod store;
 
 pub(crate) use login::LastLogin;
 
+use crate::calls::connection::Connection;
 use crate::gateway::browsers;
-use crate::grpc::Connection;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_connections::answer_body::AnswerBody;

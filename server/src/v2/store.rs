@@ -1,6 +1,7 @@
 //! Calls the gRPC handlers for the translation, and decodes their responses.
 
-use crate::grpc::Connection;
+use crate::calls::connection::Connection;
+use crate::grpc::dispatch;
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
 use holdfast_connections::answer_body::AnswerBody;
@@ -48,9 +49,9 @@ impl Handlers {
 
     async fn call(&self, rpc: Rpc, request: impl Message) -> Result<Responses, Status> {
         let connection = &self.connection;
-        connection.admit(rpc, &self.metadata)?;
+        dispatch::admit(connection, rpc, &self.metadata)?;
         let length = request.encoded_len();
-        if length > connection.message_bytes_max(rpc) {
+        if length > dispatch::message_bytes_max(connection, rpc) {
             return Err(status::too_large());
         }
         let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
@@ -66,7 +67,7 @@ impl Handlers {
             }
             _ => Input::One(Request::from_parts(metadata, Extensions::new(), message)),
         };
-        let response = connection.serve(rpc, input, inbound).await;
+        let response = dispatch::serve(connection, rpc, input, inbound).await;
         match Status::from_header_map(response.headers()) {
             Some(refusal) => Err(refusal),
             None => Ok(Responses {

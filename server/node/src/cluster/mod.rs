@@ -9,6 +9,7 @@ mod handler;
 mod leader;
 mod links;
 mod publish;
+mod readiness;
 mod refusals;
 mod removals;
 pub mod state;
@@ -21,8 +22,9 @@ pub use handler::Handler;
 pub use leader::watch_leader;
 pub use links::Links;
 pub use publish::publish;
+pub use readiness::{waits_for, wants_vote};
 pub use removals::remove_forced_members;
-pub use verification::{Findings, watch_for_corruption};
+pub use verification::watch_for_corruption;
 
 use crate::Node;
 use crate::raft::propose::ProposeError;

@@ -5,8 +5,9 @@ use crate::audit::PeerAudit;
 use holdfast_certs::PeerTls;
 use holdfast_peer::{PeerAddress, PeerNet};
 use holdfast_state::{MachineOptions, Membership};
+use holdfast_storage::TenantId;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -37,7 +38,7 @@ pub struct Cluster {
     /// Warnings about expired or soon expiring certificates.
     pub certificate_endings: Mutex<Vec<String>>,
     /// The results of verifications.
-    pub findings: Mutex<crate::cluster::Findings>,
+    pub findings: Mutex<Findings>,
     /// Audit log of the peer port.
     pub audit: Arc<PeerAudit>,
     /// Notifies about membership changes.
@@ -98,4 +99,18 @@ impl Cluster {
             removed_tx,
         }
     }
+}
+
+/// What this member knows from verifications.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// When it last compared all tenants on all members, as the leader.
+    pub completed_at: Option<Instant>,
+    /// Why its last attempt was incomplete.
+    pub failure: Option<String>,
+    /// The members whose copy of a tenant differs or cannot be read, until the tenant is verified
+    /// again. Unlike an alarm, the tenant can neither raise nor clear this.
+    pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
+    /// The number of steps that it was asked for.
+    pub(super) steps: u64,
 }

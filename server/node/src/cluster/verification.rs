@@ -7,7 +7,7 @@ use holdfast_config::Feature;
 use holdfast_peer::VerifiedTenants;
 use holdfast_state::{Alarm, AlarmKind, Command};
 use holdfast_storage::TenantId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tonic::Status;
@@ -25,20 +25,6 @@ const BATCH_BYTES: u64 = 64 << 20;
 /// The first verification of a process, and the one after a failure, do not wait a whole interval.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// What this member knows from verifications.
-#[derive(Clone, Debug, Default)]
-pub struct Findings {
-    /// When it last compared all tenants on all members, as the leader.
-    pub completed_at: Option<Instant>,
-    /// Why its last attempt was incomplete.
-    pub failure: Option<String>,
-    /// The members whose copy of a tenant differs or cannot be read, until the tenant is verified
-    /// again. Unlike an alarm, the tenant can neither raise nor clear this.
-    pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
-    /// The number of steps that it was asked for.
-    steps: u64,
-}
 
 /// Tenants with consecutive ids, which one log entry covers.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,18 +3,22 @@
 pub(crate) mod top;
 pub(crate) mod user_limits;
 
-use super::maintenance::Whole;
-use super::{Connection, off_runtime};
+use super::access::Whole;
+use super::auth::AuthService;
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::tasks::off_runtime;
+use crate::calls::writer::Writer;
 use crate::monitoring::health_report;
 use crate::security::profile_upgrade;
 use holdfast_auth::{KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
-use holdfast_login::TokensError;
-use holdfast_login::unix_now;
+use holdfast_login::{TokensError, unix_now};
+use holdfast_node::Node;
 use holdfast_node::raft::errors::unanswered;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_state::Command;
+use holdfast_state::{Command, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,16 +40,36 @@ impl RequiredAccess for TokenKeys {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-/// The Admin service.
-impl Connection {
+/// The handlers of `holdfast.admin.v1.Admin`.
+pub(crate) struct AdminService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    worker: &'a Arc<Worker>,
+    node: &'a Node,
+    auth: AuthService<'a>,
+    writer: Writer<'a>,
+}
+
+impl<'a> AdminService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        AdminService {
+            connection,
+            tenant: &connection.tenant,
+            worker: &connection.worker,
+            node: connection.node(),
+            auth: AuthService::new(connection),
+            writer: Writer::new(connection),
+        }
+    }
+
     pub(crate) async fn rotate_token_key(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::RotateTokenKeyRequest>,
     ) -> Result<Reply<pb::RotateTokenKeyResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::RotateTokenKey, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::RotateTokenKey, request).await;
         call.run(async {
             call.authorize(TokenKeys).await?;
-            let tokens = &self.node().security.tokens;
+            let tokens = &self.node.security.tokens;
             let overlap = match wire.overlap_seconds {
                 0 => tokens.ttl().as_secs(),
                 secs @ 1..=OVERLAP_MAX_SECS => secs.unsigned_abs(),
@@ -67,15 +91,15 @@ impl Connection {
     }
 
     pub(crate) async fn list_token_keys(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::ListTokenKeysRequest>,
     ) -> Result<Reply<pb::ListTokenKeysResponse>, Status> {
-        let (call, _) = self.begin(Rpc::ListTokenKeys, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::ListTokenKeys, request).await;
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             call.authorize(TokenKeys).await?;
             let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
-            let keys = self.node().state.tenants.token_keys();
+            let keys = self.node.state.tenants.token_keys();
             Ok(pb::ListTokenKeysResponse {
                 keys: keys
                     .iter()
@@ -93,10 +117,10 @@ impl Connection {
     }
 
     pub(crate) async fn health_report(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::HealthRequest>,
     ) -> Result<Reply<pb::HealthResponse>, Status> {
-        let (mut call, _) = self.begin(Rpc::Health, request).await;
+        let (mut call, _) = Call::begin(self.connection, Rpc::Health, request).await;
         // It must work when the cluster does not.
         call.reads_locally();
         call.run(async {
@@ -106,7 +130,7 @@ impl Connection {
                 && auth
                     .authorize(authorized.caller(), Some(Policy::PlatformAdmin), Whole)
                     .is_ok();
-            let (node, metrics) = (self.worker.node.clone(), self.metrics.clone());
+            let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
             Ok(pb::HealthResponse {
                 tenant: self.tenant.name().to_string(),
                 platform: match sees_all {
@@ -123,14 +147,14 @@ impl Connection {
     }
 
     pub(crate) async fn upgrade_profile(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::UpgradeProfileRequest>,
     ) -> Result<Reply<pb::UpgradeProfileResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::UpgradeProfile, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::UpgradeProfile, request).await;
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             let command = call.authorize(Command::EnableLeaseOwnership).await?;
-            let connection = self.clone();
+            let connection = self.connection.clone();
             let has_owners = self.tenant.has_owned_leases();
             // Off the runtime, because it reads files.
             let look = move || {
@@ -143,28 +167,26 @@ impl Connection {
             let (obstacles, changes) = off_runtime(look).await?;
             let is_due = !has_owners && obstacles.is_empty() && !wire.check_only;
             if is_due {
-                self.commit(&call, command).await?;
+                self.writer.commit(&call, command).await?;
             }
             Ok(pb::UpgradeProfileResponse {
                 obstacles,
                 changes,
                 is_strict: has_owners || is_due,
-                member_id: self.node().identity.member,
+                member_id: self.node.identity.member,
             })
         })
         .await
         .map(Reply::new)
     }
-}
 
-impl Connection {
     /// Creates a new key, publishes it and signs with it. Earlier keys of this member are accepted
     /// until `retire_at`.
     ///
     /// Runs in its own task, so that a cancelled call cannot interrupt the rotation. Otherwise a
     /// retired key would continue to sign tokens.
-    async fn rotate(self: &Arc<Self>, retire_at: u64) -> Result<String, Status> {
-        let connection = self.clone();
+    async fn rotate(&self, retire_at: u64) -> Result<String, Status> {
+        let connection = self.connection.clone();
         tokio::spawn(async move { rotate_whole(&connection.worker, retire_at).await })
             .await
             .map_err(|_| Status::internal("etcdserver: token key rotation failed"))?

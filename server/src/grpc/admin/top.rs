@@ -1,6 +1,7 @@
 //! The Top RPC: who uses what on this member.
 
-use crate::grpc::Connection;
+use super::AdminService;
+use crate::calls::call::Call;
 use holdfast_auth::{Caller, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
 use holdfast_node::Node;
@@ -10,7 +11,6 @@ use holdfast_shares::{Pool, Resource};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use std::cmp::Reverse;
-use std::sync::Arc;
 use tonic::{Request, Status};
 
 /// Maximum rows in each list of a response.
@@ -32,12 +32,12 @@ impl RequiredAccess for LookAtAccounts {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-impl Connection {
+impl AdminService<'_> {
     pub(crate) async fn top(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TopRequest>,
     ) -> Result<Reply<pb::TopResponse>, Status> {
-        let (mut call, wire) = self.begin(Rpc::Top, request).await;
+        let (mut call, wire) = Call::begin(self.connection, Rpc::Top, request).await;
         // It must work when the cluster does not.
         call.reads_locally();
         call.run(async {
@@ -49,7 +49,7 @@ impl Connection {
                 0 => ROWS_MAX,
                 limit => ROWS_MAX.min(limit as usize),
             };
-            let node = self.node();
+            let node = self.node;
             let tenants = match of_all {
                 true => node.admission.accounts.tenants(),
                 false => vec![Some(self.tenant.id)],

@@ -1,26 +1,26 @@
 //! The RPCs for the limits of users and roles.
 
-use crate::grpc::Connection;
-use crate::grpc::auth::Look;
-use crate::grpc::kv::refuse;
+use super::AdminService;
+use crate::calls::call::Call;
+use crate::calls::errors::refuse;
+use crate::grpc::access::Look;
 use holdfast_auth::{
     AuthChange, AuthError, Caller, LimitChanges, RequiredRole, UserLimit, UserLimits,
 };
 use holdfast_connections::answer_body::Reply;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::Refusal;
-use std::sync::Arc;
 use tonic::{Request, Status};
 
-impl Connection {
+impl AdminService<'_> {
     pub(crate) async fn get_user_limits(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::GetLimitsRequest>,
     ) -> Result<Reply<pb::LimitsResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::GetUserLimits, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::GetUserLimits, request).await;
         call.entry().object(&wire.name);
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             call.authorize(Look(RequiredRole::AdminOrUser(&wire.name)))
                 .await?;
             self.user_limits(&wire.name)
@@ -30,15 +30,16 @@ impl Connection {
     }
 
     pub(crate) async fn set_user_limits(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::SetLimitsRequest>,
     ) -> Result<Reply<pb::LimitsResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::SetUserLimits, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::SetUserLimits, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             let (name, changes) = (wire.name.clone(), changes(&wire)?);
-            self.change(&call, AuthChange::UserSetLimits { name, changes })
+            self.auth
+                .change(&call, AuthChange::UserSetLimits { name, changes })
                 .await?;
             self.user_limits(&wire.name)
         })
@@ -47,13 +48,13 @@ impl Connection {
     }
 
     pub(crate) async fn get_role_limits(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::GetLimitsRequest>,
     ) -> Result<Reply<pb::LimitsResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::GetRoleLimits, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::GetRoleLimits, request).await;
         call.entry().object(&wire.name);
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             call.authorize(Look(RequiredRole::AdminOrHolder(&wire.name)))
                 .await?;
             self.role_limits(&wire.name)
@@ -63,15 +64,16 @@ impl Connection {
     }
 
     pub(crate) async fn set_role_limits(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::SetLimitsRequest>,
     ) -> Result<Reply<pb::LimitsResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::SetRoleLimits, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::SetRoleLimits, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             let (name, changes) = (wire.name.clone(), changes(&wire)?);
-            self.change(&call, AuthChange::RoleSetLimits { name, changes })
+            self.auth
+                .change(&call, AuthChange::RoleSetLimits { name, changes })
                 .await?;
             self.role_limits(&wire.name)
         })
@@ -88,7 +90,7 @@ impl Connection {
         };
         let quota_bytes = self
             .tenant
-            .quota_bytes_of(&caller, self.node().config.user_quota_bytes);
+            .quota_bytes_of(&caller, self.node.config.user_quota_bytes);
         let effective = UserLimits {
             quota_bytes,
             ..self.tenant.auth().limits_of(&caller)

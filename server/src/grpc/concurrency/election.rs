@@ -1,14 +1,20 @@
 //! The Election service.
 
 use super::key_observer::{KeyObserver, Watches};
-use super::key_queue::{access, delete, if_created_at, put, queue_of, with_etcd_code};
-use crate::calls::call::{Call, HeldStream};
-use crate::grpc::kv::unexpected;
-use crate::grpc::{AnswerStream, Connection, StreamGuard, boxed};
+use super::key_queue::{access, delete, enqueue, if_created_at, put, queue_of, with_etcd_code};
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::unexpected;
+use crate::calls::reader::Reader;
+use crate::calls::stream::{AnswerStream, HeldStream, StreamGuard};
+use crate::calls::tasks::boxed;
+use crate::grpc::access::check_watched_key;
+use crate::grpc::kv::KvService;
 use bytes::Bytes;
 use holdfast_auth::Verb;
 use holdfast_connections::answer_body::Reply;
-use holdfast_proto::mvccpb::{Event, KeyValue, event::EventType};
+use holdfast_proto::mvccpb::event::EventType;
+use holdfast_proto::mvccpb::{Event, KeyValue};
 use holdfast_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
@@ -25,18 +31,31 @@ async fn leader_key(call: &Call<'_>, leader: Option<LeaderKey>) -> Result<Leader
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-/// The Election service.
-impl Connection {
+/// The handlers of `v3electionpb.Election`.
+pub(crate) struct ElectionService<'a> {
+    connection: &'a Arc<Connection>,
+    kv: KvService<'a>,
+    reader: Reader<'a>,
+}
+
+impl<'a> ElectionService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        ElectionService {
+            connection,
+            kv: KvService::new(connection),
+            reader: Reader::new(connection),
+        }
+    }
+
     pub(crate) async fn campaign(
-        self: &Arc<Self>,
+        &self,
         request: Request<CampaignRequest>,
     ) -> Result<Reply<CampaignResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Campaign, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Campaign, request).await;
         let CampaignRequest { name, lease, value } = wire;
         let elected = call.run(async {
-            let mut place = self
-                .enqueue(&call, name.clone(), lease, value.clone())
-                .await?;
+            let mut place =
+                enqueue(self.connection, &call, name.clone(), lease, value.clone()).await?;
             let leader = LeaderKey {
                 name,
                 key: place.key(),
@@ -56,7 +75,7 @@ impl Connection {
     }
 
     async fn replace_value(
-        self: &Arc<Self>,
+        &self,
         call: &Call<'_>,
         leader: &LeaderKey,
         value: Bytes,
@@ -66,7 +85,7 @@ impl Connection {
             leader.rev,
             put(&leader.key, value, leader.lease),
         );
-        let done = self.execute_txn(call, txn).await?.decode()?;
+        let done = self.kv.execute_txn(call, txn).await?.decode()?;
         match done.succeeded {
             true => Ok(done.header),
             false => Err(Status::unknown("election: not leader")),
@@ -74,10 +93,10 @@ impl Connection {
     }
 
     pub(crate) async fn proclaim(
-        self: &Arc<Self>,
+        &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Reply<ProclaimResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Proclaim, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Proclaim, request).await;
         let proclaimed = call.run(async {
             let leader = leader_key(&call, wire.leader).await?;
             let header = self.replace_value(&call, &leader, wire.value).await?;
@@ -87,14 +106,14 @@ impl Connection {
     }
 
     pub(crate) async fn resign(
-        self: &Arc<Self>,
+        &self,
         request: Request<ResignRequest>,
     ) -> Result<Reply<ResignResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Resign, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Resign, request).await;
         let resigned = call.run(async {
             let leader = leader_key(&call, wire.leader).await?;
             let txn = if_created_at(&leader.key, leader.rev, delete(&leader.key));
-            let header = self.execute_txn(&call, txn).await?.decode()?.header;
+            let header = self.kv.execute_txn(&call, txn).await?.decode()?.header;
             Ok(Reply::new(ResignResponse { header }))
         });
         resigned.await.map_err(with_etcd_code)
@@ -102,25 +121,25 @@ impl Connection {
 
     /// Authorizes a call that reads a queue, and waits until its reads are linearizable.
     async fn observer_of(
-        self: &Arc<Self>,
+        &self,
         call: &Call<'_>,
         queue: &pb::RangeRequest,
     ) -> Result<KeyObserver, Status> {
         let needs = call.authorize(access(Verb::Read, queue)?).await?;
-        self.linearizable().await?;
+        self.connection.linearizable().await?;
         call.check_authoritative()?;
-        KeyObserver::new(self, call, needs)
+        KeyObserver::new(self.connection, call, needs)
     }
 
     pub(crate) async fn leader(
-        self: &Arc<Self>,
+        &self,
         request: Request<LeaderRequest>,
     ) -> Result<Reply<LeaderResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Leader, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Leader, request).await;
         let found = call.run(async {
             let queue = queue_of(&wire.name);
             let (header, [kv]) = self.observer_of(&call, &queue).await?.read([queue]).await?;
-            Ok(self.reply(LeaderResponse {
+            Ok(self.reader.reply(LeaderResponse {
                 header: Some(header),
                 kv: Some(kv.ok_or_else(|| Status::unknown("election: no leader"))?),
             }))
@@ -129,14 +148,14 @@ impl Connection {
     }
 
     pub(crate) async fn observe(
-        self: &Arc<Self>,
+        &self,
         request: Request<LeaderRequest>,
     ) -> Result<AnswerStream<LeaderResponse>, Status> {
-        let call = self.begin_stream(Rpc::Observe, request.metadata()).await;
+        let call = Call::begin_stream(self.connection, Rpc::Observe, request.metadata()).await;
         let mut guard = call.guard();
         let queue = queue_of(&request.get_ref().name);
         let opened = async {
-            self.check_watched_key(queue.key.len())?;
+            check_watched_key(self.connection, queue.key.len())?;
             self.observer_of(&call, &queue).await
         };
         let observer = call.open(opened).await.map_err(|status| {

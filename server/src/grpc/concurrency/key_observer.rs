@@ -1,10 +1,12 @@
 //! Reads and watches keys on behalf of a call that waits for them to change.
 
-use crate::calls::call::{Call, HeldStream};
-use crate::grpc::kv::refuse;
-use crate::grpc::watch::next_stream_id;
-use crate::grpc::watch::sink::Sink;
-use crate::grpc::{Connection, StreamEnd, background_failed};
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::{background_failed, refuse};
+use crate::calls::index_load::{load_index, pin_index};
+use crate::calls::reader::Reader;
+use crate::calls::stream::{HeldStream, StreamEnd, revoked, stream_end};
+use crate::grpc::watch::sink::{Sink, next_stream_id};
 use bytes::Bytes;
 use holdfast_auth::{Authorized, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_connections::long_answers::Share;
@@ -72,18 +74,21 @@ impl KeyObserver {
         ranges: [pb::RangeRequest; N],
     ) -> Result<(pb::ResponseHeader, [Option<mvccpb::KeyValue>; N]), Status> {
         let connection = &self.connection;
-        let _pin = connection.pin_index(Rpc::Range);
+        let _pin = pin_index(connection, Rpc::Range);
         if !connection.tenant.is_index_loaded() {
-            connection.load_index().await?;
+            load_index(connection).await?;
         }
         let txn = pb::TxnRequest {
             success: ranges.map(get).into(),
             ..pb::TxnRequest::default()
         };
         let txn = self.authorize(from_wire::txn(txn, N).map_err(refuse)?)?;
-        let reader = connection.clone();
+        let connection = connection.clone();
         // A stream that cannot send would keep the memory of a long read for good.
-        let read = detached_if_pending(async move { reader.read_txn(txn).await?.decode() });
+        let read =
+            detached_if_pending(
+                async move { Reader::new(&connection).read_txn(txn).await?.decode() },
+            );
         let read = read.await.ok_or_else(background_failed)??;
         let mut responses = read.responses.into_iter();
         let found = std::array::from_fn(|_| responses.next().and_then(first_key));
@@ -98,7 +103,7 @@ impl KeyObserver {
     ) -> Watches {
         let (connection, id) = (&self.connection, next_stream_id());
         let inbox = connection.node().state.tenants.inbox().clone();
-        let sink = connection.sink(id, self.account.clone(), stream.charge.clone());
+        let sink = Sink::new(connection, id, self.account.clone(), stream.charge.clone());
         connection.tenant.watch_stream_opened();
         inbox.push(Message::Open {
             stream: id,
@@ -115,7 +120,7 @@ impl KeyObserver {
         }
         Watches {
             observer: self.clone(),
-            end: connection.stream_end(self.wants_leader),
+            end: stream_end(connection, self.wants_leader),
             id,
             inbox,
             sink,
@@ -179,7 +184,7 @@ impl Watches {
             let (delivery, share) = tokio::select! {
                 biased;
                 status = &mut self.end => return Err(status),
-                denied = connection.revoked(who, needs) => return Err(status::denied(denied)),
+                denied = revoked(connection, who, needs) => return Err(status::denied(denied)),
                 delivery = delivery => delivery,
             };
             self.share = share;

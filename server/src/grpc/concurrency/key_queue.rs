@@ -4,9 +4,15 @@
 //! Each client has the key `<name>/<lease in hex>`. The oldest key below `<name>/` is the owner's.
 
 use super::key_observer::{KeyObserver, Needs, first_key, get};
-use crate::calls::call::{Call, HeldStream};
-use crate::grpc::kv::{refuse, unexpected};
-use crate::grpc::{Connection, boxed};
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::{refuse, unexpected};
+use crate::calls::stream::HeldStream;
+use crate::calls::tasks::boxed;
+use crate::calls::writer::Writer;
+use crate::grpc::access::check_watched_key;
+use crate::grpc::kv::KvService;
+use crate::grpc::lease::LeaseService;
 use bytes::Bytes;
 use futures::FutureExt;
 use holdfast_auth::Verb;
@@ -135,58 +141,56 @@ pub(crate) struct Place {
     pub(crate) has_other_value: bool,
 }
 
-impl Connection {
-    /// Creates the key of a lease in a queue, unless it exists.
-    pub(crate) async fn enqueue(
-        self: &Arc<Self>,
-        call: &Call<'_>,
-        name: Bytes,
-        lease: i64,
-        value: Bytes,
-    ) -> Result<Place, Status> {
-        let id = if lease == 0 {
-            self.fresh_lease_id()
-        } else {
-            lease
-        };
-        let key = key_of(&name, id);
-        let mut needs = access(Verb::Write, &only(&key))?;
-        needs.0.extend(access(Verb::Read, &queue_of(&name))?.0);
-        let observer = KeyObserver::new(self, call, call.authorize(needs).await?)?;
-        self.check_watched_key(key.len())?;
-        let stream = Arc::new(call.hold_stream()?);
-        if lease == 0 {
-            let ttl = DEFAULT_TTL_SECS;
-            boxed(self.grant(call, pb::LeaseGrantRequest { id, ttl })).await?;
-        }
-        let txn = pb::TxnRequest {
-            failure: vec![get(only(&key))],
-            ..if_created_at(&key, 0, put(&key, value.clone(), id))
-        };
-        let mut place = Place {
-            key: Key {
-                observer,
-                name,
-                key,
-                stream,
-            },
-            exit: Exit::Unknown,
-            lease: id,
-            revision: 0,
-            header: None,
-            has_other_value: false,
-        };
-        let done = boxed(self.execute_txn(call, txn)).await;
-        let done = done.inspect_err(|_| place.exit = Exit::Keep)?.decode()?;
-        let earlier = done.responses.into_iter().next().and_then(first_key);
-        place.header = done.header;
-        place.revision = match &earlier {
-            Some(earlier) => earlier.create_revision,
-            None => done.header.ok_or_else(unexpected)?.revision,
-        };
-        place.has_other_value = earlier.is_some_and(|earlier| earlier.value != value);
-        Ok(place)
+/// Creates the key of a lease in a queue, unless it exists.
+pub(crate) async fn enqueue(
+    connection: &Arc<Connection>,
+    call: &Call<'_>,
+    name: Bytes,
+    lease: i64,
+    value: Bytes,
+) -> Result<Place, Status> {
+    let id = if lease == 0 {
+        LeaseService::new(connection).fresh_lease_id()
+    } else {
+        lease
+    };
+    let key = key_of(&name, id);
+    let mut needs = access(Verb::Write, &only(&key))?;
+    needs.0.extend(access(Verb::Read, &queue_of(&name))?.0);
+    let observer = KeyObserver::new(connection, call, call.authorize(needs).await?)?;
+    check_watched_key(connection, key.len())?;
+    let stream = Arc::new(call.hold_stream()?);
+    if lease == 0 {
+        let ttl = DEFAULT_TTL_SECS;
+        boxed(LeaseService::new(connection).grant(call, pb::LeaseGrantRequest { id, ttl })).await?;
     }
+    let txn = pb::TxnRequest {
+        failure: vec![get(only(&key))],
+        ..if_created_at(&key, 0, put(&key, value.clone(), id))
+    };
+    let mut place = Place {
+        key: Key {
+            observer,
+            name,
+            key,
+            stream,
+        },
+        exit: Exit::Unknown,
+        lease: id,
+        revision: 0,
+        header: None,
+        has_other_value: false,
+    };
+    let done = boxed(KvService::new(connection).execute_txn(call, txn)).await;
+    let done = done.inspect_err(|_| place.exit = Exit::Keep)?.decode()?;
+    let earlier = done.responses.into_iter().next().and_then(first_key);
+    place.header = done.header;
+    place.revision = match &earlier {
+        Some(earlier) => earlier.create_revision,
+        None => done.header.ok_or_else(unexpected)?.revision,
+    };
+    place.has_other_value = earlier.is_some_and(|earlier| earlier.value != value);
+    Ok(place)
 }
 
 impl Place {
@@ -323,7 +327,7 @@ impl Key {
         let command = Command::Txn(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
         let command = self.observer.authorize(command)?;
         let (connection, account) = (&self.observer.connection, &self.observer.account);
-        match connection.write(account, command).await? {
+        match Writer::new(connection).write(account, command).await? {
             (Answer::Txn(answer), _) => Ok(answer.succeeded),
             _ => Err(unexpected()),
         }

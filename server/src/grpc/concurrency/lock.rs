@@ -1,24 +1,37 @@
 //! The Lock service.
 
-use super::key_queue::{delete, with_etcd_code};
-use crate::grpc::Connection;
+use super::key_queue::{delete, enqueue, with_etcd_code};
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::grpc::kv::KvService;
 use bytes::Bytes;
 use holdfast_connections::answer_body::Reply;
 use holdfast_proto::{Rpc, etcdserverpb as pb, v3lockpb};
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-/// The Lock service.
-impl Connection {
+/// The handlers of `v3lockpb.Lock`.
+pub(crate) struct LockService<'a> {
+    connection: &'a Arc<Connection>,
+    kv: KvService<'a>,
+}
+
+impl<'a> LockService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        LockService {
+            connection,
+            kv: KvService::new(connection),
+        }
+    }
+
     pub(crate) async fn lock(
-        self: &Arc<Self>,
+        &self,
         request: Request<v3lockpb::LockRequest>,
     ) -> Result<Reply<v3lockpb::LockResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Lock, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Lock, request).await;
         let locked = call.run(async {
-            let mut place = self
-                .enqueue(&call, wire.name, wire.lease, Bytes::new())
-                .await?;
+            let mut place =
+                enqueue(self.connection, &call, wire.name, wire.lease, Bytes::new()).await?;
             let header = place.wait("mutex: session is expired").await?;
             Ok(Reply::new(v3lockpb::LockResponse {
                 header: Some(header),
@@ -29,17 +42,17 @@ impl Connection {
     }
 
     pub(crate) async fn unlock(
-        self: &Arc<Self>,
+        &self,
         request: Request<v3lockpb::UnlockRequest>,
     ) -> Result<Reply<v3lockpb::UnlockResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Unlock, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Unlock, request).await;
         let unlocked = call.run(async {
             let request = Some(delete(&wire.key));
             let txn = pb::TxnRequest {
                 success: vec![pb::RequestOp { request }],
                 ..pb::TxnRequest::default()
             };
-            let header = self.execute_txn(&call, txn).await?.decode()?.header;
+            let header = self.kv.execute_txn(&call, txn).await?.decode()?.header;
             Ok(Reply::new(v3lockpb::UnlockResponse { header }))
         });
         unlocked.await.map_err(with_etcd_code)

@@ -1,6 +1,7 @@
 //! Requests with thousands of fields, which take much time and memory before they are executed.
 
-use crate::grpc::{Connection, boxed};
+use super::KvService;
+use crate::calls::tasks::boxed;
 use bytes::Bytes;
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::over_share;
@@ -8,7 +9,6 @@ use holdfast_connections::request_body::decode;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_shares::Resource;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tonic::{Request, Status};
 
@@ -21,9 +21,9 @@ const QUICK_OPERATIONS_MAX: u64 = 1_024;
 /// The decoder refuses messages that are nested more deeply.
 const DEPTH_MAX: u32 = 100;
 
-impl Connection {
+impl KvService<'_> {
     async fn charged_txn(
-        self: &Arc<Self>,
+        &self,
         request: Request<Bytes>,
         operations: u64,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
@@ -42,17 +42,19 @@ impl Connection {
     /// Decodes and handles a transaction. With many operations, everything up to its first wait
     /// is done off the runtime.
     pub(crate) async fn encoded_txn(
-        self: &Arc<Self>,
+        &self,
         request: Request<Bytes>,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let count = operations(request.get_ref(), QUICK_OPERATIONS_MAX);
         if count <= QUICK_OPERATIONS_MAX {
             return self.charged_txn(request, count).await;
         }
-        let connection = self.clone();
+        let connection = self.connection.clone();
         let mut handler = boxed(async move {
             let count = operations(request.get_ref(), u64::MAX);
-            connection.charged_txn(request, count).await
+            KvService::new(&connection)
+                .charged_txn(request, count)
+                .await
         });
         let begin = move || {
             // No wake-up is lost, because the handler is polled again below.
@@ -63,7 +65,7 @@ impl Connection {
         };
         let begun = boxed(async {
             let _turn = self.worker.large_request_turn(&self.memory.account()).await;
-            self.in_turn(Resource::ReadThreads, begin).await
+            self.connection.in_turn(Resource::ReadThreads, begin).await
         });
         match begun.await? {
             (Poll::Ready(answer), _) => answer,

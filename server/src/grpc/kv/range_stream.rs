@@ -1,7 +1,8 @@
 //! RangeStream: reads a range page by page at one revision.
 
-use crate::calls::work::LONG_RANGE_KEYS;
-use crate::grpc::{Connection, background_failed};
+use crate::calls::connection::Connection;
+use crate::calls::errors::background_failed;
+use crate::calls::work::{Estimator, LONG_RANGE_KEYS};
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy};
 use holdfast_connections::connection_memory::Kind;
 use holdfast_connections::long_answers::Share;
@@ -61,7 +62,7 @@ impl Pages {
         who: Arc<Identified>,
     ) -> Result<Pages, Status> {
         let range = range.into_request();
-        let is_short = range.revision <= 0 || !connection.work(&range).is_long();
+        let is_short = range.revision <= 0 || !Estimator::new(&connection).work(&range).is_long();
         let counting = connection.clone();
         let count = move || Pages::count(counting, range, who, is_short);
         let opened = match is_short {

@@ -1,9 +1,14 @@
 //! Lease keep-alives: a stream of renewals, which the leader executes.
 
-use super::{ASK_AGAIN, LeaseOf, leader_of};
-use crate::grpc::{Connection, StreamEnd, StreamGuard};
+use super::leader::{ASK_AGAIN, LeaderCalls, leader_of};
+use crate::calls::audit::CallAudit;
+use crate::calls::connection::Connection;
+use crate::calls::stream::{StreamEnd, StreamGuard, revoked};
+use crate::calls::tasks::boxed;
+use crate::grpc::access::LeaseOf;
 use futures::{FutureExt, StreamExt};
-use holdfast_auth::{Access, Caller, Denied, Policy, RequiredAccess};
+use holdfast_auth::Caller;
+use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_connections::request_body::Requests;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
@@ -14,7 +19,7 @@ use holdfast_node::state::lease_renewal::renew_leases;
 use holdfast_peer::KeepAlive;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Resource, units};
-use holdfast_state::caller_bytes;
+use holdfast_state::{Tenant, caller_bytes};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,7 +69,7 @@ impl KeepAlives {
 
     pub(crate) fn answers(self) -> impl Stream<Item = Answer> + Send {
         futures::stream::unfold(Some(self), |state| {
-            crate::grpc::boxed(async move {
+            boxed(async move {
                 let mut state = state?;
                 if state.ready.is_empty() {
                     state.renew().await;
@@ -93,7 +98,7 @@ impl KeepAlives {
             status = &mut self.end => return self.ready.push_back(Err(status)),
             // End the stream at once when its user loses access, without waiting for the next
             // request.
-            denied = self.connection.revoked(&self.who, &LeaseOf) => {
+            denied = revoked(&self.connection, &self.who, &LeaseOf) => {
                 let node = self.connection.node();
                 // With a member, its token keys are removed. Clients should try another member.
                 let is_removed = node.state.tenants.members().is_removed(node.identity.member);
@@ -128,8 +133,9 @@ impl KeepAlives {
         if let Err(refusal) = ids.iter().try_for_each(|_| traffic.check_rate(tenant)) {
             return self.refuse(status::refused(&refusal));
         }
+        let renewer = Renewer::new(&self.connection);
         let renewed = tokio::select! {
-            renewed = self.connection.keep_alive(&self.who.caller, &ids) => renewed,
+            renewed = renewer.keep_alive(&self.who.caller, &ids) => renewed,
             status = &mut self.end => Err(status),
         };
         match renewed {
@@ -138,7 +144,10 @@ impl KeepAlives {
             // requested before it.
             Err(status) if ids.len() > 1 && status.code() == Code::PermissionDenied => {
                 for id in ids {
-                    match self.connection.keep_alive(&self.who.caller, &[id]).await {
+                    match Renewer::new(&self.connection)
+                        .keep_alive(&self.who.caller, &[id])
+                        .await
+                    {
                         Ok(answers) => self.ready.extend(answers.into_iter().map(Ok)),
                         Err(status) => return self.refuse(status),
                     }
@@ -153,7 +162,7 @@ impl KeepAlives {
 
     fn refuse(&mut self, status: Status) {
         let connection = &self.connection;
-        connection.record_refusal(Rpc::LeaseKeepAlive, &self.who, &status);
+        CallAudit::new(connection).record_refusal(Rpc::LeaseKeepAlive, &self.who, &status);
         self.ready.push_back(Err(status));
     }
 
@@ -164,43 +173,38 @@ impl KeepAlives {
     }
 }
 
-impl Connection {
-    /// Waits until the caller of a stream has lost the access that it needs.
-    pub(crate) async fn revoked(&self, who: &Identified, needs: &impl RequiredAccess) -> Denied {
-        let mut changes = self.node().state.auth_changes.clone();
-        // Earlier changes are part of the state read below.
-        changes.mark_unchanged();
-        loop {
-            let auth = self.tenant.auth().clone();
-            let permits = |access: Access<'_>| access.permits(Policy::KeyScoped, needs);
-            if let Err(denied) = who.stream_access(&auth).and_then(permits) {
-                return denied;
-            }
-            // While authentication is disabled, an expired token does not end the stream.
-            let counts = auth.is_enabled();
-            drop(auth);
-            tokio::select! {
-                changed = changes.changed() => if changed.is_err() {
-                    // The state machine was dropped: the node is shutting down.
-                    return std::future::pending().await;
-                },
-                () = who.ended(), if counts => {}
-            }
+/// Renews a tenant's leases at the leader.
+pub(crate) struct Renewer<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    memory: &'a Arc<ConnectionMemory>,
+    node: &'a Node,
+    leader_calls: LeaderCalls<'a>,
+}
+
+impl<'a> Renewer<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        Renewer {
+            connection,
+            tenant: &connection.tenant,
+            memory: &connection.memory,
+            node: connection.node(),
+            leader_calls: LeaderCalls::new(connection),
         }
     }
 
     async fn keep_alive(
-        self: &Arc<Self>,
+        &self,
         caller: &Caller,
         ids: &[i64],
     ) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
         // A renewed lease existed at this revision, even if it is revoked meanwhile.
-        let before = self.header();
+        let before = self.connection.header();
         let ttls = self.renew_in_parts(caller, ids).await?;
-        let after = self.header();
-        let metrics = &self.metrics.calls;
+        let after = self.connection.header();
+        let metrics = &self.connection.metrics.calls;
         let answers = ids.iter().zip(ttls).map(|(id, ttl)| {
-            self.node().state.metrics.lease_renewed();
+            self.node.state.metrics.lease_renewed();
             pb::LeaseKeepAliveResponse {
                 header: Some(if ttl > 0 { before } else { after }),
                 id: *id,
@@ -217,11 +221,7 @@ impl Connection {
 
     /// The leader checks permissions on a thread that raft needs. So renewals that check many keys
     /// are split, and each account has one in flight.
-    async fn renew_in_parts(
-        self: &Arc<Self>,
-        caller: &Caller,
-        mut ids: &[i64],
-    ) -> Result<Vec<i64>, Status> {
+    async fn renew_in_parts(&self, caller: &Caller, mut ids: &[i64]) -> Result<Vec<i64>, Status> {
         let mut ttls = Vec::with_capacity(ids.len());
         while !ids.is_empty() {
             let (count, keys) = self
@@ -234,24 +234,30 @@ impl Connection {
                 continue;
             }
             self.memory.spend(keys);
-            let (connection, caller, part) = (self.clone(), caller.clone(), part.to_vec());
-            let end = Instant::now() + self.node().request_timeout();
-            let renewed = Box::pin(async move { connection.renew(&caller, &part).await });
-            ttls.extend(self.run_with(Resource::LeaseChecks, end, renewed).await??);
+            let (connection, caller, part) =
+                (self.connection.clone(), caller.clone(), part.to_vec());
+            let end = Instant::now() + self.node.request_timeout();
+            let renewed =
+                Box::pin(async move { Renewer::new(&connection).renew(&caller, &part).await });
+            ttls.extend(
+                self.leader_calls
+                    .run_with(Resource::LeaseChecks, end, renewed)
+                    .await??,
+            );
         }
         Ok(ttls)
     }
 
     /// Renews leases at the leader, within one request timeout.
     async fn renew(&self, caller: &Caller, ids: &[i64]) -> Result<Vec<i64>, Status> {
-        let node = self.node();
+        let node = self.node;
         let end = Instant::now() + node.request_timeout();
         let left = || end.saturating_duration_since(Instant::now());
         loop {
             let leader = tokio::time::timeout(left(), leader_of(node)).await;
             let leader = leader.map_err(|_| errors::timed_out(node.timeout_cause()))??;
             let renewed = if leader == node.identity.member {
-                let renewed = renew_leases(node, &self.tenant, caller, ids);
+                let renewed = renew_leases(node, self.tenant, caller, ids);
                 let renewed = tokio::time::timeout(left(), renewed).await;
                 renewed.unwrap_or_else(|_| Err(errors::timed_out(node.timeout_cause())))
             } else {
@@ -263,7 +269,7 @@ impl Connection {
                 let call = move |node: Arc<Node>, left| async move {
                     node.cluster.net.keep_alive(leader, request, left).await
                 };
-                self.ask_leader(leader, end, call).await
+                self.leader_calls.ask_leader(leader, end, call).await
             };
             match renewed {
                 // Renewals are idempotent, so retry with the next leader.

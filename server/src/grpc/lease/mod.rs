@@ -1,27 +1,30 @@
 //! The Lease service.
 
 pub(crate) mod keep_alive;
+mod leader;
 
-use super::kv::unexpected;
-use super::{AnswerStream, Connection, background_failed};
+use super::access::LeaseOf;
 use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::unexpected;
+use crate::calls::reader::Reader;
+use crate::calls::stream::{AnswerStream, stream_end};
 use crate::calls::work::Work;
-use holdfast_auth::{Access, Caller, Denied, KeyRange, RequiredAccess, Verb};
+use crate::calls::writer::Writer;
+use holdfast_auth::{Access, Caller, Denied, KeyRange};
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::request_body::Requests;
-use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_node::Node;
-use holdfast_node::admission::detached::start_with;
-use holdfast_node::raft::errors;
-use holdfast_peer::{CallError, LeaseTimes, TimeToLive};
+use holdfast_peer::{LeaseTimes, TimeToLive};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_shares::{Charge, Resource};
-use holdfast_state::{Answer, Command, LeaseLife, caller_bytes};
+use holdfast_shares::Resource;
+use holdfast_state::{Answer, Command, LeaseLife, Tenant, caller_bytes};
 use keep_alive::KeepAlives;
+use leader::{ASK_AGAIN, LeaderCalls, leader_of, not_leader};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tonic::{Code, Request, Status};
+use std::time::Instant;
+use tonic::{Request, Status};
 
 /// Maximum number of a lease's keys that the audit log lists individually.
 const TOLD_KEYS_MAX: usize = 1_000;
@@ -30,26 +33,39 @@ const TOLD_KEYS_MAX: usize = 1_000;
 /// number.
 const LEASE_STATUS_BYTES: u64 = 13;
 
-/// Access to read or renew a lease.
-pub(crate) struct LeaseOf;
-
-impl RequiredAccess for LeaseOf {
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
+/// The handlers of `etcdserverpb.Lease`.
+pub(crate) struct LeaseService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    node: &'a Node,
+    leader_calls: LeaderCalls<'a>,
+    reader: Reader<'a>,
+    writer: Writer<'a>,
 }
 
-/// The Lease service.
-impl Connection {
+impl<'a> LeaseService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        LeaseService {
+            connection,
+            tenant: &connection.tenant,
+            node: connection.node(),
+            leader_calls: LeaderCalls::new(connection),
+            reader: Reader::new(connection),
+            writer: Writer::new(connection),
+        }
+    }
+
     pub(crate) async fn lease_grant(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Reply<pb::LeaseGrantResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::LeaseGrant, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::LeaseGrant, request).await;
         call.run(self.grant(&call, wire)).await.map(Reply::new)
     }
 
     /// Authorizes and grants a lease.
     pub(crate) async fn grant(
-        self: &Arc<Self>,
+        &self,
         call: &Call<'_>,
         wire: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, Status> {
@@ -62,9 +78,9 @@ impl Connection {
             ttl: wire.ttl.max(self.minimum_ttl_secs()),
         };
         let command = call.authorize(command).await?;
-        match self.commit(call, command).await? {
+        match self.writer.commit(call, command).await? {
             Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
-                header: Some(self.header_at(revision)),
+                header: Some(self.connection.header_at(revision)),
                 id,
                 ttl,
                 error: String::new(),
@@ -74,19 +90,19 @@ impl Connection {
     }
 
     pub(crate) async fn lease_revoke(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Reply<pb::LeaseRevokeResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::LeaseRevoke, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::LeaseRevoke, request).await;
         call.entry().object(&format!("{:x}", wire.id));
         call.run(async {
             // The keys that this member knows.
             call.entry().concerns(|| self.keys_of(wire.id));
             let command = Command::LeaseRevoke { id: wire.id };
             let command = call.authorize(command).await?;
-            match self.commit(&call, command).await? {
+            match self.writer.commit(&call, command).await? {
                 Answer::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
-                    header: Some(self.header_at(revision)),
+                    header: Some(self.connection.header_at(revision)),
                 }),
                 _ => Err(unexpected()),
             }
@@ -96,12 +112,11 @@ impl Connection {
     }
 
     pub(crate) async fn lease_keep_alive(
-        self: &Arc<Self>,
+        &self,
         request: Request<Requests<pb::LeaseKeepAliveRequest>>,
     ) -> Result<AnswerStream<pb::LeaseKeepAliveResponse>, Status> {
-        let call = self
-            .begin_stream(Rpc::LeaseKeepAlive, request.metadata())
-            .await;
+        let call =
+            Call::begin_stream(self.connection, Rpc::LeaseKeepAlive, request.metadata()).await;
         let mut guard = call.guard();
         let opened = async {
             call.check_login()?;
@@ -115,23 +130,29 @@ impl Connection {
                 return Err(status);
             }
         };
-        let end = self.stream_end(call.wants_leader());
-        let answers = KeepAlives::new(request.into_inner(), self.clone(), who, end, guard);
+        let end = stream_end(self.connection, call.wants_leader());
+        let answers = KeepAlives::new(
+            request.into_inner(),
+            self.connection.clone(),
+            who,
+            end,
+            guard,
+        );
         Ok(Box::pin(answers.answers()))
     }
 
     pub(crate) async fn lease_time_to_live(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Reply<pb::LeaseTimeToLiveResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::LeaseTimeToLive, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::LeaseTimeToLive, request).await;
         call.entry().object(&format!("{:x}", wire.id));
         call.run(async {
             if wire.keys {
                 call.entry().concerns(|| self.keys_of(wire.id));
             }
             let authorized = call.authorize(LeaseOf).await?;
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             let caller = authorized.caller();
             let (id, keys) = (wire.id, wire.keys);
             let work = match keys {
@@ -139,11 +160,11 @@ impl Connection {
                 false => Work::default(),
             };
             let (here, share) = if work.is_long() {
-                let look = |connection: Arc<Self>, _| {
+                let look = |connection: Arc<Connection>, _| {
                     let caller = caller.clone();
-                    move || Ok(connection.lease_here(&caller, id, keys)?)
+                    move || Ok(LeaseService::new(&connection).lease_here(&caller, id, keys)?)
                 };
-                let (here, share) = self.read_long(work, look).await?;
+                let (here, share) = self.reader.read_long(work, look).await?;
                 (here, Some(share))
             } else {
                 (self.lease_here(caller, id, keys)?, None)
@@ -153,7 +174,7 @@ impl Connection {
                 Some((_, keys)) => self.life_of(caller, id).await?.map(|time| (time, keys)),
                 None => None,
             };
-            let header = Some(self.header());
+            let header = Some(self.connection.header());
             let answer = move || {
                 Reply::new(match time {
                     Some((time, keys)) => pb::LeaseTimeToLiveResponse {
@@ -176,6 +197,7 @@ impl Connection {
             };
             Ok(match share {
                 Some(share) => self
+                    .connection
                     .in_turn(Resource::ReadThreads, answer)
                     .await?
                     .with_share(share),
@@ -186,10 +208,10 @@ impl Connection {
     }
 
     pub(crate) async fn lease_leases(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Reply<pb::LeaseLeasesResponse>, Status> {
-        let (call, _) = self.begin(Rpc::LeaseLeases, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::LeaseLeases, request).await;
         call.run(async {
             let authorized = call.authorize(LeaseOf).await?;
             let caller = authorized.caller().clone();
@@ -200,29 +222,28 @@ impl Connection {
                 keys: leases,
                 bytes: leases * LEASE_STATUS_BYTES,
             };
-            self.read_list(work, move |connection| {
-                let tenant = &connection.tenant;
-                let leases =
-                    connection.judged(&caller, |access| tenant.visible_leases(access, &caller))?;
-                Ok(pb::LeaseLeasesResponse {
-                    header: Some(connection.header()),
-                    leases: leases
-                        .into_iter()
-                        .map(|id| pb::LeaseStatus { id })
-                        .collect(),
+            self.reader
+                .read_list(work, move |connection| {
+                    let tenant = &connection.tenant;
+                    let leases = LeaseService::new(connection)
+                        .judged(&caller, |access| tenant.visible_leases(access, &caller))?;
+                    Ok(pb::LeaseLeasesResponse {
+                        header: Some(connection.header()),
+                        leases: leases
+                            .into_iter()
+                            .map(|id| pb::LeaseStatus { id })
+                            .collect(),
+                    })
                 })
-            })
-            .await
+                .await
         })
         .await
     }
-}
 
-impl Connection {
     /// Minimum TTL of a lease: one and a half election timeouts, in whole seconds
     /// (docs/etcd-behaviour.md §3.8).
     fn minimum_ttl_secs(&self) -> i64 {
-        let millis = self.node().config.election_timeout.as_millis() * 3 / 2;
+        let millis = self.node.config.election_timeout.as_millis() * 3 / 2;
         i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
@@ -249,7 +270,7 @@ impl Connection {
         id: i64,
         keys: bool,
     ) -> Result<Option<LeaseLife>, Status> {
-        let now = self.node().state.clock.now();
+        let now = self.node.state.clock.now();
         self.judged(caller, |access| {
             self.tenant
                 .lease_time_to_live_for(access, caller, id, keys, now)
@@ -279,7 +300,7 @@ impl Connection {
 
     /// The remaining TTL of a lease, according to the leader.
     async fn life_of(&self, caller: &Caller, id: i64) -> Result<Option<LeaseTimes>, Status> {
-        let node = self.node();
+        let node = self.node;
         let begun = Instant::now();
         loop {
             let leader = leader_of(node).await?;
@@ -306,7 +327,7 @@ impl Connection {
                 let call = move |node: Arc<Node>, left| async move {
                     node.cluster.net.time_to_live(leader, request, left).await
                 };
-                self.ask_leader(leader, end, call).await
+                self.leader_calls.ask_leader(leader, end, call).await
             };
             match answer {
                 Err(status)
@@ -319,86 +340,4 @@ impl Connection {
             }
         }
     }
-
-    /// Waits for one of a resource, at most until `end`, and runs `work` with it in a task of its
-    /// own. Cancelling the call then does not stop the work.
-    pub(crate) async fn run_with<T: Send + 'static>(
-        &self,
-        resource: Resource,
-        end: Instant,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Status> {
-        let account = self.memory.account();
-        let start = move |charge: Charge| {
-            // A handler that is delayed does not notice its timeout.
-            (Instant::now() < end).then(|| {
-                tokio::spawn(async move {
-                    let _charge = charge;
-                    work.await
-                })
-            })
-        };
-        let started = tokio::time::timeout_at(end.into(), start_with(&account, resource, start));
-        match started.await {
-            Ok(Some(Some(work))) => work.await.map_err(|_| background_failed()),
-            Ok(Some(None)) | Err(_) => Err(errors::timed_out(self.node().timeout_cause())),
-            Ok(None) => Err(background_failed()),
-        }
-    }
-
-    /// Calls the leader, within the account's share of such calls. `call` gets the time that is
-    /// left.
-    pub(crate) async fn ask_leader<T: Send + 'static, F>(
-        &self,
-        leader: u64,
-        end: Instant,
-        call: impl FnOnce(Arc<Node>, Duration) -> F + Send + 'static,
-    ) -> Result<T, Status>
-    where
-        F: Future<Output = Result<T, CallError>> + Send + 'static,
-    {
-        let node = self.worker.node.clone();
-        // A client must not be able to cancel it: many resets close the connection between members.
-        let asked = self.run_with(Resource::LeaderCalls, end, async move {
-            let answer = call(node.clone(), end.saturating_duration_since(Instant::now()));
-            tokio::select! {
-                answer = answer => Some(answer),
-                () = node.another_leads(leader) => None,
-            }
-        });
-        let answer = asked.await?.ok_or_else(not_leader)?;
-        answer.map_err(|error| self.not_asked(error))
-    }
-
-    /// Converts the error of a request to the leader.
-    fn not_asked(&self, error: CallError) -> Status {
-        match error {
-            // For lease requests, the leader uses this code only for `not leader`.
-            CallError::Answered(status) if status.code() == Code::FailedPrecondition => {
-                not_leader()
-            }
-            CallError::Answered(status) => status,
-            CallError::Deadline => errors::timed_out(self.node().timeout_cause()),
-            CallError::Refused(_)
-            | CallError::Revoked
-            | CallError::NobodyListens(_)
-            | CallError::Unreachable(_)
-            | CallError::Malformed(_) => not_leader(),
-        }
-    }
-}
-
-/// Delay before the next leader is asked.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(50);
-
-/// The member is not the leader, or cannot be reached.
-pub(crate) fn not_leader() -> Status {
-    status::failed(Failure::NotLeader)
-}
-
-/// Returns the leader. Without one, lease calls fail with `no leader` and not with a timeout like
-/// writes, as in etcd.
-pub(crate) async fn leader_of(node: &Node) -> Result<u64, Status> {
-    let leader = node.leader().await;
-    leader.map_err(|_| status::failed(Failure::NoLeader))
 }

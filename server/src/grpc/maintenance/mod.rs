@@ -2,27 +2,25 @@
 
 pub(crate) mod snapshot;
 
-use super::kv::{refuse, unexpected};
-use super::{AnswerStream, Connection};
+use super::access::{Whole, check_admin};
 use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::{refuse, unexpected};
+use crate::calls::stream::AnswerStream;
+use crate::calls::writer::Writer;
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_connections::answer_body::Reply;
+use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_grpc_api::{status, to_wire};
 use holdfast_login::Identified;
-use holdfast_node::version;
+use holdfast_node::{Node, version};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Resource, units};
-use holdfast_state::{Alarm, AlarmKind, Answer, Command, Refusal};
+use holdfast_state::{Alarm, AlarmKind, Answer, Command, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Status};
-
-pub(crate) struct Whole;
-
-impl RequiredAccess for Whole {
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
-}
 
 /// Access to change alarms.
 struct ChangeAlarms;
@@ -38,13 +36,31 @@ impl RequiredAccess for ChangeAlarms {
 /// The quota that etcd reports if none is set, in bytes.
 const QUOTA_SHOWN_WITHOUT_LIMIT: i64 = i64::MAX;
 
-/// The Maintenance service.
-impl Connection {
+/// The handlers of `etcdserverpb.Maintenance`.
+pub(crate) struct MaintenanceService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    memory: &'a Arc<ConnectionMemory>,
+    node: &'a Node,
+    writer: Writer<'a>,
+}
+
+impl<'a> MaintenanceService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        MaintenanceService {
+            connection,
+            tenant: &connection.tenant,
+            memory: &connection.memory,
+            node: connection.node(),
+            writer: Writer::new(connection),
+        }
+    }
+
     pub(crate) async fn alarm(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Reply<pb::AlarmResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Alarm, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Alarm, request).await;
         call.run(async {
             use pb::alarm_request::AlarmAction;
             call.authorize(Whole).await?;
@@ -66,7 +82,7 @@ impl Connection {
             }
             let changed = match (action, kind) {
                 (AlarmAction::Get, kind) => {
-                    self.linearizable().await?;
+                    self.connection.linearizable().await?;
                     let wanted = |alarm: &Alarm| {
                         kind.is_none_or(|kind| alarm.kind == kind)
                             && (wire.member_id == 0 || alarm.member == wire.member_id)
@@ -88,7 +104,7 @@ impl Connection {
                 }
             };
             Ok(pb::AlarmResponse {
-                header: Some(self.header()),
+                header: Some(self.connection.header()),
                 alarms: changed.into_iter().map(to_wire::alarm).collect(),
             })
         })
@@ -97,13 +113,13 @@ impl Connection {
     }
 
     pub(crate) async fn status(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Reply<pb::StatusResponse>, Status> {
-        let (call, _) = self.begin(Rpc::Status, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::Status, request).await;
         call.run(async {
             call.authorize(Whole).await?;
-            let node = self.node();
+            let node = self.node;
             let status = &node.raft.status;
             let mut errors: Vec<String> = self
                 .tenant
@@ -135,7 +151,7 @@ impl Connection {
             // At least 1, because clients divide by the size.
             let size = (self.tenant.size_bytes() as i64).max(1);
             Ok(pb::StatusResponse {
-                header: Some(self.header()),
+                header: Some(self.connection.header()),
                 version: version::COMPATIBLE.to_owned(),
                 db_size: size,
                 leader: status.leader(),
@@ -158,21 +174,21 @@ impl Connection {
     }
 
     pub(crate) async fn defragment(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Reply<pb::DefragmentResponse>, Status> {
-        let (call, _) = self.begin(Rpc::Defragment, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::Defragment, request).await;
         call.run(async {
             call.authorize(Whole).await?;
             let begun = Instant::now();
             // The store frees disk space by itself. This only deletes the rows that compaction has
             // marked.
-            self.node()
+            self.node
                 .store
                 .compaction
-                .wait_until_removed(&self.tenant, self.tenant.compacted())
+                .wait_until_removed(self.tenant, self.tenant.compacted())
                 .await;
-            self.node().store.metrics.defragmented(begun.elapsed());
+            self.node.store.metrics.defragmented(begun.elapsed());
             // Defragment responses carry no header (docs/etcd-behaviour.md §1.3).
             Ok(pb::DefragmentResponse { header: None })
         })
@@ -181,15 +197,15 @@ impl Connection {
     }
 
     pub(crate) async fn hash(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::HashRequest>,
     ) -> Result<Reply<pb::HashResponse>, Status> {
-        let (call, _) = self.begin(Rpc::Hash, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::Hash, request).await;
         call.run(async {
             call.authorize(Whole).await?;
             let hash = self.hash_of(call.who()?, 0).await?;
             Ok(pb::HashResponse {
-                header: Some(self.header_at(hash.revision)),
+                header: Some(self.connection.header_at(hash.revision)),
                 hash: hash.hash,
             })
         })
@@ -198,16 +214,16 @@ impl Connection {
     }
 
     pub(crate) async fn hash_kv(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Reply<pb::HashKvResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::HashKv, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::HashKv, request).await;
         call.run(async {
             call.authorize(Whole).await?;
-            self.catch_up(Rpc::HashKv).await?;
+            self.connection.catch_up(Rpc::HashKv).await?;
             let hash = self.hash_of(call.who()?, wire.revision).await?;
             Ok(pb::HashKvResponse {
-                header: Some(self.header_at(hash.revision)),
+                header: Some(self.connection.header_at(hash.revision)),
                 hash: hash.hash,
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.hash_revision,
@@ -218,16 +234,16 @@ impl Connection {
     }
 
     pub(crate) async fn snapshot(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<AnswerStream<pb::SnapshotResponse>, Status> {
-        let call = self.begin_stream(Rpc::Snapshot, request.metadata()).await;
+        let call = Call::begin_stream(self.connection, Rpc::Snapshot, request.metadata()).await;
         call.entry().concerns(|| [KeyRange::All]);
         let mut guard = call.guard();
         match call.open(call.authorize(Whole)).await {
             Ok(_) => {
                 let who = call.who()?.clone();
-                Ok(snapshot::stream(self.clone(), who, guard))
+                Ok(snapshot::stream(self.connection.clone(), who, guard))
             }
             Err(status) => {
                 guard.code = status.code();
@@ -237,14 +253,14 @@ impl Connection {
     }
 
     pub(crate) async fn move_leader(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Reply<pb::MoveLeaderResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::MoveLeader, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::MoveLeader, request).await;
         call.entry().object(&format!("{:x}", wire.target_id));
         call.run(async {
             call.authorize(Whole).await?;
-            self.node().move_leader(wire.target_id).await?;
+            self.node.move_leader(wire.target_id).await?;
             Ok(pb::MoveLeaderResponse { header: None })
         })
         .await
@@ -252,22 +268,21 @@ impl Connection {
     }
 
     pub(crate) async fn downgrade(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Reply<pb::DowngradeResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::Downgrade, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::Downgrade, request).await;
         call.entry().object(&wire.version);
         call.run(async {
             use pb::downgrade_request::DowngradeAction;
             call.authorize(Whole).await?;
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             let action = DowngradeAction::try_from(wire.action)
                 .map_err(|_| refuse(Refusal::Malformed("unknown downgrade action")))?;
-            let cluster =
-                version::cluster_version(&self.node().state.tenants).ok_or_else(|| {
-                    let text = "etcdserver: cluster version not found during downgrade";
-                    Status::failed_precondition(text)
-                })?;
+            let cluster = version::cluster_version(&self.node.state.tenants).ok_or_else(|| {
+                let text = "etcdserver: cluster version not found during downgrade";
+                Status::failed_precondition(text)
+            })?;
             if action != DowngradeAction::Cancel {
                 let target = version::minor(&wire.version).ok_or_else(|| {
                     Status::invalid_argument("etcdserver: wrong downgrade target version format")
@@ -283,33 +298,32 @@ impl Connection {
                 return Err(Status::failed_precondition("etcdserver: not capable"));
             }
             Ok(pb::DowngradeResponse {
-                header: Some(self.header()),
+                header: Some(self.connection.header()),
                 version: version::of_cluster(cluster),
             })
         })
         .await
         .map(Reply::new)
     }
-}
 
-impl Connection {
     async fn change_alarm(&self, call: &Call<'_>, command: Command) -> Result<Vec<Alarm>, Status> {
         let command = call.authorize(command).await?;
-        match self.commit(call, command).await? {
+        match self.writer.commit(call, command).await? {
             Answer::Done { alarms, .. } => Ok(alarms),
             _ => Err(unexpected()),
         }
     }
 
     async fn hash_of(
-        self: &Arc<Self>,
+        &self,
         who: &Identified,
         revision: i64,
     ) -> Result<holdfast_state::KvHash, Status> {
         self.memory
             .spend(self.tenant.size_bytes() / units::TRANSFERRED_BYTES);
-        let connection = self.clone();
+        let connection = self.connection.clone();
         let hash = self
+            .connection
             .in_turn(Resource::Hashes, move || {
                 let begun = Instant::now();
                 holdfast_traces::enter(holdfast_traces::Phase::Store, begun);
@@ -319,7 +333,7 @@ impl Connection {
                 hash.map_err(refuse)
             })
             .await?;
-        snapshot::check(self, who)?;
+        check_admin(self.connection, who)?;
         hash
     }
 }

@@ -4,13 +4,14 @@
 //! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
 //! so that no view of the store stays open for long.
 
+use crate::calls::connection::Connection;
 use crate::calls::file_stream::{self, QUEUED_MESSAGES, Sender};
-use crate::grpc::{AnswerStream, Connection, StreamGuard, off_runtime};
+use crate::calls::stream::{AnswerStream, StreamGuard};
+use crate::calls::tasks::off_runtime;
+use crate::grpc::access::check_admin;
 use bytes::Bytes;
-use holdfast_auth::Denied;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{ExportError, Layout, SpareFile};
-use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
@@ -65,19 +66,6 @@ fn unwritten(error: io::Error) -> Status {
     }
 }
 
-/// Checks that the caller of a running snapshot may still read everything.
-///
-/// # Errors
-/// The status for the client if it may not.
-pub(crate) fn check(connection: &Connection, who: &Identified) -> Result<(), Status> {
-    let auth = connection.tenant.auth();
-    match who.stream_access(&auth) {
-        Ok(access) if access.is_admin() => Ok(()),
-        Ok(_) => Err(status::denied(Denied::NotPermitted)),
-        Err(denied) => Err(status::denied(denied)),
-    }
-}
-
 async fn send(
     connection: &Arc<Connection>,
     who: &Identified,
@@ -106,7 +94,7 @@ async fn send(
         remaining: length,
     };
     while let Some(piece) = received.recv().await {
-        check(connection, who)?;
+        check_admin(connection, who)?;
         client.send(piece).await?;
     }
     let written = writing.await.unwrap_or_else(|error| Err(error.into()));
@@ -120,7 +108,7 @@ async fn send(
             rest.read_exact(&mut piece).map(|()| (rest, piece))
         };
         (rest, piece) = off_runtime(read).await?.map_err(unwritten)?;
-        check(connection, who)?;
+        check_admin(connection, who)?;
         client.send(piece.into()).await?;
     }
     client.send(hash).await?;

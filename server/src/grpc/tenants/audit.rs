@@ -1,8 +1,10 @@
 //! Shows the administrators of a tenant its audit records.
 
+use super::TenantsService;
+use crate::calls::call::Call;
 use crate::calls::file_stream::{self, Sender};
-use crate::grpc::maintenance::snapshot::check;
-use crate::grpc::{AnswerStream, Connection};
+use crate::calls::stream::AnswerStream;
+use crate::grpc::access::check_admin;
 use holdfast_audit::read::{self, Filter, FilterError, Grep, ReadError, TimePrefix};
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_config::AuditSink;
@@ -11,7 +13,6 @@ use holdfast_proto::{Rpc, admin as pb};
 use holdfast_shares::Resource;
 use holdfast_state::DEFAULT_TENANT;
 use std::path::PathBuf;
-use std::sync::Arc;
 use tonic::{Request, Status};
 
 /// Maximum bytes of records in a message.
@@ -29,14 +30,12 @@ impl RequiredAccess for AuditRecords {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-impl Connection {
+impl TenantsService<'_> {
     pub(crate) async fn tenant_audit(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantAuditRequest>,
     ) -> Result<AnswerStream<pb::TenantAuditResponse>, Status> {
-        let call = self
-            .begin_stream(Rpc::TenantAudit, request.metadata())
-            .await;
+        let call = Call::begin_stream(self.connection, Rpc::TenantAudit, request.metadata()).await;
         let mut guard = call.guard();
         let opened = call.open(async {
             call.authorize(AuditRecords).await?;
@@ -46,10 +45,10 @@ impl Connection {
         let (logs, filter, who) = opened
             .await
             .inspect_err(|status| guard.code = status.code())?;
-        let connection = self.clone();
+        let connection = self.connection.clone();
         let handler = move |mut sender| async move {
             for log in logs {
-                connection
+                TenantsService::new(&connection)
                     .search(log, filter.clone(), &who, &mut sender)
                     .await?;
             }
@@ -72,13 +71,15 @@ impl Connection {
         sender: &mut Sender<pb::TenantAuditResponse>,
     ) -> Result<(), Status> {
         let open = move || read::grep_with_retained(&log, filter);
-        let opened = self.in_turn(Resource::ReadThreads, open).await?;
+        let opened = self.connection.in_turn(Resource::ReadThreads, open).await?;
         let mut rest = Some(opened.map_err(unreadable)?);
         while let Some(grep) = rest {
-            let page = self.in_turn(Resource::ReadThreads, move || read_page(grep));
+            let page = self
+                .connection
+                .in_turn(Resource::ReadThreads, move || read_page(grep));
             let records;
             (records, rest) = page.await?.map_err(unreadable)?;
-            check(self, who)?;
+            check_admin(self.connection, who)?;
             if !records.is_empty() {
                 sender.send(pb::TenantAuditResponse { records }).await?;
             }
@@ -114,8 +115,7 @@ impl Connection {
     }
 
     fn audit_logs(&self) -> Result<Vec<PathBuf>, Status> {
-        let node = self.node();
-        let sinks = &node.config.for_profile(node.identity.profile).audit_sinks;
+        let sinks = &self.settings.audit_sinks;
         let files = sinks.iter().filter_map(|sink| match sink {
             AuditSink::File(path) => Some(path),
             _ => None,

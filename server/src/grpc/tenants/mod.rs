@@ -2,24 +2,28 @@
 
 pub(crate) mod audit;
 
-use super::Connection;
-use super::kv::unexpected;
 use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::unexpected;
+use crate::calls::writer::Writer;
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_bootstrap::Identity;
+use holdfast_config::{Config, ProfileSettings};
 use holdfast_connections::answer_body::Reply;
 use holdfast_grpc_api::status;
 use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge,
 };
 use holdfast_login::unix_now;
+use holdfast_node::admission::Admission;
+use holdfast_node::state::State;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Answer, Command, DEFAULT_LIMITS, TenantChange, TenantError, TenantLimit, TenantLimits,
+    Answer, Command, DEFAULT_LIMITS, Tenant, TenantChange, TenantError, TenantLimit, TenantLimits,
     TenantMode, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
-use std::collections::BTreeSet;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::SystemTime;
 use tonic::{Request, Status};
@@ -42,13 +46,37 @@ impl RequiredAccess for LookAtTenants {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-/// The Tenants service.
-impl Connection {
+/// The handlers of `holdfast.admin.v1.Tenants`.
+pub(crate) struct TenantsService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    state: &'a State,
+    admission: &'a Admission,
+    config: &'a Config,
+    identity: &'a Identity,
+    settings: &'a ProfileSettings,
+    writer: Writer<'a>,
+}
+
+impl<'a> TenantsService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        TenantsService {
+            connection,
+            tenant: &connection.tenant,
+            state: &connection.node().state,
+            admission: &connection.node().admission,
+            config: &connection.node().config,
+            identity: &connection.node().identity,
+            settings: connection.node().settings(),
+            writer: Writer::new(connection),
+        }
+    }
+
     pub(crate) async fn tenant_create(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantCreateRequest>,
     ) -> Result<Reply<pb::TenantCreateResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantCreate, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantCreate, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
@@ -66,7 +94,7 @@ impl Connection {
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
             let mut warning = String::new();
-            if self.node().config.lacks_backup_key() {
+            if self.config.lacks_backup_key() {
                 warning.push_str(super::maintenance::snapshot::NO_BACKUP_KEY);
                 tracing::warn!("{warning}");
             }
@@ -77,16 +105,16 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_list(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantListRequest>,
     ) -> Result<Reply<pb::TenantListResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantList, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantList, request).await;
         call.entry().object(&wire.name);
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             call.authorize(LookAtTenants(RequiredRole::PlatformAdmin))
                 .await?;
-            let registry = self.node().state.tenants.registry();
+            let registry = self.state.tenants.registry();
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
             if wire.name.is_empty() {
@@ -119,10 +147,10 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_update(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantUpdateRequest>,
     ) -> Result<Reply<pb::TenantUpdateResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantUpdate, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantUpdate, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
@@ -140,10 +168,10 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_rename(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantRenameRequest>,
     ) -> Result<Reply<pb::TenantRenameResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantRename, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantRename, request).await;
         call.entry()
             .object(&format!("{}, {}", wire.name, wire.new_name));
         call.run(async {
@@ -159,10 +187,10 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_set_mode(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantSetModeRequest>,
     ) -> Result<Reply<pb::TenantSetModeResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantSetMode, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantSetMode, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
@@ -186,10 +214,10 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_delete(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantDeleteRequest>,
     ) -> Result<Reply<pb::TenantDeleteResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantDelete, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantDelete, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
@@ -217,10 +245,10 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_undelete(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantUndeleteRequest>,
     ) -> Result<Reply<pb::TenantUndeleteResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantUndelete, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantUndelete, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             let change = TenantChange::Undelete { name: wire.name };
@@ -232,16 +260,17 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_register_client_cas(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantRegisterClientCasRequest>,
     ) -> Result<Reply<pb::TenantRegisterClientCasResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantRegisterClientCas, request).await;
+        let (call, wire) =
+            Call::begin(self.connection, Rpc::TenantRegisterClientCas, request).await;
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             let (id, record) = {
-                let registry = self.node().state.tenants.registry();
+                let registry = self.state.tenants.registry();
                 let (id, record) = registry
                     .named(&wire.name)
                     .ok_or_else(|| refused(TenantError::NotFound))?;
@@ -267,14 +296,14 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_get_own(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantGetOwnRequest>,
     ) -> Result<Reply<pb::TenantGetOwnResponse>, Status> {
-        let (call, _) = self.begin(Rpc::TenantGetOwn, request).await;
+        let (call, _) = Call::begin(self.connection, Rpc::TenantGetOwn, request).await;
         call.run(async {
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             // A client can then rely on this member accepting the CAs in the response.
-            self.node().state.until_tenants_known().await;
+            self.state.until_tenants_known().await;
             call.authorize(LookAtTenants(RequiredRole::Admin)).await?;
             let record = self.own_record()?;
             let tenant = Some(self.shown(self.tenant.id, &record));
@@ -285,13 +314,13 @@ impl Connection {
     }
 
     pub(crate) async fn tenant_set_client_cas(
-        self: &Arc<Self>,
+        &self,
         request: Request<pb::TenantSetClientCasRequest>,
     ) -> Result<Reply<pb::TenantSetClientCasResponse>, Status> {
-        let (call, wire) = self.begin(Rpc::TenantSetClientCas, request).await;
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantSetClientCas, request).await;
         call.run(async {
             call.check_policy().await?;
-            self.linearizable().await?;
+            self.connection.linearizable().await?;
             let record = self.own_record()?;
             let request = RegistrationRequest {
                 applicant: Applicant::Tenant,
@@ -299,9 +328,10 @@ impl Connection {
                 accepts_platform_ca: wire.accepts_platform_ca,
                 proof_pem: &wire.proof_pem,
                 keeps_access: self
+                    .connection
                     .certificate
                     .as_deref()
-                    .filter(|_| self.is_of_tenant && !wire.force),
+                    .filter(|_| self.connection.is_of_tenant && !wire.force),
             };
             let verified = self
                 .registration_check()
@@ -314,15 +344,11 @@ impl Connection {
         .map(Reply::new)
     }
 
-    async fn change_tenant(
-        self: &Arc<Self>,
-        call: &Call<'_>,
-        command: Command,
-    ) -> Result<pb::Tenant, Status> {
+    async fn change_tenant(&self, call: &Call<'_>, command: Command) -> Result<pb::Tenant, Status> {
         let command = call.authorize(command).await?;
-        match self.commit(call, command).await? {
+        match self.writer.commit(call, command).await? {
             Answer::Tenant(id, record) => {
-                self.node().state.until_tenants_known().await;
+                self.state.until_tenants_known().await;
                 Ok(self.shown(id, &record))
             }
             _ => Err(unexpected()),
@@ -330,35 +356,26 @@ impl Connection {
     }
 
     fn own_record(&self) -> Result<Arc<TenantRecord>, Status> {
-        let record = self
-            .node()
-            .state
-            .tenants
-            .registry()
-            .get(self.tenant.id)
-            .cloned();
+        let record = self.state.tenants.registry().get(self.tenant.id).cloned();
         record.ok_or_else(|| refused(TenantError::NotFound))
     }
 
     fn registration_check(&self) -> RegistrationCheck<'_> {
         RegistrationCheck {
-            cluster: self.node().identity.cluster,
-            tls: self.tls.as_ref().map(|tls| &tls.tls),
+            cluster: self.identity.cluster,
+            tls: self.connection.tls.as_ref().map(|tls| &tls.tls),
             now: SystemTime::now(),
         }
     }
 
     /// Avoids creating a tenant whose CAs cannot be registered afterwards.
-    async fn check_future_cas(
-        self: &Arc<Self>,
-        wire: &pb::TenantCreateRequest,
-    ) -> Result<(), Status> {
-        self.linearizable().await?;
+    async fn check_future_cas(&self, wire: &pb::TenantCreateRequest) -> Result<(), Status> {
+        self.connection.linearizable().await?;
         let cas = self
             .registration_check()
             .preview(&wire.client_ca_pem)
             .map_err(refused)?;
-        let registry = self.node().state.tenants.registry();
+        let registry = self.state.tenants.registry();
         if let Some((_, record)) = registry.named(&wire.name)
             && record.client_cas.is_empty()
             && !record.accepts_platform_ca
@@ -381,11 +398,11 @@ impl Connection {
             TenantMode::Frozen => pb::TenantMode::Frozen,
         };
         let limits = record.limits.iter();
-        let traffic = self.node().admission.traffic.find(id);
+        let traffic = self.admission.traffic.find(id);
         let (connections, counts) = traffic
             .map(|traffic| (traffic.connections(), traffic.counts()))
             .unwrap_or_default();
-        let tenant = self.node().state.tenants.get(id);
+        let tenant = self.state.tenants.get(id);
         let alarms = tenant.iter().flat_map(|tenant| tenant.alarms());
         let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
         let usage = tenant.map(|tenant| pb::TenantUsage {
@@ -399,14 +416,14 @@ impl Connection {
             requests: counts.all_requests() as i64,
             received_bytes: counts.received_bytes as i64,
             sent_bytes: counts.sent_bytes as i64,
-            units: self.node().admission.accounts.units_of(id) as i64,
+            units: self.admission.accounts.units_of(id) as i64,
         });
         let pems = record.client_cas.iter();
         let (uid, challenge) = match record.uid {
             TenantUid(0) => Default::default(),
             uid => (
                 uid.to_string(),
-                challenge(self.node().identity.cluster, record).to_string(),
+                challenge(self.identity.cluster, record).to_string(),
             ),
         };
         pb::Tenant {

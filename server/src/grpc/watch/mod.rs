@@ -3,7 +3,11 @@
 
 pub(crate) mod sink;
 
-use super::{AnswerStream, Connection, StreamEnd, StreamGuard};
+use super::access::check_watched_key;
+use crate::calls::audit::CallAudit;
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::stream::{AnswerStream, StreamEnd, StreamGuard, stream_end};
 use futures::stream::FuturesUnordered;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_connections::long_answers::Share;
@@ -11,17 +15,17 @@ use holdfast_connections::request_body::Requests;
 use holdfast_grpc_api::{from_wire, status};
 use holdfast_login::{How, Identified};
 use holdfast_node::audit::Entry;
+use holdfast_node::state::State;
 use holdfast_proto::{Rpc, encoded, etcdserverpb as pb};
-use holdfast_shares::{Account, Charge, units};
-use holdfast_state::Refusal;
+use holdfast_shares::units;
+use holdfast_state::Tenant;
 use holdfast_state::watch::{
     Delivery, DeliveryKind, INTERRUPTED, Message, SharedSink, StreamId, WatchRequest,
 };
-use sink::Sink;
+use sink::{Sink, next_stream_id};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
 use tokio::task::JoinSet;
@@ -31,47 +35,27 @@ use tonic::{Request, Status};
 /// Maximum number of requests handled before the next events are sent.
 const REQUESTS_PER_TURN: usize = 64;
 
-static NEXT_STREAM: AtomicU64 = AtomicU64::new(1);
-
-pub(crate) fn next_stream_id() -> StreamId {
-    StreamId(NEXT_STREAM.fetch_add(1, Ordering::Relaxed))
+/// The handlers of `etcdserverpb.Watch`.
+pub(crate) struct WatchService<'a> {
+    connection: &'a Arc<Connection>,
+    tenant: &'a Arc<Tenant>,
+    state: &'a State,
 }
 
-/// The Watch service.
-impl Connection {
-    /// The queue of a new stream of the hub. `charge` is that for the stream.
-    pub(crate) fn sink(
-        &self,
-        id: StreamId,
-        account: Arc<Account>,
-        charge: Option<Arc<Charge>>,
-    ) -> Arc<Sink> {
-        Arc::new(Sink::new(
-            id,
-            self.node().state.tenants.inbox().clone(),
-            self.worker.mailbox.clone(),
-            self.node().admission.long_answers.clone(),
-            self.memory.clone(),
-            account,
-            charge,
-        ))
-    }
-
-    /// Refuses to watch keys that cannot exist: the keys of all watches share a memory limit.
-    pub(crate) fn check_watched_key(&self, length: usize) -> Result<(), Status> {
-        match self.node().settings().max_key_bytes {
-            Some(limit) if length > limit.get() => {
-                Err(status::refused(&Refusal::KeyTooLong { limit: limit.get() }))
-            }
-            _ => Ok(()),
+impl<'a> WatchService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        WatchService {
+            connection,
+            tenant: &connection.tenant,
+            state: &connection.node().state,
         }
     }
 
     pub(crate) async fn watch(
-        self: &Arc<Self>,
+        &self,
         request: Request<Requests<pb::WatchRequest>>,
     ) -> Result<AnswerStream<encoded::WatchResponse>, Status> {
-        let call = self.begin_stream(Rpc::Watch, request.metadata()).await;
+        let call = Call::begin_stream(self.connection, Rpc::Watch, request.metadata()).await;
         let mut guard = call.guard();
         // An unauthenticated client gets a stream that rejects every watch
         // (docs/etcd-behaviour.md §3.7).
@@ -99,12 +83,17 @@ impl Connection {
                 }
             }));
         }
-        ends.push(self.stream_end(call.wants_leader()));
+        ends.push(stream_end(self.connection, call.wants_leader()));
         let id = next_stream_id();
-        let sink = self.sink(id, call.account().clone(), guard.charge.clone());
+        let sink = Sink::new(
+            self.connection,
+            id,
+            call.account().clone(),
+            guard.charge.clone(),
+        );
         self.tenant.watch_stream_opened();
         let shared: SharedSink = sink.clone();
-        self.node().state.tenants.inbox().push(Message::Open {
+        self.state.tenants.inbox().push(Message::Open {
             stream: id,
             tenant: self.tenant.id,
             sink: shared,
@@ -114,7 +103,7 @@ impl Connection {
             requests: Some(request.into_inner()),
             failed: false,
             sink,
-            connection: self.clone(),
+            connection: self.connection.clone(),
             who,
             ends,
             waiting: None,
@@ -211,7 +200,7 @@ impl WatchStream {
     fn create(&mut self, request: WatchRequest) {
         let begun = Instant::now();
         let who = self.who.as_ref().ok();
-        let entry = self.connection.audit_entry(Rpc::Watch, who);
+        let entry = CallAudit::new(&self.connection).audit_entry(Rpc::Watch, who);
         entry.required_access(&Watched(&request));
         if who.is_some()
             && let Err(refusal) = self.connection.traffic.check_rate(&self.connection.tenant)
@@ -222,10 +211,7 @@ impl WatchStream {
             return self.created(request, Err(status), &entry, begun);
         }
         let now = who.map(|who| permit(&self.connection, who, &request));
-        if let Err(status) = self
-            .connection
-            .check_watched_key(longest_key(&request.keys))
-        {
+        if let Err(status) = check_watched_key(&self.connection, longest_key(&request.keys)) {
             return self.created(request, Err(status), &entry, begun);
         }
         let is_late = matches!(now, Some(Err(Denied::NotPermitted))) && self.connection.may_lag();
@@ -244,7 +230,7 @@ impl WatchStream {
             let is_granted = permit(&connection, &who, &request).is_ok();
             let taken = match caught_up {
                 Ok(()) if is_granted && entry.is_strict() => {
-                    let taken = connection.record_begin(&entry).await;
+                    let taken = CallAudit::new(&connection).record_begin(&entry).await;
                     taken.map_err(|()| status::audit_unavailable())
                 }
                 caught_up => caught_up,
@@ -260,8 +246,7 @@ impl WatchStream {
         entry: &Entry,
         begun: Instant,
     ) {
-        self.connection
-            .record(entry, granted.as_ref().err(), begun.elapsed());
+        CallAudit::new(&self.connection).record(entry, granted.as_ref().err(), begun.elapsed());
         match granted {
             Ok(caller) => self.ask(Message::Create {
                 stream: self.id,

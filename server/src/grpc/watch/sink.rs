@@ -1,5 +1,6 @@
 //! The queue between the watch hub and one watch stream.
 
+use crate::calls::connection::Connection;
 use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_connections::long_answers::{LongAnswers, Share};
 use holdfast_node::raft::mailbox::Mailbox;
@@ -9,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -83,21 +85,20 @@ pub(crate) struct Sink {
 }
 
 impl Sink {
+    /// The queue of a new stream of the hub. `charge` is that for the stream.
     pub(crate) fn new(
+        connection: &Connection,
         stream: StreamId,
-        inbox: Arc<Inbox>,
-        mailbox: Arc<Mailbox>,
-        long_answers: Arc<LongAnswers>,
-        memory: Arc<ConnectionMemory>,
         account: Arc<Account>,
         charge: Option<Arc<Charge>>,
-    ) -> Sink {
-        Sink {
+    ) -> Arc<Sink> {
+        let node = connection.node();
+        Arc::new(Sink {
             stream,
-            inbox,
-            mailbox,
-            long_answers,
-            memory,
+            inbox: node.state.tenants.inbox().clone(),
+            mailbox: connection.worker.mailbox.clone(),
+            long_answers: node.admission.long_answers.clone(),
+            memory: connection.memory.clone(),
             queue: Mutex::new(Queue {
                 charge: SteppedCharge::new(&account, Resource::QueuedEvents, INCLUDED_BYTES as u64),
                 deliveries: VecDeque::new(),
@@ -112,7 +113,7 @@ impl Sink {
             }),
             account,
             _stream: charge,
-        }
+        })
     }
 
     fn room(&self) {
@@ -289,4 +290,10 @@ impl WatchSink for Sink {
             self.mailbox.ready(waker);
         }
     }
+}
+
+static NEXT_STREAM: AtomicU64 = AtomicU64::new(1);
+
+pub(crate) fn next_stream_id() -> StreamId {
+    StreamId(NEXT_STREAM.fetch_add(1, Ordering::Relaxed))
 }

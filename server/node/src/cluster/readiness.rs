@@ -1,0 +1,57 @@
+//! Why a member does not serve clients yet.
+
+use crate::Node;
+
+/// What a member waits for before it serves clients.
+pub fn waits_for(node: &Node) -> String {
+    if let Some(by) = node.cluster.given_up_by.get() {
+        return format!(
+            "removed from the cluster: member {by} was started with --force-new-cluster"
+        );
+    }
+    if node.is_revoked() {
+        return "the other members reject this member because its certificate is revoked"
+            .to_owned();
+    }
+    let (members, me) = (node.state.tenants.members(), node.identity.member);
+    let connected = node.cluster.net.connected();
+    if members.is_empty() {
+        return match connected.is_empty() {
+            true => "waiting for the other members: cannot reach any of them".to_owned(),
+            false => "waiting for the cluster's data from the leader".to_owned(),
+        };
+    }
+    if node.raft.status.leader() != 0 && wants_vote(node) {
+        return "waiting to be promoted to a voter, which happens when this member has caught up with the leader".to_owned();
+    }
+    if node.raft.status.leader() != 0 {
+        return "waiting to catch up with the entries that the leader has committed".to_owned();
+    }
+    let voters = members.voters();
+    let mut missing: Vec<&str> = members
+        .iter()
+        .filter(|member| voters.contains(&member.id) && member.id != me)
+        .filter(|member| !connected.contains(&member.id))
+        .map(|member| match &*member.name {
+            "" => member.peer_urls.first().map_or("", String::as_str),
+            name => name,
+        })
+        .collect();
+    missing.sort_unstable();
+    let here = voters.len() - missing.len();
+    if here > voters.len() / 2 {
+        return "waiting for the election of a leader".to_owned();
+    }
+    format!(
+        "waiting for a majority: {here} of {} members, cannot reach {}",
+        voters.len(),
+        missing.join(", ")
+    )
+}
+
+/// Whether this member is a learner only until it has caught up.
+pub fn wants_vote(node: &Node) -> bool {
+    let members = node.state.tenants.members();
+    let own = members.get(node.identity.member);
+    own.is_some_and(|member| member.wants_vote)
+}

@@ -1,0 +1,262 @@
+//! A client's connection: its tenant, its identity, and the account that pays for its calls.
+
+use super::errors::background_failed;
+use super::payer::Payer;
+use crate::metrics::Metrics;
+use crate::security::tenant_domain;
+use crate::security::tls::ListenerTls;
+use holdfast_auth::{Caller, Denied};
+use holdfast_certs::CertificateIdentity;
+use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retry_after};
+use holdfast_connections::long_answers::Share;
+use holdfast_connections::scheduler::Tasks;
+use holdfast_grpc_api::status;
+use holdfast_login::{ConnectionIdentity, How, Identified};
+use holdfast_node::Node;
+use holdfast_node::admission::detached::start_with;
+use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
+use holdfast_node::audit::Plans;
+use holdfast_node::raft::errors;
+use holdfast_node::raft::propose::ProposeError;
+use holdfast_node::raft::worker::Worker;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
+use holdfast_shares::{Account, Charge, OverRate, Resource};
+use holdfast_state::{Refusal, Tenant};
+use holdfast_traces::{Phase, Timeline, during, enter};
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::{Code, Status};
+
+/// How long a call waits for memory. Other accounts may never release what it needs.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A client's connection with its identity and tenant, which are fixed when it is accepted.
+pub(crate) struct Connection {
+    pub(crate) worker: Arc<Worker>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) tenant: Arc<Tenant>,
+    /// What all clients of the tenant do.
+    pub(crate) traffic: Arc<TenantTraffic>,
+    /// Whether the client's certificate is of the tenant. Otherwise the client counts for the tenant
+    /// once a token has authenticated it.
+    pub(crate) is_of_tenant: bool,
+    /// Counts the connection for the tenant, as soon as it does.
+    pub(crate) open: Mutex<Option<OpenConnection>>,
+    /// The tenant's name. The connection ends when it changes.
+    pub(crate) tenant_name: Arc<str>,
+    pub(crate) identity: ConnectionIdentity,
+    /// The client's certificate.
+    pub(crate) certificate: Option<Arc<CertificateIdentity>>,
+    /// The TLS settings of the listeners, also for a connection without TLS.
+    pub(crate) tls: Option<Arc<ListenerTls>>,
+    pub(crate) plans: Mutex<Plans>,
+    pub(crate) client_address: Option<SocketAddr>,
+    /// Memory accounting of the connection.
+    pub(crate) memory: Arc<ConnectionMemory>,
+    pub(crate) tasks: Tasks,
+    pub(crate) payer: Mutex<Arc<Payer>>,
+}
+
+impl Connection {
+    pub(crate) fn node(&self) -> &Node {
+        &self.worker.node
+    }
+
+    /// Whether a request is for the host name of another tenant (`--tenant-domain`).
+    pub(crate) fn is_misdirected(
+        &self,
+        authority: impl FnOnce() -> Option<http::uri::Authority>,
+        headers: &http::HeaderMap,
+    ) -> bool {
+        let domain = self.node().config.tenant_domain.as_ref();
+        domain.is_some_and(|domain| {
+            let uri = authority().map(http::Uri::from).unwrap_or_default();
+            tenant_domain::is_misdirected(&uri, headers, domain, &self.tenant_name)
+        })
+    }
+
+    /// A response header with the tenant's current revision.
+    pub(crate) fn header(&self) -> pb::ResponseHeader {
+        self.header_at(self.tenant.revision())
+    }
+
+    pub(crate) fn header_at(&self, revision: i64) -> pb::ResponseHeader {
+        let node = self.node();
+        pb::ResponseHeader {
+            cluster_id: node.identity.cluster,
+            member_id: node.identity.member,
+            revision,
+            raft_term: node.raft.status.term(),
+        }
+    }
+
+    /// Authenticates a request by its headers.
+    ///
+    /// # Errors
+    /// See [`ConnectionIdentity::identify`].
+    pub(crate) fn identify(&self, headers: &http::HeaderMap) -> Result<Arc<Identified>, Denied> {
+        let auth = self.tenant.auth();
+        self.identity
+            .identify(&auth, &self.tenant, &self.node().security.tokens, headers)
+    }
+
+    pub(crate) fn is_outdated(&self, headers: &http::HeaderMap) -> bool {
+        let tokens = &self.node().security.tokens;
+        self.identity
+            .is_outdated(&self.tenant.auth(), &self.tenant, tokens, headers)
+    }
+
+    /// Waits until a read of local state is linearizable.
+    pub(crate) async fn linearizable(&self) -> Result<(), Status> {
+        let readable = self.worker.linearizable().await;
+        readable.map_err(|error| self.unanswered(error))
+    }
+
+    /// Counts an RPC that has ended, also for the tenant if it is one of its clients.
+    pub(crate) fn handled(&self, rpc: Rpc, code: Code, took: Duration, is_of_tenant: bool) {
+        self.metrics.calls.handled(rpc, code, took);
+        if is_of_tenant {
+            self.traffic.handled(code);
+        }
+    }
+
+    /// Counts the connection of a client that a token has authenticated.
+    ///
+    /// # Errors
+    /// The tenant has too many connections.
+    pub(crate) fn count_for_tenant(&self) -> Result<(), Status> {
+        let mut open = self.open.lock();
+        if open.is_none() {
+            let counted = self.traffic.connect(&self.tenant);
+            *open = Some(counted.map_err(|_| status::refused(&Refusal::TooManyRequests))?);
+        }
+        Ok(())
+    }
+
+    /// Converts a proposal error to the status that the client gets.
+    pub(crate) fn unanswered(&self, error: ProposeError) -> Status {
+        errors::unanswered(self.node(), error)
+    }
+
+    /// Who pays for a call of `who`, and from now on for the connection.
+    ///
+    /// # Errors
+    /// That user has its share of connections already, or of the memory that this one holds.
+    pub(crate) fn payer_for(&self, who: &Arc<Identified>) -> Result<Arc<Payer>, Status> {
+        let mut payer = self.payer.lock();
+        if payer
+            .who
+            .as_ref()
+            .is_some_and(|last| Arc::ptr_eq(last, who))
+        {
+            return Ok(payer.clone());
+        }
+        let is_user = matches!(who.caller, Caller::User { .. }) || who.how == How::External;
+        let Some(name) = who.name.as_ref().filter(|_| is_user) else {
+            return Ok(payer.clone());
+        };
+        let accounts = &self.node().admission.accounts;
+        let account = accounts.of_user(&self.tenant, name.clone(), &who.caller);
+        if !Arc::ptr_eq(&account, &payer.account) {
+            let move_connection = || {
+                if let Some(charge) = &mut *payer.connection.lock() {
+                    // Released first, so that the connection does not compete with itself.
+                    charge.set(0);
+                    let moved = account.try_take(Resource::Connections, 1);
+                    *charge = moved.inspect_err(|_| charge.set(1))?;
+                }
+                Ok(())
+            };
+            self.memory
+                .move_to(&account, move_connection)
+                .map_err(over_share)?;
+            self.tasks.move_to(&account);
+        }
+        let connection = payer.connection.lock().take().into();
+        let who = Some(who.clone());
+        *payer = Arc::new(Payer {
+            who,
+            account,
+            connection,
+        });
+        Ok(payer.clone())
+    }
+
+    /// Checks the limits of units per second of an account and its tenant.
+    pub(crate) fn check_units(&self, account: &Account) -> Result<(), Status> {
+        let Err(OverRate {
+            is_of_tenant,
+            limit,
+            wait,
+        }) = account.check_rate()
+        else {
+            return Ok(());
+        };
+        let whose = match is_of_tenant {
+            true => format!("tenant {}", self.tenant_name),
+            false => account.to_string(),
+        };
+        let reason = format!("{whose} exceeds its limit of {limit} request units per second");
+        Err(retry_after(wait, &reason))
+    }
+
+    /// Runs long work on a blocking thread, once the account's share of `threads` permits it.
+    pub(crate) async fn in_turn<T: Send + 'static>(
+        &self,
+        threads: Resource,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        enter(Phase::Queue, Instant::now());
+        let timeline = Timeline::current().unwrap_or_else(|| Timeline::start(false));
+        let work = || {
+            timeline.sync_scope(|| {
+                enter(Phase::Other, Instant::now());
+                work()
+            })
+        };
+        // A cancelled call does not stop the work, so the work owns the charge.
+        let start = move |thread: Charge| {
+            tokio::task::spawn_blocking(move || {
+                let _thread = thread;
+                work()
+            })
+        };
+        let started = start_with(&self.memory.account(), threads, start).await;
+        let done = started.ok_or_else(background_failed)?.await;
+        done.map_err(|_| background_failed())
+    }
+
+    /// Whether this member may not have applied a recent grant yet. Then it must catch up with the
+    /// leader before it denies a request.
+    pub(crate) fn may_lag(&self) -> bool {
+        !self.node().raft.status.leads_alone() && !self.node().is_learner()
+    }
+
+    /// Waits until this member has applied everything that was committed before this call.
+    ///
+    /// # Errors
+    /// The wait exceeded the request timeout, and the RPC cannot be served from local state.
+    pub(crate) async fn catch_up(&self, rpc: Rpc) -> Result<(), Status> {
+        if self.node().raft.status.leader() == 0
+            && matches!(rpc, Rpc::Status | Rpc::Range | Rpc::Snapshot | Rpc::HashKv)
+        {
+            return Ok(());
+        }
+        self.linearizable().await
+    }
+
+    /// Reserves memory for a response.
+    pub(crate) async fn share_of(&self, resource: Resource, bytes: u64) -> Result<Share, Status> {
+        let share = self
+            .node()
+            .admission
+            .long_answers
+            .take(resource, bytes, &self.memory);
+        // Boxed, because few calls get here.
+        let share = Box::pin(tokio::time::timeout(MEMORY_WAIT_MAX, share));
+        let share = during(Phase::Queue, share).await;
+        share.map_err(|_| over_share(self.memory.account().refuse(resource)))
+    }
+}

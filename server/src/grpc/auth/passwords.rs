@@ -1,0 +1,159 @@
+//! Hashes new passwords, and exchanges correct ones for tokens.
+
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::refuse;
+use holdfast_auth::token::Claims;
+use holdfast_auth::{AuthChange, AuthError, PasswordHash, User};
+use holdfast_bootstrap::Identity;
+use holdfast_config::ProfileSettings;
+use holdfast_login::login::{Checked, LoginError};
+use holdfast_login::{How, Identified, unix_now};
+use holdfast_node::raft::worker::Worker;
+use holdfast_node::security::Security;
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_state::{Command, Refusal, Tenant};
+use std::sync::Arc;
+use tonic::{Code, Status};
+
+/// Minimum remaining validity of a token, in seconds, for a login to return it again.
+const TOKEN_LEFT_SECONDS: u64 = 30;
+
+/// Whether the caller already has a token of this user that is still valid for long enough. Then
+/// the login returns the same token. Clients log in for each stream, all at once when a member
+/// restarts. Hashing all their passwords would take longer than the TTL of their leases.
+pub(crate) fn is_good_for(who: &Identified, name: &str) -> bool {
+    let lasts = |end| end > unix_now() + TOKEN_LEFT_SECONDS;
+    who.how == How::Token && who.name.as_deref() == Some(name) && who.expires_at.is_some_and(lasts)
+}
+
+fn login_refused(error: LoginError) -> Status {
+    let code = match error {
+        LoginError::TooLong => Code::InvalidArgument,
+        LoginError::Blocked(_) => Code::ResourceExhausted,
+        LoginError::Busy | LoginError::Stopping => Code::Unavailable,
+        LoginError::Failed => Code::Internal,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// Hashes and verifies the passwords of a tenant's users.
+pub(crate) struct Passwords<'a> {
+    connection: &'a Connection,
+    tenant: &'a Arc<Tenant>,
+    worker: &'a Arc<Worker>,
+    security: &'a Security,
+    identity: &'a Identity,
+    settings: &'a ProfileSettings,
+}
+
+impl<'a> Passwords<'a> {
+    pub(crate) fn new(connection: &'a Connection) -> Self {
+        Passwords {
+            connection,
+            tenant: &connection.tenant,
+            worker: &connection.worker,
+            security: &connection.node().security,
+            identity: &connection.node().identity,
+            settings: connection.node().settings(),
+        }
+    }
+
+    /// Hashes a new password, or validates a hash from the request.
+    pub(crate) async fn hash_password(
+        &self,
+        call: &Call<'_>,
+        password: String,
+        hashed: String,
+    ) -> Result<PasswordHash, Status> {
+        if password.is_empty() && !hashed.is_empty() {
+            return PasswordHash::parse(&hashed)
+                .map_err(|error| Status::invalid_argument(format!("etcdserver: {error}")));
+        }
+        let least = self.settings.min_password_length;
+        if password.len() < least {
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: the password is shorter than {least} bytes"
+            )));
+        }
+        let caller = call.who()?.name.as_deref().unwrap_or_default();
+        self.security
+            .logins
+            .hash(
+                self.tenant.id,
+                caller,
+                self.connection.client_address,
+                password.into_bytes(),
+            )
+            .await
+            .map_err(login_refused)
+    }
+
+    /// Verifies a name and a password and returns a token.
+    pub(crate) async fn login(&self, wire: pb::AuthenticateRequest) -> Result<String, Status> {
+        let find = || {
+            let auth = self.tenant.auth();
+            if !auth.is_enabled() {
+                return Err(refuse(Refusal::Auth(AuthError::NotEnabled)));
+            }
+            let user = auth.user(&wire.name).cloned();
+            Ok(user.map(|user| (auth.epochs(&user), user)))
+        };
+        let user: Option<Arc<User>> = find()?.map(|(_, user)| user);
+        let stored = user.as_ref().and_then(|user| user.password.clone());
+        let checked = self
+            .security
+            .logins
+            .check(
+                self.tenant.id,
+                &wire.name,
+                self.connection.client_address,
+                wire.password.into_bytes(),
+                stored,
+            )
+            .await
+            .map_err(login_refused)?;
+        let (Checked::Right { upgrade }, Some(user)) = (checked, user) else {
+            return Err(refuse(Refusal::Auth(AuthError::LoginFailed)));
+        };
+        // Skip the upgrade if a concurrent login has changed the hash: that login's token refers to
+        // the new one.
+        let is_same = |now: &User| now.password == user.password;
+        if let Some(password) = upgrade
+            && find()?.is_some_and(|(_, now)| is_same(&now))
+        {
+            let change = AuthChange::UpgradePassword {
+                user: user.id,
+                credential: user.credential,
+                password,
+            };
+            self.worker
+                .propose_internal(self.tenant, &Command::Auth(change))
+                .await
+                .map_err(|error| self.connection.unanswered(error))?;
+        }
+        // The user may have changed while the password was verified, so check again.
+        match find()? {
+            Some((epochs, now)) if now.id == user.id && now.credential == user.credential => {
+                let claims = Claims {
+                    user: now.name.to_string(),
+                    user_id: now.id.0,
+                    tenant: self.tenant.token_name(),
+                    epoch: epochs.epoch,
+                    credential: epochs.credential,
+                    password: now.password.as_ref().map(PasswordHash::mark),
+                    member: Some(self.identity.member),
+                    issued_at: unix_now(),
+                    expires_at: unix_now() + self.security.tokens.ttl().as_secs(),
+                };
+                let token = self.security.tokens.mint(&claims).map_err(|error| {
+                    tracing::error!(%error, "cannot sign a token");
+                    Status::internal("etcdserver: cannot sign a token")
+                })?;
+                // Without a signing key, logins are impossible here.
+                token.ok_or_else(|| refuse(Refusal::Auth(AuthError::LoginFailed)))
+            }
+            _ => Err(refuse(Refusal::Auth(AuthError::LoginFailed))),
+        }
+    }
+}
