@@ -11,6 +11,7 @@
 //! * Authorization and execution use one type for key ranges, [`KeyRange`].
 //! * Each change reports the callers it affects ([`Affected`]). Their open streams are authorized
 //!   again at the change's position in the log.
+//! * A refused change has no effect, and user ids are never reused.
 //! * Passwords, hashes and tokens have no `Debug` output.
 //! * All data is bounded ([`bounds`]), and bytes from the log or the store are validated.
 //!

@@ -15,6 +15,8 @@
 //!   too. There is no second constructor that could forget the CRL (CVE-2026-59818).
 //! * **One verification.** The handshake and the later re-check of a live connection
 //!   ([`ServerTls::still_valid`]) run the same function on the same trust material.
+//! * **The nearest owner decides.** A certificate has no more rights than the nearest owner of a CA
+//!   on its path. A CA of the files counts only if its key has no owner and no owned CA issued it.
 //! * **Invalid files change nothing.** A failed reload leaves the configuration in use unchanged.
 //! * **Bounded input.** Files, chains, names and SAN lists have limits. Exceeding one is an error,
 //!   never a panic.

@@ -2,6 +2,8 @@
 //!
 //! The crate is synchronous. The time is a parameter or comes from an [`Observer`]. The user of the
 //! crate provides threads, sockets and metrics.
+//!
+//! The simulator runs this code and reimplements none of it, so its faults test the product.
 
 mod admission;
 mod applier;

@@ -27,7 +27,8 @@
 //!
 //! # Bounds
 //!
-//! Every bound is a field of [`Limits`].
+//! Every bound is a field of [`Limits`]. What a correct client may send in any number never ends a
+//! connection.
 //!
 //! | what a client can cause | bound |
 //! | --- | --- |

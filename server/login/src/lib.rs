@@ -2,6 +2,10 @@
 //!
 //! `holdfast-auth` decides what an authenticated client may do. This crate must not know listeners,
 //! HTTP services or the raft driver.
+//!
+//! The caller is determined for each request. The key that signs tokens never leaves its member's
+//! data directory. Passwords are never hashed on a thread that serves requests, and the limit on
+//! attempts also covers cached passwords.
 
 mod identity;
 mod key_in_use;

@@ -3,6 +3,9 @@
 //! This crate must not know about wire types, the network, TLS or raft. Time is a parameter, and
 //! the crate does no IO itself: rows go to the store that it is given. A command names its caller.
 //! It is refused if the caller lacks the permission at the command's position in the log.
+//!
+//! Estimates of cost may differ between members. They decide only whether a command is admitted and
+//! which thread applies it, never its result. An entry that cannot be decoded stops the member.
 
 mod answer;
 mod command;

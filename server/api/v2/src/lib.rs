@@ -4,6 +4,9 @@
 //! nodes are stored, and what differs from etcd.
 //!
 //! This crate must not know sockets, users or the server. The store authorizes every call.
+//!
+//! Nothing runs in the background. A lease is revoked only if it certainly has no keys, so not
+//! after a transaction whose outcome is unknown.
 
 mod error;
 mod form;

@@ -3,6 +3,9 @@
 //!
 //! [`Uploader`] runs in a server and writes them. [`Recovery`] turns them into snapshots of any
 //! revision or second, without a server. This crate must not know about clients, members or raft.
+//!
+//! An increment lacks no row: compactions report rows to the uploader before the store drops them.
+//! If they cannot be saved then, a new chain begins.
 
 mod clock;
 mod error;

@@ -3,6 +3,9 @@
 //!
 //! [`write`] makes the file of one tenant. [`Backup`] verifies a file, and turns it into the rows
 //! and state records of a store. This crate must not know about the network, members or raft.
+//!
+//! A backup is foreign input. It is never mapped into memory, no page is read twice in one pass,
+//! and an error names its page.
 
 pub mod bolt;
 mod buckets;
