@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 
-/// A replicated change. Rules and errors are etcd's (docs/etcd-behaviour.md §3.13).
+/// A replicated change. Rules and errors are etcd's (docs/internals/etcd-behaviour.md §3.13).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthChange {
     /// Enable authentication.

@@ -26,8 +26,8 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// Converts the key pair of an administrator's request, by etcd's rules (docs/etcd-behaviour.md
-    /// §3.13).
+    /// Converts the key pair of an administrator's request, by etcd's rules
+    /// (docs/internals/etcd-behaviour.md §3.13).
     ///
     /// # Errors
     /// [`AuthError::InvalidManagement`] if the key is empty, or if the range contains no key.

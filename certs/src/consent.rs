@@ -117,7 +117,8 @@ pub struct Consent {
 }
 
 impl Consent {
-    /// The common name of the proofs. `docs/tenant-cas.md` specifies it for other programs.
+    /// The common name of the proofs. `docs/operations/tenant-cas.md` specifies it for other
+    /// programs.
     pub fn common_name(&self) -> String {
         let mut lines = vec![
             "holdfast client CA registration 1".to_owned(),

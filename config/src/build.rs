@@ -12,7 +12,7 @@ use crate::table::{Key, Standing};
 use crate::value::{parse_duration, parse_int};
 use crate::{audit, backup, bootstrap, discovery_service, issuer, log, security, validate};
 
-/// The quota for `--quota-backend-bytes=0` (docs/etcd-behaviour.md §4.2).
+/// The quota for `--quota-backend-bytes=0` (docs/internals/etcd-behaviour.md §4.2).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// Minimum timeout in heartbeats: one late heartbeat must not close a connection.

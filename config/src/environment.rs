@@ -97,7 +97,8 @@ fn other_family(name: &str) -> Option<String> {
     }
 }
 
-/// Variables used by etcd's tests and packages that are not settings (docs/etcd-behaviour.md §4.1).
+/// Variables used by etcd's tests and packages that are not settings
+/// (docs/internals/etcd-behaviour.md §4.1).
 fn is_tolerated(name: &str) -> bool {
     matches!(name, "ETCD_UNSUPPORTED_ARCH" | "ETCD_VERIFY") || name.starts_with("ETCD_LOG")
 }

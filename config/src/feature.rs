@@ -1,4 +1,4 @@
-//! Feature gates: etcd's names, stages and defaults (docs/etcd-behaviour.md §4.3).
+//! Feature gates: etcd's names, stages and defaults (docs/internals/etcd-behaviour.md §4.3).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The conventions of etcd's container images (docs/install.md, "In place of etcd's image").
+//! The conventions of etcd's container images (docs/operations/install.md, "In place of etcd's
+//! image").
 //!
 //! They apply only in Holdfast's image, and only to a program started as `etcd`. They provide
 //! defaults, so every explicit setting wins.

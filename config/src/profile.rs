@@ -11,7 +11,7 @@ use crate::settings::{Origin, Settings};
 use crate::table::Key;
 use crate::url::ListenUrl;
 
-/// Profile of a cluster, stored when it is created (docs/OPERATIONS.md, "Profiles").
+/// Profile of a cluster, stored when it is created (docs/reference/profiles.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Profile {
     /// Secure defaults: enforces minimum password length, lease ownership, member certificates and

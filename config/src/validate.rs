@@ -111,7 +111,7 @@ fn check_listeners(config: &mut Config) -> Result<(), ConfigError> {
 
 fn no_certificate(key: Key, url: &ListenUrl, flags: &str) -> ConfigError {
     ConfigError::Conflict(match key {
-        // Existing tools search for this text (docs/etcd-behaviour.md §6.2).
+        // Existing tools search for this text (docs/internals/etcd-behaviour.md §6.2).
         Key::ListenMetricsUrls => {
             format!("client TLS key/cert ({flags}) must be provided for metrics secure url {url}")
         }

@@ -1,5 +1,5 @@
 # Lets Kamaji keep control planes in the tenant `umbrella` of the chart's cluster.
-# docs/kubernetes.md shows how to create the tenant and the Secret.
+# docs/operations/kubernetes.md shows how to create the tenant and the Secret.
 apiVersion: kamaji.clastix.io/v1alpha1
 kind: DataStore
 metadata:

@@ -1,5 +1,6 @@
 # A control plane that keeps its data in the tenant `acme` of a Holdfast cluster, for
-# `kubeadm init --config`. docs/kubernetes.md shows how to create the tenant and these files.
+# `kubeadm init --config`. docs/operations/kubernetes.md shows how to create the tenant and these
+# files.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: v1.34.3

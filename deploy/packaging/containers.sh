@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154
-# Sourced by deploy/package-drill: the few commands of docker that docs/install.md uses, on top of
-# skopeo, umoci and runc. User, command, variables and volumes come from the image's configuration.
-# All containers have a read-only root, no capabilities, and the drill's network.
+# Sourced by deploy/package-drill: the few commands of docker that docs/operations/install.md uses,
+# on top of skopeo, umoci and runc. User, command, variables and volumes come from the image's
+# configuration. All containers have a read-only root, no capabilities, and the drill's network.
 
 bundle=$work/bundle
 runc() { command runc --root "$work/runc" "$@"; }

@@ -1,5 +1,5 @@
 # Patroni on Holdfast. The drill beside this file runs it, and sets names, addresses, files and
-# passwords by Patroni's variables PATRONI_*. See docs/CLIENTS.md, "Patroni".
+# passwords by Patroni's variables PATRONI_*. See docs/reference/clients.md, "Patroni".
 namespace: /service/
 scope: shop
 

@@ -195,7 +195,7 @@ tests:
               description: >-
                 Prometheus gets no metrics from this member. Check that the process runs. If it has
                 stopped, the last lines of its log give the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdown
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdown
 
   - name: the job has no target
     interval: 1m
@@ -210,7 +210,7 @@ tests:
               description: >-
                 No other alert of this cluster can fire. Check that the rules and the scrape job use
                 the same name, and that service discovery finds the members.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastnotmonitored
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastnotmonitored
 
   - name: a member restarts again and again
     interval: 1m
@@ -228,7 +228,7 @@ tests:
               description: >-
                 The member stops again and again, but never for long. Its log gives the reason,
                 unless the system kills it for lack of memory.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrestarts
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrestarts
 
   - name: the quorum is lost
     interval: 1m
@@ -246,7 +246,7 @@ tests:
               description: >-
                 It refuses writes and linearizable reads. Check that a majority of the members runs,
                 and that they can reach each other.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastnoleader
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastnoleader
 
   - name: the leader changes every minute
     interval: 1m
@@ -263,7 +263,7 @@ tests:
               description: >-
                 Writes pause at each change. Usual causes are a slow disk, an overloaded CPU or an
                 unreliable network.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastleaderchanges
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastleaderchanges
 
   - name: a member is unreachable, so that messages to it are dropped
     interval: 1m
@@ -282,7 +282,7 @@ tests:
               description: >-
                 If that member is down, the loss of another one may cost the quorum. The logs of
                 both members give the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmemberunreachable
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberunreachable
       - {alertname: HoldfastMemberMessagesDropped, eval_time: 19m, exp_alerts: []}
       - {alertname: HoldfastMemberMessagesDropped, eval_time: 25m, exp_alerts: []}
 
@@ -303,7 +303,7 @@ tests:
               description: >-
                 The queue to that member is full, because the member or the network to it is too
                 slow. Check its CPU, disk and network.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembermessagesdropped
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembermessagesdropped
 
   - name: a member stops applying entries
     interval: 1m
@@ -326,7 +326,7 @@ tests:
               description: >-
                 Its clients wait for linearizable reads, and get old data from serializable ones.
                 Check its disk and its network, and whether it is receiving a snapshot.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmemberbehind
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberbehind
 
   - name: the network to a member is slow
     interval: 1m
@@ -353,7 +353,7 @@ tests:
               description: >-
                 It should be shorter than --heartbeat-interval, 100 ms by default. Repair the
                 network, or raise --heartbeat-interval and --election-timeout on all members.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmemberslow
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberslow
 
   - name: the first refusal of a member counts, and so does a later one
     interval: 1m
@@ -372,7 +372,7 @@ tests:
               description: >-
                 A certificate is wrong, a member was removed or has lost its data, or the other side
                 is no member. The log has its address.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembersrefused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembersrefused
       - {alertname: HoldfastMembersRefused, eval_time: 25m, exp_alerts: []}
       - alertname: HoldfastMembersRefused
         eval_time: 30m
@@ -383,7 +383,7 @@ tests:
               description: >-
                 A certificate is wrong, a member was removed or has lost its data, or the other side
                 is no member. The log has its address.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembersrefused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembersrefused
 
   - name: a gap in the scrapes does not make an old refusal new
     interval: 1m
@@ -410,7 +410,7 @@ tests:
               description: >-
                 The sender has a bug or is compromised. Find its member id in the log, then stop and
                 replace that member.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembermisbehaves
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembermisbehaves
 
   - name: three snapshots fail, of which the first creates the series
     interval: 1m
@@ -432,14 +432,14 @@ tests:
               description: >-
                 A member needs a snapshot and cannot catch up without it. The logs of sender and
                 receiver give the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastsnapshotsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsnapshotsfail
           - exp_labels: {severity: warning, job: holdfast, instance: n1, From: c3}
             exp_annotations:
               summary: 3 snapshots between n1 and member c3 failed within 15 minutes.
               description: >-
                 A member needs a snapshot and cannot catch up without it. The logs of sender and
                 receiver give the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastsnapshotsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsnapshotsfail
       - alertname: HoldfastSnapshotsFail
         eval_time: 30m
         exp_alerts:
@@ -449,14 +449,14 @@ tests:
               description: >-
                 A member needs a snapshot and cannot catch up without it. The logs of sender and
                 receiver give the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastsnapshotsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsnapshotsfail
           - exp_labels: {severity: warning, job: holdfast, instance: n1, From: c3}
             exp_annotations:
               summary: 3 snapshots between n1 and member c3 failed within 15 minutes.
               description: >-
                 A member needs a snapshot and cannot catch up without it. The logs of sender and
                 receiver give the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastsnapshotsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsnapshotsfail
       - {alertname: HoldfastSnapshotsFail, eval_time: 25m, exp_alerts: []}
 
   - name: a third of the puts fail
@@ -480,14 +480,14 @@ tests:
               description: >-
                 The server cannot serve them, or their clients have reached a limit. Look at the
                 other alerts of this cluster first, and then at the status codes.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsfail
           - exp_labels: {severity: critical, job: holdfast, instance: n1, grpc_method: Put}
             exp_annotations:
               summary: 33 % of the Put requests fail on n1.
               description: >-
                 The server cannot serve them. Look at the other alerts of this cluster first, and
                 then at the status codes.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsfail
 
   - name: clients that exceed their limits cause only a warning
     interval: 1m
@@ -510,7 +510,7 @@ tests:
               description: >-
                 The server cannot serve them, or their clients have reached a limit. Look at the
                 other alerts of this cluster first, and then at the status codes.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsfail
 
   - name: one failure of a rare call raises no alert
     interval: 1m
@@ -549,7 +549,7 @@ tests:
               description: >-
                 Usual causes are a slow disk, an overloaded CPU or very large requests. The log
                 lines "slow request" show where the time goes.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsslow
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsslow
 
   - name: proposals fail
     interval: 1m
@@ -566,7 +566,7 @@ tests:
               description: >-
                 Writes are refused or time out. Check that the cluster has a quorum and a stable
                 leader.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastproposalsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastproposalsfail
 
   - name: connections are refused again and again
     interval: 1m
@@ -585,7 +585,7 @@ tests:
               description: >-
                 A connection limit is reached, or clients misbehave. The log has their addresses.
                 Repair these clients, or raise the limit.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastconnectionsrefused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastconnectionsrefused
 
   - name: file descriptors run out
     interval: 1m
@@ -604,7 +604,7 @@ tests:
               description: >-
                 At the limit, it accepts no new connections. Raise the limit, or find the client
                 that opens too many connections.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdescriptorsnearlyused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdescriptorsnearlyused
 
   - name: the disk is slow
     interval: 1m
@@ -641,14 +641,14 @@ tests:
               description: >-
                 Every write waits for this sync. Find what else uses the disk, or give the member a
                 faster one.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastlogsyncslow
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastlogsyncslow
           - exp_labels: {severity: critical, job: holdfast, instance: n1}
             exp_annotations:
               summary: The p99 time to sync the Raft log is 2.04 s on n1.
               description: >-
                 Every write waits for this sync, and requests may time out. If this member is the
                 leader, move the leadership to another one.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastlogsyncslow
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastlogsyncslow
       - alertname: HoldfastStoreSlow
         eval_time: 15m
         exp_alerts:
@@ -658,7 +658,7 @@ tests:
               description: >-
                 Writes do not wait for the store until it is far behind. Check the disk of the data
                 directory.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfaststoreslow
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfaststoreslow
       - alertname: HoldfastStoreBehind
         eval_time: 5m
         exp_alerts:
@@ -667,7 +667,7 @@ tests:
               summary: The store of n1 is 91 MiB behind the Raft log.
               description: >-
                 At 96 MiB, writes wait for the store. The usual cause is a full or slow disk.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfaststorebehind
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfaststorebehind
 
   - name: the disk is nearly full
     interval: 1m
@@ -684,7 +684,7 @@ tests:
               description: >-
                 Puts are refused unless a majority of the members has space. Enlarge the disk or
                 move other files away, but never remove files from the data directory.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdisknearlyfull
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdisknearlyfull
 
   - name: the data grows up to the quota
     interval: 1m
@@ -704,7 +704,7 @@ tests:
               description: >-
                 At the quota, puts are refused. Compact the history, delete keys, or raise
                 --quota-backend-bytes on all members.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastquotasoonused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotasoonused
       - {alertname: HoldfastQuotaNearlyUsed, eval_time: 190m, exp_alerts: []}
       - alertname: HoldfastQuotaNearlyUsed
         eval_time: 201m
@@ -715,7 +715,7 @@ tests:
               description: >-
                 At 100 %, puts are refused. Compact the history, delete keys, or raise
                 --quota-backend-bytes on all members.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastquotanearlyused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused
 
   - name: a single node without quota, TLS and peers raises none of their alerts
     interval: 1m
@@ -757,14 +757,14 @@ tests:
               description: >-
                 The quota is used up, so puts are refused. Compact the history or delete keys until
                 a tenth of it is free.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastalarm
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastalarm
           - exp_labels: {severity: critical, job: holdfast, alarm_type: CORRUPT}
             exp_annotations:
               summary: The alarm CORRUPT is raised in holdfast.
               description: >-
                 The data of the members differs, so all writes are refused. Find the member that
                 differs, and replace it.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastalarm
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastalarm
 
   - name: a tenant has used up its quota
     interval: 1m
@@ -783,7 +783,7 @@ tests:
               description: >-
                 Its puts are refused, and other tenants are not affected. Ask its owner to compact
                 or delete keys, or raise its limit.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantquotaused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantquotaused
 
   - name: the health report has problems
     interval: 1m
@@ -805,7 +805,7 @@ tests:
               summary: The alarm CORRUPT is raised in tenant (other).
               description: >-
                 Its writes are refused. Run "holdfastctl status" to see whether a member is damaged.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcorrupt
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcorrupt
       - alertname: HoldfastDataDamaged
         eval_time: 1h
         exp_alerts:
@@ -815,7 +815,7 @@ tests:
               description: >-
                 It cannot read a tenant, or its copy differs. Replace the member that "holdfastctl
                 status" names.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatadamaged
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
       - alertname: HoldfastDataNotVerified
         eval_time: 1h
         exp_alerts:
@@ -824,7 +824,7 @@ tests:
               summary: The data of holdfast could not be verified on all members.
               description: >-
                 Damage would go unnoticed. Run "holdfastctl status" for the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatanotverified
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatanotverified
       - alertname: HoldfastBackupKeyMissing
         eval_time: 1h
         exp_alerts:
@@ -833,7 +833,7 @@ tests:
               summary: A member of holdfast has tenants, but no backup key.
               description: >-
                 Its snapshots cannot include them. Give all members the same --backup-key-file.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupkeymissing
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupkeymissing
 
   - name: uploads of backups fail
     interval: 1m
@@ -855,7 +855,7 @@ tests:
               description: >-
                 The loss of all members would lose these changes. The log of the leader says why
                 uploads fail.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupold
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupold
       - alertname: HoldfastBackupFails
         eval_time: 16m
         exp_alerts:
@@ -865,7 +865,7 @@ tests:
               description: >-
                 Check the store behind --backup-url, its credentials and its free space. The log of
                 the leader has the error.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupfails
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupfails
 
   - name: the hourly deletion of old backups fails
     interval: 1m
@@ -884,7 +884,7 @@ tests:
               description: >-
                 If uploads work, the leader probably cannot delete old backups, and the store fills
                 up. The log of the leader has the error.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupfailshourly
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupfailshourly
 
   - name: certificates and revocation lists expire
     interval: 1m
@@ -912,7 +912,7 @@ tests:
               description: >-
                 Clients refuse a member with an expired certificate. Replace the file, which the
                 member loads without a restart.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificateends
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateends
       - alertname: HoldfastTenantCaEnds
         eval_time: 1h
         exp_alerts:
@@ -922,7 +922,7 @@ tests:
               description: >-
                 Its clients cannot connect after the expiry. The tenant's administrator must renew,
                 replace or remove the CA.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcaends
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcaends
       - alertname: HoldfastPeerCertificateEnds
         eval_time: 1h
         exp_alerts:
@@ -932,7 +932,7 @@ tests:
               description: >-
                 Members refuse expired certificates, so the cluster can lose its quorum. Replace the
                 file, which the member loads without a restart.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastpeercertificateends
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastpeercertificateends
       - alertname: HoldfastCertificateOfMemberEnds
         eval_time: 1h
         exp_alerts:
@@ -942,7 +942,7 @@ tests:
               description: >-
                 Members or clients are refused because of them, now or soon. The command
                 "holdfastctl endpoint status --cluster -w json" names them.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificateofmemberends
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateofmemberends
       - alertname: HoldfastRevocationListEnds
         eval_time: 1h
         exp_alerts:
@@ -952,7 +952,7 @@ tests:
               description: >-
                 Profile strict refuses all certificates of a CA whose list expired seven days ago.
                 Replace the file, which the member loads without a restart.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrevocationlistends
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrevocationlistends
 
   - name: the first failed reload counts, and so does a later one
     interval: 1m
@@ -971,7 +971,7 @@ tests:
               description: >-
                 It continues with the old files, but it may not start again with the new ones. The
                 log names the file and the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificatereloadfails
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificatereloadfails
       - {alertname: HoldfastCertificateReloadFails, eval_time: 25m, exp_alerts: []}
       - alertname: HoldfastCertificateReloadFails
         eval_time: 30m
@@ -982,7 +982,7 @@ tests:
               description: >-
                 It continues with the old files, but it may not start again with the new ones. The
                 log names the file and the reason.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificatereloadfails
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificatereloadfails
 
   - name: authentication has never been enabled
     interval: 1m
@@ -999,7 +999,7 @@ tests:
               description: >-
                 Every client that can connect can read and change all data, and create the user
                 root. Create that user yourself, and enable authentication.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastwithoutauthentication
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastwithoutauthentication
       - {alertname: HoldfastAuthSwitchedOff, eval_time: 15m, exp_alerts: []}
 
   - name: authentication is switched off
@@ -1017,7 +1017,7 @@ tests:
               description: >-
                 Every client that can connect has full access. Enable authentication again, and look
                 up in the audit log who disabled it.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauthswitchedoff
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauthswitchedoff
 
   - name: a replaced member that waits for its data does not count as switched off
     interval: 1m
@@ -1049,7 +1049,7 @@ tests:
               description: >-
                 Somebody is guessing passwords, or a program uses an old one. The audit log has the
                 names and the addresses.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastloginsfail
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastloginsfail
       - alertname: HoldfastLoginsRefused
         eval_time: 7m
         exp_alerts:
@@ -1059,7 +1059,7 @@ tests:
               description: >-
                 More passwords arrive than the member can hash. Let clients keep their tokens, or
                 give them certificates.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastloginsrefused
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastloginsrefused
 
   - name: requests are denied
     interval: 1m
@@ -1077,7 +1077,7 @@ tests:
               description: >-
                 A client lacks a permission, or is probing for access. The audit log names the
                 client.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsdenied
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsdenied
 
   - name: an audit sink fails
     interval: 1m
@@ -1100,7 +1100,7 @@ tests:
               description: >-
                 A sink is slow, full or failing, and the log of the member names it. The audit log
                 has a line of the type "lost" in place of the missing records.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditlost
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditlost
       - alertname: HoldfastAuditSinkFails
         eval_time: 21m
         exp_alerts:
@@ -1110,7 +1110,7 @@ tests:
               description: >-
                 Records are lost, and requests under strict audit rules are refused while no sink
                 works. Check the disk or the receiver of the sink.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditsinkfails
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditsinkfails
       - alertname: HoldfastAuditRefusesRequests
         eval_time: 20m
         exp_alerts:
@@ -1120,7 +1120,7 @@ tests:
               description: >-
                 A strict audit rule covers these requests. Repair the sink, or change the rules and
                 reload them.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditrefusesrequests
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditrefusesrequests
 
   - name: an audit sink hangs
     interval: 1m
@@ -1137,4 +1137,4 @@ tests:
               description: >-
                 Records are lost, and requests under strict audit rules are refused while no sink
                 works. Check the disk or the receiver of the sink.
-              runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditsinkfails
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditsinkfails

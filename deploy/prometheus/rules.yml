@@ -1,8 +1,9 @@
 # Alerts for single nodes and clusters of Holdfast. prometheus.yml is the matching scrape job, and
-# docs/runbooks.md says what to do about each alert.
+# docs/operations/runbooks.md says what to do about each alert.
 #
 # Two strings are examples: the name of the job, which must scrape exactly one cluster, and the
-# address of the runbooks. One command replaces both: see "Adapt the rules" in docs/runbooks.md.
+# address of the runbooks. One command replaces both: see "Adapt the rules" in
+# docs/operations/runbooks.md.
 #
 # Some counters appear only with their first event, which increase() cannot see. Their rules also
 # accept a series that has fewer samples than etcd_server_has_leader, which is in every scrape.
@@ -18,7 +19,7 @@ groups:
           description: >-
             Prometheus gets no metrics from this member. Check that the process runs. If it has
             stopped, the last lines of its log give the reason.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdown
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdown
       - alert: HoldfastNotMonitored
         expr: absent(up{job="holdfast"})
         for: 10m
@@ -28,7 +29,7 @@ groups:
           description: >-
             No other alert of this cluster can fire. Check that the rules and the scrape job use the
             same name, and that service discovery finds the members.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastnotmonitored
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastnotmonitored
       - alert: HoldfastRestarts
         expr: changes(process_start_time_seconds{job="holdfast"}[30m]) >= 3
         labels: {severity: warning}
@@ -38,7 +39,7 @@ groups:
           description: >-
             The member stops again and again, but never for long. Its log gives the reason, unless
             the system kills it for lack of memory.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrestarts
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrestarts
       - alert: HoldfastNoLeader
         expr: etcd_server_has_leader{job="holdfast"} == 0
         for: 1m
@@ -48,7 +49,7 @@ groups:
           description: >-
             It refuses writes and linearizable reads. Check that a majority of the members runs, and
             that they can reach each other.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastnoleader
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastnoleader
       - alert: HoldfastLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="holdfast"}[15m]) >= 4
         for: 5m
@@ -60,7 +61,7 @@ groups:
           description: >-
             Writes pause at each change. Usual causes are a slow disk, an overloaded CPU or an
             unreliable network.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastleaderchanges
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastleaderchanges
 
   # A single node has no other members, so these never fire for it.
   - name: holdfast-members
@@ -74,7 +75,7 @@ groups:
           description: >-
             If that member is down, the loss of another one may cost the quorum. The logs of both
             members give the reason.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmemberunreachable
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberunreachable
       # Members are scraped at different moments, so only an older index is comparable.
       - alert: HoldfastMemberBehind
         expr: |
@@ -89,7 +90,7 @@ groups:
           description: >-
             Its clients wait for linearizable reads, and get old data from serializable ones. Check
             its disk and its network, and whether it is receiving a snapshot.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmemberbehind
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberbehind
       - alert: HoldfastMemberSlow
         expr: |
           histogram_quantile(0.99,
@@ -104,7 +105,7 @@ groups:
           description: >-
             It should be shorter than --heartbeat-interval, 100 ms by default. Repair the network,
             or raise --heartbeat-interval and --election-timeout on all members.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmemberslow
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberslow
       # Messages to a member that is down are dropped, too. `for` outlasts those after its return.
       - alert: HoldfastMemberMessagesDropped
         expr: |
@@ -122,7 +123,7 @@ groups:
           description: >-
             The queue to that member is full, because the member or the network to it is too slow.
             Check its CPU, disk and network.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembermessagesdropped
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembermessagesdropped
       # The excluded reasons also occur when healthy members start and stop.
       - alert: HoldfastMembersRefused
         expr: |
@@ -141,7 +142,7 @@ groups:
           description: >-
             A certificate is wrong, a member was removed or has lost its data, or the other side is
             no member. The log has its address.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembersrefused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembersrefused
       - alert: HoldfastMemberMisbehaves
         expr: increase(holdfast_raft_messages_refused_total{job="holdfast"}[15m]) > 0
         labels: {severity: critical}
@@ -150,7 +151,7 @@ groups:
           description: >-
             The sender has a bug or is compromised. Find its member id in the log, then stop and
             replace that member.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastmembermisbehaves
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembermisbehaves
       - alert: HoldfastSnapshotsFail
         expr: |
           (
@@ -173,7 +174,7 @@ groups:
           description: >-
             A member needs a snapshot and cannot catch up without it. The logs of sender and
             receiver give the reason.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastsnapshotsfail
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsnapshotsfail
 
   - name: holdfast-requests
     rules:
@@ -195,7 +196,7 @@ groups:
           description: >-
             The server cannot serve them, or their clients have reached a limit. Look at the other
             alerts of this cluster first, and then at the status codes.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsfail
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsfail
       # Without ResourceExhausted: a tenant that exceeds its own limit must not wake anybody.
       - alert: HoldfastRequestsFail
         expr: |
@@ -214,7 +215,7 @@ groups:
           description: >-
             The server cannot serve them. Look at the other alerts of this cluster first, and then
             at the status codes.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsfail
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsfail
       # Needs --metrics=extensive. Other calls, such as Lock and Defragment, wait by design.
       - alert: HoldfastRequestsSlow
         expr: |
@@ -232,7 +233,7 @@ groups:
           description: >-
             Usual causes are a slow disk, an overloaded CPU or very large requests. The log lines
             "slow request" show where the time goes.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsslow
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsslow
       - alert: HoldfastProposalsFail
         expr: rate(etcd_server_proposals_failed_total{job="holdfast"}[15m]) > 5
         for: 15m
@@ -242,7 +243,7 @@ groups:
             {{ $value | printf "%.0f" }} proposals per second fail on {{ $labels.instance }}.
           description: >-
             Writes are refused or time out. Check that the cluster has a quorum and a stable leader.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastproposalsfail
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastproposalsfail
       - alert: HoldfastConnectionsRefused
         expr: increase(holdfast_connections_refused_total{job="holdfast"}[5m]) > 0
         for: 6m
@@ -254,7 +255,7 @@ groups:
           description: >-
             A connection limit is reached, or clients misbehave. The log has their addresses. Repair
             these clients, or raise the limit.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastconnectionsrefused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastconnectionsrefused
       - alert: HoldfastDescriptorsNearlyUsed
         expr: 100 * process_open_fds{job="holdfast"} / process_max_fds{job="holdfast"} > 80
         for: 10m
@@ -265,7 +266,7 @@ groups:
           description: >-
             At the limit, it accepts no new connections. Raise the limit, or find the client that
             opens too many connections.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdescriptorsnearlyused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdescriptorsnearlyused
 
   - name: holdfast-storage
     rules:
@@ -283,7 +284,7 @@ groups:
           description: >-
             Every write waits for this sync. Find what else uses the disk, or give the member a
             faster one.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastlogsyncslow
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastlogsyncslow
       - alert: HoldfastLogSyncSlow
         expr: |
           histogram_quantile(0.99,
@@ -298,7 +299,7 @@ groups:
           description: >-
             Every write waits for this sync, and requests may time out. If this member is the
             leader, move the leadership to another one.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastlogsyncslow
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastlogsyncslow
       - alert: HoldfastStoreSlow
         expr: |
           histogram_quantile(0.99,
@@ -313,7 +314,7 @@ groups:
           description: >-
             Writes do not wait for the store until it is far behind. Check the disk of the data
             directory.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfaststoreslow
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfaststoreslow
       - alert: HoldfastStoreBehind
         expr: holdfast_staged_bytes{job="holdfast"} / 1024 / 1024 > 80
         for: 5m
@@ -324,7 +325,7 @@ groups:
             log.
           description: >-
             At 96 MiB, writes wait for the store. The usual cause is a full or slow disk.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfaststorebehind
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfaststorebehind
       - alert: HoldfastDiskNearlyFull
         expr: holdfast_disk_low{job="holdfast"} == 1
         for: 1m
@@ -334,7 +335,7 @@ groups:
           description: >-
             Puts are refused unless a majority of the members has space. Enlarge the disk or move
             other files away, but never remove files from the data directory.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdisknearlyfull
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdisknearlyfull
       # These two are about the tenant `default`. A quota of 0 means that there is none.
       - alert: HoldfastQuotaNearlyUsed
         expr: |
@@ -347,7 +348,7 @@ groups:
           description: >-
             At 100 %, puts are refused. Compact the history, delete keys, or raise
             --quota-backend-bytes on all members.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastquotanearlyused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused
       # Below half of the quota, the first load of a new cluster would look like steady growth.
       - alert: HoldfastQuotaSoonUsed
         expr: |
@@ -362,7 +363,7 @@ groups:
           description: >-
             At the quota, puts are refused. Compact the history, delete keys, or raise
             --quota-backend-bytes on all members.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastquotasoonused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotasoonused
       # Every member reports every alarm.
       - alert: HoldfastAlarm
         expr: max by (job, alarm_type) (etcd_debugging_server_alarms{job="holdfast"}) > 0
@@ -374,7 +375,7 @@ groups:
             Compact the history or delete keys until a tenth of it is free.{{ else }}The data of the
             members differs, so all writes are refused. Find the member that differs, and replace
             it.{{ end }}
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastalarm
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastalarm
       # The names of tenants need a scrape of --listen-metrics-urls: see prometheus.yml.
       - alert: HoldfastTenantQuotaUsed
         expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="no_space"}) > 0
@@ -386,7 +387,7 @@ groups:
           description: >-
             Its puts are refused, and other tenants are not affected. Ask its owner to compact or
             delete keys, or raise its limit.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantquotaused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantquotaused
       - alert: HoldfastTenantCorrupt
         expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="corrupt"}) > 0
         labels: {severity: warning}
@@ -394,7 +395,7 @@ groups:
           summary: 'The alarm CORRUPT is raised in tenant {{ or $labels.tenant "(other)" }}.'
           description: >-
             Its writes are refused. Run "holdfastctl status" to see whether a member is damaged.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcorrupt
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcorrupt
       - alert: HoldfastDataDamaged
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="damaged"}) > 0
         labels: {severity: critical}
@@ -403,7 +404,7 @@ groups:
           description: >-
             It cannot read a tenant, or its copy differs. Replace the member that "holdfastctl
             status" names.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatadamaged
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
       - alert: HoldfastDataNotVerified
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="not_verified"}) > 0
         for: 1h
@@ -412,7 +413,7 @@ groups:
           summary: 'The data of {{ $labels.job }} could not be verified on all members.'
           description: >-
             Damage would go unnoticed. Run "holdfastctl status" for the reason.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastdatanotverified
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatanotverified
       - alert: HoldfastBackupKeyMissing
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="no_backup_key"}) > 0
         for: 15m
@@ -421,7 +422,7 @@ groups:
           summary: 'A member of {{ $labels.job }} has tenants, but no backup key.'
           description: >-
             Its snapshots cannot include them. Give all members the same --backup-key-file.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupkeymissing
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupkeymissing
 
   # The members export these series only with --backup-url.
   - name: holdfast-backup
@@ -436,7 +437,7 @@ groups:
           description: >-
             The loss of all members would lose these changes. The log of the leader says why uploads
             fail.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupold
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupold
       - alert: HoldfastBackupFails
         expr: sum by (job) (increase(holdfast_backup_failures_total{job="holdfast"}[10m])) > 0
         for: 15m
@@ -446,7 +447,7 @@ groups:
           description: >-
             Check the store behind --backup-url, its credentials and its free space. The log of the
             leader has the error.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupfails
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupfails
       # Old backups are deleted once an hour, which is too rare for the rule above.
       - alert: HoldfastBackupFailsHourly
         expr: sum by (job) (increase(holdfast_backup_failures_total{job="holdfast"}[70m])) > 0
@@ -457,7 +458,7 @@ groups:
           description: >-
             If uploads work, the leader probably cannot delete old backups, and the store fills up.
             The log of the leader has the error.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastbackupfailshourly
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupfailshourly
 
   - name: holdfast-certificates
     rules:
@@ -474,7 +475,7 @@ groups:
           description: >-
             Clients refuse a member with an expired certificate. Replace the file, which the member
             loads without a restart.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificateends
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateends
       - alert: HoldfastPeerCertificateEnds
         expr: (holdfast_peer_certificate_not_after_seconds{job="holdfast"} - time()) / 3600 < 7 * 24
         for: 1h
@@ -487,7 +488,7 @@ groups:
           description: >-
             Members refuse expired certificates, so the cluster can lose its quorum. Replace the
             file, which the member loads without a restart.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastpeercertificateends
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastpeercertificateends
       # This comes up to a week before the two rules above.
       - alert: HoldfastCertificateOfMemberEnds
         expr: holdfast_certificates_ending{job="holdfast"} > 0
@@ -500,7 +501,7 @@ groups:
           description: >-
             Members or clients are refused because of them, now or soon. The command "holdfastctl
             endpoint status --cluster -w json" names them.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificateofmemberends
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateofmemberends
       - alert: HoldfastTenantCaEnds
         expr: |
           (min by (job, tenant) (holdfast_client_ca_not_after_seconds{job="holdfast"}) - time())
@@ -515,7 +516,7 @@ groups:
           description: >-
             Its clients cannot connect after the expiry. The tenant's administrator must renew,
             replace or remove the CA.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfasttenantcaends
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcaends
       - alert: HoldfastRevocationListEnds
         expr: (holdfast_revocation_list_next_update_seconds{job="holdfast"} - time()) / 3600 < 24
         for: 30m
@@ -528,7 +529,7 @@ groups:
           description: >-
             Profile strict refuses all certificates of a CA whose list expired seven days ago.
             Replace the file, which the member loads without a restart.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrevocationlistends
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrevocationlistends
       - alert: HoldfastCertificateReloadFails
         expr: |
           holdfast_certificate_reloads_total{job="holdfast", result="failed"}
@@ -542,7 +543,7 @@ groups:
           description: >-
             It continues with the old files, but it may not start again with the new ones. The log
             names the file and the reason.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastcertificatereloadfails
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificatereloadfails
 
   - name: holdfast-security
     rules:
@@ -556,7 +557,7 @@ groups:
           description: >-
             Every client that can connect can read and change all data, and create the user root.
             Create that user yourself, and enable authentication.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastwithoutauthentication
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastwithoutauthentication
       - alert: HoldfastAuthSwitchedOff
         expr: |
           max by (job) (holdfast_auth_enabled{job="holdfast"}) == 0
@@ -568,7 +569,7 @@ groups:
           description: >-
             Every client that can connect has full access. Enable authentication again, and look up
             in the audit log who disabled it.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauthswitchedoff
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauthswitchedoff
       - alert: HoldfastLoginsFail
         expr: |
           60 * sum by (job, instance) (rate(holdfast_logins_total{
@@ -581,7 +582,7 @@ groups:
           description: >-
             Somebody is guessing passwords, or a program uses an old one. The audit log has the
             names and the addresses.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastloginsfail
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastloginsfail
       - alert: HoldfastLoginsRefused
         expr: increase(holdfast_logins_total{job="holdfast", result="busy"}[5m]) > 0
         for: 6m
@@ -591,7 +592,7 @@ groups:
           description: >-
             More passwords arrive than the member can hash. Let clients keep their tokens, or give
             them certificates.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastloginsrefused
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastloginsrefused
       - alert: HoldfastRequestsDenied
         expr: rate(holdfast_requests_denied_total{job="holdfast"}[5m]) > 1
         for: 10m
@@ -602,7 +603,7 @@ groups:
             reason "{{ $labels.reason }}".
           description: >-
             A client lacks a permission, or is probing for access. The audit log names the client.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastrequestsdenied
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsdenied
       - alert: HoldfastAuditLost
         expr: |
           sum by (job, instance) (
@@ -617,7 +618,7 @@ groups:
           description: >-
             A sink is slow, full or failing, and the log of the member names it. The audit log has
             a line of the type "lost" in place of the missing records.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditlost
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditlost
       - alert: HoldfastAuditSinkFails
         expr: |
           increase(holdfast_audit_sink_errors_total{job="holdfast"}[15m]) > 0
@@ -629,7 +630,7 @@ groups:
           description: >-
             Records are lost, and requests under strict audit rules are refused while no sink works.
             Check the disk or the receiver of the sink.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditsinkfails
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditsinkfails
       - alert: HoldfastAuditRefusesRequests
         expr: increase(holdfast_audit_refused_requests_total{job="holdfast"}[5m]) > 0
         labels: {severity: critical}
@@ -639,4 +640,4 @@ groups:
           description: >-
             A strict audit rule covers these requests. Repair the sink, or change the rules and
             reload them.
-          runbook_url: https://holdfast.example/docs/runbooks.md#holdfastauditrefusesrequests
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditrefusesrequests

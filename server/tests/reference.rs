@@ -85,17 +85,17 @@ const CALLERS: [&str; 5] = [
     "**Anyone** is whoever can connect. The listener may still require a client certificate.",
     "**Any user** has authenticated with a certificate or a token.",
     "**A user with permission on the keys** has roles that cover all keys that the request reads or writes. For a lease, \
-     these are its keys. In profile `strict`, leases also have owners: see [the differences](../../docs/DIFFERENCES.md#leases).",
+     these are its keys. In profile `strict`, leases also have owners: see [the differences](../../docs/reference/differences.md#leases).",
     "**A tenant administrator** has the role `root` in the tenant of the connection.",
     "**A platform administrator** has the role `root` or `holdfast:platform-admin` in the tenant `default`: see \
-     [tenants](../../docs/tenants.md).",
+     [tenants](../../docs/operations/tenants.md).",
 ];
 
 #[test]
 fn the_reference_page_of_rpcs_is_current() {
     let mut page = generated_page("RPCs, and who may call them");
     page += &paragraph(
-        "The server refuses every RPC that is not listed here. A path of the [JSON gateway](../../docs/gateway.md) has the rule \
+        "The server refuses every RPC that is not listed here. A path of the [JSON gateway](../../docs/reference/gateway.md) has the rule \
          of its RPC. With authentication on, these are the callers:",
     );
     page.extend(CALLERS.map(item));
@@ -130,5 +130,7 @@ fn the_reference_page_of_rpcs_is_current() {
         };
         page += &format!("| `{path}` | {readers} |\n");
     }
+    // The links above resolve from this file. In the book, they must not leave its root.
+    let page = page.replace("../../docs/", "../");
     compare("docs/reference/rpcs.md", &page);
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Sourced by `run`: the suites in which an HTTP/2 library or a proxy makes our own six checks.
-# See docs/CLIENTS.md, "HTTP/2 libraries and proxies".
+# See docs/reference/clients.md, "HTTP/2 libraries and proxies".
 
 declare -A own_checks=(
     [grpc-go]=6 [grpc-go-3.5.0]=6 [grpcio]=18 [grpc-java]=6 [grpc-js]=6 [curl]=6

@@ -19,9 +19,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// checkKamaji does what Kamaji does with a DataStore (docs/tenants.md, "Kamaji"): for each control
-// plane, it adds a user with a prefix of its own, and issues a certificate with the tenant's CA. If
-// the DataStore is exclusive, the user becomes an administrator, so that it may compact.
+// checkKamaji does what Kamaji does with a DataStore (docs/operations/control-planes.md, "Kamaji"):
+// for each control plane, it adds a user with a prefix of its own, and issues a certificate with
+// the tenant's CA. If the DataStore is exclusive, the user becomes an administrator, so that it may
+// compact.
 func (t *tenant) checkKamaji(ctx context.Context) {
 	const user, prefix = "default_plane", "/default_plane/"
 	_, err := t.store.UserAddWithOptions(ctx, user, "", &clientv3.UserAddOptions{NoPassword: true})

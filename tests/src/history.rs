@@ -76,9 +76,9 @@ impl History {
     }
 
     /// The HashKV result for `revision` on a store compacted at `compacted` (−1: never): CRC32-C of
-    /// the bucket name and the rows up to the revision (docs/etcd-behaviour.md §3.10). Of the rows
-    /// up to the compacted revision, only the newest row of each key at `revision` is included. If
-    /// there are no keys at `revision`, these are the rows that the compaction kept.
+    /// the bucket name and the rows up to the revision (docs/internals/etcd-behaviour.md §3.10). Of
+    /// the rows up to the compacted revision, only the newest row of each key at `revision` is
+    /// included. If there are no keys at `revision`, these are the rows that the compaction kept.
     pub fn hash_kv(&self, revision: i64, compacted: i64) -> u32 {
         let rows = self.rows();
         let left = newest(&rows, compacted);

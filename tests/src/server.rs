@@ -92,7 +92,8 @@ impl Server {
         Ok(())
     }
 
-    /// The command line. The environment is replaced, as wrappers do (docs/etcd-behaviour.md §6.1).
+    /// The command line. The environment is replaced, as wrappers do
+    /// (docs/internals/etcd-behaviour.md §6.1).
     fn command(&self) -> Command {
         let client = self.endpoint();
         let peer = format!("http://127.0.0.1:{}", self.peer_port);

@@ -9,7 +9,8 @@ pub fn b(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// The end of the range of all keys that start with `prefix` (docs/etcd-behaviour.md §3.2, item 2).
+/// The end of the range of all keys that start with `prefix`
+/// (docs/internals/etcd-behaviour.md §3.2, item 2).
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

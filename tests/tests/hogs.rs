@@ -242,7 +242,7 @@ async fn a_slow_range_stream_is_of_one_revision() {
 }
 
 /// Endless streams and clients that do not read must not delay shutdown
-/// (docs/etcd-behaviour.md §6.1).
+/// (docs/internals/etcd-behaviour.md §6.1).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stop_waits_for_nobody() {
     holdfast_only!();

@@ -1,5 +1,5 @@
-//! Runs every command of docs/PROCEDURES.md on a cluster whose tenants all write. Compares the output
-//! and the duration of write interruptions with the document.
+//! Runs the procedures of docs/operations/ on a cluster whose tenants all write. Compares the
+//! output and the duration of write interruptions with the pages.
 //!
 //! The machines are directories and ports on this machine. The test emulates `systemctl`, and
 //! replaces `scp` and `chown` with scripts. All other commands are the real programs.
@@ -23,9 +23,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PAGE: &str = include_str!("../../docs/PROCEDURES.md");
+/// The pages run in this order, on the cluster that the first one founds.
+const PAGES: [&str; 10] = [
+    include_str!("../../docs/operations/create-cluster.md"),
+    include_str!("../../docs/operations/users.md"),
+    include_str!("../../docs/operations/restart.md"),
+    include_str!("../../docs/operations/members.md"),
+    include_str!("../../docs/operations/certificates.md"),
+    include_str!("../../docs/operations/disk-space.md"),
+    include_str!("../../docs/operations/recovery.md"),
+    include_str!("../../docs/operations/restore.md"),
+    include_str!("../../docs/operations/backup.md"),
+    include_str!("../../docs/operations/root-access.md"),
+];
+/// Directives that assign blocks to this test. The test `handbook` runs the other blocks.
+const BLOCK_DIRECTIVE: &str = "<!-- test: run by tests/tests/procedures.rs -->";
+const PAGE_DIRECTIVE: &str = "<!-- test: page run by tests/tests/procedures.rs -->";
 const MEMBERS: [&str; 4] = ["n1", "n2", "n3", "n4"];
-/// The page creates the last three.
+/// The first page creates the last three.
 const TENANTS: [&str; 4] = ["default", "acme", "globex", "umbrella"];
 /// Directories that are replaced by the machine's own ones in commands.
 const FOLDERS: [&str; 3] = [
@@ -63,7 +78,7 @@ struct Line {
     printed: Vec<String>,
 }
 
-/// A section of the document.
+/// A section of a page.
 #[derive(Debug, Default)]
 struct Procedure {
     title: String,
@@ -77,7 +92,9 @@ struct Procedure {
 fn read_page(page: &str) -> Vec<Procedure> {
     let mut procedures: Vec<Procedure> = Vec::new();
     let (mut is_typed, mut is_situation) = (false, false);
+    let mut previous = "";
     for text in page.lines() {
+        let follows_directive = std::mem::replace(&mut previous, text) == BLOCK_DIRECTIVE;
         if let Some(title) = text.strip_prefix("## ") {
             procedures.push(Procedure {
                 title: title.to_owned(),
@@ -89,7 +106,7 @@ fn read_page(page: &str) -> Vec<Procedure> {
             continue;
         };
         match text {
-            "```console" => is_typed = true,
+            "```console" => is_typed = follows_directive || page.contains(PAGE_DIRECTIVE),
             "```" => is_typed = false,
             "<!-- typed before:" => is_situation = true,
             // Commands that the next procedure needs.
@@ -126,6 +143,8 @@ fn read_page(page: &str) -> Vec<Procedure> {
             }
         }
     }
+    procedures.retain(|procedure| !procedure.lines.is_empty());
+    assert!(!procedures.is_empty(), "a page has no procedure");
     procedures
 }
 
@@ -472,7 +491,7 @@ fn kept_keys(folder: &Path, endpoints: &str) -> BTreeSet<String> {
 fn procedures_do_what_the_page_says() {
     holdfast_only!();
     let mut site = Site::new();
-    let procedures = read_page(PAGE);
+    let procedures: Vec<_> = PAGES.into_iter().flat_map(read_page).collect();
     let (founding, others) = procedures.split_first().unwrap();
     for line in &founding.lines {
         site.type_in(line);

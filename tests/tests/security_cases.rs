@@ -1,5 +1,5 @@
-//! Checks that `docs/SECURITY_CASES.md` covers each known security case and names existing tests
-//! for it.
+//! Checks that `docs/internals/security-cases.md` covers each known security case and names
+//! existing tests for it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -159,7 +159,7 @@ fn root() -> PathBuf {
 
 /// The case and the tests of each entry: `* **CASE**: what is tried`, then a line for each test.
 fn entries() -> Vec<(String, Vec<String>)> {
-    let page = fs::read_to_string(root().join("docs/SECURITY_CASES.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/security-cases.md")).unwrap();
     let mut entries: Vec<(String, Vec<String>)> = Vec::new();
     for line in page.lines() {
         if let Some(rest) = line.strip_prefix("* ") {

@@ -32,8 +32,8 @@ pub struct AuditorConfig {
     /// How long repetitions of a record are counted before one line is written for them. Without
     /// it, each has its own line.
     pub fold_interval: Option<Duration>,
-    /// Time in which a retained log grows by at most one file (`docs/audit.md`, "Floods"). Without
-    /// it, there are no retained logs.
+    /// Time in which a retained log grows by at most one file (`docs/operations/audit.md`,
+    /// "Floods"). Without it, there are no retained logs.
     pub retention_period: Option<Duration>,
     /// Interval between signed checkpoints while a file grows.
     pub checkpoint_every: Duration,
@@ -46,7 +46,7 @@ pub struct AuditorConfig {
 }
 
 impl AuditorConfig {
-    /// Default settings: the built-in rules, no sinks, and the limits of `docs/audit.md`.
+    /// Default settings: the built-in rules, no sinks, and the default limits.
     pub fn new(node: &str, cluster: &str, version: &str, key: NodeKey) -> Self {
         Self {
             node: node.to_owned(),

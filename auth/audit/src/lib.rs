@@ -1,5 +1,5 @@
-//! The audit log: who made which request, with which outcome. `docs/audit.md` has the schema and
-//! what the chain proves.
+//! The audit log: who made which request, with which outcome. `docs/operations/audit.md` has the
+//! rules and what the chain proves.
 //!
 //! A request is recorded in three steps:
 //!

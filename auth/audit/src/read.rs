@@ -33,8 +33,8 @@ pub fn files(current: &Path) -> io::Result<Vec<PathBuf>> {
     names::all(current)
 }
 
-/// Lists the retained logs of a log (`docs/audit.md`, "Floods"): the path of each, and its
-/// [`files`].
+/// Lists the retained logs of a log (`docs/operations/audit.md`, "Floods"): the path of each, and
+/// its [`files`].
 ///
 /// # Errors
 ///

@@ -174,7 +174,7 @@ impl Rules {
         ])
     }
 
-    /// Reads rules from YAML or JSON (`docs/audit.md`, "Rules").
+    /// Reads rules from YAML or JSON (`docs/operations/audit.md`, "Rules").
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Tokens: valid ones, and the forgeries that must be refused (docs/SECURITY_CASES.md, "Ours").
+//! Tokens: valid ones, and the forgeries that must be refused (docs/internals/security-cases.md,
+//! "Ours").
 
 mod attacks;
 mod external;

@@ -2,7 +2,7 @@
 //!
 //! An operator writes the size of the new cluster under a token. Each member registers there and
 //! waits. The first `size` registrations, in the order of their creation, are the cluster, so all
-//! members compute the same one. docs/membership.md, "Discovery service" has the rules.
+//! members compute the same one. docs/internals/membership.md, "Discovery service" has the rules.
 
 mod client;
 mod registry;

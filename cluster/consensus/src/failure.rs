@@ -108,7 +108,7 @@ pub enum CoreError {
     #[error(
         "most members have another entry {index} than the one of term {term} that was committed here: committed history was replaced, as by a \
          member that was started on an old copy of its data. Acknowledged writes may be lost, and this member may have the only copy of them. \
-         Keep its data directory, and see \"When committed history was replaced\" in docs/OPERATIONS.md"
+         Keep its data directory, and see \"When committed history was replaced\" in docs/operations/recovery.md"
     )]
     HistoryReplaced {
         /// The first entry in question.

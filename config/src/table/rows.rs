@@ -1,6 +1,6 @@
-//! The settings: every flag of etcd 3.4 to 3.7 (docs/etcd-behaviour.md §4.2), and additional ones.
-//! Names and defaults are etcd's unless a comment says otherwise. The ranges are our own, and
-//! exclude values that make no sense for any server.
+//! The settings: every flag of etcd 3.4 to 3.7 (docs/internals/etcd-behaviour.md §4.2), and
+//! additional ones. Names and defaults are etcd's unless a comment says otherwise. The ranges are
+//! our own, and exclude values that make no sense for any server.
 
 use super::Kind::{
     Anything, Bool, Choice, DialUrls, Int, List, ListenUrls, PeerListenUrls, PeerUrls, Text, Time,

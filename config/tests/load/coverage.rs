@@ -4,8 +4,8 @@ use holdfast_config::{ConfigError, Outcome};
 
 use crate::{Input, check_args, run};
 
-/// Every flag of docs/etcd-behaviour.md §4.2 and of older releases, with a value that must be
-/// accepted as a flag and as a variable.
+/// Every flag of docs/internals/etcd-behaviour.md §4.2 and of older releases, with a value that
+/// must be accepted as a flag and as a variable.
 #[test]
 fn every_flag_of_etcd_is_known() {
     let with_values = "name=a data-dir=/d wal-dir=/w snapshot-count=1 snapshot-catchup-entries=1 heartbeat-interval=1 election-timeout=1000 \

@@ -1,4 +1,5 @@
-//! The conventions of etcd's container images (docs/install.md, "In place of etcd's image").
+//! The conventions of etcd's container images (docs/operations/install.md, "In place of etcd's
+//! image").
 
 use std::ffi::OsString;
 use std::io;

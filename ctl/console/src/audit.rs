@@ -56,7 +56,7 @@ impl Text {
     }
 }
 
-/// The fields of a record that pages show. `docs/audit.md` describes them.
+/// The fields of a record that pages show. `docs/reference/audit-records.md` describes them.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {

@@ -1,5 +1,5 @@
 //! Fills a new tenant with the keys of an etcd or of a snapshot, with their revisions: the commands
-//! `migrate` and `snapshot restore --to-tenant` (`docs/migrate-from-etcd.md`).
+//! `migrate` and `snapshot restore --to-tenant` (`docs/operations/migrate-from-etcd.md`).
 //!
 //! The target knows how far it is, and skips what it has. So every step can be repeated after an
 //! interruption, and several processes can feed the same import.

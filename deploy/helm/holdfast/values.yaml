@@ -1,7 +1,8 @@
-# docs/kubernetes.md explains the installation and the procedures. values.schema.json refuses
-# unknown keys and invalid values.
+# docs/operations/kubernetes.md explains the installation and the procedures. values.schema.json
+# refuses unknown keys and invalid values.
 
-# 3 or 5. To change it later, follow docs/kubernetes.md: members are added and removed by commands.
+# 3 or 5. To change it later, follow docs/operations/kubernetes.md: members are added and removed by
+# commands.
 members: 3
 
 image:
@@ -60,7 +61,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# The continuous backup of docs/backup.md.
+# The continuous backup of docs/operations/backup.md.
 backup:
   # s3://bucket/prefix. Empty disables it.
   url: ""
@@ -89,7 +90,7 @@ prometheusRule:
   # Needs serviceMonitor.enabled.
   enabled: false
   labels: {}
-  # Where your team reads docs/runbooks.md. The alerts link to its headings.
+  # Where your team reads docs/operations/runbooks.md. The alerts link to its headings.
   runbookUrl: ""
 
 # Restricts incoming connections. The lists have the form of `from` in a NetworkPolicy. An empty

@@ -1,5 +1,5 @@
-//! The server log: lines in etcd's format (docs/etcd-behaviour.md §6), one JSON object each,
-//! written to the outputs of `--log-outputs`.
+//! The server log: lines in etcd's format (docs/internals/etcd-behaviour.md §6), one JSON object
+//! each, written to the outputs of `--log-outputs`.
 //!
 //! An event is one line: unprintable characters are escaped and long values are truncated. Only the
 //! format for terminals wraps it.

@@ -1,4 +1,5 @@
-//! Fair shares between tenants, and between the users of each (docs/admission-control.md).
+//! Fair shares between tenants, and between the users of each
+//! (docs/internals/admission-control.md).
 //!
 //! A [`Ledger`] has [`TenantAccount`]s, and those have [`Account`]s. What an account holds is a
 //! [`Charge`], limited by a [`Threshold`] on each level. Work waits in a [`FairQueue`]. The crate

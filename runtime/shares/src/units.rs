@@ -1,5 +1,6 @@
 //! Request units: the cost of requests, for limits and billing. A unit is about a microsecond of
-//! CPU time, but it depends only on the request and the data (docs/tenants.md, "Request units").
+//! CPU time, but it depends only on the request and the data (docs/operations/tenant-limits.md,
+//! "Request units").
 
 /// Units of every call.
 pub const REQUEST: u64 = 10;

@@ -109,7 +109,7 @@ impl World {
         held.map(|(_, size)| size).sum()
     }
 
-    /// The fair share as docs/admission-control.md defines it, from the charges alone.
+    /// The fair share as docs/internals/admission-control.md defines it, from the charges alone.
     fn fair_share(&self, user: &Account, resource: Resource) -> u64 {
         let of_all = self.share_of(user, resource, CAPACITY, |_| true);
         match resource.is_lasting() {

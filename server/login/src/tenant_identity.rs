@@ -1,5 +1,5 @@
 //! Which CAs a tenant may register, and which tenant a verified certificate belongs to.
-//! `docs/tenant-cas.md` gives the rules with their reasons.
+//! `docs/operations/tenant-cas.md` gives the rules with their reasons.
 
 use holdfast_certs::{
     CaCertificate, CaError, CertificateIdentity, Challenge, Consent, ProofError, ServerTls,

@@ -67,7 +67,8 @@ impl Node {
     }
 }
 
-/// Timeout of a request: five seconds plus two election timeouts (docs/etcd-behaviour.md §3.9).
+/// Timeout of a request: five seconds plus two election timeouts
+/// (docs/internals/etcd-behaviour.md §3.9).
 pub fn request_timeout(config: &Config) -> Duration {
     Duration::from_secs(5) + 2 * config.election_timeout
 }

@@ -10,7 +10,7 @@ pub const COMPATIBLE: &str = "3.7.1";
 pub const STORAGE: &str = "3.7.0";
 
 /// Output of `--version`. The first lines are etcd's: wrappers parse `etcd Version: <semver>`
-/// (docs/etcd-behaviour.md §6.1).
+/// (docs/internals/etcd-behaviour.md §6.1).
 pub fn text() -> String {
     format!(
         "etcd Version: {COMPATIBLE}\nGit SHA: Holdfast {HOLDFAST}\nGo Version: none (Rust)\nGo OS/Arch: {}/{}\nHoldfast Version: {HOLDFAST}\n",

@@ -33,7 +33,7 @@ impl AutoCompaction {
         match self.mode {
             holdfast_config::AutoCompaction::Off => None,
             // A tenth of the retention, but at most a tenth of an hour
-            // (docs/etcd-behaviour.md §3.6).
+            // (docs/internals/etcd-behaviour.md §3.6).
             holdfast_config::AutoCompaction::Periodic(retention) => {
                 let unit = retention.min(HOUR) / 10;
                 Some(unit.max(Duration::from_millis(100)))

@@ -17,5 +17,5 @@ pub(crate) mod work;
 pub(crate) mod writer;
 
 /// How much a gRPC message may exceed `max-request-bytes`. Longer watch responses are split for
-/// clients that ask for fragments (docs/etcd-behaviour.md §3.9, §3.7).
+/// clients that ask for fragments (docs/internals/etcd-behaviour.md §3.9, §3.7).
 pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;

@@ -56,7 +56,7 @@ impl<'a> ClusterService<'a> {
             }
             call.authorize(Look).await?;
             Ok(pb::MemberListResponse {
-                // Cluster responses carry no revision (docs/etcd-behaviour.md §1.3).
+                // Cluster responses carry no revision (docs/internals/etcd-behaviour.md §1.3).
                 header: Some(self.connection.header_at(0)),
                 members: self.shown_members(),
             })
@@ -257,7 +257,7 @@ fn raise_all(members: &Membership) -> Vec<pb::Member> {
 fn raise(member: &Member) -> pb::Member {
     pb::Member {
         id: member.id,
-        // A member that has never started has no name (docs/etcd-behaviour.md §1.7).
+        // A member that has never started has no name (docs/internals/etcd-behaviour.md §1.7).
         name: if member.has_published() {
             member.name.clone()
         } else {

@@ -360,7 +360,7 @@ fn tell_ready(node: &Node, places: &[ClientListener]) {
         .filter(|place| place.surfaces.grpc)
         .flat_map(|place| &place.urls)
     {
-        // Supervisors wait for this line (docs/etcd-behaviour.md §6.1).
+        // Supervisors wait for this line (docs/internals/etcd-behaviour.md §6.1).
         tracing::info!(address = %url, "ready to serve client requests");
     }
     if !node.state.default_tenant.auth().is_enabled() {

@@ -68,7 +68,7 @@ pub(crate) struct Shared {
 pub(crate) type Dealer = mpsc::UnboundedSender<Incoming>;
 
 /// How long connections may take to finish at shutdown, which must take at most 1.5 s
-/// (docs/etcd-behaviour.md §6.1).
+/// (docs/internals/etcd-behaviour.md §6.1).
 const DRAIN: Duration = Duration::from_millis(700);
 
 /// Starts a worker thread. It ends at shutdown, when its connections are closed.

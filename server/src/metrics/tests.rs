@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::Code;
 
 /// Exported series and their types: those of etcd 3.7 that this member can fill
-/// (docs/etcd-behaviour.md §5), and Holdfast's own.
+/// (docs/internals/etcd-behaviour.md §5), and Holdfast's own.
 const EXPORTED: &[(&str, &str)] = &[
     ("etcd_cluster_version", "gauge"),
     ("etcd_debugging_auth_revision", "gauge"),

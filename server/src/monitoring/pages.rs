@@ -1,5 +1,5 @@
-//! etcd's HTTP endpoints (docs/etcd-behaviour.md §1.13): version, health and metrics. Bodies and
-//! statuses are those of etcd 3.7.1.
+//! etcd's HTTP endpoints (docs/internals/etcd-behaviour.md §1.13): version, health and metrics.
+//! Bodies and statuses are those of etcd 3.7.1.
 //!
 //! `HTTP_POLICIES` in the auth crate defines which endpoints are public. None of them reveals a
 //! tenant's data.
@@ -22,7 +22,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 /// Timeout of a health check's read: five seconds plus two election timeouts, like etcd's request
-/// timeout (docs/etcd-behaviour.md §3.9).
+/// timeout (docs/internals/etcd-behaviour.md §3.9).
 const READ_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// What the endpoints need from the node.

@@ -1,4 +1,4 @@
-//! Leases of one tenant (docs/etcd-behaviour.md §3.8).
+//! Leases of one tenant (docs/internals/etcd-behaviour.md §3.8).
 //!
 //! A lease's existence, owner, TTL, last checkpoint and attached keys are replicated. Only the
 //! leader knows when it expires, by its own monotonic clock. So keep-alives cost only memory

@@ -32,7 +32,8 @@ impl Owner {
     }
 }
 
-/// A longer TTL is refused on the wire (docs/etcd-behaviour.md §3.8), so it cannot be in a record.
+/// A longer TTL is refused on the wire (docs/internals/etcd-behaviour.md §3.8), so it cannot be in
+/// a record.
 pub(super) const TTL_MAX_SECS: i64 = 9_000_000_000;
 
 /// The replicated part of a lease, without its keys.

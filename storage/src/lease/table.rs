@@ -125,7 +125,7 @@ impl LeaseTable {
     }
 
     /// Creates a lease of `ttl_secs`, at least 1 and at most 9,000,000,000
-    /// (docs/etcd-behaviour.md §3.8).
+    /// (docs/internals/etcd-behaviour.md §3.8).
     ///
     /// # Errors
     /// [`AlreadyGranted`]; nothing has changed then.

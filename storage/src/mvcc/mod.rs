@@ -37,10 +37,10 @@ use crate::Revision;
 use node::Child;
 use prune::Pass;
 
-/// The revision of an empty store (docs/etcd-behaviour.md §3.1).
+/// The revision of an empty store (docs/internals/etcd-behaviour.md §3.1).
 const FIRST_REVISION: i64 = 1;
 /// The compaction mark of a store that was never compacted: `Compact(0)` succeeds once
-/// (docs/etcd-behaviour.md §3.6).
+/// (docs/internals/etcd-behaviour.md §3.6).
 const NEVER_COMPACTED: i64 = -1;
 
 /// One tenant's index, for its writer.

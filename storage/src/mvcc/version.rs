@@ -58,7 +58,7 @@ impl Version {
 ///
 /// A version is garbage once a newer one is at or below the mark. A tombstone is garbage once it is
 /// itself below the mark. A tombstone exactly at the mark is kept, so that a watch that starts
-/// there still sees it (docs/etcd-behaviour.md §3.6).
+/// there still sees it (docs/internals/etcd-behaviour.md §3.6).
 pub(super) fn due(oldest: &Version, next: i64) -> i64 {
     if oldest.alive() {
         next

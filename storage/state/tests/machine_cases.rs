@@ -62,8 +62,8 @@ fn plain_put(key: &'static str, lease: i64) -> Command {
     })
 }
 
-/// etcd accepts any id but 0 (docs/etcd-behaviour.md §3.8), and negative ones must be restored from
-/// the store, too.
+/// etcd accepts any id but 0 (docs/internals/etcd-behaviour.md §3.8), and negative ones must be
+/// restored from the store, too.
 #[test]
 fn leases_of_any_id_survive_a_restart_with_their_keys_and_checkpoints() {
     let mut node = Node::new();

@@ -1,4 +1,4 @@
-// The checks of docs/CLIENTS.md, "HTTP/2 libraries and proxies", with etcd3 and grpc-js.
+// The checks of docs/reference/clients.md, "HTTP/2 libraries and proxies", with etcd3 and grpc-js.
 // The argument is the server's URL.
 'use strict';
 

@@ -1,5 +1,6 @@
-// The checks of docs/CLIENTS.md, "HTTP/2 libraries and proxies", with etcd's Go client. It is built
-// twice: with go.mod for the newest gRPC, and with v3.5.0.mod. The argument is the server's URL.
+// The checks of docs/reference/clients.md, "HTTP/2 libraries and proxies", with etcd's Go client.
+// It is built twice: with go.mod for the newest gRPC, and with v3.5.0.mod. The argument is the
+// server's URL.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""The checks of docs/CLIENTS.md, "HTTP/2 libraries and proxies", with gRPC's C core.
+"""The checks of docs/reference/clients.md, "HTTP/2 libraries and proxies", with gRPC's C core.
 
 Each argument is a gRPC target. The few messages are encoded by hand, so no code is generated.
 """

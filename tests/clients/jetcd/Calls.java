@@ -1,4 +1,5 @@
-// The checks of docs/CLIENTS.md, "HTTP/2 libraries and proxies", with jetcd and grpc-java.
+// The checks of docs/reference/clients.md, "HTTP/2 libraries and proxies", with jetcd and
+// grpc-java.
 // Usage: java -cp JARS Calls.java URL
 
 import static java.nio.charset.StandardCharsets.UTF_8;

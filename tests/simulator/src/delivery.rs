@@ -6,7 +6,7 @@ use crate::plan::MILLISECOND;
 use crate::world::{Event, World};
 use bytes::Bytes;
 
-/// Returns the sender's term from an encoded raft message (docs/peer-protocol.md, "Messages"). A
+/// Returns the sender's term from an encoded raft message (cluster/consensus/src/message.rs). A
 /// pre-vote request (10) and its response (11) contain the next term instead.
 fn own_term(message: &[u8]) -> u64 {
     match message {

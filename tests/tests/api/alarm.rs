@@ -1,4 +1,4 @@
-//! The quota and the alarms (docs/etcd-behaviour.md §3.10).
+//! The quota and the alarms (docs/internals/etcd-behaviour.md §3.10).
 
 #![expect(
     clippy::unwrap_used,
@@ -60,7 +60,8 @@ async fn fill(raw: &Raw) {
 }
 
 fn small() -> ServerOptions {
-    // The smallest quota used by existing test suites (docs/etcd-behaviour.md §6.1): 13 pages.
+    // The smallest quota used by existing test suites (docs/internals/etcd-behaviour.md §6.1): 13
+    // pages.
     ServerOptions::new().flag("--quota-backend-bytes=53248")
 }
 

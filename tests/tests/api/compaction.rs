@@ -1,4 +1,4 @@
-//! Compaction (docs/etcd-behaviour.md §3.6).
+//! Compaction (docs/internals/etcd-behaviour.md §3.6).
 
 use etcd_client::{CompactionOptions, GetOptions, WatchOptions};
 use holdfast_proto::etcdserverpb as pb;

@@ -1,4 +1,5 @@
-//! HTTP on the client port and on `--listen-metrics-urls` (docs/etcd-behaviour.md §1.13, §5.1).
+//! HTTP on the client port and on `--listen-metrics-urls`
+//! (docs/internals/etcd-behaviour.md §1.13, §5.1).
 
 #![expect(
     clippy::unwrap_used,

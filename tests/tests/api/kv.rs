@@ -1,4 +1,4 @@
-//! Revisions, Put and DeleteRange (docs/etcd-behaviour.md §3.1, §3.4).
+//! Revisions, Put and DeleteRange (docs/internals/etcd-behaviour.md §3.1, §3.4).
 
 #![expect(
     clippy::unwrap_used,

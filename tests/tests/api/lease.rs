@@ -1,4 +1,4 @@
-//! Leases (docs/etcd-behaviour.md §3.8).
+//! Leases (docs/internals/etcd-behaviour.md §3.8).
 
 use etcd_client::{LeaseGrantOptions, LeaseTimeToLiveOptions, PutOptions};
 use holdfast_proto::etcdserverpb as pb;

@@ -1,4 +1,5 @@
-//! Maintenance, the member list and health (docs/etcd-behaviour.md §1.7, §1.8, §1.11, §3.12).
+//! Maintenance, the member list and health
+//! (docs/internals/etcd-behaviour.md §1.7, §1.8, §1.11, §3.12).
 
 #![expect(
     clippy::unwrap_used,

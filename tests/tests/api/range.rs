@@ -1,4 +1,4 @@
-//! Range (docs/etcd-behaviour.md §3.2).
+//! Range (docs/internals/etcd-behaviour.md §3.2).
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! RangeStream (docs/etcd-behaviour.md §3.3).
+//! RangeStream (docs/internals/etcd-behaviour.md §3.3).
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,5 @@
-//! Transactions: compares, arms and what their operations see (docs/etcd-behaviour.md §3.5).
+//! Transactions: compares, arms and what their operations see
+//! (docs/internals/etcd-behaviour.md §3.5).
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Transactions that the server rejects (docs/etcd-behaviour.md §3.5).
+//! Transactions that the server rejects (docs/internals/etcd-behaviour.md §3.5).
 
 #![expect(
     clippy::panic,

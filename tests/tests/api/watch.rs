@@ -1,4 +1,4 @@
-//! Watches: creation, replay and cancellation (docs/etcd-behaviour.md §3.7).
+//! Watches: creation, replay and cancellation (docs/internals/etcd-behaviour.md §3.7).
 
 #![expect(
     clippy::unwrap_used,

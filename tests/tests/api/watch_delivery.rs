@@ -1,4 +1,5 @@
-//! Watch events: their order and how they are split into responses (docs/etcd-behaviour.md §3.7).
+//! Watch events: their order and how they are split into responses
+//! (docs/internals/etcd-behaviour.md §3.7).
 
 #![expect(
     clippy::unwrap_used,

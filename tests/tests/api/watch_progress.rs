@@ -1,5 +1,5 @@
 //! Watch progress notifications, requested and periodic, and the use of watches in Kubernetes
-//! (docs/etcd-behaviour.md §3.7, §6.3).
+//! (docs/internals/etcd-behaviour.md §3.7, §6.3).
 
 #![expect(
     clippy::panic,

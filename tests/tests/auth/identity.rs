@@ -1,5 +1,5 @@
 //! Authentication of requests: tokens in metadata, logins, and what users can read about themselves
-//! (docs/etcd-behaviour.md §1.2, §3.13).
+//! (docs/internals/etcd-behaviour.md §1.2, §3.13).
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{

@@ -1,5 +1,5 @@
-//! Leases and the permissions on their attached keys (docs/etcd-behaviour.md §3.13, §3.8), and
-//! lease ownership in profile `strict`.
+//! Leases and the permissions on their attached keys
+//! (docs/internals/etcd-behaviour.md §3.13, §3.8), and lease ownership in profile `strict`.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,5 +1,5 @@
 //! Administration of users, roles and permissions: RPCs, errors and auth revisions
-//! (docs/etcd-behaviour.md §3.13).
+//! (docs/internals/etcd-behaviour.md §3.13).
 
 use bytes::Bytes;
 use holdfast_proto::{authpb, etcdserverpb as pb};

@@ -1,5 +1,5 @@
 //! The permission that each request needs, and that any smaller permission is not enough
-//! (docs/etcd-behaviour.md §3.13).
+//! (docs/internals/etcd-behaviour.md §3.13).
 
 #![expect(
     clippy::unwrap_used,

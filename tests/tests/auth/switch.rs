@@ -1,5 +1,5 @@
 //! Enabling and disabling authentication: the preconditions, that `root` cannot be locked out, and
-//! what survives a restart (docs/etcd-behaviour.md §3.13).
+//! what survives a restart (docs/internals/etcd-behaviour.md §3.13).
 
 #![expect(
     clippy::unwrap_used,

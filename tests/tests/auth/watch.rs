@@ -1,5 +1,5 @@
-//! Watches of authenticated users: the checks at their creation (docs/etcd-behaviour.md §3.7,
-//! §3.13).
+//! Watches of authenticated users: the checks at their creation
+//! (docs/internals/etcd-behaviour.md §3.7, §3.13).
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{

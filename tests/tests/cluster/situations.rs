@@ -1,4 +1,4 @@
-//! Checks the errors that clients get in each situation, as listed in `docs/CLIENTS.md`.
+//! Checks the errors that clients get in each situation, as listed in `docs/reference/clients.md`.
 
 #![expect(
     clippy::unwrap_used,
@@ -25,7 +25,7 @@ const SHORT: u64 = 6;
 
 /// The cells of the table in the document, by situation.
 fn table() -> HashMap<String, [String; 4]> {
-    let text = include_str!("../../../docs/CLIENTS.md");
+    let text = include_str!("../../../docs/reference/clients.md");
     let first = text.split("\n\n").find(|part| part.starts_with("| what"));
     let rows = first.unwrap().lines().skip(2);
     rows.map(|row| {

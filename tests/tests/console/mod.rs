@@ -1,4 +1,5 @@
-//! `holdfastctl console` in a real Chromium, on Holdfast and on a real etcd (`docs/console.md`).
+//! `holdfastctl console` in a real Chromium, on Holdfast and on a real etcd
+//! (`docs/operations/console.md`).
 //!
 //! `UPDATE_SCREENSHOTS=1` writes the pictures of the documentation.
 

@@ -104,7 +104,7 @@ pub(crate) async fn run(ours: &Server, theirs: &Server, steps: &[Step]) -> Resul
 fn runs_in(era: Era, step: &Step, compacted: bool) -> bool {
     match step {
         // Without a sort order, etcd sorts the rows within each chunk by the sort target. Holdfast
-        // returns them in key order (docs/DIFFERENCES.md).
+        // returns them in key order (docs/reference/differences.md).
         Step::RangeStream(request) => {
             let accident = request.sort_order == 0 && request.sort_target != 0;
             !era.before_3_7 && !accident

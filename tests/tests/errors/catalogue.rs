@@ -1,4 +1,4 @@
-//! The catalogue of errors (docs/etcd-behaviour.md §2).
+//! The catalogue of errors (docs/internals/etcd-behaviour.md §2).
 
 use tonic::Code;
 

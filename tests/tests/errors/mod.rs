@@ -1,5 +1,5 @@
-//! The error catalogue (docs/etcd-behaviour.md §2): provokes every error that a single node can
-//! return.
+//! The error catalogue (docs/internals/etcd-behaviour.md §2): provokes every error that a single
+//! node can return.
 
 mod catalogue;
 

@@ -174,7 +174,7 @@ async fn invalid_utf_8_and_base64_are_refused() {
     for bytes in invalid {
         cases.push(("auth/role/add", between(r#"{"name":""#, bytes), &[400]));
         cases.push(("kv/put", between(r#"{"key":""#, bytes), &[400]));
-        // Escapes in unknown fields are not decoded (docs/gateway.md).
+        // Escapes in unknown fields are not decoded (docs/reference/gateway.md).
         let statuses: &[u16] = if bytes[0] == b'\\' {
             &[200, 400]
         } else {

@@ -72,7 +72,8 @@ impl Pair {
             (if is_old_status { 400 } else { answer.status }, message)
         };
         let (ours, theirs) = tokio::join!(answer(&clients[0]), answer(&clients[1]));
-        // Holdfast checks the caller before the request, and etcd after it (docs/DIFFERENCES.md).
+        // Holdfast checks the caller before the request, and etcd after it
+        // (docs/reference/differences.md).
         let texts = [
             "permission denied",
             "user name is empty",

@@ -41,7 +41,7 @@ async fn a_short_event_is_one_text_frame_and_is_not_compressed() {
     let offering = client.header("Sec-WebSocket-Extensions", "permessage-deflate");
     let mut socket = offering.over(WebSocket).watching("a").await;
     assert_eq!(socket.head().await.header("sec-websocket-extensions"), None);
-    // Longer ones may be sent in fragments (docs/gateway.md).
+    // Longer ones may be sent in fragments (docs/reference/gateway.md).
     for value in ["1", &"v".repeat(10_000)] {
         client.ok("kv/put", &pair("a", value)).await;
         let (first, payload) = next_frame(&mut socket).await.unwrap();

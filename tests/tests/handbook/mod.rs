@@ -1,7 +1,8 @@
 //! Runs the commands of README.md and of all pages under docs/ with the real programs, and compares
-//! the output that the pages show. `docs/writing-pages.md` has the rules for pages.
+//! the output that the pages show. `docs/internals/writing-pages.md` has the rules for pages.
 //!
-//! `HANDBOOK_PAGES="README.md docs/backup.md"` runs only these pages, also if they are long.
+//! `HANDBOOK_PAGES="README.md docs/operations/backup.md"` runs only these pages, also if they are
+//! long.
 
 mod output;
 mod page;

@@ -225,8 +225,8 @@ impl Page {
             let others = OTHER_LANGUAGES.join(", ");
             return Err(format!("name the block's language: sh, console, {others}"));
         }
-        // These pages are made from the code, and show the syntax of commands.
-        let is_reference = self.name.starts_with("docs/reference/");
+        // This page is made from the code, and shows the syntax of commands.
+        let is_reference = self.name == "docs/reference/commands.md";
         match body.iter().find(|line| is_command(line)) {
             Some(line) if !is_reference => Err(format!("a command in a {language} block: {line}")),
             _ => Ok(()),

@@ -1,5 +1,5 @@
-//! The server process: start, monitoring and shutdown by supervisors (docs/etcd-behaviour.md §6),
-//! and the conditions under which it refuses to start.
+//! The server process: start, monitoring and shutdown by supervisors
+//! (docs/internals/etcd-behaviour.md §6), and the conditions under which it refuses to start.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,5 +1,5 @@
 //! Configuration by supervisors and existing unit files, and notifications to them
-//! (docs/etcd-behaviour.md §4.1, §6).
+//! (docs/internals/etcd-behaviour.md §4.1, §6).
 
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, eventually, free_port, server_binary,

@@ -1,4 +1,4 @@
-//! Attacks that must fail. `docs/SECURITY_CASES.md` lists the tests.
+//! Attacks that must fail. `docs/internals/security-cases.md` lists the tests.
 
 mod audit;
 mod audit_files;

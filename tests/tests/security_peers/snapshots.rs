@@ -15,7 +15,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// the first block.
 const HEAD: usize = 16;
 
-/// A snapshot in the format used between members (docs/formats.md, "Snapshot stream").
+/// A snapshot in the format used between members (docs/internals/formats.md, "Snapshot stream").
 struct Stream(Vec<u8>);
 
 impl Stream {

@@ -1,5 +1,5 @@
-//! Checks the structure of the workspace (`docs/ARCHITECTURE.md`, "Layers"): which crates may
-//! depend on which, and what files must not contain.
+//! Checks the structure of the workspace (`docs/internals/architecture.md`, "Layers"): which crates
+//! may depend on which, and what files must not contain.
 //!
 //! Reads only the manifests and the tracked files; runs no server.
 

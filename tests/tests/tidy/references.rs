@@ -1,8 +1,9 @@
 //! Checks that comments and documents refer only to existing documents and sections.
 //!
 //! A document is named by its path, relative to the root of the repository or to the referring
-//! file. Its section follows as a title (`docs/audit.md, "Rules"`) or as a number
-//! (`docs/etcd-behaviour.md §3.6`), or precedes it (`"Rules" of docs/audit.md`, also with `in`).
+//! file. Its section follows as a title (`docs/operations/audit.md, "Rules"`) or as a number
+//! (`docs/internals/etcd-behaviour.md §3.6`), or precedes it
+//! (`"Rules" of docs/operations/audit.md`, also with `in`).
 
 use super::{none, root, tracked_files};
 use std::{
@@ -38,13 +39,16 @@ fn a_reference_that_leads_nowhere_is_found() {
         assert_eq!(found.len(), expected, "{text}: {found:?}");
     };
     for (comment, expected) in [
-        ("// See docs/audit.md, \"Rules\", and `docs/audit.md`.", 0),
         (
-            "// (docs/audit.md, \"What it proves, and\n// what it does not\")",
+            "// See docs/operations/audit.md, \"Rules\", and `docs/operations/audit.md`.",
             0,
         ),
-        ("\"see \\\"Rules\\\" in docs/audit.md\"", 0),
-        ("// docs/etcd-behaviour.md §3.6, §1.2 and §2.", 0),
+        (
+            "// (docs/operations/audit.md, \"What it proves, and\n// what it does not\")",
+            0,
+        ),
+        ("\"see \\\"Rules\\\" in docs/operations/audit.md\"", 0),
+        ("// docs/internals/etcd-behaviour.md §3.6, §1.2 and §2.", 0),
         (
             "// RFC 5280 §4.1, https://example.com/missing.md, docs/*.md",
             0,
@@ -52,25 +56,25 @@ fn a_reference_that_leads_nowhere_is_found() {
         ("// docs/missing.md", 1),
         ("// DESIGN.md", 1),
         ("// SECURITY-CASES.md, \"Ours\"", 1),
-        ("// docs/audit.md,\n// \"Missing\"", 1),
-        ("// \"Missing\" of docs/audit.md", 1),
-        ("// docs/etcd-behaviour.md §3.99", 1),
-        ("// docs/etcd-behaviour.md §3.6, §3.99", 1),
+        ("// docs/operations/audit.md,\n// \"Missing\"", 1),
+        ("// \"Missing\" of docs/operations/audit.md", 1),
+        ("// docs/internals/etcd-behaviour.md §3.99", 1),
+        ("// docs/internals/etcd-behaviour.md §3.6, §3.99", 1),
         ("// (behaviour §3.6)", 1),
     ] {
         check("server/src/main.rs", comment, expected);
     }
     for (text, expected) in [
-        ("[a](audit.md#rules) [b](../deploy) [c](#2-two) §2", 0),
+        ("[a](audit.md#rules) [b](../../deploy) [c](#2-two) §2", 0),
         ("[a](audit.md), \"Rules\"; \"Rules\" of [b](audit.md)", 0),
         ("[a](audit.md#missing)", 1),
         ("[a](audit.md), \"Missing\"", 1),
         ("[a](missing.md)", 1),
-        ("[a](docs/audit.md)", 1),
+        ("[a](docs/operations/audit.md)", 1),
         ("[a](#no-title) [b](../missing) §3", 3),
     ] {
         let page = format!("# One\n## 2. Two\n```\n# no title\n```\n{text}");
-        check("docs/page.md", &page, expected);
+        check("docs/operations/page.md", &page, expected);
     }
 }
 

@@ -18,6 +18,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   install            install the programs that .ci/run needs
+  book               build the documentation in target/book, and check its links
   tier2 [FILTER...]  run the tests of tier 2, or those whose names contain a FILTER
   list               list the long suites
   suite NAME...      run long suites: one (faults/cluster), a group (faults), or all";
@@ -27,10 +28,16 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let result = match &words[..] {
         ["install"] => tools::install(
-            [&tools::DENY, &tools::NEXTEST]
-                .into_iter()
-                .chain(tools::TIER_2),
+            [
+                &tools::DENY,
+                &tools::LYCHEE,
+                &tools::MDBOOK,
+                &tools::NEXTEST,
+            ]
+            .into_iter()
+            .chain(tools::TIER_2),
         ),
+        ["book"] => build_book(),
         ["tier2", filters @ ..] => run_tier_2(filters),
         ["list"] => {
             let line = |suite: &Suite| format!("{:<24}{}\n", suite.name, suite.about);
@@ -45,6 +52,14 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
+}
+
+fn build_book() -> Result {
+    tools::install([&tools::LYCHEE, &tools::MDBOOK])?;
+    run(&mut command("mdbook build docs"))?;
+    run(&mut command(
+        "lychee --offline --include-fragments --no-progress target/book/**/*.html",
+    ))
 }
 
 fn run_tier_2(filters: &[&str]) -> Result {

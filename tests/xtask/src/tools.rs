@@ -41,6 +41,17 @@ pub(crate) const DENY: Tool = Tool {
         Some("cargo install --locked cargo-deny@0.19.0"),
     ),
 };
+pub(crate) const MDBOOK: Tool = Tool {
+    check: "hash mdbook",
+    source: Source::CondaForge("mdbook=0.5.2", Some("cargo install --locked mdbook@0.5.2")),
+};
+pub(crate) const LYCHEE: Tool = Tool {
+    check: "hash lychee",
+    source: Source::CondaForge(
+        "lychee=0.23.0",
+        Some("cargo install --locked lychee@0.23.0"),
+    ),
+};
 pub(crate) const MINIO: Tool = Tool {
     check: "hash minio",
     source: Source::CondaForge(

@@ -1,5 +1,5 @@
-//! gRPC statuses with etcd's codes and messages (docs/etcd-behaviour.md §2). Clients compare the
-//! message text.
+//! gRPC statuses with etcd's codes and messages (docs/internals/etcd-behaviour.md §2). Clients
+//! compare the message text.
 
 use holdfast_auth::{AuthError, Denied};
 use holdfast_consensus::Failure;
@@ -83,7 +83,7 @@ pub fn failed(failure: Failure) -> Status {
     with_source(code, failure)
 }
 
-/// The code for a refused change of users or roles (docs/etcd-behaviour.md §2).
+/// The code for a refused change of users or roles (docs/internals/etcd-behaviour.md §2).
 fn tenant_code(error: TenantError) -> Code {
     match error {
         TenantError::InvalidName
@@ -129,7 +129,7 @@ fn auth_code(error: &AuthError) -> Code {
     }
 }
 
-/// The status for a denied request, with etcd's codes (docs/etcd-behaviour.md §2).
+/// The status for a denied request, with etcd's codes (docs/internals/etcd-behaviour.md §2).
 pub fn denied(denied: Denied) -> Status {
     let code = match denied {
         Denied::NoPolicy | Denied::NotPermitted | Denied::Disagree | Denied::NeedsCertificate => {

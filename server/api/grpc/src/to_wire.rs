@@ -78,7 +78,8 @@ fn step(answer: StepAnswer) -> pb::ResponseOp {
             deleted: answer.deleted as i64,
             prev_kvs: answer.previous.into_iter().map(key_value).collect(),
         }),
-        // A nested transaction's response has an empty header (docs/etcd-behaviour.md §1.3).
+        // A nested transaction's response has an empty header
+        // (docs/internals/etcd-behaviour.md §1.3).
         StepAnswer::Txn(answer) => {
             Response::ResponseTxn(txn(answer, pb::ResponseHeader::default()))
         }

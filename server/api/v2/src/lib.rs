@@ -1,7 +1,7 @@
 //! etcd's v2 API (`/v2/keys`, `/v2/members`), translated to requests of the v3 API.
 //!
-//! [`respond`] takes an HTTP request and calls a [`Store`] for it. `docs/v2-api.md` describes how
-//! nodes are stored, and what differs from etcd.
+//! [`respond`] takes an HTTP request and calls a [`Store`] for it. `docs/reference/v2-api.md`
+//! describes how nodes are stored, and what differs from etcd.
 //!
 //! This crate must not know sockets, users or the server. The store authorizes every call.
 //!

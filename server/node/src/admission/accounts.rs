@@ -1,4 +1,4 @@
-//! The accounts of this member's clients (docs/admission-control.md).
+//! The accounts of this member's clients (docs/internals/admission-control.md).
 
 use super::metrics::AccountGauges;
 use holdfast_auth::{Caller, UserId};

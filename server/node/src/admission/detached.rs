@@ -2,7 +2,8 @@
 //!
 //! A handler runs only in the turns of its account. A client can delay it for many seconds: with a
 //! backlog of other requests or, on a stream, by not reading. So a handler should not hold what other
-//! accounts wait for, nor wait for it. docs/admission-control.md, "What is not shared", lists the exceptions.
+//! accounts wait for, nor wait for it. docs/internals/admission-control.md, "What is not shared",
+//! lists the exceptions.
 
 use holdfast_shares::{Account, Charge, Resource};
 use holdfast_traces::Timeline;

@@ -141,7 +141,7 @@ impl<'a> KvService<'a> {
         wire: pb::TxnRequest,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         // A transaction without operations counts as serializable, like one with only
-        // serializable reads (docs/etcd-behaviour.md §3.5).
+        // serializable reads (docs/internals/etcd-behaviour.md §3.5).
         let needs_space = from_wire::has_put(&wire);
         let serializable = wire.success.iter().chain(&wire.failure).all(|op| {
             matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable)

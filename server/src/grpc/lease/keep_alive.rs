@@ -209,7 +209,7 @@ impl<'a> Renewer<'a> {
                 header: Some(if ttl > 0 { before } else { after }),
                 id: *id,
                 // An unknown or expired lease gets TTL 0 instead of an error
-                // (docs/etcd-behaviour.md §3.8).
+                // (docs/internals/etcd-behaviour.md §3.8).
                 ttl,
             }
         });

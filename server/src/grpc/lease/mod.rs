@@ -185,7 +185,7 @@ impl<'a> LeaseService<'a> {
                         keys: keys.into_iter().map(Into::into).collect(),
                     },
                     // An unknown lease gets a response, not an error
-                    // (docs/etcd-behaviour.md §3.8).
+                    // (docs/internals/etcd-behaviour.md §3.8).
                     None => pb::LeaseTimeToLiveResponse {
                         header,
                         id,
@@ -241,7 +241,7 @@ impl<'a> LeaseService<'a> {
     }
 
     /// Minimum TTL of a lease: one and a half election timeouts, in whole seconds
-    /// (docs/etcd-behaviour.md §3.8).
+    /// (docs/internals/etcd-behaviour.md §3.8).
     fn minimum_ttl_secs(&self) -> i64 {
         let millis = self.node.config.election_timeout.as_millis() * 3 / 2;
         i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)

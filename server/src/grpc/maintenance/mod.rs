@@ -89,7 +89,8 @@ impl<'a> MaintenanceService<'a> {
                     };
                     self.tenant.alarms().into_iter().filter(wanted).collect()
                 }
-                // Raising no alarm is allowed and has no effect (docs/etcd-behaviour.md §3.10).
+                // Raising no alarm is allowed and has no effect
+                // (docs/internals/etcd-behaviour.md §3.10).
                 (_, None) => {
                     call.authorize(ChangeAlarms).await?;
                     Vec::new()
@@ -189,7 +190,7 @@ impl<'a> MaintenanceService<'a> {
                 .wait_until_removed(self.tenant, self.tenant.compacted())
                 .await;
             self.node.store.metrics.defragmented(begun.elapsed());
-            // Defragment responses carry no header (docs/etcd-behaviour.md §1.3).
+            // Defragment responses carry no header (docs/internals/etcd-behaviour.md §1.3).
             Ok(pb::DefragmentResponse { header: None })
         })
         .await

@@ -1,5 +1,5 @@
-//! The Snapshot stream: the tenant as an etcd database (docs/formats.md, "Backups"), followed by
-//! its SHA-256 hash. That of `default` also has all other tenants, encrypted.
+//! The Snapshot stream: the tenant as an etcd database (docs/internals/formats.md, "Backups"),
+//! followed by its SHA-256 hash. That of `default` also has all other tenants, encrypted.
 //!
 //! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
 //! so that no view of the store stays open for long.

@@ -58,7 +58,7 @@ impl<'a> WatchService<'a> {
         let call = Call::begin_stream(self.connection, Rpc::Watch, request.metadata()).await;
         let mut guard = call.guard();
         // An unauthenticated client gets a stream that rejects every watch
-        // (docs/etcd-behaviour.md §3.7).
+        // (docs/internals/etcd-behaviour.md §3.7).
         let opened = match call.check_login() {
             Ok(()) => call.open_unidentified().await,
             Err(status) => Err(status),
@@ -254,7 +254,7 @@ impl WatchStream {
                 caller,
             }),
             // A denied watch gets a response, and the stream continues; clients parse this text
-            // (docs/etcd-behaviour.md §3.7).
+            // (docs/internals/etcd-behaviour.md §3.7).
             Err(status) => self.ask(Message::Refuse {
                 stream: self.id,
                 revision: match &self.who {

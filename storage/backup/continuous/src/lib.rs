@@ -1,5 +1,5 @@
 //! The archive: continuous backups of all tenants in a directory or an S3 bucket
-//! (`docs/backup.md`; `docs/formats.md`, "The archive").
+//! (`docs/operations/backup.md`; `docs/internals/formats.md`, "The archive").
 //!
 //! [`Uploader`] runs in a server and writes them. [`Recovery`] turns them into snapshots of any
 //! revision or second, without a server. This crate must not know about clients, members or raft.

@@ -1,5 +1,5 @@
 //! Backups. Their format is etcd's database file, so that etcd's tools open those of Holdfast, and
-//! Holdfast opens those of etcd (`docs/formats.md`, "Backups").
+//! Holdfast opens those of etcd (`docs/internals/formats.md`, "Backups").
 //!
 //! [`write`] makes the file of one tenant. [`Backup`] verifies a file, and turns it into the rows
 //! and state records of a store. This crate must not know about the network, members or raft.

@@ -72,7 +72,7 @@ impl Model {
             .collect()
     }
 
-    /// What a compaction keeps (docs/etcd-behaviour.md §3.6), up to revision `until`.
+    /// What a compaction keeps (docs/internals/etcd-behaviour.md §3.6), up to revision `until`.
     pub(super) fn kept(&self, until: i64) -> Vec<(Vec<u8>, Revision, bool)> {
         let mut kept = Vec::new();
         for (key, versions) in &self.keys {

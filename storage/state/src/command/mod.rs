@@ -1,6 +1,7 @@
 //! Commands in the raft log: the changes for a tenant's state machine, and their encoding.
 //!
-//! One raft entry carries many commands (docs/formats.md, "Commands"). A command is `length u32 LE
+//! One raft entry carries many commands (docs/internals/formats.md, "Commands"). A command is
+//! `length u32 LE
 //! | kind u8 | tenant u32 LE | body`; numbers in bodies are LEB128, signed ones zigzag. If the kind
 //! has its highest bit set, the caller precedes the body; otherwise the server itself issued the
 //! command. Every length and tag is checked on decoding: an entry may come from a damaged disk or

@@ -1,4 +1,4 @@
-//! The keys of the state records (`docs/formats.md`, "State records").
+//! The keys of the state records (`docs/internals/formats.md`, "State records").
 
 use crate::answer::Alarm;
 use crate::state::alarm_bit;

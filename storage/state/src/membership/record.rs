@@ -1,4 +1,4 @@
-//! A member as it is stored (`docs/formats.md`, "State records").
+//! A member as it is stored (`docs/internals/formats.md`, "State records").
 
 use super::{MEMBER_URLS_MAX, Member, MemberVersion};
 use bytes::{Buf, BufMut, Bytes};

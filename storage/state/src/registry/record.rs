@@ -1,4 +1,4 @@
-//! The registry as it is stored (`docs/formats.md`, "State records").
+//! The registry as it is stored (`docs/internals/formats.md`, "State records").
 
 use super::{
     CLIENT_CAS_MAX, ClientCa, Registry, TenantLimit, TenantLimits, TenantMode, TenantRecord,

@@ -100,7 +100,8 @@ pub(super) fn was_permitted_throughout(
     }
 }
 
-/// The reason why a watch was refused or ended, for etcd's clients (docs/etcd-behaviour.md §3.7).
+/// The reason why a watch was refused or ended, for etcd's clients
+/// (docs/internals/etcd-behaviour.md §3.7).
 pub fn denial_reason(denied: Denied) -> String {
     let code = match denied {
         Denied::NoPolicy | Denied::NotPermitted | Denied::Disagree | Denied::NeedsCertificate => {

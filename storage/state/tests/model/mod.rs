@@ -76,8 +76,8 @@ impl Model {
         with_lease.map(|row| row.key.to_vec()).collect()
     }
 
-    /// The rows that must be kept after the compaction (docs/etcd-behaviour.md §3.6), in key order,
-    /// each key's oldest first.
+    /// The rows that must be kept after the compaction (docs/internals/etcd-behaviour.md §3.6), in
+    /// key order, each key's oldest first.
     pub(crate) fn kept(&self, until: i64) -> Vec<&Row> {
         let mut kept: Vec<&Row> = Vec::new();
         for row in self.rows.iter().filter(|row| row.revision.main <= until) {

@@ -191,7 +191,7 @@ impl Round<'_> {
 }
 
 /// The row of a key before the transaction of `row`; `None` for a creation
-/// (docs/etcd-behaviour.md §3.7).
+/// (docs/internals/etcd-behaviour.md §3.7).
 pub(super) fn replaced_by(history: &dyn History, tenant: TenantId, row: &Row) -> Option<Row> {
     if !row.tombstone && row.create_revision == row.revision.main {
         return None;
