@@ -47,11 +47,12 @@ fn table_cells_are_short() {
 
 #[test]
 fn every_page_is_in_the_table_of_contents() {
-    let contents = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
+    let summary = PathBuf::from("docs/SUMMARY.md");
+    let contents = fs::read_to_string(root().join(&summary)).unwrap();
     let below_docs = |path: PathBuf| Some(path.strip_prefix("docs").ok()?.display().to_string());
-    let is_missing =
-        |page: &String| page != "SUMMARY.md" && !contents.contains(&format!("]({page})"));
-    let missing: Vec<_> = pages().filter_map(below_docs).filter(is_missing).collect();
+    let is_missing = |page: &String| !contents.contains(&format!("]({page})"));
+    let others = pages().filter(|path| *path != summary);
+    let missing: Vec<_> = others.filter_map(below_docs).filter(is_missing).collect();
     none("pages that docs/SUMMARY.md does not link to", &missing);
 }
 
