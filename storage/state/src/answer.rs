@@ -1,10 +1,10 @@
 //! The answers to requests, in domain terms.
 
-use crate::deferred::DeferredAnswer;
+use crate::bounds::{PREVIOUS_VALUE_COST, row_bytes};
 use crate::import::ImportError;
-use crate::machine::{PREVIOUS_VALUE_COST, row_bytes};
 use crate::membership::Membership;
 use crate::registry::{TenantError, TenantRecord};
+use crate::row_pins::RowPin;
 use holdfast_auth::{AuthError, Denied};
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
@@ -390,5 +390,36 @@ impl AlarmKind {
             AlarmKind::NoSpace => "NOSPACE",
             AlarmKind::Corrupt => "CORRUPT",
         }
+    }
+}
+
+/// The last rows of one step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeferredRows {
+    /// The number of puts, deletes and ranges that ran before the step, at all levels.
+    pub(crate) step: usize,
+    pub(crate) revisions: Vec<Revision>,
+}
+
+/// An answer that lacks rows: see [`crate::Tenants::complete`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeferredAnswer {
+    pub(crate) answer: Answer,
+    /// In the order of the steps.
+    pub(crate) rows: Vec<DeferredRows>,
+    /// The size of the rows that the answer has.
+    pub(crate) bytes: u64,
+    pub(crate) pin: Arc<RowPin>,
+    /// [`crate::Tenant::replacements`] when the command was applied.
+    pub(crate) replacements: u64,
+}
+
+impl DeferredAnswer {
+    /// The number of rows that are still to be read.
+    pub fn missing_rows(&self) -> u64 {
+        self.rows
+            .iter()
+            .map(|step| step.revisions.len() as u64)
+            .sum()
     }
 }

@@ -4,83 +4,12 @@
 //! finding its revision in the index. So a command reads only its first rows itself. The others are
 //! read by whoever has the client, and are not pruned until then.
 
-use crate::answer::{Answer, Refusal, StepAnswer};
-use crate::machine::ANSWER_BYTES_MAX;
+use crate::answer::{Answer, DeferredAnswer, Refusal, StepAnswer};
+use crate::bounds::ANSWER_BYTES_MAX;
 use crate::read::Rows;
 use crate::state::Tenant;
 use crate::tenants::Tenants;
-use holdfast_storage::{Revision, Row};
-use std::sync::{Arc, Weak};
-
-/// The rows that a server's command reads for its answer while it is applied.
-pub const APPLIED_ROWS_MAX: u64 = 32;
-/// It reads no further row once it has this many bytes.
-pub(crate) const APPLIED_BYTES_MAX: u64 = 256 << 10;
-
-/// The last rows of one step.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DeferredRows {
-    /// The number of puts, deletes and ranges that ran before the step, at all levels.
-    pub(crate) step: usize,
-    pub(crate) revisions: Vec<Revision>,
-}
-
-/// An answer that lacks rows: see [`Tenants::complete`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeferredAnswer {
-    pub(crate) answer: Answer,
-    /// In the order of the steps.
-    pub(crate) rows: Vec<DeferredRows>,
-    /// The size of the rows that the answer has.
-    pub(crate) bytes: u64,
-    pub(crate) pin: Arc<RowPin>,
-    /// [`Tenant::replacements`] when the command was applied.
-    pub(crate) replacements: u64,
-}
-
-impl DeferredAnswer {
-    /// The number of rows that are still to be read.
-    pub fn missing_rows(&self) -> u64 {
-        self.rows
-            .iter()
-            .map(|step| step.revisions.len() as u64)
-            .sum()
-    }
-}
-
-/// While it exists, no compaction after this one is pruned.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RowPin {
-    compacted: i64,
-}
-
-/// The pins of one tenant, at most one for each compaction.
-#[derive(Default)]
-pub(crate) struct RowPins(Vec<Weak<RowPin>>);
-
-impl RowPins {
-    pub(crate) fn pin(&mut self, compacted: i64) -> Arc<RowPin> {
-        self.0.retain(|pin| pin.strong_count() > 0);
-        let last = self.0.last().and_then(Weak::upgrade);
-        last.filter(|pin| pin.compacted == compacted)
-            .unwrap_or_else(|| {
-                let pin = Arc::new(RowPin { compacted });
-                self.0.push(Arc::downgrade(&pin));
-                pin
-            })
-    }
-
-    /// The last compaction that may be pruned.
-    pub(crate) fn prunable(&self) -> i64 {
-        let pins = self.0.iter().filter_map(Weak::upgrade);
-        pins.map(|pin| pin.compacted).min().unwrap_or(i64::MAX)
-    }
-
-    fn remove_before(&mut self, compacted: i64) {
-        let is_kept = |pin: Arc<RowPin>| pin.compacted >= compacted;
-        self.0.retain(|pin| pin.upgrade().is_some_and(is_kept));
-    }
-}
+use holdfast_storage::Row;
 
 impl Tenant {
     /// Whether [`Tenant::prune`] leaves compacted rows, because a [`DeferredAnswer`] may need them.

@@ -1,11 +1,11 @@
 //! Runs the steps of a command that writes, after [`crate::txn`] has checked them.
 
-use crate::answer::{DeleteAnswer, PutAnswer, RangeAnswer, Refusal, StepAnswer, TxnAnswer};
-use crate::deferred::{APPLIED_BYTES_MAX, DeferredRows};
-use crate::machine::ANSWER_BYTES_MAX;
+use crate::answer::{
+    DeferredRows, DeleteAnswer, PutAnswer, RangeAnswer, Refusal, StepAnswer, TxnAnswer,
+};
+use crate::bounds::{ANSWER_BYTES_MAX, APPLIED_BYTES_MAX, ROW_OVERHEAD_BYTES};
 use crate::read::{self, AnswerLimit};
 use crate::request::{DeleteRange, Op, Put, Range, Txn};
-use crate::state::ROW_OVERHEAD_BYTES;
 use crate::txn::{PendingRows, Verdict, revision_of};
 use crate::watch::Event;
 use bytes::Bytes;

@@ -7,13 +7,11 @@
 //! A tenant that is the source of an import is *fenced* before the target opens. Its state then
 //! stays as it is until the fence is lifted.
 
-use crate::machine::row_bytes;
+use crate::bounds::row_bytes;
 use crate::rollback::RollbackStep;
-use crate::state::Tenant;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::mvcc::RestoreError;
 use holdfast_storage::{Revision, Row};
-use std::sync::atomic::Ordering;
 
 /// Maximum length of [`ImportStep::Begin::source`] in bytes.
 pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
@@ -157,75 +155,5 @@ impl HeldRows {
             records: self.records + 1,
             last: rows.last().map(|row| row.revision).or(self.last),
         }
-    }
-}
-
-/// The values of [`Tenant::import_phase`].
-const NOT_IMPORTING: u8 = 0;
-const COPYING: u8 = 1;
-const FOLLOWING: u8 = 2;
-
-pub(crate) fn phase_of(import: Option<&Import>) -> u8 {
-    match import {
-        None => NOT_IMPORTING,
-        Some(import) if import.progress.is_following => FOLLOWING,
-        Some(_) => COPYING,
-    }
-}
-
-impl Tenant {
-    /// Whether an import is in progress.
-    pub fn is_importing(&self) -> bool {
-        self.import_phase.load(Ordering::Acquire) != NOT_IMPORTING
-    }
-
-    /// Whether an import is in progress whose keys must not be read yet.
-    pub fn is_copying(&self) -> bool {
-        self.import_phase.load(Ordering::Acquire) == COPYING
-    }
-
-    /// Whether the tenant is fenced.
-    pub fn is_fenced(&self) -> bool {
-        self.is_fenced.load(Ordering::Acquire)
-    }
-
-    /// The target for which the tenant is fenced.
-    pub fn fence(&self) -> Option<String> {
-        self.fence.lock().clone()
-    }
-
-    pub(crate) fn set_fence(&self, target: Option<String>) {
-        self.is_fenced.store(target.is_some(), Ordering::Release);
-        *self.fence.lock() = target;
-    }
-
-    /// Checks that no other store accepts writes for these keys. Linearizable reads and renewals of
-    /// leases need that, after their ReadIndex.
-    ///
-    /// # Errors
-    /// [`ImportError::Fenced`], [`ImportError::Following`].
-    pub fn check_authoritative(&self) -> Result<(), ImportError> {
-        if self.is_fenced() {
-            Err(ImportError::Fenced)
-        } else if self.is_importing() {
-            Err(ImportError::Following)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// How far the import is, if one is in progress.
-    pub fn import_progress(&self) -> Option<ImportProgress> {
-        let import = self.import.lock();
-        import.as_ref().map(|import| import.progress.clone())
-    }
-
-    /// The rows that wait for the rest of their transaction.
-    pub fn held_rows(&self) -> HeldRows {
-        let import = self.import.lock();
-        import
-            .as_ref()
-            .map(|import| import.held)
-            .unwrap_or_default()
     }
 }

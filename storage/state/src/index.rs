@@ -4,10 +4,11 @@
 //! of an unloaded index, and they do not change: commands and pruning need a loaded one.
 
 use crate::answer::Refusal;
+use crate::bounds::ROW_OVERHEAD_BYTES;
 use crate::import::ImportError;
-use crate::machine::RestoreError;
+use crate::restore_error::RestoreError;
 use crate::space::RowBytes;
-use crate::state::{ROW_OVERHEAD_BYTES, Tenant};
+use crate::state::Tenant;
 use crate::tenants::Tenants;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::{RowHeaders, Store};

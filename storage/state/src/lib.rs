@@ -8,12 +8,15 @@
 //! which thread applies it, never its result. An entry that cannot be decoded stops the member.
 
 mod answer;
+mod applied_reads;
+mod bounds;
 mod command;
 mod committed;
 mod deferred;
 mod execution;
 mod hash;
 mod import;
+mod import_phase;
 mod index;
 mod lease_expiry;
 mod lease_reservation;
@@ -21,28 +24,38 @@ mod lease_rules;
 mod lease_shares;
 mod machine;
 mod membership;
+mod options;
 mod own_puts;
+mod purged;
 mod read;
+mod read_cost;
+mod records;
 mod registry;
 pub mod request;
 mod request_limits;
+mod restore_error;
 mod rollback;
+mod row_pins;
 mod space;
 mod state;
+mod stored_tenant;
+mod tenant_records;
 mod tenants;
+mod timeline;
 mod token_key;
 mod txn;
 mod validate;
+mod verification;
 pub mod watch;
 
 pub use answer::{
-    Alarm, AlarmKind, Answer, AnswerSize, DeleteAnswer, PutAnswer, RangeAnswer, Refusal,
-    StepAnswer, TxnAnswer,
+    Alarm, AlarmKind, Answer, AnswerSize, DeferredAnswer, DeleteAnswer, PutAnswer, RangeAnswer,
+    Refusal, StepAnswer, TxnAnswer,
 };
+pub use bounds::{ANSWER_BYTES_MAX, APPLIED_ROWS_MAX, ROW_OVERHEAD_BYTES};
 pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
 };
-pub use deferred::{APPLIED_ROWS_MAX, DeferredAnswer};
 pub use hash::KvHash;
 pub use import::{
     HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,
@@ -53,28 +66,31 @@ pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
-    ALARMS_MAX, ANSWER_BYTES_MAX, ApplyError, IncomingState, InstallFault, Machine, MachineOptions,
-    Outcome, PurgedData, RestoreError, TenantHashes, TenantRecords, Verification, WriteCost,
-    check_stored_level, found_anew, stored_revision,
+    ALARMS_MAX, ApplyError, IncomingState, InstallFault, Machine, Outcome, WriteCost,
+    check_stored_level, found_anew,
 };
-pub use machine::{REGISTRY_ID, StoredTenant, Timeline};
 pub use membership::{
     LevelError, MEMBER_IDS_MAX, MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX,
     MEMBER_URLS_MAX, MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership,
     MembershipFault,
 };
+pub use options::MachineOptions;
 pub use own_puts::OwnPuts;
+pub use purged::PurgedData;
 pub use registry::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registration, Registry,
-    TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError, TenantLimit, TenantLimits,
-    TenantMode, TenantRecord, TenantUid, registry_record_tenant,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, REGISTRY_ID,
+    Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError,
+    TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid, registry_record_tenant,
 };
 pub use request_limits::KeyReservation;
+pub use restore_error::RestoreError;
 pub use rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
 pub use space::{RowBytes, SpaceRefusal, SpaceReservation};
-pub use state::{
-    DEFAULT_TENANT, LEASE_QUOTA_BYTES, ROW_OVERHEAD_BYTES, Tenant, put_quota_bytes, txn_quota_bytes,
-};
+pub use state::{LEASE_QUOTA_BYTES, Tenant, put_quota_bytes, txn_quota_bytes};
+pub use stored_tenant::StoredTenant;
+pub use tenant_records::{TenantRecords, stored_revision};
 pub use tenants::Tenants;
+pub use timeline::Timeline;
 pub use token_key::{KID_BYTES_MAX, TokenKeyRecord};
 pub use validate::{check_key_lengths, validate_put, validate_txn};
+pub use verification::{TenantHashes, Verification};

@@ -2,7 +2,7 @@
 //! the state inside a transaction.
 
 use crate::answer::{RangeAnswer, Refusal};
-use crate::machine::row_bytes;
+use crate::bounds::row_bytes;
 use crate::request::{Order, Range, SortTarget};
 use bytes::Bytes;
 use holdfast_auth::KeyRange;

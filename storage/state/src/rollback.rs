@@ -5,7 +5,6 @@
 //! and writes the parts, in short commands, and needs no client for that. So clients see the old or
 //! the new contents, and other tenants never wait for long.
 
-use crate::state::Tenant;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Row, TenantId};
 
@@ -92,12 +91,5 @@ impl Rollback {
     /// Whether it is committed, and not complete.
     pub fn is_running(&self) -> bool {
         matches!(self.phase, RollbackPhase::Deleting | RollbackPhase::Writing)
-    }
-}
-
-impl Tenant {
-    /// The state of the latest rollback.
-    pub fn rollback(&self) -> Rollback {
-        *self.rollback.lock()
     }
 }

@@ -4,8 +4,8 @@
 //! Each member removes compacted rows at its own pace, so sizes differ between members and must not
 //! decide at apply. A member checks the commands of its own clients before they enter the log.
 
+use crate::bounds::{KEPT_BYTES_MAX, row_bytes};
 use crate::command::Command;
-use crate::machine::{KEPT_BYTES_MAX, row_bytes};
 use crate::registry::TenantLimit;
 use crate::state::Tenant;
 use crate::tenants::Tenants;

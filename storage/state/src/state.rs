@@ -1,17 +1,21 @@
 //! The state of the tenants, which readers and the watch hub share with the state machine.
 
 use crate::answer::{Alarm, AlarmKind};
-use crate::deferred::RowPins;
-use crate::import::{Import, phase_of};
+use crate::import::Import;
+use crate::import_phase::phase_of;
 use crate::index::{Index, IndexUse, Indexes};
 use crate::lease_reservation::Reserved;
 use crate::lease_rules::LeaseLife;
 use crate::lease_shares::LeaseShare;
-use crate::machine::MachineOptions;
+use crate::options::MachineOptions;
 use crate::read;
-use crate::registry::{LimitsInUse, TenantLimit, TenantLimits, TenantMode, TenantRecord};
+use crate::records::alarm_bit;
+use crate::registry::{
+    DEFAULT_TENANT, LimitsInUse, TenantLimit, TenantLimits, TenantMode, TenantRecord,
+};
 use crate::request::{Op, Put, Txn};
 use crate::rollback::Rollback;
+use crate::row_pins::RowPins;
 use crate::space::{RowBytes, Space};
 use crate::tenants::Tenants;
 use bytes::Bytes;
@@ -23,12 +27,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-
-/// The logical size of a row besides its key and value: its record, and its part of the index.
-pub const ROW_OVERHEAD_BYTES: u64 = 64;
-
-/// The name of the tenant that every cluster has.
-pub const DEFAULT_TENANT: &str = "default";
 
 /// Leases that are listed each time their lock is taken: some 50 µs for those of one owner.
 const LEASES_LISTED_AT_ONCE: usize = 512;
@@ -97,7 +95,7 @@ pub(crate) struct TenantState {
     pub(crate) alarms: BTreeSet<Alarm>,
     /// See [`Tenant::bytes`].
     pub(crate) bytes: RowBytes,
-    /// Whether [`Command::EnableLeaseOwnership`] was applied.
+    /// Whether [`crate::Command::EnableLeaseOwnership`] was applied.
     pub(crate) owned_leases: bool,
     pub(crate) import: Option<Import>,
     pub(crate) fence: Option<String>,
@@ -502,13 +500,6 @@ pub(crate) fn alarm_bits(alarms: &BTreeSet<Alarm>) -> u8 {
     alarms
         .iter()
         .fold(0, |bits, alarm| bits | alarm_bit(alarm.kind))
-}
-
-pub(crate) fn alarm_bit(kind: AlarmKind) -> u8 {
-    match kind {
-        AlarmKind::NoSpace => 1,
-        AlarmKind::Corrupt => 2,
-    }
 }
 
 /// The size of a put for the quota, in bytes (etcd's estimate).

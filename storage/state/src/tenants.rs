@@ -1,20 +1,22 @@
 //! All tenants of a raft group, and the reads of their contents.
 
 use crate::answer::{RangeAnswer, Refusal, TxnAnswer};
+use crate::bounds::ENTRY_KEPT_BYTES_MAX;
 use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::index::Indexes;
 use crate::lease_shares::LeaseTotals;
-use crate::machine::{
-    ChangeIndexes, ENTRY_KEPT_BYTES_MAX, PurgedTenants, Verification, check_admitted_reads,
-};
 use crate::membership::{FIRST_LEVEL, Membership};
+use crate::purged::PurgedTenants;
 use crate::read::{self, AnswerLimit, Rows};
+use crate::read_cost::check_admitted_reads;
 use crate::registry::Registry;
 use crate::request::{Order, Range, Txn};
 use crate::state::Tenant;
+use crate::stored_tenant::ChangeIndexes;
 use crate::token_key::TokenKeyRecord;
 use crate::txn;
+use crate::verification::Verification;
 use crate::watch::Inbox;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::Store;

@@ -1,11 +1,11 @@
 //! Alarms: raising and clearing them, and what is refused while one is raised.
 
-use super::records::alarm_key;
 use super::{Machine, Outcome};
 use crate::answer::{Alarm, AlarmKind, Refusal};
 use crate::command::Command;
 use crate::import::ImportStep;
-use crate::state::{Tenant, alarm_bit, alarm_bits};
+use crate::records::{BY_QUOTA, alarm_bit, alarm_key};
+use crate::state::{Tenant, alarm_bits};
 use crate::tenants::Tenants;
 use bytes::Bytes;
 use holdfast_auth::Caller;
@@ -16,9 +16,6 @@ use std::sync::atomic::Ordering;
 /// Maximum alarms of one tenant: two for each of many members. Clients choose the member id, so
 /// there is no other limit.
 pub const ALARMS_MAX: usize = 1_024;
-
-/// The record of a NOSPACE that a server raised. The records of other alarms are empty.
-pub(super) const BY_QUOTA: &[u8] = &[1];
 
 impl Tenants {
     /// The alarms of a tenant that servers raised because its quota was used up.

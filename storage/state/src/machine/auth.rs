@@ -1,11 +1,11 @@
 //! Checks of permissions when commands are applied, changes of users and roles, and token keys.
 
-use super::records::{auth_key, token_key};
 use super::{Machine, Outcome};
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::import::ImportStep;
 use crate::lease_rules::LeaseUse;
+use crate::records::{auth_key, token_key};
 use crate::registry::{TenantChange, TenantError, TenantLimit};
 use crate::request::{Op, Txn};
 use crate::rollback::RollbackStep;

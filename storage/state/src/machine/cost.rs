@@ -6,12 +6,13 @@
 use super::Machine;
 use super::auth::collect_leases;
 use super::decoded::Commands;
-use super::read_cost::{ROW_COST, Reads, check_read_cost, keys, of_returned_rows};
 use crate::answer::Refusal;
+use crate::bounds::{PREVIOUS_VALUE_COST, ROW_COST};
 use crate::command::Command;
 use crate::import::{IMPORT_ITEMS_MAX, ImportStep};
 use crate::lease_reservation::LeaseReservation;
 use crate::read::{self, AnswerLimit};
+use crate::read_cost::{Reads, check_read_cost, keys, of_returned_rows};
 use crate::request::{DeleteRange, Op, Operand, Put, Txn};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
@@ -27,9 +28,6 @@ use std::sync::Arc;
 
 /// The number of a lease's keys whose permission can be checked at a cost of 1.
 const CHECKED_KEYS_PER_COST: u64 = 5;
-
-/// In the limit of deleted keys, a key whose value is returned counts as this many.
-pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
 
 /// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
 /// counts only afterwards.

@@ -1,13 +1,12 @@
 //! Applies the steps of an import, and restores its state.
 
-use super::records::{FENCE, IMPORT, REVISION, lease_key, record_key};
-use super::restore::{RestoreError, damaged, with_prefix};
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
-use crate::import::{
-    HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep, phase_of,
-};
+use crate::import::{HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep};
+use crate::import_phase::phase_of;
+use crate::records::{FENCE, IMPORT, REVISION, lease_key, record_key, with_prefix};
+use crate::restore_error::{RestoreError, damaged};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use crate::watch::Transaction;

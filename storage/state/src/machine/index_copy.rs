@@ -62,7 +62,9 @@ impl Machine {
                 self.replace_index(tenant, copy);
             }
         }
-        self.begin_verification();
+        if let Some(ids) = self.to_verify.take() {
+            self.tenants.begin_verification(ids, self.position.index);
+        }
         let deferred = self.announce(&tenants, &touched);
         drop(applying);
         if let Some(deferred) = deferred {

@@ -6,9 +6,11 @@
 //! have are equal, since a revision is written only once. A reader that misses a row waits for the
 //! lock, and then finds the row or the compaction that removed it.
 
-use super::restore::{RestoreError, StoredState};
-use super::{Machine, MachineOptions};
+use super::Machine;
+use super::restore::StoredState;
 use crate::membership::Membership;
+use crate::options::MachineOptions;
+use crate::restore_error::RestoreError;
 use crate::state::{Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::watch::{AuthNotice, Message, Rights};

@@ -1,8 +1,8 @@
 //! Leases: granting, revoking, and recording their remaining time.
 
-use super::records::{OWNED_LEASES, lease_key, record_key};
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
+use crate::records::{OWNED_LEASES, lease_key, record_key};
 use crate::state::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;

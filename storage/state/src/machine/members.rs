@@ -1,15 +1,16 @@
 //! The membership: changed by commands, stored in records, and restored from them.
 
 use super::alarm::refresh_alarm_bits;
-use super::records::{
-    ALARM, GIVEN_UP, LEVEL, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key,
-    token_key,
-};
-use super::restore::{RestoreError, damaged};
-use super::{Machine, Outcome, Timeline};
+use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::command::Command;
 use crate::membership::{LevelError, Member, Membership};
+use crate::records::{
+    ALARM, GIVEN_UP, LEVEL, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key,
+    token_key,
+};
+use crate::restore_error::{RestoreError, damaged};
+use crate::timeline::Timeline;
 use bytes::Bytes;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::{Change, LogPosition};

@@ -5,7 +5,6 @@
 //! is a parameter. It only affects when a lease expires on this member, never what is stored.
 
 mod alarm;
-mod applied_reads;
 mod auth;
 mod cost;
 mod decoded;
@@ -14,69 +13,44 @@ mod index_copy;
 mod install;
 mod lease;
 mod members;
-mod read_cost;
-mod records;
 mod restore;
 mod rollback;
-mod tenant_records;
 mod tenants;
-mod timeline;
 mod unload;
-mod verification;
 
 pub use alarm::ALARMS_MAX;
 pub use cost::WriteCost;
 pub use install::{IncomingState, InstallFault};
 pub use members::{check_stored_level, found_anew};
-pub use restore::RestoreError;
-pub use tenant_records::{TenantRecords, stored_revision};
-pub use tenants::PurgedData;
-pub(crate) use tenants::PurgedTenants;
-pub(crate) use timeline::ChangeIndexes;
-pub use timeline::{REGISTRY_ID, StoredTenant, Timeline};
-pub use verification::{TenantHashes, Verification};
 
-use crate::answer::{Alarm, Answer, Refusal};
+use crate::answer::{Alarm, Answer, DeferredAnswer, Refusal};
+use crate::read_cost::of_unread_rows;
+use crate::applied_reads::check_applied_reads;
+use crate::bounds::{
+    ANSWER_BYTES_MAX, ENTRY_KEPT_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes,
+};
 use crate::command::{Command, DecodeError};
-use crate::deferred::DeferredAnswer;
 use crate::execution::{Execution, Leases};
-use crate::membership::Member;
+use crate::options::MachineOptions;
 use crate::read::AnswerLimit;
+use crate::records::{COMPACTED, REVISION, record_key};
 use crate::registry::TenantError;
 use crate::request::{DeleteRange, Put, Txn};
 use crate::space::RowBytes;
-use crate::state::{ROW_OVERHEAD_BYTES, Tenant};
+use crate::state::Tenant;
 use crate::tenants::Tenants;
 use crate::txn::{self, PendingRows};
 use crate::watch::{Deferred, Event, Message, Transaction};
-use applied_reads::check_applied_reads;
 use bytes::Bytes;
-pub(crate) use cost::PREVIOUS_VALUE_COST;
 use decoded::Commands;
 use holdfast_auth::Caller;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use index_copy::IndexCopies;
 use parking_lot::Mutex;
-pub(crate) use read_cost::check_admitted_reads;
-use records::{COMPACTED, REVISION, record_key};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// Maximum bytes of rows in the answer to a command.
-pub const ANSWER_BYTES_MAX: u64 = 64 << 20;
-
-/// Maximum bytes of values that a transaction which writes may compare and keep. All writes wait
-/// while they are read.
-const VALUES_BYTES_MAX: u64 = 16 << 20;
-/// Maximum bytes of values that a transaction may keep: they are written again, as if the request
-/// had them.
-pub(crate) const KEPT_BYTES_MAX: u64 = 2 << 20;
-/// Maximum bytes of the values that the commands of an entry keep, except for the last one. A put
-/// that keeps a value writes it again, so that an entry of some kilobytes could write gigabytes.
-/// Members distribute such puts to several entries.
-pub(crate) const ENTRY_KEPT_BYTES_MAX: u64 = 16 << 20;
 
 /// If an entry has more rows for a tenant, the store gets their buffer instead of copies.
 const COPIED_ROWS_MAX: usize = 4_096;
@@ -94,26 +68,6 @@ pub enum ApplyError {
     /// A row that a command needs cannot be read. The entry may be applied in part, in memory only.
     #[error("a row that a command needs cannot be read: {0}")]
     Unreadable(String),
-}
-
-/// The options of the state machine.
-#[derive(Clone, Debug)]
-pub struct MachineOptions {
-    /// Maximum logical bytes of a tenant; `None` means no limit.
-    pub quota_bytes: Option<u64>,
-    /// The memory for indexes. Of a state that is read from a store, those beyond it are unloaded
-    /// at once.
-    pub index_bytes_max: u64,
-    /// How often the remaining time of long leases is checkpointed.
-    pub lease_checkpoint_interval: Millis,
-    /// Whether leases belong to their creators: others may not use one that has no keys. The
-    /// setting is part of the cluster's profile and must be equal on all members, because it
-    /// decides about commands.
-    pub lease_ownership: bool,
-    /// The initial members, used if the store has none. They must be equal on all initial members,
-    /// and must not change as long as the store may be rebuilt from the log's first entry. Empty
-    /// for a member that joins: a snapshot has its members.
-    pub founding: Vec<Member>,
 }
 
 /// The state machine of one raft group.
@@ -213,7 +167,9 @@ impl Machine {
         let touched = self.commands(position, entry, now, outcomes)?;
         let changes = self.take_changes(&touched);
         self.tenants.store.stage(position, changes);
-        self.begin_verification();
+        if let Some(ids) = self.to_verify.take() {
+            self.tenants.begin_verification(ids, self.position.index);
+        }
         let deferred = self.announce(&tenants, &touched);
         drop(applying);
         if let Some(deferred) = deferred {
@@ -290,7 +246,8 @@ impl Machine {
 
     /// The changes of the current entry for the store.
     fn take_changes(&mut self, touched: &[Arc<Tenant>]) -> Vec<Change> {
-        self.note_changed_records();
+        self.tenants
+            .note_changed_records(&self.changes, self.position.index);
         let mut changes = std::mem::take(&mut self.changes);
         let skipped = self.skipped_revisions();
         for tenant in touched {
@@ -494,7 +451,7 @@ impl Machine {
         self.kept_bytes += execution.kept_bytes;
         self.command_cost += (execution.rows.len() - rows_before) as u64
             + cost::of_taken(&execution.limit)
-            + read_cost::of_unread_rows(execution.deferred_rows, execution.bare_rows);
+            + of_unread_rows(execution.deferred_rows, execution.bare_rows);
         let main = execution.txn.finish();
         if main > before && !events.is_empty() {
             self.transactions.push(Transaction {
@@ -558,8 +515,4 @@ fn writer(tenant: &Tenant, caller: &Caller) -> u64 {
         true => caller.writer(),
         false => 0,
     }
-}
-
-pub(crate) fn row_bytes(row: &Row) -> u64 {
-    ROW_OVERHEAD_BYTES + row.key.len() as u64 + row.value.len() as u64
 }

@@ -1,18 +1,20 @@
 //! Rebuilds the state from the store.
 
+use super::Machine;
 use super::import::{restore_fence, restore_import};
 use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
-use super::records::{
-    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED,
-    REVISION, ROLLBACK, TIMELINE, TOKEN_KEY, record_key,
-};
 use super::rollback::restore_rollback;
-use super::tenant_records::decode_alarm;
-use super::{Machine, MachineOptions};
 use crate::index::{Index, Indexes, build_index};
-use crate::membership::{LevelError, Membership, MembershipFault};
+use crate::membership::Membership;
+use crate::options::MachineOptions;
+use crate::records::{
+    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED,
+    REVISION, ROLLBACK, Records, TIMELINE, TOKEN_KEY, record_key, revision_record, with_prefix,
+};
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
+use crate::restore_error::{RestoreError, damaged};
+use crate::tenant_records::decode_alarm;
 
 use crate::rollback::STAGING_BIT;
 use crate::state::{Tenant, TenantState};
@@ -28,42 +30,6 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-
-/// Why the state cannot be rebuilt from the store.
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
-    /// The store cannot be read.
-    #[error("cannot read the store: {0}")]
-    Read(#[from] holdfast_storage::backend::ReadError),
-    /// The rows do not form a valid index.
-    #[error("tenant {tenant}: the stored rows are inconsistent: {source}")]
-    Rows {
-        /// The tenant.
-        tenant: TenantId,
-        /// What is wrong.
-        source: holdfast_storage::mvcc::RestoreError,
-    },
-    /// A state record is invalid.
-    #[error("the state record {key:?} is damaged: {reason}")]
-    Record {
-        /// Its key.
-        key: Bytes,
-        /// What is wrong.
-        reason: String,
-    },
-    /// There is data of a tenant that never existed.
-    #[error("the store has data of tenant {0}, which does not exist")]
-    UnknownTenant(TenantId),
-    /// The records of the members contradict each other.
-    #[error("the stored members are invalid: {0}")]
-    Members(MembershipFault),
-    /// The initial members of a new group are invalid.
-    #[error("the members of the new cluster are invalid: {0}")]
-    Founding(MembershipFault),
-    /// A newer release has written the store.
-    #[error(transparent)]
-    Level(#[from] LevelError),
-}
 
 impl Machine {
     /// Rebuilds the state from the store, which was applied up to `applied`.
@@ -179,21 +145,6 @@ impl StoredState {
     }
 }
 
-/// All state records in key order. They are read only once, because a million may be leases.
-type Records = [(Bytes, Bytes)];
-
-pub(super) fn with_prefix<'a>(records: &'a Records, prefix: &[u8]) -> &'a Records {
-    let rest = &records[records.partition_point(|(key, _)| **key < *prefix)..];
-    &rest[..rest.partition_point(|(key, _)| key.starts_with(prefix))]
-}
-
-pub(super) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
-    RestoreError::Record {
-        key: key.clone(),
-        reason: reason.to_string(),
-    }
-}
-
 /// The tenant of a record; `None` if it belongs to the whole group.
 fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
     match key.as_ref() {
@@ -225,22 +176,6 @@ fn restore_auth(store: &StoreView, id: TenantId) -> Result<AuthState, RestoreErr
         .into_iter()
         .map(|(key, value)| (key.slice(prefix.len()..), value));
     AuthState::restore(records).map_err(|error| damaged(&prefix, error))
-}
-
-pub(super) fn stored_revision(
-    store: &StoreView,
-    kind: u8,
-    tenant: TenantId,
-) -> Result<Option<i64>, RestoreError> {
-    let key = record_key(kind, tenant, &[]);
-    match store.meta(&key)?.into_iter().next() {
-        Some((key, value)) => {
-            let bytes = <[u8; 8]>::try_from(value.as_ref())
-                .map_err(|_| damaged(&key, "its length is not 8 bytes"))?;
-            Ok(Some(i64::from_le_bytes(bytes)))
-        }
-        None => Ok(None),
-    }
 }
 
 /// The tenants, and the numbers of removed ones that still have data.
@@ -275,8 +210,8 @@ fn restore_tenant(
     now: Millis,
     index_bytes: &mut u64,
 ) -> Result<TenantState, RestoreError> {
-    let compacted = stored_revision(store, COMPACTED, id)?.unwrap_or(-1);
-    let revision = stored_revision(store, REVISION, id)?
+    let compacted = revision_record(store, COMPACTED, id)?.unwrap_or(-1);
+    let revision = revision_record(store, REVISION, id)?
         .unwrap_or(1)
         .max(compacted)
         .max(1);

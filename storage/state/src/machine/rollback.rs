@@ -1,14 +1,15 @@
 //! Applies the steps of a rollback, and restores its state.
 
+use super::Machine;
 use super::import::{Step, nothing};
-use super::records::{ROLLBACK, record_key};
-use super::restore::{RestoreError, damaged, with_prefix};
-use super::{Machine, row_bytes};
 use crate::answer::Refusal;
+use crate::bounds::row_bytes;
 use crate::command::{decode_part, encode_part};
 use crate::import::ImportError;
+use crate::records::{ROLLBACK, record_key, with_prefix};
 use crate::registry::TenantLimit;
 use crate::request::{DeleteRange, Put};
+use crate::restore_error::{RestoreError, damaged};
 use crate::rollback::{Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id};
 use crate::state::Tenant;
 use crate::watch::Message;

@@ -1,12 +1,11 @@
 //! Changes of the registry. Every member gets the same result.
 
 use super::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, Registration, Registry,
-    TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
-    check_name, record,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, Registration,
+    Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord,
+    TenantUid, check_name, record,
 };
 use crate::Timeline;
-use crate::state::DEFAULT_TENANT;
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;
 

@@ -14,7 +14,6 @@ pub use limit::{DEFAULT_LIMITS, TenantLimit, TenantLimits};
 pub use record::registry_record_tenant;
 pub(crate) use record::{LAST_TENANT, LIMITS, TENANT};
 
-use crate::state::DEFAULT_TENANT;
 use bytes::Bytes;
 use holdfast_storage::TenantId;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -385,3 +384,9 @@ pub enum TenantError {
     #[error("etcdserver: the tenant is suspended")]
     Suspended,
 }
+
+/// The name of the tenant that every cluster has.
+pub const DEFAULT_TENANT: &str = "default";
+
+/// Stands for the registry, as if it were a tenant without rows. No tenant has this number.
+pub const REGISTRY_ID: TenantId = TenantId(0);

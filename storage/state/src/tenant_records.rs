@@ -1,14 +1,12 @@
 //! The state records of one tenant in decoded form: with its rows, everything that a backup needs.
 
-use super::alarm::BY_QUOTA;
-use super::records::{
-    ALARM, AUTH, COMPACTED, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION, alarm_key, auth_key,
-    lease_key, record_key,
-};
-use super::restore::{RestoreError, damaged, with_prefix};
 use crate::answer::{Alarm, AlarmKind};
+use crate::records::{
+    ALARM, AUTH, BY_QUOTA, COMPACTED, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION, alarm_bit,
+    alarm_key, auth_key, lease_key, record_key, revision_record, with_prefix,
+};
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
-use crate::state::alarm_bit;
+use crate::restore_error::{RestoreError, damaged};
 use bytes::Bytes;
 use holdfast_auth::AuthState;
 use holdfast_storage::TenantId;
@@ -133,7 +131,7 @@ impl TenantRecords {
 /// # Errors
 /// [`RestoreError::Read`], [`RestoreError::Record`].
 pub fn stored_revision(view: &StoreView, tenant: TenantId) -> Result<i64, RestoreError> {
-    let read = |kind| super::restore::stored_revision(view, kind, tenant);
+    let read = |kind| revision_record(view, kind, tenant);
     Ok(read(REVISION)?.max(read(COMPACTED)?).unwrap_or(1).max(1))
 }
 
@@ -182,7 +180,7 @@ fn decode_lease((key, value): &(Bytes, Bytes)) -> Result<(i64, LeaseRecord), Res
     }
 }
 
-pub(super) fn decode_alarm((key, _): &(Bytes, Bytes)) -> Result<Alarm, RestoreError> {
+pub(crate) fn decode_alarm((key, _): &(Bytes, Bytes)) -> Result<Alarm, RestoreError> {
     let parse = |(bit, member): (&u8, &[u8])| {
         let mut kinds = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter();
         Some(Alarm {

@@ -4,7 +4,7 @@
 //! rolling upgrade. So this formula changes only with a format level, and may use only the
 //! replicated state.
 //!
-//! It underestimates reads of old revisions. [`super::cost`] has a more accurate estimate, which also
+//! It underestimates reads of old revisions. [`crate::machine::cost`] has a more accurate estimate, which also
 //! counts deleted keys that this member has not pruned yet. Their number differs between members.
 
 use crate::answer::Refusal;

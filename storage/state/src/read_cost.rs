@@ -1,17 +1,14 @@
 //! What a transaction that writes reads and compares, estimated from the index. The unit of cost is
-//! that of [`super::cost`].
+//! that of [`crate::machine::cost`].
 
-use super::applied_reads::check_applied_reads;
 use crate::answer::Refusal;
-use crate::deferred::APPLIED_ROWS_MAX;
+use crate::applied_reads::check_applied_reads;
+use crate::bounds::{APPLIED_ROWS_MAX, ROW_COST};
 use crate::own_puts::OwnPuts;
 use crate::read;
 use crate::request::{Compare, Op, Operand, Order, Range, Txn};
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::View;
-
-/// The cost of reading a row from the store. Changing a key in the index costs 1, some 0.5 µs.
-pub(super) const ROW_COST: u64 = 5;
 
 /// The number of keys that can be visited at an old revision at a cost of 1. Such a visit takes
 /// some 0.1 µs, whether or not the key existed then.
@@ -28,7 +25,7 @@ const COMPARED_KEYS_PER_COST: u64 = 20;
 const DEFERRED_ROWS_PER_COST: u64 = 10;
 
 /// Maximum cost of the reads and compares of a transaction that writes, as if none were deferred.
-pub(super) const READ_COST_MAX: u64 = 20_000 * ROW_COST;
+pub(crate) const READ_COST_MAX: u64 = 20_000 * ROW_COST;
 
 /// Maximum values that such a transaction may compare or sort by, if commands are kept short. They
 /// cannot be deferred, and take up to 10 ms.
@@ -41,17 +38,17 @@ const OLD_RANGES_MAX: u64 = 128;
 /// The reads and compares at every level and in both arms: which one runs is known only after the
 /// compares.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Reads {
+pub(crate) struct Reads {
     /// Their cost with all rows of the answer.
     total_cost: u64,
     /// The cost of what is done while the transaction is applied.
-    pub(super) applied_cost: u64,
+    pub(crate) applied_cost: u64,
     /// Values that are compared or sorted.
-    pub(super) examined_values: u64,
+    pub(crate) examined_values: u64,
 }
 
 impl Reads {
-    pub(super) fn of_txn(view: View<'_>, txn: &Txn) -> Reads {
+    pub(crate) fn of_txn(view: View<'_>, txn: &Txn) -> Reads {
         Reads::of_level(view, txn, &OwnPuts::of(txn))
     }
 
@@ -141,17 +138,17 @@ fn old_ranges(txn: &Txn) -> u64 {
 }
 
 /// What it has cost to select the rows of an answer that were not read from the store.
-pub(super) fn of_unread_rows(deferred: u64, bare: u64) -> u64 {
+pub(crate) fn of_unread_rows(deferred: u64, bare: u64) -> u64 {
     deferred / DEFERRED_ROWS_PER_COST + bare / SORTED_KEYS_PER_COST
 }
 
 /// What the rows of an answer cost while their command is applied.
-pub(super) fn of_returned_rows(rows: u64) -> u64 {
+pub(crate) fn of_returned_rows(rows: u64) -> u64 {
     rows.min(APPLIED_ROWS_MAX) * ROW_COST + rows / DEFERRED_ROWS_PER_COST
 }
 
 /// Keys in a range, at least 1.
-pub(super) fn keys(view: View<'_>, range: &KeyRange) -> u64 {
+pub(crate) fn keys(view: View<'_>, range: &KeyRange) -> u64 {
     match range {
         KeyRange::Point(_) => 1,
         _ => view.count_at(read::span(range), view.revision()).max(1),
@@ -180,7 +177,7 @@ pub(crate) fn check_admitted_reads(
     Ok(())
 }
 
-pub(super) fn check_read_cost(cost: u64) -> Result<(), Refusal> {
+pub(crate) fn check_read_cost(cost: u64) -> Result<(), Refusal> {
     if cost > READ_COST_MAX {
         return Err(Refusal::TooManyReads {
             limit: READ_COST_MAX / ROW_COST,

@@ -3,16 +3,18 @@
 //! [`crate::Command::Verify`] makes each member keep a view of its state at that entry, as
 //! CockroachDB's consistency checker does. So later commands and a member's lag change no hash.
 
-use super::{Machine, RestoreError, TenantRecords};
 use crate::hash::encode_as_etcd;
 use crate::index::build_index;
+use crate::restore_error::RestoreError;
 use crate::state::hash_of_auth;
+use crate::tenant_records::TenantRecords;
 use crate::tenants::Tenants;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::mvcc::{Mvcc, Snapshot};
 use holdfast_storage::{Revision, TenantId, crc32c};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// What a row or lease counts for in a step besides its bytes, so that steps take similar times.
@@ -127,14 +129,11 @@ impl TenantScan {
     }
 }
 
-impl Machine {
-    /// Keeps the state for a verification, if the entry asks for one. Index and store must have the
-    /// whole entry.
-    pub(super) fn begin_verification(&mut self) {
-        let Some(ids) = self.to_verify.take() else {
-            return;
-        };
-        let all = self.tenants.by_id.read();
+impl Tenants {
+    /// Keeps the state of these tenants for a verification. Their indexes and the store must have
+    /// the whole entry at `index`.
+    pub(crate) fn begin_verification(&self, ids: RangeInclusive<TenantId>, index: u64) {
+        let all = self.by_id.read();
         let chosen = all.values().filter(|tenant| ids.contains(&tenant.id));
         let chosen: Vec<_> = chosen.cloned().collect();
         drop(all);
@@ -145,16 +144,13 @@ impl Machine {
             hash: 0,
         });
         let progress = Mutex::new(Progress {
-            view: Some(self.tenants.store.view()),
+            view: Some(self.store.view()),
             pending: scans.collect(),
             hashes: TenantHashes::new(),
         });
-        let index = self.position.index;
-        *self.tenants.verification.lock() = Some(Arc::new(Verification { index, progress }));
+        *self.verification.lock() = Some(Arc::new(Verification { index, progress }));
     }
-}
 
-impl Tenants {
     /// The verification that began last, unless it was ended.
     pub fn verification(&self) -> Option<Arc<Verification>> {
         self.verification.lock().clone()

@@ -1,0 +1,48 @@
+//! The error for stored state that is unreadable or invalid.
+
+use crate::membership::{LevelError, MembershipFault};
+use bytes::Bytes;
+use holdfast_storage::TenantId;
+
+/// Why the state cannot be rebuilt from the store.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The store cannot be read.
+    #[error("cannot read the store: {0}")]
+    Read(#[from] holdfast_storage::backend::ReadError),
+    /// The rows do not form a valid index.
+    #[error("tenant {tenant}: the stored rows are inconsistent: {source}")]
+    Rows {
+        /// The tenant.
+        tenant: TenantId,
+        /// What is wrong.
+        source: holdfast_storage::mvcc::RestoreError,
+    },
+    /// A state record is invalid.
+    #[error("the state record {key:?} is damaged: {reason}")]
+    Record {
+        /// Its key.
+        key: Bytes,
+        /// What is wrong.
+        reason: String,
+    },
+    /// There is data of a tenant that never existed.
+    #[error("the store has data of tenant {0}, which does not exist")]
+    UnknownTenant(TenantId),
+    /// The records of the members contradict each other.
+    #[error("the stored members are invalid: {0}")]
+    Members(MembershipFault),
+    /// The initial members of a new group are invalid.
+    #[error("the members of the new cluster are invalid: {0}")]
+    Founding(MembershipFault),
+    /// A newer release has written the store.
+    #[error(transparent)]
+    Level(#[from] LevelError),
+}
+
+pub(crate) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
+    RestoreError::Record {
+        key: key.clone(),
+        reason: reason.to_string(),
+    }
+}
