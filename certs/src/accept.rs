@@ -1,18 +1,18 @@
 //! The server's side of a handshake.
 
-use std::{io, time::SystemTime};
+use crate::key_material::unix_time;
+use crate::role::Role;
+use std::io;
+use std::time::SystemTime;
 
 use rustls::{AlertDescription, HandshakeKind, InvalidMessage, PeerIncompatible};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{
-    error::Invalid,
-    identity::CertificateIdentity,
-    server::ServerTls,
-    stream::MaybeTls,
-    trust::{Role, unix_time},
-};
+use crate::error::{Invalid, tls_error};
+use crate::identity::CertificateIdentity;
+use crate::server::ServerTls;
+use crate::stream::MaybeTls;
 
 /// An accepted TLS connection over `T`.
 pub type ServerStream<T> = tokio_rustls::server::TlsStream<T>;
@@ -158,11 +158,6 @@ impl HandshakeError {
             other => Self::Protocol(other.to_string()),
         }
     }
-}
-
-/// The TLS library's error inside an I/O error.
-pub(crate) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
-    error.get_ref()?.downcast_ref()
 }
 
 fn incompatibility(why: &PeerIncompatible) -> String {

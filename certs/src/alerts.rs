@@ -4,20 +4,15 @@
 //! If the server refuses it, the client's next write fails. That error hides the server's alert,
 //! which can still be read.
 
-use std::{
-    io::{self, IoSlice},
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll},
-};
+use crate::error::tls_error;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 
 use rustls::AlertDescription;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::accept::tls_error;
 
 /// Maximum reads, of 1 KiB each, that look for the alert.
 const READS_MAX: usize = 64;

@@ -22,15 +22,12 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{
-    accept::tls_error,
-    anchors::Anchors,
-    error::{Invalid, TlsError, Warning},
-    key_material::{self, Side, may_sign},
-    provider::provider,
-    settings::{ClientTlsSettings, TlsVersion},
-    source_file::{Kind, SourceFile},
-};
+use crate::anchors::Anchors;
+use crate::error::{Invalid, TlsError, Warning, tls_error};
+use crate::key_material::{self, Side, may_sign};
+use crate::provider::provider;
+use crate::settings::{ClientTlsSettings, TlsVersion};
+use crate::source_file::{Kind, SourceFile};
 
 /// A TLS connection to a server over `T`.
 pub type ClientStream<T> = tokio_rustls::client::TlsStream<T>;

@@ -4,27 +4,23 @@
 //! client certificate of the CA, whose common name has the digest of that text. The text includes
 //! the CA's key, so a key that was computed from an existing signature cannot have a proof.
 
-use std::{
-    fmt,
-    path::Path,
-    str::FromStr,
-    time::{Duration, SystemTime},
-};
+use crate::key_material::unix_time;
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{Issuer, KeyPair, PublicKeyData};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::{
-    anchors::key_hash,
-    ca_certificate::{CaCertificate, MAX_CAS, MAX_INPUT_BYTES},
-    dev_authority::read_key,
-    error::{Invalid, IssueError},
-    identity::LeafNames,
-    issue::{LeafRequest, generate, issue_leaf},
-    provider::{provider, sha256},
-    trust::unix_time,
-};
+use crate::anchors::key_hash;
+use crate::ca_certificate::{CaCertificate, MAX_CAS, MAX_INPUT_BYTES};
+use crate::dev_authority::read_key;
+use crate::error::{Invalid, IssueError};
+use crate::identity::LeafNames;
+use crate::issue::{LeafRequest, generate, issue_leaf};
+use crate::provider::{provider, sha256};
 
 const NAME_PREFIX: &str = "holdfast-proof-";
 /// With the prefix, the common name has 63 characters. It fits X.520's limit, and is a DNS label

@@ -17,14 +17,11 @@ use x509_parser::{
     prelude::{CertificateRevocationList, FromDer},
 };
 
-use crate::{
-    anchors::AnchorFacts,
-    error::{TlsError, Warning},
-    key_material::{parse, pem_error, printable, system_time},
-    settings::{CrlExpiry, CrlUnknown},
-    source_file::SourceFile,
-    trust::unix_time,
-};
+use crate::anchors::AnchorFacts;
+use crate::error::{TlsError, Warning};
+use crate::key_material::{parse, pem_error, printable, system_time, unix_time};
+use crate::settings::{CrlExpiry, CrlUnknown};
+use crate::source_file::SourceFile;
 
 /// Maximum lists in one file: one per issuer, or per partition of an issuer.
 const MAX_CRLS: usize = 256;

@@ -14,16 +14,13 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use time::OffsetDateTime;
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::{
-    durable_file::{self, PRIVATE, PUBLIC},
-    error::{IssueError, TlsError, Warning},
-    identity::LeafNames,
-    issue::{Issued, LeafRequest, YEAR, generate, issue_leaf, new_key, set_validity, unhex},
-    key_material::{self, Side, certificates, parse, system_time},
-    provider::{provider, sha256},
-    source_file::{Kind, SourceFile},
-    trust::unix_time,
-};
+use crate::durable_file::{self, PRIVATE, PUBLIC};
+use crate::error::{IssueError, TlsError, Warning};
+use crate::identity::LeafNames;
+use crate::issue::{Issued, LeafRequest, YEAR, generate, issue_leaf, new_key, set_validity, unhex};
+use crate::key_material::{self, Side, certificates, parse, system_time, unix_time};
+use crate::provider::{provider, sha256};
+use crate::source_file::{Kind, SourceFile};
 
 const CA_VALIDITY: Duration = YEAR.saturating_mul(10);
 /// Certificates are renewed when less than this is left.

@@ -3,11 +3,10 @@
 //! The error of a failed request seldom says it: in TLS 1.3 the server refuses a certificate after
 //! the client's handshake has ended, and a server that expects another protocol only hangs up.
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use crate::error::tls_error;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rustls::{
     AlertDescription as Alert, CertificateError, Error,
@@ -16,15 +15,12 @@ use rustls::{
 use rustls_pki_types::UnixTime;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::{
-    accept::tls_error,
-    alerts::AlertStream,
-    client::{ClientTls, any_server, client_config, server_name},
-    connector::open_socket,
-    provider::provider,
-    stream::TcpOrUnix,
-    target::Target,
-};
+use crate::alerts::AlertStream;
+use crate::client::{ClientTls, any_server, client_config, server_name};
+use crate::connector::open_socket;
+use crate::provider::provider;
+use crate::stream::TcpOrUnix;
+use crate::target::Target;
 
 /// The client's preface of HTTP/2 with an empty SETTINGS frame (RFC 9113 section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

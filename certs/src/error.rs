@@ -5,8 +5,6 @@ use std::{fmt, io, path::PathBuf, time::SystemTime};
 
 use time::OffsetDateTime;
 
-use crate::holders::Whose;
-
 /// Why a TLS configuration could not be built. Each variant names the file and the reason.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -492,6 +490,29 @@ pub fn utc(at: SystemTime) -> String {
         .ok()
         .and_then(|date| date.format(&format).ok())
         .unwrap_or_else(|| format!("@{seconds}"))
+}
+
+/// The owner of a certificate, for messages.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Whose {
+    /// This member's own.
+    Own,
+    /// Another member's, by name.
+    Member(String),
+}
+
+impl fmt::Display for Whose {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Own => f.write_str("this member's own certificate"),
+            Self::Member(name) => write!(f, "the certificate of member {name:?}"),
+        }
+    }
+}
+
+/// The TLS library's error inside an I/O error.
+pub(crate) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 #[cfg(test)]

@@ -10,12 +10,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{
-    error::Invalid,
-    identity::{CertificateIdentity, Issuers, LeafNames},
-    key_material::{parse, system_time},
-    trust::Trust,
-};
+use crate::error::{Invalid, Whose};
+use crate::identity::{CertificateIdentity, Issuers, LeafNames};
+use crate::key_material::{parse, system_time};
+use crate::trust::Trust;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 /// Warnings about a certificate start this long before it expires, or in the last fifth of its
@@ -29,24 +27,6 @@ const LIST_NOTICE: Duration = Duration::from_secs(24 * 3600);
 /// Minimum time between two reconnections because new files would refuse the certificate. Requests
 /// in flight on a connection may be lost.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
-
-/// The owner of a certificate, for messages.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Whose {
-    /// This member's own.
-    Own,
-    /// Another member's, by name.
-    Member(String),
-}
-
-impl fmt::Display for Whose {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Own => f.write_str("this member's own certificate"),
-            Self::Member(name) => write!(f, "the certificate of member {name:?}"),
-        }
-    }
-}
 
 /// A certificate that is refused, or will be soon.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

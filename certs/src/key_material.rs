@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc, time::SystemTime};
 
 use rustls::{InconsistentKeys, pki_types::pem::PemObject, sign::CertifiedKey};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem};
 use x509_parser::prelude::{
     ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate, X509Error, X509Version,
 };
@@ -291,4 +291,12 @@ fn inspect_chain(
         });
     }
     Ok(system_time(leaf.validity().not_after))
+}
+
+/// The verification time of `now`; before 1970 counts as 1970, when nothing was valid.
+pub(crate) fn unix_time(now: SystemTime) -> UnixTime {
+    UnixTime::since_unix_epoch(
+        now.duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
 }

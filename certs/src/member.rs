@@ -1,20 +1,16 @@
 //! The member that a certificate names, and whether that is the claimed one.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use crate::role::Role;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::{
-    error::Invalid,
-    identity::{CertificateIdentity, LeafNames},
-    named_user::{IdentityError, plain_common_name, spiffe_id},
-    peer_settings::PeerPolicy,
-    trust::Role,
-};
+use crate::error::Invalid;
+use crate::identity::{CertificateIdentity, LeafNames};
+use crate::named_user::{IdentityError, plain_common_name, spiffe_id};
+use crate::peer_settings::PeerPolicy;
 
 /// Maximum names of one certificate that are resolved: each is a query to an external DNS server.
 const MAX_LOOKUPS: usize = 16;

@@ -1,25 +1,22 @@
 //! TLS between members: the listener and the outgoing connections, from one set of files.
 
-use std::{
-    fmt, io,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::{Instant, SystemTime},
-};
+use crate::key_material::unix_time;
+use crate::role::Role;
+use crate::sources::{MembersPlan, Plan};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+use std::{fmt, io};
 
 use rustls::HandshakeKind;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{
-    accept::tls_error,
-    client::{ClientStream, ConnectError, server_name},
-    error::{Invalid, TlsError},
-    identity::CertificateIdentity,
-    member::{self, MemberClaim, MemberRefused},
-    peer_settings::{PeerPolicy, PeerTlsSettings},
-    server::{MembersPlan, Plan, ServerTls},
-    trust::{Role, unix_time},
-};
+use crate::client::{ClientStream, ConnectError, server_name};
+use crate::error::{Invalid, TlsError, tls_error};
+use crate::identity::CertificateIdentity;
+use crate::member::{self, MemberClaim, MemberRefused};
+use crate::peer_settings::{PeerPolicy, PeerTlsSettings};
+use crate::server::ServerTls;
 
 /// The TLS configuration for connections between members, in both directions. It is replaced as a
 /// whole when its files change.

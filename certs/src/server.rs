@@ -1,11 +1,8 @@
 //! The TLS configuration of a listener, and its reload.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::{Duration, Instant, SystemTime},
-};
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -18,28 +15,22 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use rustls_pki_types::CertificateDer;
-
-use crate::{
-    anchors::Anchors,
-    ca_certificate::CaCertificate,
-    cipher_suites,
-    client::{any_server, client_config},
-    crl::Crls,
-    error::{Invalid, TlsError, Warning},
-    holders::{self, Holders},
-    identity::{CertificateIdentity, LeafNames},
-    key_material::{self, Side},
-    member::MemberRules,
-    owned_cas::OwnedCas,
-    peer_settings::PeerPolicy,
-    provider::provider,
-    settings::{ClientAuth, ServerTlsSettings, TlsVersion},
-    source_file::FileFingerprint,
-    sources::{Digest, Sources, stamps},
-    trust::Trust,
-    verifier::Verifier,
-};
+use crate::anchors::Anchors;
+use crate::ca_certificate::CaCertificate;
+use crate::cipher_suites;
+use crate::client::{any_server, client_config};
+use crate::crl::Crls;
+use crate::error::{Invalid, TlsError, Warning};
+use crate::holders::{self, Holders};
+use crate::identity::CertificateIdentity;
+use crate::key_material::{self, Side};
+use crate::owned_cas::OwnedCas;
+use crate::provider::provider;
+use crate::settings::{ClientAuth, ServerTlsSettings, TlsVersion};
+use crate::source_file::FileFingerprint;
+use crate::sources::{Digest, MembersPlan, Plan, Sources, stamps};
+use crate::trust::Trust;
+use crate::verifier::Verifier;
 
 /// The TLS configuration of a listener: built from settings, replaced when its files change.
 ///
@@ -50,22 +41,6 @@ pub struct ServerTls {
     watch: Mutex<Watch>,
     /// The connected members.
     pub(crate) holders: Holders,
-}
-
-/// The files and settings to load.
-pub(crate) struct Plan {
-    pub(crate) listener: ServerTlsSettings,
-    /// Set for a listener for other members.
-    pub(crate) members: Option<MembersPlan>,
-    /// Always empty for a listener for other members.
-    pub(crate) owned: Arc<OwnedCas>,
-}
-
-/// The additional settings of a listener for other members.
-pub(crate) struct MembersPlan {
-    pub(crate) policy: PeerPolicy,
-    /// Certificate and key for outgoing connections, if they are different ones.
-    pub(crate) separate_pair: Option<(PathBuf, PathBuf)>,
 }
 
 /// One consistent state: a new connection uses all of it or none of it.
@@ -596,38 +571,6 @@ fn config(
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
     Ok(config)
-}
-
-impl Plan {
-    pub(crate) fn separate_pair(&self) -> Option<(&PathBuf, &PathBuf)> {
-        let members = self.members.as_ref()?;
-        members
-            .separate_pair
-            .as_ref()
-            .map(|(cert, key)| (cert, key))
-    }
-}
-
-impl MembersPlan {
-    fn rules(&self) -> MemberRules {
-        MemberRules::new(&self.policy, self.separate_pair.is_none())
-    }
-
-    /// Whether other members would refuse this member's certificate because of its name.
-    fn misnamed(&self, path: &Path, chain: &[CertificateDer<'_>]) -> Option<Warning> {
-        let PeerPolicy::Named { own_name, .. } = &self.policy else {
-            return None;
-        };
-        let found = match LeafNames::parse(chain.first()?) {
-            Ok(names) => self.rules().misnamed(&names, own_name)?,
-            Err(invalid) => invalid.to_string(),
-        };
-        Some(Warning::NamesAnotherMember {
-            path: path.to_owned(),
-            member: own_name.clone(),
-            found,
-        })
-    }
 }
 
 impl Reloaded {

@@ -1,14 +1,17 @@
 //! The files of a listener, read as one state and watched for changes.
 
-use std::path::PathBuf;
+use crate::identity::LeafNames;
+use crate::member::MemberRules;
+use crate::owned_cas::OwnedCas;
+use crate::peer_settings::PeerPolicy;
+use rustls_pki_types::CertificateDer;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use crate::{
-    error::TlsError,
-    provider::sha256,
-    server::Plan,
-    settings::{ClientAuth, ServerTlsSettings},
-    source_file::{FileFingerprint, Kind, SourceFile},
-};
+use crate::error::{TlsError, Warning};
+use crate::provider::sha256;
+use crate::settings::{ClientAuth, ServerTlsSettings};
+use crate::source_file::{FileFingerprint, Kind, SourceFile};
 
 pub(crate) type Digest = [u8; 32];
 
@@ -85,4 +88,52 @@ pub(crate) fn stamps(plan: &Plan) -> Vec<FileFingerprint> {
         .chain(outgoing.flat_map(|(cert, key)| [cert, key]))
         .map(|path| FileFingerprint::of(path))
         .collect()
+}
+
+/// The files and settings to load.
+pub(crate) struct Plan {
+    pub(crate) listener: ServerTlsSettings,
+    /// Set for a listener for other members.
+    pub(crate) members: Option<MembersPlan>,
+    /// Always empty for a listener for other members.
+    pub(crate) owned: Arc<OwnedCas>,
+}
+
+impl Plan {
+    pub(crate) fn separate_pair(&self) -> Option<(&PathBuf, &PathBuf)> {
+        let members = self.members.as_ref()?;
+        members
+            .separate_pair
+            .as_ref()
+            .map(|(cert, key)| (cert, key))
+    }
+}
+
+/// The additional settings of a listener for other members.
+pub(crate) struct MembersPlan {
+    pub(crate) policy: PeerPolicy,
+    /// Certificate and key for outgoing connections, if they are different ones.
+    pub(crate) separate_pair: Option<(PathBuf, PathBuf)>,
+}
+
+impl MembersPlan {
+    pub(crate) fn rules(&self) -> MemberRules {
+        MemberRules::new(&self.policy, self.separate_pair.is_none())
+    }
+
+    /// Whether other members would refuse this member's certificate because of its name.
+    pub(crate) fn misnamed(&self, path: &Path, chain: &[CertificateDer<'_>]) -> Option<Warning> {
+        let PeerPolicy::Named { own_name, .. } = &self.policy else {
+            return None;
+        };
+        let found = match LeafNames::parse(chain.first()?) {
+            Ok(names) => self.rules().misnamed(&names, own_name)?,
+            Err(invalid) => invalid.to_string(),
+        };
+        Some(Warning::NamesAnotherMember {
+            path: path.to_owned(),
+            member: own_name.clone(),
+            found,
+        })
+    }
 }

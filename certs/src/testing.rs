@@ -2,13 +2,13 @@
 //! contradicting names. Only with the feature `testing`. Files are written only where a caller says
 //! so.
 
-use std::{
-    fmt,
-    net::IpAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use crate::key_material::unix_time;
+use crate::role::Role;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
@@ -18,17 +18,15 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
 
-use crate::{
-    anchors::Anchors,
-    durable_file::{self, PUBLIC},
-    error::{Invalid, IssueError, TlsError},
-    identity::{CertificateIdentity, Issuers, LeafNames},
-    issue::{Issued, generate, new_key, not_a_name, unhex},
-    provider::provider,
-    settings::ServerTlsSettings,
-    source_file::SourceFile,
-    trust::{Role, Trust, unix_time},
-};
+use crate::anchors::Anchors;
+use crate::durable_file::{self, PUBLIC};
+use crate::error::{Invalid, IssueError, TlsError};
+use crate::identity::{CertificateIdentity, Issuers, LeafNames};
+use crate::issue::{Issued, generate, new_key, not_a_name, unhex};
+use crate::provider::provider;
+use crate::settings::ServerTlsSettings;
+use crate::source_file::SourceFile;
+use crate::trust::Trust;
 
 mod peers;
 mod registration;

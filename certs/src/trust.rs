@@ -1,11 +1,10 @@
 //! Verifies the certificates of clients and of other members, in the handshake and when live
 //! connections are checked again.
 
-use std::{
-    cell::Cell,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use crate::role::Role;
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use rustls::{
@@ -13,20 +12,18 @@ use rustls::{
     crypto::WebPkiSupportedAlgorithms,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, VerifiedPath};
 
-use crate::{
-    anchors::{AnchorFacts, Anchors, KeyHash, key_hash},
-    ca_certificate::CaCertificate,
-    crl::{CrlPolicy, Crls, ListSigner},
-    error::{Invalid, TlsError, Warning},
-    identity::{CertificateIdentity, Issuers, LeafNames},
-    key_material::{is_signed_by, may_sign, parse, printable, system_time},
-    member::MemberRules,
-    owned_cas::OwnedCas,
-    provider::provider,
-    settings::{EkuPolicy, ServerTlsSettings},
-};
+use crate::anchors::{AnchorFacts, Anchors, KeyHash, key_hash};
+use crate::ca_certificate::CaCertificate;
+use crate::crl::{CrlPolicy, Crls, ListSigner};
+use crate::error::{Invalid, TlsError, Warning};
+use crate::identity::{CertificateIdentity, Issuers, LeafNames};
+use crate::key_material::{is_signed_by, may_sign, parse, printable, system_time, unix_time};
+use crate::member::MemberRules;
+use crate::owned_cas::OwnedCas;
+use crate::provider::provider;
+use crate::settings::{EkuPolicy, ServerTlsSettings};
 
 /// Maximum certificates that a client may present. Path building may have to try many orders; few
 /// certificates keep that cheap.
@@ -37,15 +34,6 @@ const MAX_ABOVE: usize = 4;
 /// With more CAs than this, their names are not sent to clients: the list would fill the handshake
 /// message.
 const MAX_HINTS: usize = 64;
-
-/// The side of the connection on which the holder of a certificate is.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Role<'a> {
-    /// It connected to this side.
-    Client,
-    /// This side connected to it, at this name.
-    Server(&'a ServerName<'a>),
-}
 
 /// The certificates of a client or member.
 struct Presented<'a> {
@@ -528,31 +516,6 @@ fn issuer_keys(path: &VerifiedPath<'_>, ca: &AnchorFacts) -> Vec<KeyHash> {
         .map(|cert| key_hash(&cert.subject_public_key_info()))
         .chain([ca.key_sha256])
         .collect()
-}
-
-impl Role<'_> {
-    fn key_usage(self) -> KeyUsage {
-        match self {
-            Self::Client => KeyUsage::client_auth(),
-            Self::Server(_) => KeyUsage::server_auth(),
-        }
-    }
-
-    /// Path building does not report which purpose was required.
-    fn refusal(self, invalid: Invalid) -> Invalid {
-        match (self, invalid) {
-            (Self::Server(_), Invalid::WrongPurpose) => Invalid::NotForServers,
-            (_, other) => other,
-        }
-    }
-}
-
-/// The verification time of `now`; before 1970 counts as 1970, when nothing was valid.
-pub(crate) fn unix_time(now: SystemTime) -> UnixTime {
-    UnixTime::since_unix_epoch(
-        now.duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default(),
-    )
 }
 
 fn from_unix_time(at: UnixTime) -> SystemTime {

@@ -1,5 +1,6 @@
 //! Connects [`Trust`] with the TLS library.
 
+use crate::role::Role;
 use std::sync::Arc;
 
 use rustls::{
@@ -10,7 +11,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::trust::{Role, Trust};
+use crate::trust::Trust;
 
 /// Uses [`Trust`] in the handshake.
 #[derive(Debug)]

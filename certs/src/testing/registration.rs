@@ -1,6 +1,8 @@
 //! What tests of the registration of client CAs need: proofs, renewals and forgeries.
 
-use std::{error::Error, time::SystemTime};
+use crate::role::Role;
+use std::error::Error;
+use std::time::SystemTime;
 
 use aws_lc_rs::{
     agreement::{ECDH_P256, PrivateKey},
@@ -11,12 +13,9 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::{asn1_rs::Any, num_bigint::BigUint, prelude::FromDer};
 
 use super::{TestCa, TestLeaf, ca_params, date};
-use crate::{
-    CaCertificate, CertificateIdentity, Consent, Invalid, ServerTls, certificate_pem,
-    key_material::{is_signed_by, parse},
-    provider::sha256,
-    trust::{Role, unix_time},
-};
+use crate::key_material::{is_signed_by, parse, unix_time};
+use crate::provider::sha256;
+use crate::{CaCertificate, CertificateIdentity, Consent, Invalid, ServerTls, certificate_pem};
 
 /// The order of the group of P-256.
 const ORDER: &[u8] = b"ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551";
