@@ -1,4 +1,4 @@
-//! Settings of the continuous backup. The archive crate checks the URL.
+//! Settings of the continuous backup. The URL is checked when the archive is opened.
 
 use std::time::Duration;
 
@@ -19,13 +19,6 @@ pub struct BackupConfig {
     pub retention_age: Duration,
     /// Full backups of each tenant that stay, however old they are; never zero.
     pub retention_count: usize,
-}
-
-impl crate::Config {
-    /// Whether a snapshot of `default` is refused if there are other tenants.
-    pub fn lacks_backup_key(&self) -> bool {
-        self.backup_key_file.is_none() && !self.snapshot_default_only
-    }
 }
 
 /// `None` without `--backup-url`.

@@ -1,13 +1,16 @@
 //! Converts the effective settings to the typed configuration.
 
+use crate::allowed::allowed;
+use crate::origin::Origin;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use crate::config::{Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
+use crate::config::{AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
 use crate::error::ConfigError;
 use crate::feature::FeatureGates;
-use crate::profile::{self, Profile};
-use crate::settings::{Origin, Settings};
+use crate::profile::Profile;
+use crate::profile_settings;
+use crate::settings::Settings;
 use crate::table::{Key, Standing};
 use crate::value::{parse_duration, parse_int};
 use crate::{audit, backup, bootstrap, discovery_service, issuer, log, security, validate};
@@ -35,7 +38,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         "strict" => Profile::Strict,
         _ => Profile::Etcd,
     };
-    let by_profile = profile::build(settings, profile)?;
+    let by_profile = profile_settings::build(settings, profile)?;
     let (client_tls, peer_tls) = security::build(settings, quick_start)?;
     let discovery_srv = bootstrap::discovery_srv(settings)?;
     let discovery_service = discovery_service::build(settings)?;
@@ -232,15 +235,6 @@ fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
     match parse_duration(hours.as_deref().unwrap_or(text)).map_err(invalid)? {
         Duration::ZERO => Ok(AutoCompaction::Off),
         time => Ok(AutoCompaction::Periodic(time)),
-    }
-}
-
-pub(crate) fn allowed(settings: &Settings, key: Key) -> Allowed {
-    let names = settings.list(key);
-    if names.is_empty() || names.iter().any(|name| name == "*") {
-        Allowed::Any
-    } else {
-        Allowed::Only(names)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Parses arguments in the syntax of Go's `flag` package: `-x`, `--x`, `--x=v`, `--x v`. A boolean
 //! flag never takes the next argument as its value.
 
+use crate::origin::Origin;
 use holdfast_terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::help::Help;
-use crate::settings::{Origin, Settings};
+use crate::settings::Settings;
 use crate::table::{Key, Standing};
 use crate::value::parse_bool;
 

@@ -1,5 +1,7 @@
 //! The validated configuration, with typed values.
 
+use crate::allowed::Allowed;
+use crate::profile_settings::{ByProfile, ProfileSettings};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use crate::discovery_service::DiscoveryService;
 use crate::feature::FeatureGates;
 use crate::issuer::ExternalIssuerConfig;
 use crate::print;
-use crate::profile::{ByProfile, Profile};
+use crate::profile::Profile;
 use crate::security::TransportSecurity;
 use crate::settings::{Secret, Settings};
 use crate::url::ListenUrl;
@@ -205,6 +207,21 @@ impl Config {
     pub fn print(&self) -> String {
         print::values(&self.settings, &self.notices)
     }
+
+    /// Whether a snapshot of `default` is refused if there are other tenants.
+    pub fn lacks_backup_key(&self) -> bool {
+        self.backup_key_file.is_none() && !self.snapshot_default_only
+    }
+
+    /// The settings for a profile: that of the data directory, or [`Config::profile`] for a new
+    /// cluster.
+    #[must_use]
+    pub fn for_profile(&self, profile: Profile) -> &ProfileSettings {
+        match profile {
+            Profile::Strict => &self.by_profile.strict,
+            Profile::Etcd => &self.by_profile.etcd,
+        }
+    }
 }
 
 /// Keep-alive pings on client connections.
@@ -236,26 +253,6 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// Keep this number of revisions.
     Revision(i64),
-}
-
-/// A list of permitted names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Allowed {
-    /// All names are permitted.
-    Any,
-    /// Only these names are permitted.
-    Only(Vec<String>),
-}
-
-impl Allowed {
-    /// Whether `name` is permitted. ASCII case is ignored.
-    #[must_use]
-    pub fn permits(&self, name: &str) -> bool {
-        match self {
-            Self::Any => true,
-            Self::Only(names) => names.iter().any(|known| known.eq_ignore_ascii_case(name)),
-        }
-    }
 }
 
 /// Level of detail of metrics.

@@ -1,13 +1,14 @@
 //! Environment variables: `ETCD_*` for etcd's settings, `HOLDFAST_*` for additional ones. As in
 //! etcd, an empty variable counts as unset.
 
+use crate::origin::Origin;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use holdfast_terminal::nearest;
 
 use crate::error::ConfigError;
-use crate::settings::{Origin, Settings};
+use crate::settings::Settings;
 use crate::table::{Key, ROWS, Standing};
 
 /// The variables with one of the prefixes.

@@ -1,9 +1,8 @@
 //! Errors of the configuration.
 
+use crate::origin::Origin;
 use std::io;
 use std::path::PathBuf;
-
-use crate::settings::Origin;
 
 /// Why a configuration is invalid. The message says what to change.
 #[derive(Debug, thiserror::Error)]

@@ -3,13 +3,14 @@
 
 mod node;
 
+use crate::origin::Origin;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use holdfast_terminal::nearest;
 
 use crate::error::ConfigError;
-use crate::settings::{Origin, Settings};
+use crate::settings::Settings;
 use crate::table::{Key, Kind, ROWS, Row};
 use node::Node;
 

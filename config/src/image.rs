@@ -4,13 +4,14 @@
 //! They apply only in Holdfast's image, and only to a program started as `etcd`. They provide
 //! defaults, so every explicit setting wins.
 
+use crate::origin::Origin;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 
 use crate::error::ConfigError;
-use crate::settings::{Origin, Secret, Settings};
+use crate::settings::{Secret, Settings};
 use crate::table::Key;
 use crate::url::Scheme;
 

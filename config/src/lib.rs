@@ -16,10 +16,12 @@
 //! [`Config::check_bootstrap`] check what applies only to a new data directory. `image` has the
 //! defaults of the container image.
 
+mod allowed;
 mod audit;
 mod backup;
 mod bootstrap;
 mod build;
+mod cluster_checks;
 mod command_line;
 mod config;
 mod discovery_service;
@@ -31,8 +33,10 @@ mod help;
 mod image;
 mod issuer;
 mod log;
+mod origin;
 mod print;
 mod profile;
+mod profile_settings;
 mod security;
 mod settings;
 mod table;
@@ -41,19 +45,22 @@ mod url;
 mod validate;
 mod value;
 
+pub use allowed::Allowed;
 pub use audit::{AuditConfig, AuditSink, AuditSync};
 pub use backup::BackupConfig;
 pub use bootstrap::{DiscoverySrv, InitialMember, MAX_MEMBERS};
-pub use config::{Allowed, AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
+pub use config::{AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
 pub use discovery_service::DiscoveryService;
 pub use error::ConfigError;
 pub use feature::{Feature, FeatureGates, Stage};
 pub use help::{Help, SettingReference, settings_reference};
 pub use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use issuer::ExternalIssuerConfig;
-pub use profile::{Profile, ProfileSettings};
+pub use origin::Origin;
+pub use profile::Profile;
+pub use profile_settings::ProfileSettings;
 pub use security::{CertificateFiles, TlsVersion, TransportSecurity};
-pub use settings::{Origin, Secret};
+pub use settings::Secret;
 pub use tracing::TracingConfig;
 pub use url::{Host, ListenUrl, Place, Scheme};
 pub use value::parse_duration;

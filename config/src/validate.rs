@@ -5,8 +5,8 @@ use crate::bootstrap::MAX_URLS;
 use crate::config::Config;
 use crate::error::ConfigError;
 use crate::feature::Feature;
+use crate::origin::Origin;
 use crate::security::TransportSecurity;
-use crate::settings::Origin;
 use crate::table::Key;
 use crate::url::{ListenUrl, Scheme};
 
