@@ -1,6 +1,6 @@
 //! The authorization decision. A request lists the access it requires, and gets all of it or none.
 
-use crate::permission::Role;
+use crate::role::Role;
 use crate::{
     AuthState, Caller, Grants, KeyRange, Policy, ROOT, RequiredAccess, RequiredRole, User, Verb,
     bounds,

@@ -1,6 +1,6 @@
 //! The limits of users and roles.
 
-use crate::{AuthError, AuthState, Caller, Role, bounds};
+use crate::{AuthError, bounds};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -95,34 +95,5 @@ impl UserLimits {
             }
         }
         Ok(self)
-    }
-
-    /// Fills each limit that is not set with the largest value of these roles.
-    pub(crate) fn or_of_roles<'a>(self, roles: impl Iterator<Item = &'a Role>) -> UserLimits {
-        roles.map(Role::limits).fold(self, |all, role| UserLimits {
-            weight: self.weight.or(all.weight.max(role.weight)),
-            units_per_second: self
-                .units_per_second
-                .or(all.units_per_second.max(role.units_per_second)),
-            quota_bytes: self.quota_bytes.or(all.quota_bytes.max(role.quota_bytes)),
-        })
-    }
-}
-
-impl AuthState {
-    /// The limits that apply to a caller: a user's own value, otherwise the largest of its roles.
-    /// There are none while authentication is off.
-    pub fn limits_of(&self, caller: &Caller) -> UserLimits {
-        let none = UserLimits::default();
-        match caller {
-            _ if !self.is_enabled() => none,
-            Caller::Server | Caller::Anonymous => none,
-            Caller::User { id, .. } => self
-                .user_by_id(*id)
-                .map_or(none, |user| user.effective_limits),
-            Caller::External { roles, .. } => {
-                none.or_of_roles(roles.iter().filter_map(|name| self.role(name)))
-            }
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Users.
 
-use crate::permission::Role;
-use crate::{Grants, PasswordHash, UserLimits};
+use crate::role::Role;
+use crate::{AuthError, Grants, PasswordHash, UserLimits, bounds};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
@@ -88,4 +88,15 @@ impl User {
             }
         })
     }
+}
+
+/// Names appear in logs, audit records and metrics.
+pub(crate) fn check_name(name: &str) -> Result<(), AuthError> {
+    if name.len() > bounds::NAME_BYTES {
+        return Err(AuthError::NameTooLong);
+    }
+    if name.chars().any(char::is_control) {
+        return Err(AuthError::BadName);
+    }
+    Ok(())
 }

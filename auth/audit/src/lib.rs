@@ -25,6 +25,7 @@ mod config;
 mod folds;
 mod hex;
 pub mod keys;
+mod level;
 mod line;
 mod lines;
 pub mod metrics;
@@ -50,9 +51,10 @@ pub use config::{
     AuditorConfig, FileConfig, Notice, SinkConfig, StartError, SyncPolicy, SyslogTarget,
 };
 pub use keys::{KeyError, NodeKey, PublicKey};
+pub use level::{Delivery, Level};
 pub use plan::Plan;
 pub use ranges::{KeySpan, Keys, ShownKeys};
 pub use record::{AuthMethod, Code, End, Outcome, OutcomeClass, Record, Subject};
-pub use rules::{Delivery, Level, Rules, RulesError};
+pub use rules::{Rules, RulesError};
 pub use stats::{SinkStats, Stats};
 pub use writer::Writer;

@@ -5,14 +5,11 @@ use std::{fmt, hash::BuildHasher, sync::Arc};
 use aws_lc_rs::hmac;
 use holdfast_shares::Flow;
 
-use crate::{
-    Delivery, KeySpan, Keys, Level, ShownKeys,
-    ranges::Wanted,
-    record::{OutcomeClass, Subject},
-    rules::Rules,
-    shares::{self, HASH_KEYS},
-    text,
-};
+use crate::ranges::Wanted;
+use crate::record::{OutcomeClass, Subject};
+use crate::rules::{Candidate, Rules};
+use crate::shares::{self, HASH_KEYS};
+use crate::{Delivery, KeySpan, Keys, Level, ShownKeys, text};
 
 /// Maximum bytes of a principal in a record. Certificates and external tokens can have longer ones.
 const MAX_PRINCIPAL_BYTES: usize = 1_024;
@@ -34,26 +31,6 @@ struct Planned {
     candidates: Box<[Candidate]>,
     wanted: Wanted,
     hash_key: hmac::Key,
-}
-
-/// A rule that matches the caller and the RPC, with the conditions that depend on the request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Candidate {
-    pub(crate) outcome: Option<OutcomeClass>,
-    /// Bit of the rule's key prefix.
-    pub(crate) prefix: Option<u64>,
-    pub(crate) level: Level,
-    pub(crate) delivery: Delivery,
-}
-
-impl Candidate {
-    pub(crate) fn is_unconditional(&self) -> bool {
-        self.outcome.is_none() && self.prefix.is_none()
-    }
-
-    fn matches_keys(&self, keys: &Keys) -> bool {
-        self.prefix.is_none_or(|bit| keys.prefixes() & bit != 0)
-    }
 }
 
 impl Plan {

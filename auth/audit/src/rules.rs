@@ -3,21 +3,17 @@
 
 mod parse;
 
-use std::{
-    fmt,
-    fs::File,
-    io,
-    io::Read,
-    path::{Path, PathBuf},
-};
+use crate::level::{Delivery, Level};
+use crate::Keys;
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
 
-use crate::{
-    plan::Candidate,
-    ranges::Wanted,
-    record::{OutcomeClass, Subject},
-};
+use crate::ranges::Wanted;
+use crate::record::{OutcomeClass, Subject};
 
 /// Limits on rules, and on patterns in one rule. All are evaluated at a connection's first request
 /// for an RPC.
@@ -26,31 +22,6 @@ const MAX_PATTERNS: usize = 64;
 /// Each prefix needs a bit of a `u64`.
 const MAX_PREFIXES: usize = 64;
 const MAX_FILE_BYTES: u64 = 1 << 20;
-
-/// Level of detail of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Level {
-    /// Nothing is recorded.
-    None,
-    /// All fields except keys.
-    Metadata,
-    /// Keys as HMACs with a secret of the node. Equal keys have equal HMACs, but a key cannot be
-    /// guessed.
-    KeysHashed,
-    /// Keys in plain text.
-    Keys,
-}
-
-/// What happens to a request if no sink writes its record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Delivery {
-    /// The request proceeds. The lost record is counted.
-    BestEffort,
-    /// The request is refused.
-    Strict,
-}
 
 /// A validated, ordered list of rules.
 #[derive(Clone, Debug)]
@@ -304,4 +275,24 @@ pub enum RulesError {
         /// The reason.
         reason: String,
     },
+}
+
+/// A rule that matches the caller and the RPC, with the conditions that depend on the request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) outcome: Option<OutcomeClass>,
+    /// Bit of the rule's key prefix.
+    pub(crate) prefix: Option<u64>,
+    pub(crate) level: Level,
+    pub(crate) delivery: Delivery,
+}
+
+impl Candidate {
+    pub(crate) fn is_unconditional(&self) -> bool {
+        self.outcome.is_none() && self.prefix.is_none()
+    }
+
+    pub(crate) fn matches_keys(&self, keys: &Keys) -> bool {
+        self.prefix.is_none_or(|bit| keys.prefixes() & bit != 0)
+    }
 }

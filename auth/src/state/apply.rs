@@ -3,11 +3,12 @@
 
 use super::AuthState;
 use super::{record, size};
-use crate::permission::Role;
-use crate::user::is_built_in;
+use crate::bounds;
+use crate::role::Role;
+use crate::user::{check_name, is_built_in};
 use crate::{
     Affected, Applied, AuthChange, AuthError, KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash,
-    Permission, ROOT, RecordChange, User, UserId, UserLimits, bounds,
+    Permission, ROOT, RecordChange, User, UserId, UserLimits,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -378,15 +379,4 @@ fn of_users(users: Vec<(UserId, Option<Arc<User>>)>) -> Affected {
         users,
         roles: Vec::new(),
     }
-}
-
-/// Names appear in logs, audit records and metrics.
-pub(super) fn check_name(name: &str) -> Result<(), AuthError> {
-    if name.len() > bounds::NAME_BYTES {
-        return Err(AuthError::NameTooLong);
-    }
-    if name.chars().any(char::is_control) {
-        return Err(AuthError::BadName);
-    }
-    Ok(())
 }

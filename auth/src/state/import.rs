@@ -1,10 +1,10 @@
 //! Builds a state from the users and roles of an etcd.
 
 use super::AuthState;
-use super::apply::check_name;
-use crate::permission::Role;
-use crate::user::is_built_in;
-use crate::{AuthError, PasswordHash, Permission, ROOT, User, UserId, UserLimits, bounds};
+use crate::bounds;
+use crate::role::Role;
+use crate::user::{check_name, is_built_in};
+use crate::{AuthError, PasswordHash, Permission, ROOT, User, UserId, UserLimits};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 

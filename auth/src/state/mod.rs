@@ -2,13 +2,14 @@
 
 mod apply;
 mod import;
+mod limits;
 mod record;
 mod size;
 
 pub use import::{ImportError, ImportedUser};
 pub use record::RecordError;
 
-use crate::permission::Role;
+use crate::role::Role;
 use crate::{TokenEpochs, User, UserId};
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use std::sync::Arc;

@@ -15,12 +15,12 @@
 //! number (u8) and value (u64) each, ascending.
 
 use super::AuthState;
-use super::apply::check_name;
-use crate::permission::{Permission, PermissionKind, Role};
-use crate::user::is_built_in;
+use crate::bounds;
+use crate::permission::{Permission, PermissionKind};
+use crate::role::Role;
+use crate::user::{check_name, is_built_in};
 use crate::{
     KeyRange, LimitChanges, PasswordHash, ROOT, RecordChange, User, UserId, UserLimit, UserLimits,
-    bounds,
 };
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, BTreeSet};

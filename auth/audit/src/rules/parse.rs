@@ -1,14 +1,12 @@
 //! Parses audit rules.
 
-use serde::{
-    Deserialize, Deserializer,
-    de::{Error, SeqAccess, Visitor},
-};
+use crate::level::{Delivery, Level};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use std::fmt;
 
 use super::{
-    Delivery, Level, MAX_PATTERNS, MAX_PREFIXES, MAX_RULES, OutcomeClass, Pattern, Rule, Rules,
-    RulesError,
+    MAX_PATTERNS, MAX_PREFIXES, MAX_RULES, OutcomeClass, Pattern, Rule, Rules, RulesError,
 };
 
 /// Maximum length of a pattern. No longer name exists.

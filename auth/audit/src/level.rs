@@ -1,0 +1,26 @@
+//! How much of a request is recorded, and how its record is delivered.
+
+/// Level of detail of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Level {
+    /// Nothing is recorded.
+    None,
+    /// All fields except keys.
+    Metadata,
+    /// Keys as HMACs with a secret of the node. Equal keys have equal HMACs, but a key cannot be
+    /// guessed.
+    KeysHashed,
+    /// Keys in plain text.
+    Keys,
+}
+
+/// What happens to a request if no sink writes its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Delivery {
+    /// The request proceeds. The lost record is counted.
+    BestEffort,
+    /// The request is refused.
+    Strict,
+}
