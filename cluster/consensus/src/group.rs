@@ -9,9 +9,9 @@
 //! Entries that take long to apply are passed, with the state machine, to a second thread. Ticks,
 //! heartbeats, votes and the log go on meanwhile.
 
-use crate::core::{Completed, Core, Io, LogAllowance, LongApply};
+use crate::core::{Core, Io, LogAllowance, LongApply};
 use crate::failure::{CoreError, Failure};
-use crate::machine::{Done, MemberChange, Members, Outgoing, Progress, StateMachine};
+use crate::machine::{Completed, Done, MemberChange, Members, Outgoing, Progress, StateMachine};
 use crate::message::MessageFault;
 use crate::queue::{Queue, Task};
 use crate::status::Status;

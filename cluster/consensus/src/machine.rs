@@ -1,5 +1,7 @@
 //! The interfaces of a core: state machine, admission, observer, and what it sends.
 
+use crate::failure::Failure;
+use crate::submission::Ticket;
 use bytes::Bytes;
 use holdfast_storage::LogPosition;
 use std::time::Duration;
@@ -210,3 +212,6 @@ pub struct Progress {
     /// Whether it reported that its disks have no room for new client data.
     pub is_disk_low: bool,
 }
+
+/// The outcomes of commands and reads.
+pub type Completed<M> = Vec<(Ticket, Result<Done<<M as StateMachine>::Outcome>, Failure>)>;

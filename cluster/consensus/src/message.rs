@@ -19,7 +19,6 @@
 //! and count before it uses it. A decoded message may still be invalid: `validate` checks that.
 
 use crate::conf_state;
-use crate::core::Condition;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 
@@ -386,6 +385,16 @@ impl Reader {
         }
         Ok(self.rest.split_to(length))
     }
+}
+
+/// The condition that a member reports to the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Condition {
+    /// Its disks have no room for new client data.
+    pub is_disk_low: bool,
+    /// From the leader: bytes per second that each member may accept from its clients, so that a
+    /// member that is catching up can follow. 0 for no limit.
+    pub write_rate: u64,
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The status of a member, which any thread may read.
 
-use crate::core::Condition;
+use crate::message::Condition;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The status of a member. Each value is correct by itself; two of them may be of different

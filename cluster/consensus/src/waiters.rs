@@ -2,9 +2,8 @@
 //! since, which a late command would undo. So the command is left out if it was not sent yet, or
 //! was certainly not accepted.
 
-use crate::core::Completed;
 use crate::failure::Failure;
-use crate::machine::StateMachine;
+use crate::machine::{Completed, StateMachine};
 use crate::submission::Ticket;
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;

@@ -8,9 +8,9 @@
 //! are read from there later, so they take no memory. Everything that needs the state machine
 //! itself waits until it is back.
 
-use super::{Completed, Core, Io, Stalled, fail};
+use super::{Core, Io, Stalled, fail};
 use crate::failure::{CoreError, Failure};
-use crate::machine::{APPLY_COST_MAX, Admission, Done, LONG_ENTRY_COST, StateMachine};
+use crate::machine::{APPLY_COST_MAX, Admission, Completed, Done, LONG_ENTRY_COST, StateMachine};
 use crate::proposals::Origin;
 use bytes::Bytes;
 use holdfast_storage::LogPosition;

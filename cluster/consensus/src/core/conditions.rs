@@ -3,7 +3,7 @@
 
 use super::Core;
 use crate::machine::{Outgoing, StateMachine};
-use crate::message::{self, PeerMessage};
+use crate::message::{self, Condition, PeerMessage};
 use holdfast_storage::disk::Disk;
 use raft::StateRole;
 use std::collections::BTreeMap;
@@ -12,16 +12,6 @@ use std::sync::atomic::Ordering;
 /// A member counts as unreachable after this many election timeouts without a report. Members
 /// report once per election timeout.
 const SILENT_ELECTION_TIMEOUTS: u64 = 3;
-
-/// The condition that a member reports to the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Condition {
-    /// Its disks have no room for new client data.
-    pub is_disk_low: bool,
-    /// From the leader: bytes per second that each member may accept from its clients, so that a
-    /// member that is catching up can follow. 0 for no limit.
-    pub write_rate: u64,
-}
 
 /// The last reports of the other members.
 #[derive(Default)]

@@ -12,7 +12,6 @@ mod snapshot;
 mod start;
 
 pub use apply::LongApply;
-pub use conditions::Condition;
 pub use log_cut::LogAllowance;
 pub(crate) use replaced_history::committed_term;
 pub use start::founding_voters;
@@ -20,7 +19,7 @@ pub use start::founding_voters;
 use crate::conf_state;
 use crate::failure::{CoreError, Failure};
 use crate::log_storage::LogStorage;
-use crate::machine::{Done, Members, Observer, Outgoing, Progress, StateMachine};
+use crate::machine::{Completed, Done, Members, Observer, Outgoing, Progress, StateMachine};
 use crate::proposals::Proposals;
 use crate::raft_logger::raft_logger;
 use crate::reads::Reads;
@@ -81,9 +80,6 @@ pub struct Io<'a, M: StateMachine> {
 
 /// Messages to other members.
 pub type Outbox<M> = Vec<Outgoing<<M as StateMachine>::View>>;
-
-/// The outcomes of commands and reads.
-pub type Completed<M> = Vec<(Ticket, Result<Done<<M as StateMachine>::Outcome>, Failure>)>;
 
 /// Elections that start before the election timeout.
 struct FastElection {

@@ -1,9 +1,9 @@
 //! Handles messages of other members, and reports about their connections and processes.
 
-use super::{Completed, Core, FastElection, HURRIED_CAMPAIGNS, fail};
+use super::{Core, FastElection, HURRIED_CAMPAIGNS, fail};
 use crate::failure::Failure;
 use crate::log_storage::AppendReads;
-use crate::machine::{Admission, Outgoing, StateMachine};
+use crate::machine::{Admission, Completed, Outgoing, StateMachine};
 use crate::message::{self, Forwarded, MessageFault, PeerMessage};
 use crate::proposals::Origin;
 use crate::submission::ENTRY_BYTES_MAX;

@@ -1,8 +1,8 @@
 //! Submitted commands: proposed here, forwarded to the leader, or kept until there is one.
 
-use super::{Completed, Core, fail};
+use super::{Core, fail};
 use crate::failure::{CoreError, Failure};
-use crate::machine::{Done, MemberChange, Members, Outgoing, StateMachine};
+use crate::machine::{Completed, Done, MemberChange, Members, Outgoing, StateMachine};
 use crate::message::{self, Forwarded, PeerMessage, context_fits};
 use crate::proposals::{CONTEXT_BYTES, Origin};
 use crate::submission::Ticket;
