@@ -1,6 +1,7 @@
 //! Why a backup cannot be read.
 
 use crate::bolt::{BoltError, Element};
+use crate::encryption::KeyError;
 use crate::wal::WalError;
 use std::fmt::Display;
 use std::io;
@@ -29,7 +30,7 @@ pub enum BackupError {
     Contents(String),
     /// The other tenants of the platform cannot be read.
     #[error(transparent)]
-    Platform(#[from] crate::PlatformError),
+    Platform(#[from] PlatformError),
     /// The tenants that were asked for are missing, or need a key.
     #[error("{0}")]
     Selection(String),
@@ -62,4 +63,18 @@ impl BackupError {
             reason: reason.to_string(),
         }
     }
+}
+
+/// Why the other tenants of a snapshot cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum PlatformError {
+    /// The key does not fit.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The file was changed.
+    #[error("the tenants in it were changed: bucket {0} is incomplete, or of another snapshot")]
+    Changed(&'static str),
+    /// A tenant's own data is invalid.
+    #[error("tenant {0}: {1}")]
+    Tenant(String, Box<BackupError>),
 }

@@ -10,6 +10,7 @@
 pub mod bolt;
 mod buckets;
 mod contents;
+mod elements;
 pub mod encryption;
 mod error;
 mod etcd_directory;

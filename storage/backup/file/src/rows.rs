@@ -3,7 +3,7 @@
 use crate::BackupError;
 use crate::bolt::{Cursor, Database, Element};
 use crate::buckets::{KEY, WRITERS, parse_revision_key};
-use crate::import::decode;
+use crate::elements::decode;
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};

@@ -3,8 +3,8 @@
 use crate::BackupError;
 use crate::bolt::{Database, Element, FileWriter};
 use crate::buckets::{self, ROLES, USERS};
+use crate::elements::{decode, number, small_bucket};
 use crate::fields::fields;
-use crate::import::{decode, number, small_bucket};
 use bytes::Bytes;
 use holdfast_auth::{
     AuthState, ImportedUser, KeyRange, PLATFORM_ADMIN, PasswordHash, Permission, PermissionKind,

@@ -7,7 +7,8 @@
 mod read;
 mod write;
 
-pub use read::{OtherTenant, Platform, PlatformError};
+pub use crate::error::PlatformError;
+pub use read::{OtherTenant, Platform};
 pub(crate) use write::write;
 
 use bytes::Bytes;

@@ -5,9 +5,10 @@ use super::{
 };
 use crate::bolt::{Cursor, Database, FileWriter};
 use crate::contents::{EachRow, RowCheck, invalid};
-use crate::encryption::{Cipher, KeyError, KeyId, KeySet};
+use crate::elements::small_bucket;
+use crate::encryption::{Cipher, KeyId, KeySet};
+use crate::error::PlatformError;
 use crate::export::write_database;
-use crate::import::small_bucket;
 use crate::{Backup, BackupError, Contents, Format, Progress};
 use bytes::Bytes;
 use holdfast_state::{Registry, TenantRecords, staging_id};
@@ -16,20 +17,6 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::io::{Seek, Write};
 use std::iter::Peekable;
-
-/// Why the other tenants of a snapshot cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum PlatformError {
-    /// The key does not fit.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    /// The file was changed.
-    #[error("the tenants in it were changed: bucket {0} is incomplete, or of another snapshot")]
-    Changed(&'static str),
-    /// A tenant's own data is invalid.
-    #[error("tenant {0}: {1}")]
-    Tenant(String, Box<BackupError>),
-}
 
 /// What a snapshot of `default` says about the platform.
 pub struct Platform<'a> {
