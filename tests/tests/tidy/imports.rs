@@ -8,47 +8,74 @@ use std::{
     path::Path,
 };
 
-/// Maximum number of a crate's files that import each other, directly or indirectly.
-const TIED_MAX: usize = 4;
+/// Crates, and the maximum number of their files that import each other, directly or indirectly.
+/// With 1 there is no cycle.
+const TIED_MAX: &[(&str, usize)] = &[
+    ("auth", 2),
+    ("auth/audit", 1),
+    ("certs", 1),
+    ("cluster/consensus", 4),
+    ("config", 1),
+    ("server", 4),
+    ("server/node", 1),
+    ("storage/backup/file", 1),
+    // `Tenant` and `Tenants`, and the files that each define one of their fields with its methods.
+    ("storage/state", 13),
+];
 
 #[test]
-fn few_files_of_the_server_import_each_other() {
-    for folder in ["server/node/src", "server/src"] {
-        let modules = Modules::of(folder);
-        assert!(modules.texts.len() > 25, "the files were not found");
+fn few_files_of_a_crate_import_each_other() {
+    for (folder, max) in TIED_MAX {
         none(
             &format!("files of {folder} that import each other"),
-            &modules.tied(),
+            &Modules::of(folder).tied(*max),
         );
     }
 }
 
-/// The source of each module of a crate by its path, such as `grpc::kv`, without comments and unit
-/// tests.
+#[test]
+fn commands_and_state_do_not_import_the_machine_that_applies_them() {
+    let modules = Modules::of("storage/state");
+    assert!(modules.imports("crate::machine").contains("crate::command"));
+    let is_machine = |module: &String| module.starts_with("crate::machine");
+    let others = modules.texts.keys().filter(|module| !is_machine(module));
+    let wrong = others.filter(|module| modules.imports(module).iter().any(is_machine));
+    none(
+        "modules that import `machine`",
+        &wrong.cloned().collect::<Vec<_>>(),
+    );
+}
+
+/// The source of each module of a crate by its path, such as `crate::grpc::kv`, without comments
+/// and unit tests.
 struct Modules {
     texts: BTreeMap<String, String>,
 }
 
 impl Modules {
     fn of(folder: &str) -> Self {
+        let folder = &Path::new(folder).join("src");
         let files = tracked_files().into_iter();
         let files = files.filter(|file| file.starts_with(folder) && !is_test(file));
         let texts = files.filter_map(|file| {
             let module = file.strip_prefix(folder).ok()?.to_str()?;
             let module = module.strip_suffix(".rs")?.replace('/', "::");
-            let module = module.strip_suffix("::mod").unwrap_or(&module).to_owned();
+            let module = match module.trim_end_matches("::mod") {
+                "lib" | "main" => "crate".to_owned(),
+                module => format!("crate::{module}"),
+            };
             let text = fs::read_to_string(root().join(&file)).ok()?;
             let text = text.split("#[cfg(test)]").next()?;
             let lines = text.lines().map(|line| line.split("//").next());
             Some((module, lines.flatten().collect::<Vec<_>>().join("\n")))
         });
-        Self {
-            texts: texts.collect(),
-        }
+        let texts: BTreeMap<_, _> = texts.collect();
+        assert!(texts.contains_key("crate"), "no crate in {folder:?}");
+        Self { texts }
     }
 
-    /// The groups of more than [`TIED_MAX`] modules that import each other.
-    fn tied(&self) -> Vec<String> {
+    /// The groups of more than `max` modules that import each other.
+    fn tied(&self, max: usize) -> Vec<String> {
         let imports: BTreeMap<&str, BTreeSet<String>> = self
             .texts
             .keys()
@@ -78,7 +105,7 @@ impl Modules {
                     .filter(|other| reached[*other].contains(module))
             })
             .map(|tied| tied.copied().collect::<Vec<_>>())
-            .filter(|tied| tied.len() > TIED_MAX)
+            .filter(|tied| tied.len() > max)
             .map(|tied| tied.join(", "))
             .collect();
         tied.into_iter().collect()
@@ -89,53 +116,41 @@ impl Modules {
         let text = &self.texts[module];
         let used = uses(text).into_iter().filter(|(_, is_export)| !is_export);
         let mut paths: Vec<String> = used.map(|(path, _)| path).collect();
-        for start in ["super::", "super::"] {
-            let found = text.match_indices(start).map(|(at, _)| &text[at..]);
-            let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-            paths.extend(found.map(|rest| {
-                let end = rest.find(|c| !is_path(c)).unwrap_or(rest.len());
-                rest[..end].to_owned()
-            }));
-        }
+        let words = text.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
+        let inline =
+            words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
+        // The others begin a tree in a `use` declaration.
+        paths.extend(
+            inline
+                .filter(|path| !path.ends_with("::"))
+                .map(str::to_owned),
+        );
         let resolved = paths.iter().filter_map(|path| self.resolve(module, path));
         resolved.filter(|other| other != module).collect()
     }
 
     /// The module that defines the item with this path. Follows re-exports.
     fn resolve(&self, from: &str, path: &str) -> Option<String> {
-        let mut parts: Vec<&str> = path.split("::").filter(|part| !part.is_empty()).collect();
-        let mut base: Vec<&str> = from.split("::").collect();
-        match *parts.first()? {
-            "crate" => base.clear(),
-            "super" => {
-                base.pop();
-            }
-            "self" => {}
-            first => {
-                let child = format!("{from}::{first}");
-                self.texts.contains_key(&child).then_some(())?;
-                parts.insert(0, "self");
+        let mut module = from.to_owned();
+        for (position, part) in path.split("::").enumerate() {
+            let child = format!("{module}::{part}");
+            match part {
+                "self" => {}
+                "crate" => module = part.to_owned(),
+                "super" => module.truncate(module.rfind("::")?),
+                _ if self.texts.contains_key(&child) => module = child,
+                // Another crate.
+                _ if position == 0 => return None,
+                item => {
+                    let mut used = uses(&self.texts[&module]).into_iter();
+                    return match used.find(|(path, _)| path.ends_with(&format!("::{item}"))) {
+                        Some((path, _)) => self.resolve(&module, &path),
+                        None => Some(module),
+                    };
+                }
             }
         }
-        base.extend(&parts[1..]);
-        let Some(length) = (1..=base.len())
-            .rev()
-            .find(|length| self.texts.contains_key(&base[..*length].join("::")))
-        else {
-            // An item of the crate's root file.
-            return (parts[0] == "crate" && self.texts.contains_key("lib"))
-                .then(|| "lib".to_owned());
-        };
-        let module = base[..length].join("::");
-        let name = base.get(length)?;
-        let exports = uses(&self.texts[&module]).into_iter();
-        let exported = exports
-            .filter(|(_, is_export)| *is_export)
-            .find(|(path, _)| path.ends_with(&format!("::{name}")));
-        match exported {
-            Some((path, _)) => self.resolve(&module, &path).or(Some(module)),
-            None => Some(module),
-        }
+        Some(module)
     }
 }
 

@@ -1,0 +1,201 @@
+//! Checks which crates depend on which (`docs/internals/architecture.md`, "Layers"). The tables
+//! name crates without the prefix `holdfast-`, and include dev-dependencies.
+
+use super::{none, packages, root, text, tracked_files};
+use serde_json::Value;
+use std::{collections::BTreeSet, path::Path};
+
+/// The top-level folders with crates, lowest first. A crate uses its own folder and lower layers.
+const LAYERS: &[&[&str]] = &[
+    &["runtime"],
+    &["proto", "certs"],
+    &["config"],
+    &["auth"],
+    &["storage"],
+    &["cluster"],
+    &["server", "ctl"],
+    &["tests"],
+];
+
+/// Maximum visible top-level folders, so that a reader can tell them apart.
+const FOLDERS_MAX: usize = 12;
+
+/// Each crate, and the workspace crates that it uses.
+const ARROWS: &[&str] = &[
+    // runtime/
+    "files:",
+    "go-syntax:",
+    "logs: terminal",
+    "metrics:",
+    "shares:",
+    "streams:",
+    "terminal:",
+    "threads:",
+    "traces:",
+    // proto/
+    "proto:",
+    // certs/
+    "certs: files",
+    // config/
+    "config: go-syntax logs terminal",
+    // auth/
+    "audit: files metrics shares",
+    "auth:",
+    // storage/
+    "backup-file: auth proto state storage threads",
+    "continuous-backup: auth backup-file metrics state storage threads",
+    "state: auth shares storage",
+    "storage: files threads",
+    // cluster/
+    "bootstrap: certs config peer proto state storage",
+    "consensus: storage",
+    "peer: certs metrics proto streams threads",
+    "replica: auth consensus shares state storage",
+    // server/
+    "connections: certs config http2 metrics shares streams threads",
+    "grpc-api: auth consensus proto state storage",
+    "http2:",
+    "json-api: proto",
+    "login: auth certs config files metrics peer shares state storage threads",
+    "node: audit auth bootstrap certs config connections consensus grpc-api login metrics peer \
+     proto replica shares state storage streams threads traces",
+    "server: audit auth backup-file bootstrap certs config connections consensus \
+     continuous-backup grpc-api json-api login logs metrics node peer proto replica shares state \
+     storage streams terminal threads traces v2-api",
+    "v2-api: go-syntax proto",
+    // ctl/
+    "console: certs proto",
+    "ctl: audit backup-file certs console files go-syntax proto terminal",
+    // tests/
+    "bench: certs proto streams tests",
+    "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
+     proto state storage tests",
+    "simulator: auth consensus replica state storage",
+    "tests: certs proto",
+    "xtask:",
+];
+
+/// Libraries, and the only crates that use them. `deny.toml` checks the same for indirect
+/// dependencies where necessary.
+const OWNERS: &[&str] = &[
+    // TLS configurations built in a second place could miss the revocation list.
+    "rustls: certs",
+    "rustls-pki-types: certs",
+    "rustls-webpki: certs",
+    "tokio-rustls: certs",
+    "rcgen: certs",
+    "x509-parser: certs",
+    // Each of these can be replaced in one place.
+    "fjall: storage",
+    "raft: consensus",
+    "object_store: continuous-backup",
+    "prometheus: metrics",
+    // Core crates are synchronous and do not use wire types, so that tests can run them in a single
+    // thread with a seed.
+    "tokio: bench bootstrap certs connections console continuous-backup ctl fuzz login node peer \
+     server streams tests traces v2-api",
+    "tonic: bootstrap connections console ctl fuzz grpc-api json-api node peer proto server tests \
+     v2-api",
+    "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
+     peer proto server tests",
+];
+
+/// The name before the colon of each row, and the names after it.
+fn rows(table: &[&'static str]) -> Vec<(&'static str, BTreeSet<&'static str>)> {
+    let rows = table.iter().map(|row| row.split_once(':').unwrap());
+    rows.map(|(name, list)| (name, list.split_whitespace().collect()))
+        .collect()
+}
+
+fn short_name(package: &Value) -> &str {
+    text(package, "name").trim_start_matches("holdfast-")
+}
+
+fn dependencies(package: &Value) -> impl Iterator<Item = &Value> {
+    package["dependencies"].as_array().unwrap().iter()
+}
+
+fn workspace_dependencies(package: &Value) -> impl Iterator<Item = &Value> {
+    dependencies(package).filter(|used| used["path"].is_string())
+}
+
+fn differences(row: &str, listed: &BTreeSet<&str>, actual: &BTreeSet<&str>) -> Vec<String> {
+    let differing = listed.symmetric_difference(actual);
+    differing
+        .map(|name| match listed.contains(name) {
+            true => format!("{row}: {name} is listed, but unused"),
+            false => format!("{row}: {name} is not listed"),
+        })
+        .collect()
+}
+
+/// The top-level folder of an absolute path, and its position in [`LAYERS`].
+fn layer_of(path: &str) -> (&str, usize) {
+    let relative = Path::new(path).strip_prefix(root()).unwrap();
+    let folder = relative.iter().next().unwrap().to_str().unwrap();
+    let layer = LAYERS.iter().position(|layer| layer.contains(&folder));
+    (
+        folder,
+        layer.unwrap_or_else(|| panic!("{folder} is not in LAYERS")),
+    )
+}
+
+#[test]
+fn crates_use_exactly_what_the_arrows_allow() {
+    let (packages, arrows) = (packages(), rows(ARROWS));
+    let listed = arrows.iter().map(|(name, _)| *name).collect();
+    let mut wrong = differences(
+        "crates",
+        &listed,
+        &packages.iter().map(short_name).collect(),
+    );
+    for (name, listed) in &arrows {
+        let package = packages
+            .iter()
+            .filter(|package| short_name(package) == *name);
+        let used = package.flat_map(workspace_dependencies).map(short_name);
+        wrong.extend(differences(name, listed, &used.collect()));
+    }
+    none("ARROWS differs from the manifests", &wrong);
+}
+
+#[test]
+fn crates_use_only_their_own_folder_and_lower_layers() {
+    let mut wrong = Vec::new();
+    for package in &packages() {
+        let (folder, layer) = layer_of(text(package, "manifest_path"));
+        for used in workspace_dependencies(package) {
+            let (used_folder, used_layer) = layer_of(text(used, "path"));
+            if used_folder != folder && used_layer >= layer {
+                wrong.push(format!("{} -> {}", short_name(package), short_name(used)));
+            }
+        }
+    }
+    none("dependencies against the order of LAYERS", &wrong);
+}
+
+#[test]
+fn few_crates_name_what_must_stay_in_one_place() {
+    let packages = packages();
+    let mut wrong = Vec::new();
+    for (library, owners) in rows(OWNERS) {
+        let is_user = |package: &&Value| dependencies(package).any(|used| used["name"] == library);
+        let users = packages.iter().filter(is_user).map(short_name);
+        wrong.extend(differences(library, &owners, &users.collect()));
+    }
+    none("OWNERS differs from the manifests", &wrong);
+}
+
+#[test]
+fn the_top_level_has_the_layers_and_few_other_folders() {
+    let files = tracked_files();
+    let folders: BTreeSet<&str> = files
+        .iter()
+        .filter_map(|file| file.parent()?.iter().next()?.to_str())
+        .filter(|folder| !folder.starts_with('.'))
+        .collect();
+    assert!(folders.len() <= FOLDERS_MAX, "too many: {folders:?}");
+    for folder in LAYERS.concat() {
+        assert!(folders.contains(folder), "{folder} is missing");
+    }
+}
