@@ -38,6 +38,13 @@ pub(crate) struct WritePermit {
     response: Option<ResponsePermit>,
 }
 
+impl WritePermit {
+    /// Releases all that the response does not need.
+    pub(crate) fn applied(self) -> Option<ResponsePermit> {
+        self.response
+    }
+}
+
 /// What is reserved for the rows that a command returns.
 pub(crate) struct ResponsePermit {
     /// The number of rows that `share` is for.
@@ -46,11 +53,10 @@ pub(crate) struct ResponsePermit {
     _turn: Option<OwnedSemaphorePermit>,
 }
 
-impl WritePermit {
-    /// Releases all that the response does not need.
-    pub(crate) fn applied(self) -> Option<ResponsePermit> {
-        self.response
-    }
+/// The memory reserved for the rows that a command returns.
+pub(crate) enum RowsShare {
+    UntilMade(Share),
+    UntilRead(Share),
 }
 
 /// Decides whether a connection's command may enter the log.
@@ -233,10 +239,4 @@ impl<'a> WriteAdmission<'a> {
             _turn: turn,
         })
     }
-}
-
-/// The memory reserved for the rows that a command returns.
-pub(crate) enum RowsShare {
-    UntilMade(Share),
-    UntilRead(Share),
 }

@@ -9,6 +9,7 @@ pub(crate) fn unexpected() -> Status {
     Status::internal("etcdserver: unexpected response from the state machine")
 }
 
+/// [`status::refused`], for `map_err`.
 pub(crate) fn refuse(refusal: Refusal) -> Status {
     status::refused(&refusal)
 }

@@ -19,6 +19,15 @@ use std::sync::Arc;
 use std::time::Instant;
 use tonic::Status;
 
+/// Smaller responses need no reservation after they are built.
+pub(crate) const SHORT_ANSWER_BYTES: u64 = 64 << 10;
+
+/// If a read exceeds its estimated size, it is retried with a limit multiplied by this factor.
+const LONGER_READ_FACTOR: u64 = 4;
+
+/// Memory of a long read for each key, besides its name and value: selection, row and message.
+const READ_KEY_BYTES: u64 = 128;
+
 /// Why a read failed.
 pub(crate) enum Unread {
     /// The response would exceed the given limit.
@@ -40,15 +49,6 @@ impl From<Status> for Unread {
         Self::Failed(status)
     }
 }
-
-/// Smaller responses need no reservation after they are built.
-pub(crate) const SHORT_ANSWER_BYTES: u64 = 64 << 10;
-
-/// If a read exceeds its estimated size, it is retried with a limit multiplied by this factor.
-const LONGER_READ_FACTOR: u64 = 4;
-
-/// Memory of a long read for each key, besides its name and value: selection, row and message.
-const READ_KEY_BYTES: u64 = 128;
 
 /// Reads from the tenant of a connection, within the limits of its account.
 pub(crate) struct Reader<'a> {

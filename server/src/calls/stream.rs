@@ -33,6 +33,16 @@ pub(crate) struct StreamGuard {
     pub(crate) code: Code,
 }
 
+impl StreamGuard {
+    /// The stream that this guard counts.
+    pub(crate) fn held(&self) -> HeldStream {
+        HeldStream {
+            charge: self.charge.clone(),
+            _open: None,
+        }
+    }
+}
+
 impl Drop for StreamGuard {
     fn drop(&mut self) {
         let took = self.begun.elapsed();
@@ -40,6 +50,12 @@ impl Drop for StreamGuard {
         self.connection
             .handled(self.rpc, self.code, took, is_of_tenant);
     }
+}
+
+/// Counts a call as a stream of its account and its tenant, until it is dropped.
+pub(crate) struct HeldStream {
+    pub(crate) charge: Option<Arc<Charge>>,
+    pub(super) _open: Option<OpenStream>,
 }
 
 /// Resolves when streams must end: at shutdown, when this member's certificate is revoked, or
@@ -96,22 +112,6 @@ pub(crate) async fn revoked(
                 return std::future::pending().await;
             },
             () = who.ended(), if counts => {}
-        }
-    }
-}
-
-/// Counts a call as a stream of its account and its tenant, until it is dropped.
-pub(crate) struct HeldStream {
-    pub(crate) charge: Option<Arc<Charge>>,
-    pub(super) _open: Option<OpenStream>,
-}
-
-impl StreamGuard {
-    /// The stream that this guard counts.
-    pub(crate) fn held(&self) -> HeldStream {
-        HeldStream {
-            charge: self.charge.clone(),
-            _open: None,
         }
     }
 }

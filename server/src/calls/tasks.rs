@@ -14,7 +14,7 @@ pub(crate) async fn off_runtime<T: Send + 'static>(
         .map_err(|_| background_failed())
 }
 
-/// Boxes a future, to keep the futures of the generated services small.
+/// Boxes a future, to keep the futures of the handlers small.
 pub(crate) fn boxed<'a, T>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {

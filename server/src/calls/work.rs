@@ -17,6 +17,9 @@ pub(crate) const LONG_RANGE_BYTES: u64 = 2 << 20;
 /// Assumed length of a name in a list, to reserve memory before it is read.
 const NAME_BYTES_ASSUMED: u64 = 64;
 
+/// Assumed maximum length of a value, to reserve memory before it is read.
+const VALUE_BYTES_ASSUMED: u64 = 2 << 20;
+
 /// The estimated cost of a read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Work {
@@ -204,6 +207,3 @@ impl<'a> Estimator<'a> {
         rows.saturating_mul(value).min(ANSWER_BYTES_MAX)
     }
 }
-
-/// Assumed maximum length of a value, to reserve memory before it is read.
-const VALUE_BYTES_ASSUMED: u64 = 2 << 20;

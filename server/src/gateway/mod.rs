@@ -1,6 +1,6 @@
 //! The JSON gateway: a second front of the gRPC handlers.
 //!
-//! A request is translated to protobuf and given to [`Connection::serve`] on the client's own
+//! A request is translated to protobuf and given to `dispatch::serve` on the client's own
 //! connection. So it has the same caller, tenant, limits, audit records and metrics as over gRPC.
 
 mod answers;

@@ -24,6 +24,7 @@ impl RequiredAccess for Look<'_> {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
+/// A request that names no keys, so that the RPC's policy alone decides.
 pub(crate) struct Whole;
 
 impl RequiredAccess for Whole {

@@ -55,17 +55,6 @@ pub struct Cluster {
     pub removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
 }
 
-/// The likely cause of a request timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeoutCause {
-    /// Nothing is known.
-    None,
-    /// There is no leader, or was none lately.
-    LeaderLost,
-    /// This member is not connected to the leader.
-    ConnectionLost,
-}
-
 impl Cluster {
     /// The state at startup, before any other member is connected.
     pub fn new(
@@ -99,6 +88,17 @@ impl Cluster {
             removed_tx,
         }
     }
+}
+
+/// The likely cause of a request timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeoutCause {
+    /// Nothing is known.
+    None,
+    /// There is no leader, or was none lately.
+    LeaderLost,
+    /// This member is not connected to the leader.
+    ConnectionLost,
 }
 
 /// What this member knows from verifications.

@@ -22,6 +22,9 @@ use propose::{ProposeError, applied, readable};
 use std::sync::Arc;
 use std::time::Instant;
 
+/// The raft group of this process.
+pub type NodeGroup = Group<Applier<StateObserver>, RealDisk>;
+
 /// The raft group, and the mailboxes in which its results arrive.
 pub struct Raft {
     /// The raft group.
@@ -38,9 +41,6 @@ pub struct Raft {
     pub metrics: Arc<RaftMetrics>,
     tenants: Arc<Tenants>,
 }
-
-/// The raft group of this process.
-pub type NodeGroup = Group<Applier<StateObserver>, RealDisk>;
 
 impl Raft {
     /// Wraps a group that applies its commands to `tenants`, and completes them in `mailboxes`.

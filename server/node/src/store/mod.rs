@@ -20,6 +20,11 @@ use std::sync::atomic::Ordering;
 use tokio::sync::Semaphore;
 use write_pace::catch_up_rate;
 
+/// Limit for applied rows that wait in memory for the store, in bytes. Beyond it, writes of this
+/// member's clients wait. This limits memory and the replay after a crash. Messages of other
+/// members wait only at twice this limit.
+pub const STAGED_BYTES_MAX: usize = 96 << 20;
+
 /// Decides whether the store and the disks take more writes.
 pub struct Store {
     /// The deletion of compacted rows.
@@ -38,11 +43,6 @@ pub struct Store {
     tenants: Arc<Tenants>,
     status: Arc<Status>,
 }
-
-/// Limit for applied rows that wait in memory for the store, in bytes. Beyond it, writes of this
-/// member's clients wait. This limits memory and the replay after a crash. Messages of other
-/// members wait only at twice this limit.
-pub const STAGED_BYTES_MAX: usize = 96 << 20;
 
 impl Store {
     /// The store of `tenants` in `data_dir`, which `checkpointer` writes.

@@ -22,6 +22,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Status};
 
+/// The quota that etcd reports if none is set, in bytes.
+const QUOTA_SHOWN_WITHOUT_LIMIT: i64 = i64::MAX;
+
 /// Access to change alarms.
 struct ChangeAlarms;
 
@@ -32,9 +35,6 @@ impl RequiredAccess for ChangeAlarms {
 
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
-
-/// The quota that etcd reports if none is set, in bytes.
-const QUOTA_SHOWN_WITHOUT_LIMIT: i64 = i64::MAX;
 
 /// The handlers of `etcdserverpb.Maintenance`.
 pub(crate) struct MaintenanceService<'a> {
