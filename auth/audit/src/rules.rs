@@ -3,8 +3,8 @@
 
 mod parse;
 
-use crate::level::{Delivery, Level};
 use crate::Keys;
+use crate::level::{Delivery, Level};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};

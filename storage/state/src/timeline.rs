@@ -2,7 +2,7 @@
 
 use crate::records::TIMELINE;
 use crate::restore_error::{RestoreError, damaged};
-use bytes::{Bytes, Buf};
+use bytes::{Buf, Bytes};
 use holdfast_storage::Change;
 use holdfast_storage::backend::StoreView;
 

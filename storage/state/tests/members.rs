@@ -13,11 +13,6 @@ use holdfast_storage::{Change, TenantId};
 
 const OTHER: TenantId = TenantId(7);
 
-fn revision_record(tenant: TenantId) -> Change {
-    let key = [&[b'r'][..], &tenant.0.to_be_bytes()].concat();
-    Change::PutMeta(key.into(), Bytes::copy_from_slice(&1i64.to_le_bytes()))
-}
-
 /// A tenant without users, limits and CAs (`docs/internals/formats.md`, "State records").
 fn tenant_record(tenant: TenantId) -> Change {
     let uid = u128::from(tenant.0).to_be_bytes();

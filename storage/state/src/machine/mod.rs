@@ -24,7 +24,6 @@ pub use install::{IncomingState, InstallFault};
 pub use members::{check_stored_level, found_anew};
 
 use crate::answer::{Alarm, Answer, DeferredAnswer, Refusal};
-use crate::read_cost::of_unread_rows;
 use crate::applied_reads::check_applied_reads;
 use crate::bounds::{
     ANSWER_BYTES_MAX, ENTRY_KEPT_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes,
@@ -33,6 +32,7 @@ use crate::command::{Command, DecodeError};
 use crate::execution::{Execution, Leases};
 use crate::options::MachineOptions;
 use crate::read::AnswerLimit;
+use crate::read_cost::of_unread_rows;
 use crate::records::{COMPACTED, REVISION, record_key};
 use crate::registry::TenantError;
 use crate::request::{DeleteRange, Put, Txn};

@@ -168,8 +168,8 @@ pub(super) fn mass_deletes(attacker: &Attacker) {
             };
             connection.execute(DELETE, frame(&request)).await?;
         }
-        Ok(connection
+        connection
             .execute(REVOKE, frame(&pb::LeaseRevokeRequest { id }))
-            .await?)
+            .await
     });
 }

@@ -32,9 +32,9 @@ pub(super) fn hoard(attacker: &Attacker) {
         while attacker.is_building_up() {
             sleep(Duration::from_millis(50)).await;
         }
-        Ok(connection
+        connection
             .execute(LEASES, frame(&pb::LeaseLeasesRequest {}))
-            .await?)
+            .await
     });
 }
 
