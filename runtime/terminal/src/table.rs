@@ -1,6 +1,12 @@
 //! Tables that fit a width without dropping or cutting a cell.
 
-use std::borrow::Cow;
+use std::iter::once;
+
+use comfy_table::{CellAlignment, LineStyle, Table, TableStyle, presets::UTF8_FULL_CONDENSED};
+
+const FRAME: TableStyle = UTF8_FULL_CONDENSED
+    .with_solid_inner_borders()
+    .row_separator(LineStyle::none());
 
 /// The frame takes this many columns for each column of a table, and one more.
 const FRAME_PER_COLUMN: usize = 3;
@@ -25,49 +31,55 @@ pub fn table(header: &[String], rows: &[Vec<&str>], width: usize) -> String {
     let label_width = widest(header.iter().map(String::as_str));
     let room = width.saturating_sub(framed_width(&[label_width, 0]));
     if rows.iter().flatten().all(|text| longest_word(text) <= room) {
-        turned(header, rows, label_width, room)
+        turned(header, rows, room)
     } else {
         blocks(header, rows, width)
     }
 }
 
 fn upright(header: &[String], rows: &[Vec<&str>], widths: &[usize]) -> String {
-    let mut text = rule(widths, ['┌', '┬', '┐']);
-    let names: Vec<&str> = header.iter().map(String::as_str).collect();
-    text += &lines(&names, widths, |text, room| format!("{text:^room$}"));
-    if !rows.is_empty() {
-        text += &rule(widths, ['├', '┼', '┤']);
+    let mut table = Table::new();
+    table.load_style(FRAME.header_separator(match rows {
+        [] => LineStyle::none(),
+        _ => LineStyle::new('├', '─', '┼', '┤'),
+    }));
+    // comfy-table would put an odd space before a centred heading. etcdctl puts it after.
+    table.set_header(header.iter().zip(widths).map(|(name, &width)| {
+        let lines = fold(name, width).into_iter();
+        let centred: Vec<String> = lines.map(|line| format!("{line:^width$}")).collect();
+        centred.join("\n")
+    }));
+    table.add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_cell_alignment(CellAlignment::Right);
     }
-    for row in rows {
-        text += &lines(row, widths, |text, room| format!("{text:>room$}"));
-    }
-    text + &rule(widths, ['└', '┴', '┘'])
+    format!("{table}\n")
 }
 
 /// `room` is the width of a row that has the table for itself.
-fn turned(header: &[String], rows: &[Vec<&str>], label_width: usize, room: usize) -> String {
+fn turned(header: &[String], rows: &[Vec<&str>], room: usize) -> String {
     let mut text = String::new();
     let mut rest = rows;
     loop {
-        let mut widths = vec![label_width];
+        let mut count = 0;
         let mut left = room + FRAME_PER_COLUMN;
         for row in rest {
             let own = widest(row.iter().copied()).min(room);
             let Some(after) = left.checked_sub(own + FRAME_PER_COLUMN) else {
                 break;
             };
-            widths.push(own);
+            count += 1;
             left = after;
         }
         let group;
-        (group, rest) = rest.split_at(widths.len() - 1);
-        text += &rule(&widths, ['┌', '┬', '┐']);
+        (group, rest) = rest.split_at(count);
+        let mut table = Table::new();
+        table.load_style(FRAME);
         for (at, name) in header.iter().enumerate() {
-            let mut cells = vec![name.as_str()];
-            cells.extend(group.iter().map(|row| cell(row, at)));
-            text += &lines(&cells, &widths, |text, room| format!("{text:room$}"));
+            let cells = group.iter().map(|row| fold(cell(row, at), room).join("\n"));
+            table.add_row(once(name.clone()).chain(cells));
         }
-        text += &rule(&widths, ['└', '┴', '┘']);
+        text += &format!("{table}\n");
         if rest.is_empty() {
             return text;
         }
@@ -91,46 +103,27 @@ fn blocks(header: &[String], rows: &[Vec<&str>], width: usize) -> String {
     rows.iter().map(block).collect::<Vec<_>>().join("\n")
 }
 
-/// The lines of one row of cells, of which each is folded to its width.
-fn lines(cells: &[&str], widths: &[usize], align: fn(&str, usize) -> String) -> String {
-    let folded: Vec<_> = (widths.iter().enumerate())
-        .map(|(at, room)| fold(cell(cells, at), *room))
-        .collect();
-    let height = folded.iter().map(Vec::len).max().unwrap_or(0);
-    let line = |number: usize| {
-        let parts: Vec<String> = (folded.iter().zip(widths))
-            .map(|(parts, room)| align(parts.get(number).map_or("", |part| part), *room))
-            .collect();
-        format!("│ {} │\n", parts.join(" │ "))
-    };
-    (0..height).map(line).collect()
-}
-
-/// Breaks `text` into at least one line, only between words.
-fn fold(text: &str, room: usize) -> Vec<Cow<'_, str>> {
+/// Breaks `text` into at least one line, only between words. comfy-table would also split IDs and
+/// URLs.
+fn fold(text: &str, room: usize) -> Vec<String> {
     if columns(text) <= room {
         return vec![text.into()];
     }
     let (mut lines, mut line) = (Vec::new(), String::new());
     for word in words(text) {
         if !line.is_empty() && columns(&line) + columns(word.trim_end()) > room {
-            lines.push(line.trim_end().to_owned().into());
+            lines.push(line.trim_end().to_owned());
             line.clear();
         }
         line.push_str(word);
     }
-    lines.push(line.trim_end().to_owned().into());
+    lines.push(line.trim_end().to_owned());
     lines
 }
 
 /// Each word with the space or the comma that ends it. Lists of URLs have only commas.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split_inclusive([' ', ','])
-}
-
-fn rule(widths: &[usize], [left, middle, right]: [char; 3]) -> String {
-    let parts: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-    format!("{left}{}{right}\n", parts.join(&middle.to_string()))
 }
 
 fn cell<'a>(row: &[&'a str], at: usize) -> &'a str {
