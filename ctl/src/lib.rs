@@ -48,7 +48,7 @@ pub fn main() -> ExitCode {
             Err(commands::start_when_armed(rest))
         }
         Some((first, [])) if first == commands::watchdog::WATCH_LOCK => commands::watchdog::run(),
-        _ => run(&arguments),
+        _ => run(),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -62,8 +62,9 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: &[Vec<u8>]) -> Result<(), Failure> {
-    let invocation = match cli::parse(arguments)? {
+fn run() -> Result<(), Failure> {
+    let arguments = std::env::args_os().skip(1);
+    let invocation = match cli::parse(arguments, |name| std::env::var(name).ok())? {
         cli::Parsed::Help(text) => return output::write_stdout(text.as_bytes()),
         cli::Parsed::Run(invocation) => invocation,
     };

@@ -3,6 +3,7 @@
 use std::{
     env,
     ffi::OsString,
+    fmt::Display,
     fs,
     io::{self, IsTerminal},
     path::PathBuf,
@@ -35,6 +36,11 @@ pub(crate) fn find(named: &str) -> Result<PathBuf, Failure> {
         let text = format!("{path}: {error}; name the server's program with --holdfast");
         Failure::new(Exit::BadArguments, text)
     })
+}
+
+/// The argument `--name=value` for the server binary, if there is a value.
+pub(crate) fn flag(name: &str, value: &Option<impl Display>) -> Option<String> {
+    value.as_ref().map(|value| format!("--{name}={value}"))
 }
 
 /// Runs the server binary and returns its output. At a terminal, it shows its progress and its

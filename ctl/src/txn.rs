@@ -1,6 +1,10 @@
 //! Parser for the text format of transactions.
 
-use std::io::{self, BufRead};
+use std::{
+    ffi::OsString,
+    io::{self, BufRead},
+    os::unix::ffi::OsStringExt,
+};
 
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
@@ -11,7 +15,7 @@ use holdfast_proto::etcdserverpb::{
 
 use crate::{
     Exit, Failure,
-    cli::{Action, TXN_REQUESTS, read},
+    cli::{TxnLine, parse_words},
     commands::kv,
     go_syntax::{parse_int, quote, split_arguments, unquote_prefix},
 };
@@ -164,14 +168,16 @@ pub fn parse_request(line: &[u8]) -> Result<RequestOp, Failure> {
     if arguments.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {shown}")));
     }
-    let not_a_request = || invalid(format!("invalid txn request: {shown}"));
-    let line = read(&TXN_REQUESTS, &[], &arguments).map_err(|_| not_a_request())?;
-    let request = match line.command().action {
-        Some(Action::Get) => Request::RequestRange(kv::range_request(&line)?),
+    let words = arguments.into_iter().map(OsString::from_vec);
+    let line = parse_words("txn", words).map_err(|failure| match failure.exit() {
+        Exit::BadArguments => failure,
+        _ => invalid(format!("invalid txn request: {shown}")),
+    })?;
+    let request = match line {
+        TxnLine::Get(args) => Request::RequestRange(kv::range_request(&args)?),
         // The value cannot be read from standard input, which contains the transaction.
-        Some(Action::Put) => Request::RequestPut(kv::put_request(&line, io::empty())?),
-        Some(Action::Delete) => Request::RequestDeleteRange(kv::delete_request(&line)?),
-        _ => return Err(not_a_request()),
+        TxnLine::Put(args) => Request::RequestPut(kv::put_request(&args, io::empty())?),
+        TxnLine::Del(args) => Request::RequestDeleteRange(kv::delete_request(&args)?),
     };
     Ok(RequestOp {
         request: Some(request),

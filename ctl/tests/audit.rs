@@ -248,7 +248,7 @@ fn mistakes_are_named() {
     for (arguments, error) in [
         (
             &["audit", "verify"][..],
-            "audit verify needs a file or a directory",
+            "the following required arguments were not provided",
         ),
         (
             &["audit", "grep", "missing"],

@@ -6,6 +6,9 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
+const MISSING: &str = "Error: the following required arguments were not provided:";
+const TOO_MANY: &str = "Error: too many arguments";
+
 fn holdfastctl(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastctl"));
     command.args(arguments).env_clear();
@@ -51,28 +54,31 @@ fn check(output: &Output, code: i32, stderr: &str) {
 #[test]
 fn help_and_version_succeed() {
     for (arguments, expected) in [
-        (&[][..], "holdfastctl [command]"),
+        (&[][..], "holdfastctl [OPTIONS] <COMMAND>"),
         (&["--help"], "ETCDCTL_ENDPOINTS"),
         (&["-h"], "A flag takes precedence over its variable"),
-        (&["help", "lease", "grant"], "holdfastctl lease grant <ttl>"),
+        (
+            &["help", "lease", "grant"],
+            "holdfastctl lease grant [OPTIONS] <TTL>",
+        ),
         (&["get", "--help"], "--print-value-only"),
-        (&["get", "a", "-h"], "holdfastctl get <key> [range_end]"),
+        (
+            &["get", "a", "-h"],
+            "holdfastctl get [OPTIONS] <KEY> [RANGE_END]",
+        ),
         (&["lease"], "keep-alive"),
-        (&["options"], "--keepalive-timeout duration"),
+        (&["options"], "--keepalive-timeout <DURATION>"),
         (&["version"], "API version: 3.7"),
         (&["--version"], "holdfastctl version: "),
-        (&["user", "add", "--help"], "--password-hash-file string"),
-        (&["user", "passwd", "-h"], "(default true)"),
+        (&["user", "add", "--help"], "--password-hash-file <FILE>"),
+        (&["user", "passwd", "-h"], "default: true"),
         (&["role"], "grant-permission"),
         (
             &["help", "token-key", "rotate"],
-            "holdfastctl token-key rotate [flags]",
+            "holdfastctl token-key rotate [OPTIONS]",
         ),
         (&["audit", "verify", "-h"], "--public-key"),
-        (
-            &["completion", "bash"],
-            "complete -o default -F _holdfastctl holdfastctl",
-        ),
+        (&["completion", "bash"], "complete -F _holdfastctl"),
     ] {
         let output = run(arguments);
         let said = String::from_utf8_lossy(&output.stdout);
@@ -90,9 +96,10 @@ fn every_command_of_the_help_has_its_own() {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let lists = text.split("\n\n").filter_map(|part| part.split_once(":\n"));
         lists
-            .filter(|(title, _)| title.starts_with("Commands") || *title == "Other commands")
+            .filter(|(title, _)| *title == "Commands")
             .flat_map(|(_, list)| list.lines())
-            .filter_map(|line| line[2..].split(' ').next().filter(|name| !name.is_empty()))
+            .filter_map(|line| line[2..].split(' ').next())
+            .filter(|name| !["", "help"].contains(name))
             .map(str::to_owned)
             .collect()
     };
@@ -111,22 +118,18 @@ fn every_command_of_the_help_has_its_own() {
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
 fn bad_command_lines() {
     for (arguments, code, stderr) in [
+        (&["bogus"][..], 1, "Error: unrecognized subcommand 'bogus'"),
         (
-            &["bogus"][..],
+            &["get", "--bogus"],
             1,
-            "Error: unknown command \"bogus\" for \"holdfastctl\"",
+            "Error: unexpected argument '--bogus' found",
         ),
-        (&["get", "--bogus"], 1, "Error: unknown flag: --bogus"),
         (
             &["discovery", "create", "--size=65"],
             128,
             "Error: --size must be the number of members, from 1 to 64",
         ),
-        (
-            &["get"],
-            128,
-            "Error: get command needs one argument as key and an optional argument as range_end",
-        ),
+        (&["get"], 128, MISSING),
         (
             &["get", "a", "b", "--prefix"],
             128,
@@ -167,11 +170,7 @@ fn bad_command_lines() {
             128,
             "Error: bad lease ID (strconv.ParseInt: parsing \"zz\": invalid syntax), expecting ID in Hex",
         ),
-        (
-            &["del"],
-            128,
-            "Error: del command needs one argument as key and an optional argument as range_end",
-        ),
+        (&["del"], 128, MISSING),
         (
             &["compaction", "x"],
             1,
@@ -188,26 +187,10 @@ fn bad_command_lines() {
             128,
             "Error: bad number of arguments (found separator --, but no commands)",
         ),
-        (
-            &["txn", "x"],
-            128,
-            "Error: txn command does not accept argument",
-        ),
-        (
-            &["alarm", "list", "x"],
-            128,
-            "Error: alarm list command accepts no arguments",
-        ),
-        (
-            &["snapshot", "save"],
-            128,
-            "Error: snapshot save expects one argument <filename>",
-        ),
-        (
-            &["auth", "enable", "x"],
-            128,
-            "Error: auth enable command does not accept any arguments",
-        ),
+        (&["txn", "x"], 128, TOO_MANY),
+        (&["alarm", "list", "x"], 128, TOO_MANY),
+        (&["snapshot", "save"], 128, MISSING),
+        (&["auth", "enable", "x"], 128, TOO_MANY),
         (
             &["auth", "status", "-w", "fields"],
             4,
@@ -225,46 +208,26 @@ fn bad_command_lines() {
             128,
             "Error: empty password",
         ),
-        (
-            &["user", "grant-role", "u"],
-            128,
-            "Error: user grant command requires user name and role name as its argument",
-        ),
-        (
-            &["user", "revoke-role", "u"],
-            128,
-            "Error: user revoke-role requires user name and role name as its argument",
-        ),
+        (&["user", "grant-role", "u"], 128, MISSING),
+        (&["user", "revoke-role", "u"], 128, MISSING),
         (
             &["user", "add", "x", "--password-hash-file", "/nonexistent"],
             128,
             "Error: cannot read the hash in /nonexistent: No such file or directory (os error 2)",
         ),
-        (
-            &["role", "list", "x"],
-            128,
-            "Error: role list command requires no arguments",
-        ),
+        (&["role", "list", "x"], 128, TOO_MANY),
         (
             &["role", "grant-permission", "r", "all", "k"],
             128,
             "Error: invalid permission type: all",
         ),
-        (
-            &["role", "revoke-permission", "r"],
-            128,
-            "Error: role revoke-permission command requires role name and key [endkey] as its argument",
-        ),
+        (&["role", "revoke-permission", "r"], 128, MISSING),
         (
             &["token-key", "rotate", "--overlap", "1500ms"],
             128,
             "Error: --overlap takes whole seconds",
         ),
-        (
-            &["tenant", "get", "a", "b"],
-            128,
-            "Error: tenant get command requires a tenant name as its argument",
-        ),
+        (&["tenant", "get", "a", "b"], 128, TOO_MANY),
         (
             &["tenant", "create", "a", "--out=d", "--client-ca=f"],
             128,
@@ -290,11 +253,7 @@ fn bad_command_lines() {
             128,
             "Error: tenant update needs --limit or --reset-limit",
         ),
-        (
-            &["tenant", "rename", "a"],
-            128,
-            "Error: tenant rename command requires the old and the new tenant name",
-        ),
+        (&["tenant", "rename", "a"], 128, MISSING),
         (
             &["tenant", "suspend", "a", "--mode=off"],
             128,
@@ -305,11 +264,7 @@ fn bad_command_lines() {
             128,
             "Error: --grace takes whole seconds that are not negative",
         ),
-        (
-            &["tenant", "usage", "a", "b"],
-            128,
-            "Error: tenant usage command takes at most one tenant name",
-        ),
+        (&["tenant", "usage", "a", "b"], 128, TOO_MANY),
         (
             &["cert", "create-client", "--tenant=a", "--out=."],
             128,
@@ -318,7 +273,7 @@ fn bad_command_lines() {
         (
             &["completion", "tcsh"],
             1,
-            "Error: no completion for \"tcsh\": expected bash, zsh or fish",
+            "Error: invalid value 'tcsh' for '<SHELL>'",
         ),
         (
             &["get", "a", "--endpoints", "ftp://x"],
@@ -441,40 +396,81 @@ fn a_closed_pipe_ends_the_program_quietly() {
     assert!(output.stderr.is_empty());
 }
 
+#[test]
+fn every_shell_gets_every_command() {
+    for shell in ["bash", "zsh", "fish"] {
+        let script = String::from_utf8(run(&["completion", shell]).stdout).unwrap();
+        for word in ["grant-role", "watch", "no-password", "endpoints"] {
+            assert!(script.contains(word), "{word} for {shell}");
+        }
+    }
+    check(&run(&["completion"]), 128, MISSING);
+}
+
+#[test]
+fn subcommands_have_manual_pages() {
+    let folder = tempfile::tempdir().unwrap();
+    check(&run(&["man", folder.path().to_str().unwrap()]), 0, "");
+    let page = std::fs::read_to_string(folder.path().join("holdfastctl-lease-grant.1"));
+    assert!(page.unwrap().contains("Grant a lease"));
+}
+
+/// zsh completes only inside its line editor, so this starts one in a pseudoterminal.
+const COMPLETE_IN_ZSH: &str = r#"
+    zmodload zsh/zpty
+    zpty editor zsh -f
+    zpty -w editor 'autoload compinit; compinit -uD; source <($CTL completion zsh)'
+    zpty -w editor 'compadd() { local -a all; builtin compadd -O all "$@"; print -l "" $all }'
+    zpty -w editor 'tab() { BUFFER=$LINE CURSOR=$#LINE; zle complete-word; print END$?; BUFFER= }'
+    zpty -w editor 'zle -N zle-line-init tab'
+    zpty -r editor shown '*END[0-9]*'
+    zpty -d editor
+    print -r -- $shown"#;
+
 /// What `shell` offers for the last word of `line`.
 fn completions(shell: &str, line: &str) -> Vec<String> {
-    let words = format!("holdfastctl {line}");
-    let quoted: Vec<String> = words.split(' ').map(|word| format!("'{word}'")).collect();
-    let (array, count) = (quoted.join(" "), quoted.len());
-    let script = String::from_utf8(run(&["completion", shell]).stdout).expect("UTF-8");
     let script = match shell {
-        "bash" => format!(
-            "{script}COMP_WORDS=({array}); COMP_CWORD={}; _holdfastctl; echo \"${{COMPREPLY[@]}}\"",
-            count - 1
-        ),
-        // The real compadd works only inside the line editor.
-        "zsh" => format!(
-            "compdef() {{ : }}; compadd() {{ shift 3; print -- ${{(M)@:#${{words[CURRENT]}}*}} }}\n\
-             {script}words=({array}); CURRENT={count}; _holdfastctl"
-        ),
-        _ => format!("{script}complete -C '{words}'"),
+        "bash" => {
+            r#"source <($CTL completion bash); readarray -td ' ' COMP_WORDS < <(printf '%s ' "$LINE")
+            COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+            _holdfastctl holdfastctl "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+            printf '%s\n' "${COMPREPLY[@]}""#
+        }
+        "zsh" => COMPLETE_IN_ZSH,
+        _ => "$CTL completion fish | source; complete -C $LINE",
     };
-    let output = Command::new(shell).args(["-c", &script]).output();
+    let output = Command::new(shell)
+        .args(["-c", script])
+        .env("CTL", env!("CARGO_BIN_EXE_holdfastctl"))
+        .env("LINE", format!("holdfastctl {line}"))
+        .output();
     let output = output.unwrap_or_else(|error| panic!("this test needs {shell}: {error}"));
     let offered = String::from_utf8_lossy(&output.stdout);
-    offered.split_whitespace().map(str::to_owned).collect()
+    let words = offered
+        .lines()
+        .filter_map(|line| line.split_whitespace().next());
+    words.map(str::to_owned).collect()
 }
 
 #[test]
 #[ignore = "needs bash, zsh and fish"]
-fn completion_offers_subcommands_and_only_after_a_dash_flags() {
+fn completion_offers_the_subcommands_and_flags_of_the_command() {
     for shell in ["bash", "zsh", "fish"] {
-        let offered = completions(shell, "alarm ");
-        assert_eq!(offered, ["disarm", "list"], "{shell}");
-        let offered = completions(shell, "--hex ");
-        assert_eq!(offered[..2], ["get", "put"], "{shell}");
-        assert!(offered.iter().all(|word| !word.starts_with('-')), "{shell}");
-        let offered = completions(shell, "lease keep-alive --");
-        assert_eq!(offered[..2], ["--once", "--auth-jwt-token"], "{shell}");
+        for (line, expected, foreign) in [
+            ("alarm ", ["disarm", "list"], "get"),
+            ("--hex ", ["get", "put"], "disarm"),
+            (
+                "lease keep-alive --",
+                ["--once", "--auth-jwt-token"],
+                "--keys",
+            ),
+        ] {
+            let offered = completions(shell, line);
+            let has = |word: &str| offered.iter().any(|one| one == word);
+            assert!(
+                expected.into_iter().all(has) && !has(foreign),
+                "{shell}, {line}: {offered:?}"
+            );
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! docs/reference/commands.md is made from the tables of commands. `UPDATE_GOLDEN=1` rewrites it.
+//! docs/reference/commands.md is made from clap's definitions. `UPDATE_GOLDEN=1` rewrites it.
 
 use std::{env, fs};
 

@@ -1,9 +1,9 @@
-//! The global flags as typed values.
+//! The global flags as validated settings of a connection.
 
 use std::time::Duration;
 
-use super::{Read, bad_arguments};
-use crate::Failure;
+use super::{global_args::GlobalArgs, migrate::MirrorArgs};
+use crate::{Exit, Failure};
 
 /// How to connect to the cluster and how to print responses.
 #[derive(Debug)]
@@ -64,22 +64,22 @@ const DEFAULT_MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 const DEFAULT_MAX_RECV_BYTES: usize = i32::MAX as usize;
 
 impl Globals {
-    pub(super) fn from_line(line: &Read) -> Result<Globals, Failure> {
-        let endpoints = line.text("endpoints").split(',').map(str::trim);
+    pub(super) fn new(args: &GlobalArgs, command_timeout_given: bool) -> Result<Globals, Failure> {
+        let endpoints = args.endpoints.iter().map(|endpoint| endpoint.trim());
         Ok(Globals {
             endpoints: endpoints.map(str::to_owned).collect(),
-            dial_timeout: line.duration("dial-timeout"),
-            command_timeout: line.duration("command-timeout"),
-            command_timeout_given: line.is_given("command-timeout"),
-            keepalive_time: line.duration("keepalive-time"),
-            keepalive_timeout: line.duration("keepalive-timeout"),
-            max_request_bytes: size(line, "max-request-bytes", DEFAULT_MAX_REQUEST_BYTES),
-            max_recv_bytes: size(line, "max-recv-bytes", DEFAULT_MAX_RECV_BYTES),
-            tls: TlsFiles::from_line(line)?,
-            credentials: credentials(line),
-            write_out: line.text("write-out").to_owned(),
-            hex: line.flag("hex"),
-            discovery_domain: line.text("discovery-srv").to_owned(),
+            dial_timeout: args.dial_timeout,
+            command_timeout: args.command_timeout,
+            command_timeout_given,
+            keepalive_time: args.keepalive_time,
+            keepalive_timeout: args.keepalive_timeout,
+            max_request_bytes: size(args.max_request_bytes, DEFAULT_MAX_REQUEST_BYTES),
+            max_recv_bytes: size(args.max_recv_bytes, DEFAULT_MAX_RECV_BYTES),
+            tls: TlsFiles::new(args)?,
+            credentials: credentials(args),
+            write_out: args.write_out.to_owned(),
+            hex: args.hex,
+            discovery_domain: args.discovery_srv.to_owned(),
         })
     }
 }
@@ -147,11 +147,11 @@ impl Globals {
     }
 
     /// The settings for the destination of `make-mirror`.
-    pub(crate) fn of_mirror(&self, endpoints: &str, line: &Read) -> Result<Globals, Failure> {
-        let files = ["dest-cacert", "dest-cert", "dest-key"].map(|name| line.text(name));
-        let mut globals = self.of_other_cluster(endpoints, files, "");
-        globals.tls.insecure_transport = line.flag("dest-insecure-transport");
-        globals.credentials = with_password(line.text("dest-user"), line.text("dest-password"));
+    pub(crate) fn of_mirror(&self, args: &MirrorArgs) -> Result<Globals, Failure> {
+        let files = [&*args.dest_cacert, &args.dest_cert, &args.dest_key];
+        let mut globals = self.of_other_cluster(&args.destination, files, "");
+        globals.tls.insecure_transport = args.dest_insecure_transport;
+        globals.credentials = with_password(&args.dest_user, &args.dest_password);
         // The usual prompt would not say for which of the two clusters it is.
         if let Some(Credentials::Password { password, .. }) = &mut globals.credentials
             && password.is_none()
@@ -165,15 +165,14 @@ impl Globals {
 }
 
 impl TlsFiles {
-    fn from_line(line: &Read) -> Result<TlsFiles, Failure> {
-        let file = |name: &str| match line.text(name) {
-            "" if line.is_given(name) => Err(bad_arguments(format!(
+    fn new(args: &GlobalArgs) -> Result<TlsFiles, Failure> {
+        let file = |name: &str, path: &Option<String>| match path.as_deref() {
+            Some("") => Err(bad_arguments(format!(
                 "empty string is passed to --{name} option"
             ))),
-            "" => Ok(None),
-            path => Ok(Some(path.to_owned())),
+            _ => Ok(path.clone()),
         };
-        let (cert, key) = (file("cert")?, file("key")?);
+        let (cert, key) = (file("cert", &args.cert)?, file("key", &args.key_file)?);
         match (&cert, &key) {
             (Some(cert), None) => {
                 let text =
@@ -188,11 +187,11 @@ impl TlsFiles {
             _ => {}
         }
         Ok(TlsFiles {
-            ca: file("cacert")?,
+            ca: file("cacert", &args.cacert)?,
             cert,
             key,
-            insecure_transport: line.flag("insecure-transport"),
-            insecure_skip_verify: line.flag("insecure-skip-tls-verify"),
+            insecure_transport: args.insecure_transport,
+            insecure_skip_verify: args.insecure_skip_tls_verify,
             is_of_other_cluster: false,
         })
     }
@@ -203,19 +202,18 @@ impl TlsFiles {
     }
 }
 
-fn size(line: &Read, name: &str, default: usize) -> usize {
-    match usize::try_from(line.int(name)) {
+fn size(given: i64, default: usize) -> usize {
+    match usize::try_from(given) {
         Ok(size) if size > 0 => size,
         _ => default,
     }
 }
 
-fn credentials(line: &Read) -> Option<Credentials> {
-    let (user, password) = (line.text("user"), line.text("password"));
-    if line.is_given("auth-jwt-token") && !line.text("auth-jwt-token").is_empty() {
-        return Some(Credentials::Token(line.text("auth-jwt-token").to_owned()));
+fn credentials(args: &GlobalArgs) -> Option<Credentials> {
+    if !args.auth_jwt_token.is_empty() {
+        return Some(Credentials::Token(args.auth_jwt_token.to_owned()));
     }
-    with_password(user, password)
+    with_password(args.user.as_deref()?, &args.password)
 }
 
 fn with_password(user: &str, password: &str) -> Option<Credentials> {
@@ -235,4 +233,8 @@ fn with_password(user: &str, password: &str) -> Option<Credentials> {
         name: name.to_owned(),
         password: password.map(str::to_owned),
     })
+}
+
+fn bad_arguments(text: impl Into<String>) -> Failure {
+    Failure::new(Exit::BadArguments, text)
 }

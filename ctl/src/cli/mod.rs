@@ -1,106 +1,117 @@
-//! Parses the command line and the environment into an [`Invocation`].
+//! Parses the command line and the environment with clap.
+//!
+//! The doc comments of commands and fields are the help. These types have no `Debug`, because
+//! arguments can contain passwords.
 
-mod completion;
-mod flags;
+#![allow(clippy::large_enum_variant, reason = "a process has one command")]
+
+mod about;
+mod access;
+mod audit;
+mod backup;
+mod cert;
+mod cluster;
+mod command;
+mod environment;
+mod global_args;
 mod globals;
-mod help;
+mod keys;
+mod migrate;
+mod pflag;
 mod reference;
-mod spec;
+mod tenant;
 
-use crate::{Exit, Failure};
+use std::ffi::OsString;
 
-pub(crate) use flags::{Read, read};
+use clap::{FromArgMatches, parser::ValueSource};
+
+use self::{
+    command::{Cli, TopLevel},
+    pflag::Line,
+};
+use crate::Failure;
+
+pub(crate) use self::{
+    access::*, audit::*, backup::*, cert::*, cluster::*, command::Command, keys::*, migrate::*,
+    pflag::parse_words, tenant::*,
+};
 pub use globals::{Credentials, Globals, TlsFiles};
 pub use reference::reference_page;
-pub(crate) use spec::{
-    Action, CertAction, MemberAction, MigrateStep, TXN_REQUESTS, TenantAction, WATCH,
-};
 
 /// The result of parsing a command line.
-#[derive(Debug)]
-pub enum Parsed {
+pub(crate) enum Parsed {
     /// Print this text and exit.
     Help(String),
-    /// Run a command.
     Run(Box<Invocation>),
 }
 
 /// A command with its flags and arguments.
-#[derive(Debug)]
-pub struct Invocation {
-    pub(crate) action: Action,
+pub(crate) struct Invocation {
+    pub(crate) command: Command,
     pub(crate) globals: Globals,
-    pub(crate) line: Read,
+    /// What `--debug` prints; empty without it.
+    pub(crate) debug_text: String,
 }
 
-/// Parses the arguments, without the program name. Global flags that are not set are read from
-/// `ETCDCTL_*` environment variables.
-///
-/// # Errors
-///
-/// An unknown command or flag (exit code 1), or an invalid value.
-pub fn parse(arguments: &[Vec<u8>]) -> Result<Parsed, Failure> {
-    parse_with(arguments, |name| std::env::var(name).ok())
-}
-
-fn parse_with(
-    arguments: &[Vec<u8>],
+/// Parses the arguments, without the program name. Global flags that are not set are read from the
+/// variables `ETCDCTL_*` of `environment`.
+pub(crate) fn parse(
+    arguments: impl IntoIterator<Item: Into<OsString>>,
     environment: impl Fn(&str) -> Option<String>,
 ) -> Result<Parsed, Failure> {
-    let mut line = read(&spec::ROOT, spec::GLOBAL_FLAGS, arguments)?;
-    let (is_all, width) = (line.flag("help-all"), crate::output::width());
-    if line.flag("help") || is_all {
-        return Ok(Parsed::Help(help::command(&line.path, is_all, width)));
-    }
-    if line.flag("version") {
-        return Ok(Parsed::Help(help::version()));
-    }
-    match line.command().action {
-        None => Ok(Parsed::Help(help::command(&line.path, false, width))),
-        Some(Action::Version) => Ok(Parsed::Help(help::version())),
-        Some(Action::Options) => Ok(Parsed::Help(help::options(width).trim_start().to_owned())),
-        Some(Action::Help) => {
-            let named = read(&spec::ROOT, &[], line.positional())?;
-            Ok(Parsed::Help(help::command(&named.path, false, width)))
+    let root = about::root();
+    let mut line = Line::new(&root, arguments);
+    let given = match line.matches() {
+        Ok(given) => given,
+        Err(error) => {
+            let text = about::requested(&line, &error);
+            return text.map(Parsed::Help).ok_or_else(|| line.failure(error));
         }
-        Some(Action::Completion) => Ok(Parsed::Help(completion::script(line.positional())?)),
-        Some(action) => {
-            line.fill_from_environment(spec::GLOBAL_FLAGS, environment)?;
-            let globals = Globals::from_line(&line)?;
-            Ok(Parsed::Run(Box::new(Invocation {
-                action,
-                globals,
-                line,
-            })))
-        }
-    }
+    };
+    let cli = Cli::from_arg_matches(&given).map_err(|error| line.failure(error))?;
+    let command = match cli.command {
+        TopLevel::About(command) => return about::run(&command).map(Parsed::Help),
+        TopLevel::Run(command) => command,
+    };
+    let variables = environment::flags(line.command(), &given, environment)?;
+    line.rest.splice(..0, variables);
+    let all = line.matches().map_err(|error| line.failure(error))?;
+    let args = Cli::from_arg_matches(&all)
+        .map_err(|error| line.failure(error))?
+        .globals;
+    let has_timeout = all.value_source("command_timeout") == Some(ValueSource::CommandLine);
+    Ok(Parsed::Run(Box::new(Invocation {
+        command,
+        globals: Globals::new(&args, has_timeout)?,
+        debug_text: match args.debug {
+            true => environment::describe(line.command(), &all),
+            false => String::new(),
+        },
+    })))
 }
 
-/// Parses a command line, for tests of the commands.
+/// Parses the arguments of one command, for its tests.
 #[cfg(test)]
-pub(crate) fn line_of(arguments: &[&str]) -> Read {
-    let arguments: Vec<Vec<u8>> = arguments.iter().map(|a| a.as_bytes().to_vec()).collect();
-    match read(&spec::ROOT, spec::GLOBAL_FLAGS, &arguments) {
-        Ok(line) => line,
-        Err(failure) => panic!("{failure}"),
-    }
-}
-
-fn bad_arguments(text: impl Into<String>) -> Failure {
-    Failure::new(Exit::BadArguments, text)
+pub(crate) fn args_of<T: clap::Args>(words: &[&str]) -> Result<T, Failure> {
+    let root = T::augment_args(clap::Command::new("test"));
+    let line = Line::new(&root, words);
+    let parsed = line.matches().and_then(|found| T::from_arg_matches(&found));
+    parsed.map_err(|error| line.failure(error))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStringExt;
+
     use super::*;
+    use crate::Exit;
 
     fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation, Failure> {
-        let arguments: Vec<Vec<u8>> = arguments.iter().map(|a| a.as_bytes().to_vec()).collect();
         let lookup = |name: &str| {
             let found = environment.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        match parse_with(&arguments, lookup)? {
+        match parse(arguments, lookup)? {
             Parsed::Run(invocation) => Ok(*invocation),
             Parsed::Help(text) => panic!("help instead of a command: {text}"),
         }
@@ -110,6 +121,18 @@ mod tests {
     fn flags_may_stand_anywhere_and_in_every_spelling() {
         for line in [
             &["-w", "json", "get", "k", "--rev", "-1", "--prefix"][..],
+            &["--rev", "-1", "--prefix=1", "--hex", "-wjson", "get", "k"],
+            &[
+                "-wtable",
+                "get",
+                "k",
+                "--rev=2",
+                "--rev=-1",
+                "--prefix",
+                "-wjson",
+                "--keys-only",
+                "--keys-only=false",
+            ],
             &["get", "--rev=-1", "-wjson", "--prefix=true", "k"],
             &["get", "k", "-w=json", "--prefix", "--rev", "-1"],
             &[
@@ -124,25 +147,57 @@ mod tests {
             ],
         ] {
             let invocation = run(line, &[]).unwrap();
-            assert_eq!(invocation.action, Action::Get, "{line:?}");
-            assert_eq!(invocation.line.positional(), [b"k".to_vec()]);
-            assert_eq!(invocation.line.int("rev"), -1);
-            assert!(invocation.line.flag("prefix"));
+            let Command::Get(get) = invocation.command else {
+                panic!("{line:?}")
+            };
+            assert_eq!(get.range.key, "k");
+            assert_eq!(get.rev, -1);
+            assert!(get.range.prefix && !get.keys_only);
             assert_eq!(invocation.globals.write_out, "json");
         }
     }
 
     #[test]
     fn what_follows_two_dashes_is_no_flag() {
-        let line = run(&["watch", "a", "--", "sh", "-c", "--"], &[])
-            .unwrap()
-            .line;
-        let (before, after) = line.around_dashes();
-        assert_eq!(before, [b"a".to_vec()]);
-        assert_eq!(
-            after.unwrap(),
-            [b"sh".to_vec(), b"-c".to_vec(), b"--".to_vec()]
-        );
+        let invocation = run(&["watch", "a", "--", "sh", "-c", "--"], &[]).unwrap();
+        let Command::Watch(watch) = invocation.command else {
+            panic!("no watch")
+        };
+        assert_eq!((watch.key, watch.range_end), (Some("a".into()), None));
+        assert_eq!(watch.command, ["sh", "-c", "--"]);
+    }
+
+    #[test]
+    fn the_flags_of_a_subcommand_may_stand_before_it() {
+        let line = ["--data-dir", "get", "snapshot", "restore", "F"];
+        let command = run(&line, &[]).unwrap().command;
+        let Command::Snapshot(SnapshotCommand::Restore(args)) = command else {
+            panic!("no restore")
+        };
+        assert_eq!(args.member.data_dir.unwrap(), "get");
+        assert_eq!(args.snapshot.file, "F");
+        let invocation = run(&["endpoint", "--cluster", "health"], &[]).unwrap();
+        assert!(matches!(
+            invocation.command,
+            Command::Endpoint { cluster: true, .. }
+        ));
+    }
+
+    #[test]
+    fn only_create_client_replaces_a_global_flag() {
+        let root = about::root();
+        let mut replaced = Vec::new();
+        let mut waiting: Vec<_> = root.get_subcommands().collect();
+        while let Some(command) = waiting.pop() {
+            waiting.extend(command.get_subcommands());
+            for id in command.get_arguments().map(clap::Arg::get_id) {
+                if root.get_arguments().any(|global| global.get_id() == id) {
+                    replaced.push(format!("{command} {id}"));
+                }
+            }
+        }
+        assert_eq!(replaced, ["create-client user"]);
+        root.debug_assert();
     }
 
     #[test]
@@ -162,7 +217,9 @@ mod tests {
         assert_eq!(globals.command_timeout.as_secs(), 60);
         assert!(globals.hex);
         assert!(globals.credentials.is_none());
-        let bad = run(&["get", "k"], &[("ETCDCTL_HEX", "maybe")]).unwrap_err();
+        let bad = run(&["get", "k"], &[("ETCDCTL_HEX", "maybe")])
+            .err()
+            .unwrap();
         assert_eq!(bad.exit(), Exit::BadArguments);
     }
 
@@ -173,11 +230,13 @@ mod tests {
             "user",
             "add",
             "bob:s1cret",
+            "--debug",
             "--user=alice:s2cret",
             "--password=s3cret",
             "--auth-jwt-token=s4cret",
         ];
         let environment = [
+            ("ETCDCTL_DEBUG", "true"),
             ("ETCDCTL_USER", "alice:s2cret"),
             ("ETCDCTL_PASSWORD", "s3cret"),
             ("ETCDCTL_AUTH_JWT_TOKEN", "s4cret"),
@@ -191,20 +250,28 @@ mod tests {
             )
             .unwrap(),
         ] {
-            let shown = format!("{invocation:?}\n{}", invocation.line.describe_globals());
+            let shown = format!("{:?}\n{}", invocation.globals, invocation.debug_text);
+            assert!(shown.contains("ETCDCTL_PASSWORD=***"), "{shown}");
             for secret in SECRETS {
                 assert!(!shown.contains(secret), "{secret} in {shown}");
             }
         }
         // --user can contain a password after a colon, so only the part before it is shown.
-        let user = ["get", "k", "--user", "alice:s2cret"];
-        let shown = run(&user, &[]).unwrap().line.describe_globals();
+        let user = ["get", "k", "--debug", "--user", "alice:s2cret"];
+        let shown = run(&user, &[]).unwrap().debug_text;
         assert!(shown.contains("ETCDCTL_USER=alice\n"), "{shown}");
 
         let not_text = [b"--password".to_vec(), b"s1cret\xff".to_vec()];
-        let text = parse(&not_text).unwrap_err().to_string();
-        assert!(text.starts_with("invalid argument for \"--password\" flag"));
+        let text = parse(not_text.map(OsString::from_vec), |_| None)
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(text.starts_with("invalid UTF-8"), "{text}");
         assert!(!text.contains("s1cret"), "{text}");
+        for mistake in ["s1cret", "--pasword=s1cret"] {
+            let failure = run(&["user", "add", "bob", mistake], &[]).err().unwrap();
+            assert!(!failure.to_string().contains("s1cret"), "{failure}");
+        }
     }
 
     #[test]
@@ -220,48 +287,40 @@ mod tests {
             (
                 &["get", "--bogus"][..],
                 Exit::Error,
-                "unknown flag: --bogus",
+                "unexpected argument '--bogus' found",
             ),
             (
                 &["get", "-z"],
                 Exit::Error,
-                "unknown shorthand flag: 'z' in -z",
+                "unexpected argument '-z' found",
             ),
             (
                 &["get", "--limit"],
                 Exit::Error,
-                "flag needs an argument: --limit",
+                "a value is required for '--limit <N>' but none was supplied",
             ),
             (
                 &["get", "-w"],
                 Exit::Error,
-                "flag needs an argument: 'w' in -w",
+                "a value is required for '--write-out <FORMAT>' but none was supplied",
             ),
             (
                 &["get", "--rev", "x"],
                 Exit::Error,
-                "invalid argument \"x\" for \"--rev\" flag: strconv.ParseInt: parsing \"x\": invalid syntax",
+                "invalid value 'x' for '--rev <N>': invalid digit found in string",
             ),
             (
                 &["get", "--prefix=maybe"],
                 Exit::Error,
-                "invalid argument \"maybe\" for \"--prefix\" flag: strconv.ParseBool: parsing \"maybe\": invalid syntax",
+                "invalid value 'maybe' for '--prefix[=<BOOL>]': strconv.ParseBool: parsing \"maybe\": invalid syntax",
             ),
             (
                 &["--dial-timeout", "1", "get"],
                 Exit::Error,
-                "invalid argument \"1\" for \"--dial-timeout\" flag: time: missing unit in duration \"1\"",
+                "invalid value '1' for '--dial-timeout <DURATION>': time: missing unit in duration \"1\"",
             ),
-            (
-                &["bogus"],
-                Exit::Error,
-                "unknown command \"bogus\" for \"holdfastctl\"",
-            ),
-            (
-                &["lease", "x"],
-                Exit::Error,
-                "unknown command \"x\" for \"holdfastctl lease\"",
-            ),
+            (&["bogus"], Exit::Error, "unrecognized subcommand 'bogus'"),
+            (&["lease", "x"], Exit::Error, "unrecognized subcommand 'x'"),
             (
                 &["get", "k", "--cert="],
                 Exit::BadArguments,
@@ -273,7 +332,7 @@ mod tests {
                 "--cert needs --key: give the file with the private key of c",
             ),
         ] {
-            let failure = run(line, &[]).unwrap_err();
+            let failure = run(line, &[]).err().unwrap();
             assert_eq!(failure.exit(), exit, "{line:?}");
             let shown = failure.text().unwrap_or_default();
             assert_eq!(shown.lines().next(), Some(text), "{line:?}");

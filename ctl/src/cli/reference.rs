@@ -1,73 +1,76 @@
-//! The page docs/reference/commands.md, made from the same tables as the help.
+//! The page docs/reference/commands.md, made from the same definitions as the help.
 
+use clap::{Arg, Command, builder::StyledStr};
 use holdfast_terminal::markdown::{escape, generated_page, item, paragraph};
-
-use super::{
-    help,
-    spec::{Command, Flag, ROOT},
-};
 
 /// The reference page of all commands and flags, as Markdown.
 pub fn reference_page() -> String {
+    let mut root = super::about::root().disable_help_subcommand(true);
+    root.build();
     let mut page = generated_page("Commands of holdfastctl");
-    page += &paragraph(&escape(ROOT.about));
-    for command in ROOT.children {
-        let (name, summary) = (command.name, escape(&help::summary(command.about)));
+    page += &paragraph(&sentence(root.get_about()));
+    for command in subcommands(&root) {
+        let (name, summary) = (command.get_name(), sentence(command.get_about()));
         page += &item(&format!("[`{name}`](#{name}): {summary}"));
     }
     page += "\n## Global flags\n\n";
-    page += &paragraph(&escape(&help::ENVIRONMENT.replace('\n', " ")));
-    for (title, flags) in help::global_flag_groups() {
-        page += &format!("### {title}\n\n{}", flag_list(flags));
-    }
-    for command in ROOT.children {
-        describe(&[&ROOT, command], &mut page);
+    page += &paragraph(&sentence(root.get_after_help()).replace('\n', " "));
+    page += &list(root.get_arguments().filter(|arg| arg.is_global_set()));
+    for command in subcommands(&root) {
+        describe(command, &[command.get_name()], &mut page);
     }
     page.trim_end().to_owned() + "\n"
 }
 
-fn describe(path: &[&'static Command], page: &mut String) {
-    let [_, named @ ..] = path else { return };
-    let Some(command) = named.last() else { return };
-    let names: Vec<&str> = named.iter().map(|command| command.name).collect();
-    *page += &format!("{} {}\n\n", "#".repeat(path.len()), names.join(" "));
-    if command.children.is_empty() {
-        *page += &format!("`{}`\n\n", help::usage(path));
+fn describe(command: &Command, path: &[&str], page: &mut String) {
+    *page += &format!("#{} {}\n\n", "#".repeat(path.len()), path.join(" "));
+    if !command.has_subcommands() {
+        let usage = command.clone().render_usage().to_string();
+        *page += &format!("`{}`\n\n", usage.trim_start_matches("Usage: "));
     }
-    let lines = help::unbroken_lines(command.about);
-    let is_indented = |line: &String| line.starts_with(' ');
-    for part in lines.chunk_by(|one, next| is_indented(one) && is_indented(next)) {
-        match part {
-            [line] if line.is_empty() => {}
-            [line] if !is_indented(line) => *page += &paragraph(&escape(line)),
-            _ => {
-                page.extend(part.iter().map(|line| indented_line(line.trim())));
-                page.push('\n');
-            }
+    let about = sentence(command.get_long_about().or(command.get_about()));
+    page.extend(about.split("\n\n").map(paragraph));
+    if !command.has_subcommands() {
+        // Only the global flags have a heading.
+        *page += &list(
+            command
+                .get_arguments()
+                .filter(|arg| arg.get_help_heading().is_none()),
+        );
+    }
+    for child in subcommands(command) {
+        describe(child, &[path, &[child.get_name()]].concat(), page);
+    }
+}
+
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command
+        .get_subcommands()
+        .filter(|child| !child.is_hide_set())
+}
+
+fn list<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
+    let mut list = String::new();
+    for arg in args.filter(|arg| !arg.is_hide_set() && arg.get_help().is_some()) {
+        let short = arg.get_short().map(|letter| format!("-{letter}, "));
+        let mut text = format!(
+            "`{}{arg}`: {}",
+            short.unwrap_or_default(),
+            sentence(arg.get_help())
+        );
+        if let [default] = arg.get_default_values()
+            && arg.get_action().takes_values()
+            && !arg.is_hide_default_value_set()
+        {
+            text += &format!(" Default: `{}`.", default.display());
         }
+        list += &item(&text);
     }
-    if command.children.is_empty() {
-        *page += &flag_list(path.iter().rev().flat_map(|one| one.flags).collect());
-    }
-    for child in command.children {
-        describe(&[path, &[child]].concat(), page);
-    }
-}
-
-/// An example, or a term with its description.
-fn indented_line(line: &str) -> String {
-    match line.split_once("  ") {
-        Some((term, description)) => item(&format!("`{term}`: {}", escape(description.trim()))),
-        None => format!("* `{line}`\n"),
-    }
-}
-
-fn flag_list(flags: Vec<&Flag>) -> String {
-    let entry = |flag: &&Flag| {
-        let default = help::shown_default(flag).map(|default| format!(" (default `{default}`)"));
-        let (head, about) = (help::head(flag), escape(flag.about));
-        item(&format!("`{head}`: {about}{}", default.unwrap_or_default()))
-    };
-    let list: String = flags.iter().map(entry).collect();
     if list.is_empty() { list } else { list + "\n" }
+}
+
+/// The text with its last full stop, which clap removes from short descriptions.
+fn sentence(text: Option<&StyledStr>) -> String {
+    let text = text.map(StyledStr::to_string).unwrap_or_default();
+    escape(text.trim_end_matches('.')) + "."
 }

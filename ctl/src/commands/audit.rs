@@ -6,7 +6,6 @@ use std::{
     fmt::Display,
     fs::File,
     io::{self, Read as _},
-    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     str::FromStr,
 };
@@ -16,10 +15,10 @@ use holdfast_audit::{
     read::{self, Filter, VerifyOptions},
 };
 
-use super::bad_arguments;
+use super::{bad_arguments, items};
 use crate::{
     Exit, Failure,
-    cli::Read,
+    cli::{AuditCommand, AuditGrepArgs, AuditTailArgs, AuditVerifyArgs},
     go_syntax::quote,
     output::{self, Answer, Style, Verified},
 };
@@ -29,15 +28,23 @@ const MAX_KEY_FILE_BYTES: u64 = 64 * 1024;
 /// Number of digits in the suffix of a rotated file.
 const ROTATED_DIGITS: usize = 20;
 
-pub(super) fn verify(line: &Read, style: Style) -> Result<(), Failure> {
-    let logs = logs("audit verify", line.positional())?;
-    let expect = parsed(line, "expect")?;
+pub(super) fn run(command: &AuditCommand, style: Style) -> Result<(), Failure> {
+    match command {
+        AuditCommand::Grep(args) => grep(args),
+        AuditCommand::Tail(args) => tail(args),
+        AuditCommand::Verify(args) => verify(args, style),
+    }
+}
+
+fn verify(args: &AuditVerifyArgs, style: Style) -> Result<(), Failure> {
+    let logs = logs("audit verify", &args.paths)?;
+    let expect = parsed("expect", &args.expect)?;
     if expect.is_some() && logs.len() > 1 {
         return bad_arguments("--expect needs exactly one log");
     }
     let options = VerifyOptions {
-        trusted: public_keys(line.text("public-key"))?,
-        closed: line.flag("closed"),
+        trusted: public_keys(&args.public_key)?,
+        closed: args.closed,
         expect,
     };
     let mut verified = Vec::with_capacity(logs.len());
@@ -72,11 +79,11 @@ pub(super) fn verify(line: &Read, style: Style) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn tail(line: &Read) -> Result<(), Failure> {
-    let Ok(count) = usize::try_from(line.int("lines")) else {
+fn tail(args: &AuditTailArgs) -> Result<(), Failure> {
+    let Ok(count) = usize::try_from(args.lines) else {
         return bad_arguments("--lines must not be negative");
     };
-    let logs = logs("audit tail", line.positional())?;
+    let logs = logs("audit tail", &args.paths)?;
     let [log] = logs.as_slice() else {
         let names: Vec<_> = logs.iter().map(|log| log.path.to_string_lossy()).collect();
         return bad_arguments(format!(
@@ -84,16 +91,16 @@ pub(super) fn tail(line: &Read) -> Result<(), Failure> {
             names.join(", ")
         ));
     };
-    for entry in read::tail(&log.path, count, line.flag("follow")).map_err(unreadable)? {
+    for entry in read::tail(&log.path, count, args.follow).map_err(unreadable)? {
         print(&entry.map_err(unreadable)?.line)?;
     }
     Ok(())
 }
 
-pub(super) fn grep(line: &Read) -> Result<(), Failure> {
-    let filter = filter(line)?;
+fn grep(args: &AuditGrepArgs) -> Result<(), Failure> {
+    let filter = filter(args)?;
     let mut found = false;
-    for log in logs("audit grep", line.positional())? {
+    for log in logs("audit grep", &args.paths)? {
         let entries = match log.is_whole() {
             true => read::grep_with_retained(&log.path, filter.clone()).map_err(unreadable)?,
             false => read::grep(&log.files, filter.clone()),
@@ -114,36 +121,37 @@ fn print(line: &str) -> Result<(), Failure> {
     output::write_stdout(format!("{}\n", line.trim_end_matches('\n')).as_bytes())
 }
 
-fn filter(line: &Read) -> Result<Filter, Failure> {
+fn filter(args: &AuditGrepArgs) -> Result<Filter, Failure> {
     // An empty value is also a filter: it matches unauthenticated requests.
-    let given = |name| line.is_given(name).then(|| line.text(name));
     Ok(Filter {
-        principal: given("principal").map(Into::into),
-        rpc: given("rpc").map(Into::into),
-        tenant: given("tenant").map(Into::into),
+        principal: args.filter.principal.as_deref().map(Into::into),
+        rpc: args.filter.rpc.as_deref().map(Into::into),
+        tenant: args.tenant.as_deref().map(Into::into),
         tenant_id: None,
-        outcome: parsed(line, "outcome")?,
-        key_prefix: given("key-prefix").map(|prefix| prefix.as_bytes().to_vec()),
-        since: parsed(line, "since")?,
-        until: parsed(line, "until")?,
+        outcome: parsed("outcome", &args.filter.outcome)?,
+        key_prefix: args.key_prefix.clone().map(String::into_bytes),
+        since: parsed("since", &args.filter.since)?,
+        until: parsed("until", &args.filter.until)?,
     })
 }
 
 /// The parsed value of a flag; `None` if it is not set.
-fn parsed<T: FromStr<Err: Display>>(line: &Read, name: &str) -> Result<Option<T>, Failure> {
-    if !line.is_given(name) {
+fn parsed<T: FromStr<Err: Display>>(
+    name: &str,
+    text: &Option<String>,
+) -> Result<Option<T>, Failure> {
+    let Some(text) = text else {
         return Ok(None);
-    }
-    let text = line.text(name);
+    };
     match text.parse() {
         Ok(value) => Ok(Some(value)),
         Err(error) => bad_arguments(format!("--{name} {}: {error}", quote(text.as_bytes()))),
     }
 }
 
-fn public_keys(files: &str) -> Result<Vec<PublicKey>, Failure> {
+fn public_keys(files: &[String]) -> Result<Vec<PublicKey>, Failure> {
     let mut keys = Vec::new();
-    for path in files.split(',').filter(|path| !path.is_empty()) {
+    for path in items(files) {
         let mut text = String::new();
         let read = File::open(path)
             .and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text));
@@ -188,13 +196,9 @@ impl Log {
 
 /// Resolves files and directories to logs. Files of the same log, such as from the shell pattern
 /// `audit.log*`, are grouped.
-fn logs(command: &str, arguments: &[Vec<u8>]) -> Result<Vec<Log>, Failure> {
-    if arguments.is_empty() {
-        return bad_arguments(format!("{command} needs a file or a directory"));
-    }
+fn logs(command: &str, arguments: &[PathBuf]) -> Result<Vec<Log>, Failure> {
     let mut logs: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-    for argument in arguments {
-        let path = Path::new(OsStr::from_bytes(argument));
+    for path in arguments {
         let failed = |error: io::Error| {
             let text = format!("cannot read {}: {error}", path.display());
             Failure::new(Exit::BadArguments, text)
@@ -285,30 +289,23 @@ mod tests {
         for name in ["audit.log", old, older, "other.log", "key", "audit.log.x"] {
             File::create(path(name)).unwrap();
         }
-        let argument = |name: &str| path(name).as_os_str().as_bytes().to_vec();
-        let found = |arguments: &[Vec<u8>]| -> Vec<(PathBuf, Vec<PathBuf>)> {
+        let found = |arguments: &[PathBuf]| -> Vec<(PathBuf, Vec<PathBuf>)> {
             let logs = logs("audit verify", arguments).unwrap();
             logs.into_iter().map(|log| (log.path, log.files)).collect()
         };
         let all = vec![path(older), path(old), path("audit.log")];
         let whole = [(path("audit.log"), all)];
-        assert_eq!(found(&[argument("audit.log")]), whole);
-        assert_eq!(
-            found(&[argument(old), argument("audit.log"), argument(older)]),
-            whole
-        );
+        assert_eq!(found(&[path("audit.log")]), whole);
+        assert_eq!(found(&[path(old), path("audit.log"), path(older)]), whole);
         let one = [(path("audit.log"), vec![path(old)])];
-        assert_eq!(found(&[argument(old)]), one);
+        assert_eq!(found(&[path(old)]), one);
         let other = (path("other.log"), vec![path("other.log")]);
-        assert_eq!(
-            found(&[argument("")]),
-            [whole.to_vec(), vec![other]].concat()
-        );
+        assert_eq!(found(&[path("")]), [whole.to_vec(), vec![other]].concat());
 
         assert!(logs("audit verify", &[]).is_err());
-        assert!(logs("audit verify", &[argument("nothing")]).is_err());
+        assert!(logs("audit verify", &[path("nothing")]).is_err());
         let empty = tempfile::tempdir().unwrap();
-        let empty = empty.path().as_os_str().as_bytes().to_vec();
+        let empty = empty.path().to_owned();
         assert!(logs("audit verify", &[empty]).is_err());
     }
 }

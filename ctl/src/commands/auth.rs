@@ -5,9 +5,10 @@ use holdfast_proto::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 
-use super::{Context, no_arguments};
+use super::Context;
 use crate::{
     Failure,
+    cli::AuthCommand,
     connect::Retry,
     output::{self, Answer},
 };
@@ -15,8 +16,15 @@ use crate::{
 /// The user and the role with full access.
 const ROOT: &str = "root";
 
-pub(super) async fn enable(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "auth enable command does not accept any arguments")?;
+pub(super) async fn run(context: &Context<'_>, command: &AuthCommand) -> Result<(), Failure> {
+    match command {
+        AuthCommand::Disable => disable(context).await,
+        AuthCommand::Enable => enable(context).await,
+        AuthCommand::Status => status(context).await,
+    }
+}
+
+async fn enable(context: &Context<'_>) -> Result<(), Failure> {
     match switch_on(context).await {
         Err(failure) if failure.text() == Some("etcdserver: root user does not have root role") => {
             make_root(context).await?;
@@ -68,11 +76,7 @@ async fn make_root(context: &Context<'_>) -> Result<(), Failure> {
         .map(drop)
 }
 
-pub(super) async fn disable(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(
-        context,
-        "auth disable command does not accept any arguments",
-    )?;
+async fn disable(context: &Context<'_>) -> Result<(), Failure> {
     context
         .client
         .call(Retry::Unsafe, |link| async move {
@@ -82,8 +86,7 @@ pub(super) async fn disable(context: &Context<'_>) -> Result<(), Failure> {
     output::write_stdout(b"Authentication Disabled\n")
 }
 
-pub(super) async fn status(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "auth status command does not accept any arguments")?;
+async fn status(context: &Context<'_>) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Safe, |link| async move {

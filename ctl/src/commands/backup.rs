@@ -1,48 +1,29 @@
 //! snapshot status, verify and restore, and backup. They run the server binary, which can write a
 //! data directory.
 
-use std::{
-    ffi::{OsStr, OsString},
-    os::unix::ffi::OsStrExt,
-};
+use std::ffi::OsStr;
 
 use super::bad_arguments;
 use crate::{
     Exit, Failure,
-    cli::{Globals, Read},
+    cli::{
+        BackupArgs, BackupCommand, Globals, NewMember, RestorePoint, RevisionBump, ServerProgram,
+        SnapshotArgs, SnapshotRestoreArgs,
+    },
     import,
     output::{self, Answer, Backup, Format, Style},
-    server_program,
+    server_program::{self, flag},
 };
 
-/// The flags of `snapshot restore` that are passed on to the server binary.
-const SERVER_FLAGS: [&str; 7] = [
-    "data-dir",
-    "wal-dir",
-    "name",
-    "initial-cluster",
-    "initial-cluster-token",
-    "initial-advertise-peer-urls",
-    "profile",
-];
+/// Flags for the server binary; `None` for each that is not given.
+type Flags = Vec<Option<String>>;
 
-/// The same for `backup`.
-const ARCHIVE_FLAGS: [&str; 8] = [
-    "backup-url",
-    "exclude",
-    "backup-key-file",
-    "timeline",
-    "tenant",
-    "revision",
-    "at",
-    "output",
-];
-
-/// The flags that choose and decrypt the other tenants of a snapshot.
-const TENANT_FLAGS: [&str; 4] = ["backup-key-file", "tenant", "exclude", "output"];
-
-pub(super) async fn status(line: &Read, style: Style) -> Result<(), Failure> {
-    let said = run(line, "status", Vec::new()).await?;
+pub(super) async fn status(
+    file: &OsStr,
+    server: &ServerProgram,
+    style: Style,
+) -> Result<(), Failure> {
+    let said = run(server, "status", file, Vec::new()).await?;
     let Some(backup) = parse(&said) else {
         return Err(Failure::new(
             Exit::Error,
@@ -61,78 +42,119 @@ pub(super) async fn status(line: &Read, style: Style) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn verify(line: &Read) -> Result<(), Failure> {
-    let said = run(line, "verify", switches(line, &["skip-hash-check"])).await?;
+pub(super) async fn verify(args: &SnapshotArgs) -> Result<(), Failure> {
+    let said = run(&args.server, "verify", &args.file, snapshot_flags(args)).await?;
     output::write_stdout(said.as_bytes())
 }
 
-pub(super) async fn restore(globals: &Globals, line: &Read) -> Result<(), Failure> {
-    if let (true, [file]) = (line.is_given("to-tenant"), line.positional()) {
-        if let Some(name) = SERVER_FLAGS.iter().find(|name| line.is_given(name)) {
+pub(super) async fn restore(globals: &Globals, args: &SnapshotRestoreArgs) -> Result<(), Failure> {
+    let (snapshot, mut flags) = (&args.snapshot, member_flags(&args.member));
+    if let Some(tenant) = &args.to_tenant {
+        if let Some((name, _)) = flags.iter().flatten().find_map(|flag| flag.split_once('=')) {
             return bad_arguments(format!(
-                "--{name} is for a data directory, not for --to-tenant"
+                "{name} is for a data directory, not for --to-tenant"
             ));
         }
-        if line.text("to-tenant").is_empty() {
+        if tenant.is_empty() {
             return bad_arguments("--to-tenant needs the name of a tenant");
         }
-        return Box::pin(import::restore(
-            globals,
-            line,
-            OsStr::from_bytes(file).as_ref(),
-        ))
-        .await;
+        return Box::pin(import::restore(globals, args, tenant)).await;
     }
-    let said = run(line, "restore", restore_flags(line)).await?;
+    flags.extend(snapshot_flags(snapshot));
+    flags.extend(bump_flags(&args.bump));
+    flags.push(flag("output", &args.output));
+    let said = run(&snapshot.server, "restore", &snapshot.file, flags).await?;
     output::write_stdout(said.as_bytes())
 }
 
 /// backup list, verify and restore.
-pub(super) async fn of_archive(line: &Read, what: &str, style: Style) -> Result<(), Failure> {
-    if !line.positional().is_empty() {
-        return bad_arguments(format!(
-            "backup {what} takes no arguments: give --backup-url"
-        ));
-    }
+pub(super) async fn of_archive(args: &BackupArgs, style: Style) -> Result<(), Failure> {
+    let (what, mut flags) = match &args.command {
+        BackupCommand::List => ("list", Vec::new()),
+        BackupCommand::Verify(point) => ("verify", point_flags(point)),
+        BackupCommand::Restore {
+            point,
+            output,
+            member,
+            bump,
+            ignore_other_restores,
+        } => {
+            let mut flags = [point_flags(point), member_flags(member), bump_flags(bump)].concat();
+            flags.push(flag("output", output));
+            flags.push(switch("ignore-other-restores", *ignore_other_restores));
+            ("restore", flags)
+        }
+    };
+    flags.extend([
+        flag("backup-url", &args.backup_url),
+        flag("backup-key-file", &args.backup_key_file),
+        flag("timeline", &args.timeline),
+        flag("tenant", &args.tenant),
+        switch("json", style.format == Format::Json),
+    ]);
     let mut arguments = vec!["backup".into(), what.into()];
-    arguments.extend(values(line, &ARCHIVE_FLAGS).chain(restore_flags(line)));
-    arguments.extend(switches(line, &["ignore-other-restores"]));
-    arguments.extend((style.format == Format::Json).then(|| "--json".into()));
-    let said = server_program::run(line.text("holdfast"), arguments).await?;
+    arguments.extend(flags.into_iter().flatten().map(Into::into));
+    let said = server_program::run(&args.server.holdfast, arguments).await?;
     output::write_stdout(said.as_bytes())
 }
 
-fn restore_flags(line: &Read) -> Vec<OsString> {
-    let mut flags = switches(line, &["skip-hash-check", "mark-compacted"]);
-    flags.extend(values(line, &SERVER_FLAGS));
-    let bump = line.int("bump-revision");
-    flags.extend((bump != 0).then(|| format!("--bump-revision={bump}").into()));
-    flags
+fn snapshot_flags(args: &SnapshotArgs) -> Flags {
+    vec![
+        flag("backup-key-file", &args.backup_key_file),
+        flag("tenant", &args.tenant),
+        exclude_flag(&args.exclude),
+        switch("skip-hash-check", args.skip_hash_check),
+    ]
 }
 
-/// Those of the flags that are given, with their values.
-fn values(line: &Read, names: &[&str]) -> impl Iterator<Item = OsString> {
-    let given = names.iter().filter(|name| line.is_given(name));
-    given.map(|name| format!("--{name}={}", line.text(name)).into())
+fn point_flags(point: &RestorePoint) -> Flags {
+    vec![
+        flag("revision", &point.revision),
+        flag("at", &point.at),
+        exclude_flag(&point.exclude),
+    ]
 }
 
-/// Those of the boolean flags that are set.
-fn switches(line: &Read, names: &[&str]) -> Vec<OsString> {
-    let set = names.iter().filter(|name| line.flag(name));
-    set.map(|name| format!("--{name}").into()).collect()
+fn member_flags(member: &NewMember) -> Flags {
+    vec![
+        flag("data-dir", &member.data_dir),
+        flag("wal-dir", &member.wal_dir),
+        flag("name", &member.name),
+        flag("initial-cluster", &member.initial_cluster),
+        flag("initial-cluster-token", &member.initial_cluster_token),
+        flag(
+            "initial-advertise-peer-urls",
+            &member.initial_advertise_peer_urls,
+        ),
+        flag("profile", &member.profile),
+    ]
 }
 
-async fn run(line: &Read, what: &str, flags: Vec<OsString>) -> Result<String, Failure> {
-    let [file] = line.positional() else {
-        return bad_arguments(format!("snapshot {what} expects one argument <filename>"));
-    };
-    let mut arguments = vec![
-        "snapshot".into(),
-        what.into(),
-        OsStr::from_bytes(file).into(),
-    ];
-    arguments.extend(flags.into_iter().chain(values(line, &TENANT_FLAGS)));
-    server_program::run(line.text("holdfast"), arguments).await
+fn bump_flags(bump: &RevisionBump) -> Flags {
+    let amount = Some(bump.bump_revision).filter(|amount| *amount != 0);
+    vec![
+        flag("bump-revision", &amount),
+        switch("mark-compacted", bump.mark_compacted),
+    ]
+}
+
+fn exclude_flag(tenants: &[String]) -> Option<String> {
+    (!tenants.is_empty()).then(|| format!("--exclude={}", tenants.join(",")))
+}
+
+fn switch(name: &str, is_set: bool) -> Option<String> {
+    is_set.then(|| format!("--{name}"))
+}
+
+async fn run(
+    server: &ServerProgram,
+    what: &str,
+    file: &OsStr,
+    flags: Flags,
+) -> Result<String, Failure> {
+    let mut arguments = vec!["snapshot".into(), what.into(), file.into()];
+    arguments.extend(flags.into_iter().flatten().map(Into::into));
+    server_program::run(&server.holdfast, arguments).await
 }
 
 fn parse(said: &str) -> Option<Backup> {

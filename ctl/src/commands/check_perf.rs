@@ -16,9 +16,10 @@ use holdfast_proto::etcdserverpb::{
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
-use super::{Context, bad_arguments, kv::prefix_range, no_arguments};
+use super::{Context, bad_arguments, kv::prefix_range};
 use crate::{
     Exit, Failure,
+    cli::CheckPerfArgs,
     connect::{Link, Retry},
     failure::{DEADLINE, status_text},
     go_syntax::quote,
@@ -52,10 +53,9 @@ fn load(name: &str) -> Result<(u32, usize), Failure> {
     }
 }
 
-pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "check perf takes no arguments")?;
-    let (line, duration) = (context.line, context.line.duration("duration"));
-    let ((rate, clients), prefix) = (load(line.text("load"))?, line.text("prefix"));
+pub(super) async fn run(context: &Context<'_>, args: &CheckPerfArgs) -> Result<(), Failure> {
+    let duration = args.duration;
+    let ((rate, clients), prefix) = (load(&args.load)?, &args.prefix);
     if duration.as_secs() == 0 {
         return bad_arguments("--duration must be at least 1s");
     }
@@ -93,7 +93,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
         output::write_stderr(b"\n");
     }
     let cleaned = tokio::select! {
-        cleaned = clean_up(context, &writers.prefix) => cleaned,
+        cleaned = clean_up(context, args, &writers.prefix) => cleaned,
         _ = signals.next() => Err(Failure::new(Exit::Interrupted, "the clean-up was interrupted")),
     };
     output::write_stdout(verdict.as_bytes())?;
@@ -241,12 +241,16 @@ async fn first_keys(
     context.client.call(Retry::Safe, read).await
 }
 
-async fn clean_up(context: &Context<'_>, prefix: &str) -> Result<(), Failure> {
+async fn clean_up(
+    context: &Context<'_>,
+    args: &CheckPerfArgs,
+    prefix: &str,
+) -> Result<(), Failure> {
     let revision = delete_keys(context, prefix).await.map_err(|failure| {
         failure.wrapped(|text| format!("cannot delete the keys that begin with {prefix}: {text}"))
     })?;
     let say = |text: String| output::write_stdout(format!("{text}\n").as_bytes());
-    if context.line.flag("auto-compact") {
+    if args.auto_compact {
         say(format!("Compacting with revision {revision}"))?;
         let request = CompactionRequest {
             revision,
@@ -256,7 +260,7 @@ async fn clean_up(context: &Context<'_>, prefix: &str) -> Result<(), Failure> {
         maintain(context, context.client.any_link().await?, compact).await?;
         say(format!("Compacted with revision {revision}"))?;
     }
-    if context.line.flag("auto-defrag") {
+    if args.auto_defrag {
         for endpoint in &context.client.globals().endpoints {
             say(format!("Defragmenting {}", quote(endpoint.as_bytes())))?;
             let request = DefragmentRequest {};

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, Response, Status};
 
-use super::{Context, no_arguments};
+use super::Context;
 use crate::{
     Exit, Failure,
     cli::Credentials,
@@ -29,8 +29,7 @@ const OPENER: &str = if cfg!(target_os = "macos") {
     "xdg-open"
 };
 
-pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "console command accepts no arguments")?;
+pub(super) async fn run(context: &Context<'_>, opens_browser: bool) -> Result<(), Failure> {
     let client = &context.client;
     let link = client.call(Retry::Safe, probe).await?;
     let console = Console::bind(settings(client, &link)).await;
@@ -51,7 +50,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
     );
     output::write_stdout(text.as_bytes())?;
     // The file is deleted when the console stops.
-    let _launch_file = context.line.flag("open").then(|| {
+    let _launch_file = opens_browser.then(|| {
         open(&console).inspect_err(|error| {
             output::write_stderr(format!("warning: cannot run {OPENER}: {error}\n").as_bytes());
         })

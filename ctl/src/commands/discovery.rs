@@ -3,15 +3,13 @@
 use holdfast_certs::Target;
 use holdfast_proto::etcdserverpb::PutRequest;
 
-use super::{Context, bad_arguments, no_arguments};
+use super::{Context, bad_arguments};
 use crate::{Failure, cli::Globals, connect::Retry, output::Answer};
 
 /// The most members that a cluster can have.
 const SIZE_MAX: i64 = 64;
 
-pub(super) async fn create(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "discovery create command requires no arguments")?;
-    let size = context.line.int("size");
+pub(super) async fn create(context: &Context<'_>, size: i64) -> Result<(), Failure> {
     if !(1..=SIZE_MAX).contains(&size) {
         return bad_arguments(format!(
             "--size must be the number of members, from 1 to {SIZE_MAX}"

@@ -11,6 +11,7 @@ use tonic::{Code, Response, Status};
 use super::{Context, members};
 use crate::{
     Exit, Failure,
+    cli::EndpointCommand,
     connect::Link,
     failure::status_text,
     go_syntax::format_duration,
@@ -18,11 +19,14 @@ use crate::{
 };
 
 /// The endpoints of `--endpoints`, or those of all members with `--cluster`.
-pub(super) async fn endpoints(context: &Context<'_>) -> Result<Vec<String>, Failure> {
-    if !context.line.flag("cluster") {
+pub(super) async fn endpoints(
+    context: &Context<'_>,
+    cluster: bool,
+) -> Result<Vec<String>, Failure> {
+    if !cluster {
         return Ok(context.client.globals().endpoints.clone());
     }
-    let members = members(context).await.map_err(|failure| {
+    let members = members(context, true).await.map_err(|failure| {
         failure.wrapped(|text| {
             format!("failed to fetch endpoints from etcd cluster member list: {text}")
         })
@@ -35,8 +39,20 @@ pub(super) async fn endpoints(context: &Context<'_>) -> Result<Vec<String>, Fail
     Ok(urls.map(|url| output::printable(url)).collect())
 }
 
-pub(super) async fn health(context: &Context<'_>) -> Result<(), Failure> {
-    let endpoints = endpoints(context).await?;
+pub(super) async fn run(
+    context: &Context<'_>,
+    command: &EndpointCommand,
+    cluster: bool,
+) -> Result<(), Failure> {
+    match command {
+        EndpointCommand::Health => health(context, cluster).await,
+        EndpointCommand::Status => status(context, cluster).await,
+        EndpointCommand::Hashkv { rev } => hash_kv(context, cluster, *rev).await,
+    }
+}
+
+async fn health(context: &Context<'_>, cluster: bool) -> Result<(), Failure> {
+    let endpoints = endpoints(context, cluster).await?;
     let checks = endpoints.iter().map(|endpoint| check(context, endpoint));
     let results = join_all(checks).await;
     context.show(Answer::Health(&results))?;
@@ -96,9 +112,9 @@ async fn check(context: &Context<'_>, endpoint: &str) -> EndpointHealth {
     health
 }
 
-pub(super) async fn status(context: &Context<'_>) -> Result<(), Failure> {
+async fn status(context: &Context<'_>, cluster: bool) -> Result<(), Failure> {
     let ask = |link: Link| async move { link.maintenance().status(StatusRequest {}).await };
-    let (answers, failed) = ask_each(context, "status", ask).await?;
+    let (answers, failed) = ask_each(context, cluster, "status", ask).await?;
     context.show(Answer::Status(&answers))?;
     if let Some(answered) = answers.first() {
         warn_of_missing_authentication(context, &answered.endpoint).await;
@@ -125,11 +141,10 @@ async fn warn_of_missing_authentication(context: &Context<'_>, endpoint: &str) {
     }
 }
 
-pub(super) async fn hash_kv(context: &Context<'_>) -> Result<(), Failure> {
-    let revision = context.line.int("rev");
+async fn hash_kv(context: &Context<'_>, cluster: bool, revision: i64) -> Result<(), Failure> {
     let ask =
         |link: Link| async move { link.maintenance().hash_kv(HashKvRequest { revision }).await };
-    let (answers, failed) = ask_each(context, "hash", ask).await?;
+    let (answers, failed) = ask_each(context, cluster, "hash", ask).await?;
     context.show(Answer::HashKv(&answers))?;
     failed.map_or(Ok(()), Err)?;
     super::status::check_other_tenants(context, &["corrupt", "damaged"]).await
@@ -138,6 +153,7 @@ pub(super) async fn hash_kv(context: &Context<'_>) -> Result<(), Failure> {
 /// Queries the endpoints in turn, prints the errors, and returns the responses and the last error.
 pub(super) async fn ask_each<T, R>(
     context: &Context<'_>,
+    cluster: bool,
     what: &str,
     ask: impl Fn(Link) -> R,
 ) -> Result<(Vec<EndpointAnswer<T>>, Option<Failure>), Failure>
@@ -146,7 +162,7 @@ where
 {
     let mut answers = Vec::new();
     let mut failed = None;
-    for endpoint in endpoints(context).await? {
+    for endpoint in endpoints(context, cluster).await? {
         let answer = match context.client.link(&endpoint).await {
             Ok(link) => context
                 .client

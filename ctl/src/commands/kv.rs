@@ -1,7 +1,7 @@
 //! get, put, del and compaction. Their requests are built here, also for the lines of a
 //! transaction.
 
-use std::{io, time::Duration};
+use std::{io, os::unix::ffi::OsStrExt, time::Duration};
 
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
@@ -13,7 +13,7 @@ use tonic::{Response, Status, Streaming};
 use super::{Context, bad_arguments, is_serializable};
 use crate::{
     Exit, Failure,
-    cli::Read,
+    cli::{DelArgs, GetArgs, KeyRange, PutArgs},
     connect::Retry,
     go_syntax::{parse_int, quote},
     output::{self, Answer, Format, Style},
@@ -26,16 +26,16 @@ pub(super) const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// How long `del` waits before it deletes a range, so that the user can interrupt it.
 const RANGE_DELETE_PAUSE: Duration = Duration::from_secs(2);
 
-pub(super) async fn get(context: &Context<'_>) -> Result<(), Failure> {
-    let request = range_request(context.line)?;
+pub(super) async fn get(context: &Context<'_>, args: &GetArgs) -> Result<(), Failure> {
+    let request = range_request(args)?;
     if request.count_only && context.style.format != Format::Fields {
         return bad_arguments("--count-only is only for `--write-out=fields`");
     }
-    let value_only = context.line.flag("print-value-only");
+    let value_only = args.print_value_only;
     if value_only && context.style.format != Format::Simple {
         return bad_arguments("print-value-only is only for `--write-out=simple`");
     }
-    let streamed = context.line.flag("stream");
+    let streamed = args.stream;
     let response = context
         .client
         .call(Retry::Safe, |link| {
@@ -76,8 +76,8 @@ async fn collect(
     Ok(whole)
 }
 
-pub(super) async fn put(context: &Context<'_>) -> Result<(), Failure> {
-    let request = put_request(context.line, io::stdin())?;
+pub(super) async fn put(context: &Context<'_>, args: &PutArgs) -> Result<(), Failure> {
+    let request = put_request(args, io::stdin())?;
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
@@ -88,8 +88,8 @@ pub(super) async fn put(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Put(&response))
 }
 
-pub(super) async fn delete(context: &Context<'_>) -> Result<(), Failure> {
-    let request = delete_request(context.line)?;
+pub(super) async fn delete(context: &Context<'_>, args: &DelArgs) -> Result<(), Failure> {
+    let request = delete_request(args)?;
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
@@ -100,13 +100,12 @@ pub(super) async fn delete(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Delete(&response))
 }
 
-pub(super) async fn compaction(context: &Context<'_>) -> Result<(), Failure> {
-    let [revision] = context.line.positional() else {
-        return bad_arguments("compaction command needs 1 argument");
-    };
-    let revision = parse_int(&String::from_utf8_lossy(revision), 10)
-        .map_err(|reason| Failure::new(Exit::Error, reason))?;
-    let physical = context.line.flag("physical");
+pub(super) async fn compaction(
+    context: &Context<'_>,
+    revision: &str,
+    physical: bool,
+) -> Result<(), Failure> {
+    let revision = parse_int(revision, 10).map_err(|reason| Failure::new(Exit::Error, reason))?;
     context
         .client
         .call(Retry::Unsafe, |link| async move {
@@ -118,34 +117,28 @@ pub(super) async fn compaction(context: &Context<'_>) -> Result<(), Failure> {
 }
 
 /// Builds the request of a `get` command line.
-pub(crate) fn range_request(line: &Read) -> Result<RangeRequest, Failure> {
-    let arguments = line.positional();
-    let Some(key) = arguments.first() else {
-        return bad_arguments(
-            "get command needs one argument as key and an optional argument as range_end",
-        );
-    };
-    if line.flag("keys-only") && line.flag("count-only") {
+pub(crate) fn range_request(args: &GetArgs) -> Result<RangeRequest, Failure> {
+    if args.keys_only && args.count_only {
         return bad_arguments(
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         );
     }
-    let (key, range_end) = range(line, key, arguments.get(1))?;
-    let (sort_target, sort_order) = sort(line)?;
+    let (key, range_end) = range(&args.range)?;
+    let (sort_target, sort_order) = sort(args)?;
     let (min_create_revision, max_create_revision) =
-        revisions(line, "min-create-rev", "max-create-rev", "Create")?;
+        revisions(args.min_create_rev, args.max_create_rev, "Create")?;
     let (min_mod_revision, max_mod_revision) =
-        revisions(line, "min-mod-rev", "max-mod-rev", "Mod")?;
+        revisions(args.min_mod_rev, args.max_mod_rev, "Mod")?;
     Ok(RangeRequest {
         key,
         range_end,
-        limit: line.int("limit"),
-        revision: line.int("rev").max(0),
+        limit: args.limit,
+        revision: args.rev.max(0),
         sort_order: sort_order.into(),
         sort_target: sort_target.into(),
-        serializable: is_serializable(line.text("consistency"))?,
-        keys_only: line.flag("keys-only"),
-        count_only: line.flag("count-only"),
+        serializable: is_serializable(&args.consistency)?,
+        keys_only: args.keys_only,
+        count_only: args.count_only,
         min_mod_revision,
         max_mod_revision,
         min_create_revision,
@@ -154,18 +147,14 @@ pub(crate) fn range_request(line: &Read) -> Result<RangeRequest, Failure> {
 }
 
 /// Builds the request of a `put` command line. A missing value is read from `stdin`.
-pub(crate) fn put_request(line: &Read, mut stdin: impl io::Read) -> Result<PutRequest, Failure> {
+pub(crate) fn put_request(args: &PutArgs, mut stdin: impl io::Read) -> Result<PutRequest, Failure> {
     const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
-    let arguments = line.positional();
-    let Some(key) = arguments.first() else {
-        return bad_arguments(USAGE);
-    };
-    let ignore_value = line.flag("ignore-value");
-    let value = match arguments.get(1) {
+    let ignore_value = args.ignore_value;
+    let value = match &args.value {
         Some(_) if ignore_value => {
             return bad_arguments("put command needs only 1 argument when 'ignore-value' is set");
         }
-        Some(value) => value.clone(),
+        Some(value) => value.as_bytes().to_vec(),
         None if ignore_value => Vec::new(),
         None => {
             let mut value = Vec::new();
@@ -175,38 +164,32 @@ pub(crate) fn put_request(line: &Read, mut stdin: impl io::Read) -> Result<PutRe
             value
         }
     };
-    let lease = match parse_int(line.text("lease"), 16) {
+    let lease = match parse_int(&args.lease, 16) {
         Ok(lease) => lease,
         Err(reason) => {
             return bad_arguments(format!("bad lease ID ({reason}), expecting ID in Hex"));
         }
     };
     Ok(PutRequest {
-        key: key.clone().into(),
+        key: Bytes::copy_from_slice(args.key.as_bytes()),
         value: value.into(),
         lease,
-        prev_kv: line.flag("prev-kv"),
+        prev_kv: args.prev_kv,
         ignore_value,
-        ignore_lease: line.flag("ignore-lease"),
+        ignore_lease: args.ignore_lease,
     })
 }
 
 /// Builds the request of a `del` command line. Two keys without `--range` are often meant as two
 /// deletes, so the command warns and waits before it deletes the range.
-pub(crate) fn delete_request(line: &Read) -> Result<DeleteRangeRequest, Failure> {
-    let arguments = line.positional();
-    let (Some(first), true) = (arguments.first(), arguments.len() <= 2) else {
-        return bad_arguments(
-            "del command needs one argument as key and an optional argument as range_end",
-        );
-    };
-    let (key, range_end) = range(line, first, arguments.get(1))?;
-    if let (Some(end), false) = (arguments.get(1), line.flag("range")) {
+pub(crate) fn delete_request(args: &DelArgs) -> Result<DeleteRangeRequest, Failure> {
+    let (key, range_end) = range(&args.keys)?;
+    if let (Some(end), false) = (&args.keys.range_end, args.range) {
         let warning = format!(
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. \
              You can provide `--range` flag to avoid the delay.\n",
-            quote(first),
-            quote(end)
+            quote(args.keys.key.as_bytes()),
+            quote(end.as_bytes())
         );
         output::write_stderr(warning.as_bytes());
         std::thread::sleep(RANGE_DELETE_PAUSE);
@@ -214,12 +197,13 @@ pub(crate) fn delete_request(line: &Read) -> Result<DeleteRangeRequest, Failure>
     Ok(DeleteRangeRequest {
         key,
         range_end,
-        prev_kv: line.flag("prev-kv"),
+        prev_kv: args.prev_kv,
     })
 }
 
-fn range(line: &Read, key: &[u8], end: Option<&Vec<u8>>) -> Result<(Bytes, Bytes), Failure> {
-    let (prefix, from_key) = (line.flag("prefix"), line.flag("from-key"));
+fn range(args: &KeyRange) -> Result<(Bytes, Bytes), Failure> {
+    let (key, end) = (args.key.as_bytes(), args.range_end.as_deref());
+    let (prefix, from_key) = (args.prefix, args.from_key);
     if prefix && from_key {
         return bad_arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
@@ -240,7 +224,7 @@ fn range(line: &Read, key: &[u8], end: Option<&Vec<u8>>) -> Result<(Bytes, Bytes
         };
         (first, OPEN_END)
     } else {
-        let end = end.cloned().unwrap_or_default();
+        let end = end.unwrap_or_default().as_bytes().to_vec();
         (Bytes::copy_from_slice(key), end.into())
     })
 }
@@ -260,26 +244,26 @@ pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(prefix), end.into())
 }
 
-fn sort(line: &Read) -> Result<(SortTarget, SortOrder), Failure> {
+fn sort(args: &GetArgs) -> Result<(SortTarget, SortOrder), Failure> {
     let unknown = |what: &str, value: &str| {
         Err(Failure::new(
             Exit::BadFeature,
             format!("bad sort {what} {value}"),
         ))
     };
-    let order = match line.text("order").to_uppercase().as_str() {
+    let order = match args.order.to_uppercase().as_str() {
         "" => SortOrder::None,
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
-        _ => return unknown("order", line.text("order")),
+        _ => return unknown("order", &args.order),
     };
-    let target = match line.text("sort-by").to_uppercase().as_str() {
+    let target = match args.sort_by.to_uppercase().as_str() {
         "" | "KEY" => SortTarget::Key,
         "CREATE" => SortTarget::Create,
         "MODIFY" => SortTarget::Mod,
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
-        _ => return unknown("target", line.text("sort-by")),
+        _ => return unknown("target", &args.sort_by),
     };
     // Keys are returned in ascending order anyway; an explicit order makes the server sort them
     // again.
@@ -290,8 +274,7 @@ fn sort(line: &Read) -> Result<(SortTarget, SortOrder), Failure> {
 }
 
 /// A pair of revision bounds; values of 0 or less mean no bound.
-fn revisions(line: &Read, min: &str, max: &str, what: &str) -> Result<(i64, i64), Failure> {
-    let (min, max) = (line.int(min), line.int(max));
+fn revisions(min: i64, max: i64, what: &str) -> Result<(i64, i64), Failure> {
     if max > 0 && min > max {
         return Err(Failure::new(
             Exit::BadFeature,

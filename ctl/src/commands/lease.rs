@@ -16,6 +16,7 @@ use tonic::{Code, Status, Streaming};
 use super::{Context, bad_arguments};
 use crate::{
     Exit, Failure,
+    cli::LeaseCommand,
     connect::{Link, Retry},
     failure::DEADLINE,
     go_syntax::parse_int,
@@ -27,11 +28,18 @@ use crate::{
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
-pub(super) async fn grant(context: &Context<'_>) -> Result<(), Failure> {
-    let [ttl] = context.line.positional() else {
-        return bad_arguments("lease grant command needs TTL argument");
-    };
-    let ttl = match parse_int(&String::from_utf8_lossy(ttl), 10) {
+pub(super) async fn run(context: &Context<'_>, command: &LeaseCommand) -> Result<(), Failure> {
+    match command {
+        LeaseCommand::Grant { ttl } => grant(context, ttl).await,
+        LeaseCommand::Revoke { id } => revoke(context, id).await,
+        LeaseCommand::Timetolive { id, keys } => time_to_live(context, id, *keys).await,
+        LeaseCommand::List => list(context).await,
+        LeaseCommand::KeepAlive { id, once } => keep_alive(context, id, *once).await,
+    }
+}
+
+async fn grant(context: &Context<'_>, ttl: &str) -> Result<(), Failure> {
+    let ttl = match parse_int(ttl, 10) {
         Ok(ttl) => ttl,
         Err(reason) => return bad_arguments(format!("bad TTL ({reason})")),
     };
@@ -46,10 +54,7 @@ pub(super) async fn grant(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Grant(&response))
 }
 
-pub(super) async fn revoke(context: &Context<'_>) -> Result<(), Failure> {
-    let [id] = context.line.positional() else {
-        return bad_arguments("lease revoke command needs 1 argument");
-    };
+async fn revoke(context: &Context<'_>, id: &str) -> Result<(), Failure> {
     let id = lease_id(id)?;
     let response = context
         .client
@@ -61,12 +66,8 @@ pub(super) async fn revoke(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Revoke(id, &response))
 }
 
-pub(super) async fn time_to_live(context: &Context<'_>) -> Result<(), Failure> {
-    let [id] = context.line.positional() else {
-        return bad_arguments("lease timetolive command needs lease ID as argument");
-    };
+async fn time_to_live(context: &Context<'_>, id: &str, keys: bool) -> Result<(), Failure> {
     let id = lease_id(id)?;
-    let keys = context.line.flag("keys");
     let response = context
         .client
         .call(Retry::Safe, |link| async move {
@@ -81,7 +82,7 @@ pub(super) async fn time_to_live(context: &Context<'_>) -> Result<(), Failure> {
     })
 }
 
-pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
+async fn list(context: &Context<'_>) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Safe, |link| async move {
@@ -92,10 +93,7 @@ pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Leases(&response))
 }
 
-pub(super) async fn keep_alive(context: &Context<'_>) -> Result<(), Failure> {
-    let [id] = context.line.positional() else {
-        return bad_arguments("lease keep-alive command needs lease ID as argument");
-    };
+async fn keep_alive(context: &Context<'_>, id: &str, once: bool) -> Result<(), Failure> {
     let id = lease_id(id)?;
     let bad = |status: &Status| Failure::rpc(Exit::BadConnection, status);
     // The stream counts as open after its first response, because only that shows whether the token
@@ -107,7 +105,7 @@ pub(super) async fn keep_alive(context: &Context<'_>) -> Result<(), Failure> {
     };
     let client = &context.client;
     let mut link = client.any_link().await?;
-    if context.line.flag("once") {
+    if once {
         let renewed = client.with_token(link, |link| client.limited(open(link)));
         let (_, response) = renewed.await.map_err(|status| bad(&status))?;
         if response.ttl <= 0 {
@@ -214,8 +212,8 @@ impl Renewals {
     }
 }
 
-fn lease_id(text: &[u8]) -> Result<i64, Failure> {
-    parse_int(&String::from_utf8_lossy(text), 16).map_err(|reason| {
+fn lease_id(text: &str) -> Result<i64, Failure> {
+    parse_int(text, 16).map_err(|reason| {
         Failure::new(
             Exit::BadArguments,
             format!("bad lease ID arg ({reason}), expecting ID in Hex"),

@@ -4,29 +4,31 @@ use std::collections::HashMap;
 
 use holdfast_proto::admin::{GetLimitsRequest, SetLimitsRequest};
 
-use super::{Context, bad_arguments, text};
+use super::{Context, bad_arguments, items};
 use crate::{
     Failure,
-    cli::Action,
+    cli::LimitArgs,
     connect::Retry,
     go_syntax::{parse_int, quote},
     output::Answer,
 };
 
-pub(super) async fn run(context: &Context<'_>, action: Action) -> Result<(), Failure> {
-    let [name, limits @ ..] = context.line.positional() else {
-        return bad_arguments("limit command requires a name as its first argument");
-    };
-    let limits = limits.iter().map(|limit| text(limit, "limit"));
-    let limits: Vec<String> = limits.collect::<Result<_, _>>()?;
-    let reset = context.line.text("reset").split(',');
+/// Whose limits a command shows or changes.
+#[derive(Clone, Copy)]
+pub(super) enum Owner {
+    User,
+    Role,
+}
+
+pub(super) async fn run(
+    context: &Context<'_>,
+    owner: Owner,
+    args: &LimitArgs,
+) -> Result<(), Failure> {
     let request = SetLimitsRequest {
-        name: text(name, "name")?,
-        limits: parse("limit", limits.iter().map(String::as_str))?,
-        reset_limits: reset
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect(),
+        name: args.name.clone(),
+        limits: parse("limit", args.limits.iter().map(String::as_str))?,
+        reset_limits: items(&args.reset).map(str::to_owned).collect(),
     };
     let is_read = request.limits.is_empty() && request.reset_limits.is_empty();
     let retry = if is_read { Retry::Safe } else { Retry::Unsafe };
@@ -36,11 +38,11 @@ pub(super) async fn run(context: &Context<'_>, action: Action) -> Result<(), Fai
             name: set.name.clone(),
         };
         async move {
-            match (action, is_read) {
-                (Action::UserLimit, true) => link.admin().get_user_limits(get).await,
-                (Action::UserLimit, false) => link.admin().set_user_limits(set).await,
-                (_, true) => link.admin().get_role_limits(get).await,
-                (_, false) => link.admin().set_role_limits(set).await,
+            match (owner, is_read) {
+                (Owner::User, true) => link.admin().get_user_limits(get).await,
+                (Owner::User, false) => link.admin().set_user_limits(set).await,
+                (Owner::Role, true) => link.admin().get_role_limits(get).await,
+                (Owner::Role, false) => link.admin().set_role_limits(set).await,
             }
         }
     });

@@ -6,7 +6,7 @@ use holdfast_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, alarm_request::AlarmAction,
 };
 
-use super::{Context, bad_arguments, endpoint::endpoints};
+use super::{Context, endpoint::endpoints};
 use crate::{
     Exit, Failure,
     connect::Retry,
@@ -15,9 +15,6 @@ use crate::{
 };
 
 pub(super) async fn alarm_list(context: &Context<'_>) -> Result<(), Failure> {
-    if !context.line.positional().is_empty() {
-        return bad_arguments("alarm list command accepts no arguments");
-    }
     context.show(Answer::Alarms(&alarms(context).await?))?;
     super::status::check_other_tenants(context, &["corrupt", "no_space"]).await
 }
@@ -25,9 +22,6 @@ pub(super) async fn alarm_list(context: &Context<'_>) -> Result<(), Failure> {
 /// Disarms the alarms one by one. The printed response has no header, as it combines several
 /// responses.
 pub(super) async fn alarm_disarm(context: &Context<'_>) -> Result<(), Failure> {
-    if !context.line.positional().is_empty() {
-        return bad_arguments("alarm disarm command accepts no arguments");
-    }
     let mut disarmed = AlarmResponse::default();
     for AlarmMember { member_id, alarm } in alarms(context).await?.alarms {
         let response = context
@@ -57,9 +51,9 @@ async fn alarms(context: &Context<'_>) -> Result<AlarmResponse, Failure> {
         .await
 }
 
-pub(super) async fn defrag(context: &Context<'_>) -> Result<(), Failure> {
+pub(super) async fn defrag(context: &Context<'_>, cluster: bool) -> Result<(), Failure> {
     let mut failed = false;
-    for endpoint in endpoints(context).await? {
+    for endpoint in endpoints(context, cluster).await? {
         let start = Instant::now();
         let result = match context.client.link(&endpoint).await {
             Ok(link) => {

@@ -1,14 +1,14 @@
-//! member add, remove, update and promote, and move-leader
+//! member add, list, remove, update and promote, and move-leader
 
 use holdfast_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MemberUpdateRequest, MoveLeaderRequest, ResponseHeader, StatusRequest,
+    Member, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    MoveLeaderRequest, ResponseHeader, StatusRequest,
 };
 
-use super::{Context, bad_arguments, text};
+use super::{Context, bad_arguments, is_serializable, members};
 use crate::{
     Exit, Failure,
-    cli::MemberAction,
+    cli::{MemberAddArgs, MemberCommand},
     connect::{Link, Retry},
     go_syntax::quote,
     output::{self, Answer, Format, MemberChange},
@@ -18,32 +18,28 @@ use crate::{
 /// Ids are random, so one with fewer digits than this is more likely a name such as `a` or `1`.
 const MIN_ID_DIGITS: usize = 10;
 
-pub(super) async fn run(context: &Context<'_>, action: MemberAction) -> Result<(), Failure> {
-    match action {
-        MemberAction::Add => add(context).await,
-        MemberAction::Remove => remove(context).await,
-        MemberAction::Update => update(context).await,
-        MemberAction::Promote => promote(context).await,
-        MemberAction::MoveLeader => move_leader(context).await,
+pub(super) async fn run(context: &Context<'_>, command: &MemberCommand) -> Result<(), Failure> {
+    match command {
+        MemberCommand::Add(args) => add(context, args).await,
+        MemberCommand::List { consistency } => {
+            let linearizable = consistency.is_empty() || !is_serializable(consistency)?;
+            context.show(Answer::Members(&members(context, linearizable).await?))
+        }
+        MemberCommand::Promote { member } => promote(context, member).await,
+        MemberCommand::Remove { member } => remove(context, member).await,
+        MemberCommand::Update { member, peer_urls } => update(context, member, peer_urls).await,
     }
 }
 
-async fn add(context: &Context<'_>) -> Result<(), Failure> {
-    let name = match context.line.positional() {
-        [] => return bad_arguments("member name not provided"),
-        [name] => text(name, "member name")?,
-        more => {
-            let url = more.iter().find(|word| word.starts_with(b"http"));
-            let hint = url.map_or(String::new(), |url| {
-                let url = String::from_utf8_lossy(url);
-                format!(", did you mean --peer-urls={url}")
-            });
-            return bad_arguments(format!("too many arguments{hint}"));
-        }
-    };
+async fn add(context: &Context<'_>, args: &MemberAddArgs) -> Result<(), Failure> {
+    if !args.surplus.is_empty() {
+        let url = args.surplus.iter().find(|word| word.starts_with("http"));
+        let hint = url.map(|url| format!(", did you mean --peer-urls={url}"));
+        return bad_arguments(format!("too many arguments{}", hint.unwrap_or_default()));
+    }
     let request = MemberAddRequest {
-        peer_ur_ls: peer_urls(context)?,
-        is_learner: context.line.flag("learner"),
+        peer_ur_ls: peer_urls(&args.peer_urls)?,
+        is_learner: args.learner,
     };
     let send = |link: Link| {
         let request = request.clone();
@@ -58,16 +54,16 @@ async fn add(context: &Context<'_>) -> Result<(), Failure> {
     let mut entries = Vec::new();
     for member in &response.members {
         let is_new = member.id == added.id;
-        let name = if is_new { &name } else { &member.name };
+        let name = if is_new { &args.name } else { &member.name };
         entries.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
     }
     let said = format!(
         "{}\n\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"",
         sentence(added.id, verb, response.header),
-        setting(&name),
+        setting(&args.name),
         setting(&entries.join(",")),
-        setting(context.line.text("peer-urls")),
+        setting(&args.peer_urls),
     );
     context.show(Answer::MemberChange(MemberChange {
         header: response.header.as_ref(),
@@ -87,8 +83,8 @@ fn setting(value: &str) -> String {
     }
 }
 
-async fn remove(context: &Context<'_>) -> Result<(), Failure> {
-    let id = member_id(context, argument(context)?).await?;
+async fn remove(context: &Context<'_>, member: &str) -> Result<(), Failure> {
+    let id = member_id(context, member).await?;
     let send = |link: Link| async move {
         link.cluster()
             .member_remove(MemberRemoveRequest { id })
@@ -104,9 +100,9 @@ async fn remove(context: &Context<'_>) -> Result<(), Failure> {
     )
 }
 
-async fn update(context: &Context<'_>) -> Result<(), Failure> {
-    let (argument, peer_ur_ls) = (argument(context)?, peer_urls(context)?);
-    let id = member_id(context, argument).await?;
+async fn update(context: &Context<'_>, member: &str, urls: &str) -> Result<(), Failure> {
+    let peer_ur_ls = peer_urls(urls)?;
+    let id = member_id(context, member).await?;
     let request = MemberUpdateRequest { id, peer_ur_ls };
     let send = |link: Link| {
         let request = request.clone();
@@ -122,8 +118,8 @@ async fn update(context: &Context<'_>) -> Result<(), Failure> {
     )
 }
 
-async fn promote(context: &Context<'_>) -> Result<(), Failure> {
-    let id = member_id(context, argument(context)?).await?;
+async fn promote(context: &Context<'_>, member: &str) -> Result<(), Failure> {
+    let id = member_id(context, member).await?;
     let request = MemberPromoteRequest { id };
     let send = |link: Link| async move { link.cluster().member_promote(request).await };
     let response = context.client.call(Retry::Unsafe, send).await?;
@@ -136,10 +132,7 @@ async fn promote(context: &Context<'_>) -> Result<(), Failure> {
     )
 }
 
-async fn move_leader(context: &Context<'_>) -> Result<(), Failure> {
-    let [target] = context.line.positional() else {
-        return bad_arguments("move-leader command needs 1 argument");
-    };
+pub(super) async fn move_leader(context: &Context<'_>, target: &str) -> Result<(), Failure> {
     let target_id = member_id(context, target).await?;
     let (link, leader) = find_leader(context).await?;
     let request = MoveLeaderRequest { target_id };
@@ -192,25 +185,18 @@ async fn ask_for_leader(
     Ok((is_leader.then_some(link), status.leader))
 }
 
-fn argument<'a>(context: &Context<'a>) -> Result<&'a [u8], Failure> {
-    match context.line.positional() {
-        [argument] => Ok(argument),
-        _ => bad_arguments("member ID is not provided"),
-    }
-}
-
-fn peer_urls(context: &Context<'_>) -> Result<Vec<String>, Failure> {
-    match context.line.text("peer-urls") {
+fn peer_urls(list: &str) -> Result<Vec<String>, Failure> {
+    match list {
         "" => bad_arguments("member peer urls not provided"),
         urls => Ok(urls.split(',').map(str::to_owned).collect()),
     }
 }
 
 /// The id of the member that an argument means: by its id in hexadecimal, or else by its name.
-async fn member_id(context: &Context<'_>, argument: &[u8]) -> Result<u64, Failure> {
-    let name = String::from_utf8_lossy(argument);
+async fn member_id(context: &Context<'_>, name: &str) -> Result<u64, Failure> {
+    let argument = name.as_bytes();
     let is_hex = argument.iter().all(u8::is_ascii_hexdigit);
-    let id = u64::from_str_radix(&name, 16).ok().filter(|_| is_hex);
+    let id = u64::from_str_radix(name, 16).ok().filter(|_| is_hex);
     if let Some(id) = id.filter(|_| argument.len() >= MIN_ID_DIGITS) {
         return Ok(id);
     }
@@ -234,9 +220,7 @@ async fn member_id(context: &Context<'_>, argument: &[u8]) -> Result<u64, Failur
 
 async fn list(context: &Context<'_>) -> Result<Vec<Member>, Failure> {
     // A member that is behind could know a name by the id of its predecessor.
-    let request = MemberListRequest { linearizable: true };
-    let send = |link: Link| async move { link.cluster().member_list(request).await };
-    Ok(context.client.call(Retry::Safe, send).await?.members)
+    Ok(members(context, true).await?.members)
 }
 
 fn sentence(id: u64, verb: &str, header: Option<ResponseHeader>) -> String {

@@ -16,6 +16,7 @@ use tonic::Status;
 use super::{Context, bad_arguments, kv::prefix_range};
 use crate::{
     Exit, Failure,
+    cli::MirrorArgs,
     connect::{Client, Link},
     failover::{Failover, RETRY_DELAY},
     go_syntax::quote,
@@ -30,13 +31,9 @@ const MAX_TXN_BYTES: usize = 1 << 20;
 const MAX_SHOWN_KEY_BYTES: usize = 256;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
-    let line = context.line;
-    let [destination] = line.positional() else {
-        return bad_arguments("make-mirror takes one destination argument");
-    };
-    let prefix = line.text("prefix");
-    let new_prefix = match (line.text("dest-prefix"), line.flag("no-dest-prefix")) {
+pub(super) async fn run(context: &Context<'_>, args: &MirrorArgs) -> Result<(), Failure> {
+    let prefix = args.prefix.as_str();
+    let new_prefix = match (args.dest_prefix.as_str(), args.no_dest_prefix) {
         ("", false) => prefix,
         ("", true) => "",
         (new_prefix, false) => new_prefix,
@@ -46,14 +43,13 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
             );
         }
     };
-    let Ok(max_changes @ 1..) = usize::try_from(line.int("max-txn-ops")) else {
+    let Ok(max_changes @ 1..) = usize::try_from(args.max_txn_ops) else {
         return bad_arguments("--max-txn-ops must be at least 1");
     };
-    if line.text("dest-cert").is_empty() != line.text("dest-key").is_empty() {
+    if args.dest_cert.is_empty() != args.dest_key.is_empty() {
         return bad_arguments("--dest-cert and --dest-key must be given together");
     }
-    let destination = String::from_utf8_lossy(destination);
-    let globals = context.client.globals().of_mirror(&destination, line)?;
+    let globals = context.client.globals().of_mirror(args)?;
     let client = Client::new(&globals)?;
     let total = Cell::new(0);
     let mut mirror = Mirror {
@@ -67,7 +63,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
         total: &total,
     };
     let overlaps = prefix.starts_with(new_prefix) || new_prefix.starts_with(prefix);
-    if overlaps && !line.flag("allow-same-cluster") && mirror.has_one_key_space().await? {
+    if overlaps && !args.allow_same_cluster && mirror.has_one_key_space().await? {
         return bad_arguments(
             "source and destination have the same cluster ID and revision, and the prefixes \
              overlap: the mirror would overwrite its source. Check --endpoints and the \
@@ -75,7 +71,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
         );
     }
     tokio::select! {
-        outcome = mirror.run(line.int("rev")) => outcome,
+        outcome = mirror.run(args.rev) => outcome,
         outcome = report(&total) => outcome,
     }
 }

@@ -3,18 +3,17 @@
 use holdfast_proto::admin::{UpgradeProfileRequest, UpgradeProfileResponse};
 use std::fmt::Write;
 
-use super::{Context, endpoint::ask_each, members, no_arguments};
+use super::{Context, endpoint::ask_each, members};
 use crate::{Exit, Failure, connect::Link, connect::Retry, output::Answer};
 
 /// Asks every endpoint for unmet preconditions. If there are none and `--check` is not set,
 /// upgrades the profile.
-pub(super) async fn upgrade(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "profile upgrade command requires no arguments")?;
+pub(super) async fn upgrade(context: &Context<'_>, is_check: bool) -> Result<(), Failure> {
     let check = |link: Link| async move {
         let request = UpgradeProfileRequest { check_only: true };
         link.admin().upgrade_profile(request).await
     };
-    let (answers, failed) = ask_each(context, "profile", check).await?;
+    let (answers, failed) = ask_each(context, false, "profile", check).await?;
     if let Some(failure) = failed {
         return Err(failure);
     }
@@ -27,7 +26,7 @@ pub(super) async fn upgrade(context: &Context<'_>) -> Result<(), Failure> {
     // All members must be checked: one that does not support the profile would fail at its next
     // start.
     let asked = |id| answers.iter().any(|answer| answer.response.member_id == id);
-    let members = members(context).await?.members;
+    let members = members(context, true).await?.members;
     for member in members.iter().filter(|member| !asked(member.id)) {
         let name = format!("{:?}, id {:x}", member.name, member.id);
         said.push_str(&format!(
@@ -38,7 +37,6 @@ pub(super) async fn upgrade(context: &Context<'_>) -> Result<(), Failure> {
         let text = format!("profile strict is not possible yet:\n{}", said.trim_end());
         return Err(Failure::new(Exit::Error, text));
     }
-    let is_check = context.line.flag("check");
     let response = if is_check {
         answers.into_iter().next().map(|answer| answer.response)
     } else {

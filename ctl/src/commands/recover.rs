@@ -11,7 +11,7 @@ use std::{
 use tokio::{net::UnixStream, time::sleep};
 
 use super::bad_arguments;
-use crate::{Exit, Failure, cli::Read, output, server_program};
+use crate::{Exit, Failure, cli::ServerProgram, output, server_program};
 
 /// Timeout for the server to open the socket. It looks for requests every second.
 const TAKEN_WITHIN: Duration = Duration::from_secs(10);
@@ -22,10 +22,9 @@ const SOCKET_FILE: &str = "root.sock";
 /// Maximum length of a unix socket path, without the terminating zero byte.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-pub(super) async fn root(line: &Read) -> Result<(), Failure> {
-    let folder = line.text("data-dir");
-    if folder.is_empty() || !line.positional().is_empty() {
-        return bad_arguments("recover root needs --data-dir and no arguments");
+pub(super) async fn root(folder: &str) -> Result<(), Failure> {
+    if folder.is_empty() {
+        return bad_arguments("recover root needs --data-dir");
     }
     let failed = |text: String| Failure::new(Exit::Error, text);
     let folder = std::path::absolute(folder)
@@ -60,13 +59,12 @@ pub(super) async fn root(line: &Read) -> Result<(), Failure> {
 }
 
 /// Prints the identity of a stopped member and the end of its log.
-pub(super) async fn status(line: &Read) -> Result<(), Failure> {
-    let folder = line.text("data-dir");
-    if folder.is_empty() || !line.positional().is_empty() {
-        return bad_arguments("recover status needs --data-dir and no arguments");
+pub(super) async fn status(folder: &str, server: &ServerProgram) -> Result<(), Failure> {
+    if folder.is_empty() {
+        return bad_arguments("recover status needs --data-dir");
     }
     let arguments = ["recover", "status", folder].map(Into::into);
-    let said = server_program::run(line.text("holdfast"), arguments).await?;
+    let said = server_program::run(&server.holdfast, arguments).await?;
     output::write_stdout(said.as_bytes())
 }
 

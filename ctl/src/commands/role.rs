@@ -1,5 +1,7 @@
 //! The commands on roles.
 
+use std::os::unix::ffi::OsStrExt;
+
 use bytes::Bytes;
 use holdfast_proto::{
     authpb::{Permission, permission::Type},
@@ -12,45 +14,53 @@ use holdfast_proto::{
 use super::{
     Context, bad_arguments, changed,
     kv::{FIRST_KEY, OPEN_END, prefix_range},
-    no_arguments, text,
+    limit::{self, Owner},
 };
-use crate::{Failure, cli::Read, connect::Retry, output::Answer};
+use crate::{
+    Failure,
+    cli::{GrantArgs, KeyRange, RoleCommand},
+    connect::Retry,
+    output::Answer,
+};
 
-pub(super) async fn add(context: &Context<'_>) -> Result<(), Failure> {
-    let [name] = context.line.positional() else {
-        return bad_arguments("role add command requires role name as its argument");
-    };
-    let name = text(name, "role name")?;
+pub(super) async fn run(context: &Context<'_>, command: &RoleCommand) -> Result<(), Failure> {
+    match command {
+        RoleCommand::Add { name } => add(context, name).await,
+        RoleCommand::Delete { name } => delete(context, name).await,
+        RoleCommand::Get { name } => show(context, name).await,
+        RoleCommand::GrantPermission(args) => grant_permission(context, args).await,
+        RoleCommand::Limit(args) => limit::run(context, Owner::Role, args).await,
+        RoleCommand::List => list(context).await,
+        RoleCommand::RevokePermission { role, keys } => {
+            revoke_permission(context, role, keys).await
+        }
+    }
+}
+
+async fn add(context: &Context<'_>, name: &str) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
-            let request = AuthRoleAddRequest { name: name.clone() };
+            let request = AuthRoleAddRequest {
+                name: name.to_owned(),
+            };
             async move { link.auth().role_add(request).await }
         })
         .await?;
     changed(context, response.header, format!("Role {name} created\n"))
 }
 
-pub(super) async fn delete(context: &Context<'_>) -> Result<(), Failure> {
-    let [name] = context.line.positional() else {
-        return bad_arguments("role delete command requires role name as its argument");
-    };
-    let name = text(name, "role name")?;
+async fn delete(context: &Context<'_>, name: &str) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
-            let request = AuthRoleDeleteRequest { role: name.clone() };
+            let request = AuthRoleDeleteRequest {
+                role: name.to_owned(),
+            };
             async move { link.auth().role_delete(request).await }
         })
         .await?;
     changed(context, response.header, format!("Role {name} deleted\n"))
-}
-
-pub(super) async fn get(context: &Context<'_>) -> Result<(), Failure> {
-    let [name] = context.line.positional() else {
-        return bad_arguments("role get command requires role name as its argument");
-    };
-    show(context, &text(name, "role name")?).await
 }
 
 /// Fetches and prints a role.
@@ -70,8 +80,7 @@ pub(super) async fn show(context: &Context<'_>, name: &str) -> Result<(), Failur
     })
 }
 
-pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "role list command requires no arguments")?;
+async fn list(context: &Context<'_>) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Safe, |link| async move {
@@ -81,8 +90,8 @@ pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Roles(&response))
 }
 
-pub(super) async fn grant_permission(context: &Context<'_>) -> Result<(), Failure> {
-    let request = grant_request(context.line)?;
+async fn grant_permission(context: &Context<'_>, args: &GrantArgs) -> Result<(), Failure> {
+    let request = grant_request(args)?;
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
@@ -94,25 +103,16 @@ pub(super) async fn grant_permission(context: &Context<'_>) -> Result<(), Failur
     changed(context, response.header, said)
 }
 
-fn grant_request(line: &Read) -> Result<AuthRoleGrantPermissionRequest, Failure> {
-    let [role, kind, keys @ ..] = line.positional() else {
-        return bad_arguments(GRANT_USAGE);
+fn grant_request(args: &GrantArgs) -> Result<AuthRoleGrantPermissionRequest, Failure> {
+    let kind = match args.kind.to_ascii_lowercase().as_str() {
+        "read" => Type::Read,
+        "write" => Type::Write,
+        "readwrite" => Type::Readwrite,
+        _ => return bad_arguments(format!("invalid permission type: {}", args.kind)),
     };
-    let Some(keys) = Keys::from_arguments(keys) else {
-        return bad_arguments(GRANT_USAGE);
-    };
-    let kind = match kind.to_ascii_lowercase().as_slice() {
-        b"read" => Type::Read,
-        b"write" => Type::Write,
-        b"readwrite" => Type::Readwrite,
-        _ => {
-            let kind = String::from_utf8_lossy(kind);
-            return bad_arguments(format!("invalid permission type: {kind}"));
-        }
-    };
-    let (key, range_end) = keys.range(line)?;
+    let (key, range_end) = range(&args.keys)?;
     Ok(AuthRoleGrantPermissionRequest {
-        name: text(role, "role name")?,
+        name: args.role.clone(),
         perm: Some(Permission {
             perm_type: kind.into(),
             key,
@@ -121,11 +121,17 @@ fn grant_request(line: &Read) -> Result<AuthRoleGrantPermissionRequest, Failure>
     })
 }
 
-const GRANT_USAGE: &str =
-    "role grant command requires role name, permission type, and key [endkey] as its argument";
-
-pub(super) async fn revoke_permission(context: &Context<'_>) -> Result<(), Failure> {
-    let request = revoke_request(context.line)?;
+async fn revoke_permission(
+    context: &Context<'_>,
+    role: &str,
+    keys: &KeyRange,
+) -> Result<(), Failure> {
+    let (key, range_end) = range(keys)?;
+    let request = AuthRoleRevokePermissionRequest {
+        role: role.to_owned(),
+        key,
+        range_end,
+    };
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
@@ -134,29 +140,12 @@ pub(super) async fn revoke_permission(context: &Context<'_>) -> Result<(), Failu
         })
         .await?;
     // Show the key as the user wrote it; it can be empty, which means the first key.
-    let key = context.line.positional().get(1).map_or(&[][..], |key| key);
+    let key = keys.key.as_bytes();
     changed(
         context,
         response.header,
         revoked(&request.role, key, &request.range_end),
     )
-}
-
-fn revoke_request(line: &Read) -> Result<AuthRoleRevokePermissionRequest, Failure> {
-    const USAGE: &str =
-        "role revoke-permission command requires role name and key [endkey] as its argument";
-    let [role, keys @ ..] = line.positional() else {
-        return bad_arguments(USAGE);
-    };
-    let Some(keys) = Keys::from_arguments(keys) else {
-        return bad_arguments(USAGE);
-    };
-    let (key, range_end) = keys.range(line)?;
-    Ok(AuthRoleRevokePermissionRequest {
-        role: text(role, "role name")?,
-        key,
-        range_end,
-    })
 }
 
 fn revoked(role: &str, key: &[u8], end: &[u8]) -> Vec<u8> {
@@ -169,57 +158,36 @@ fn revoked(role: &str, key: &[u8], end: &[u8]) -> Vec<u8> {
     [&parts.concat(), from_role.as_bytes()].concat()
 }
 
-/// The arguments `key [endkey]`.
-struct Keys<'a> {
-    key: &'a [u8],
-    end: Option<&'a [u8]>,
-}
-
-impl Keys<'_> {
-    /// None for no arguments and for more than two. etcdctl ignores extra arguments, but a
-    /// permission must be exactly what the user intended.
-    fn from_arguments(arguments: &[Vec<u8>]) -> Option<Keys<'_>> {
-        match arguments {
-            [key] => Some(Keys { key, end: None }),
-            [key, end] => Some(Keys {
-                key,
-                end: Some(end),
-            }),
-            _ => None,
-        }
+fn range(args: &KeyRange) -> Result<(Bytes, Bytes), Failure> {
+    let (prefix, from_key) = (args.prefix, args.from_key);
+    if prefix && from_key {
+        return bad_arguments("--from-key and --prefix flags are mutually exclusive");
     }
-
-    fn range(&self, line: &Read) -> Result<(Bytes, Bytes), Failure> {
-        let (prefix, from_key) = (line.flag("prefix"), line.flag("from-key"));
-        if prefix && from_key {
-            return bad_arguments("--from-key and --prefix flags are mutually exclusive");
-        }
-        if let (Some(_), true) = (self.end, prefix || from_key) {
-            let flag = if prefix { "prefix" } else { "from-key" };
-            return bad_arguments(format!("unexpected endkey argument with --{flag} flag"));
-        }
-        if prefix {
-            return Ok(prefix_range(self.key));
-        }
-        // Keys cannot be empty; an empty argument means the first key.
-        let key = if self.key.is_empty() {
-            FIRST_KEY
-        } else {
-            Bytes::copy_from_slice(self.key)
-        };
-        let end = if from_key {
-            OPEN_END
-        } else {
-            Bytes::copy_from_slice(self.end.unwrap_or_default())
-        };
-        Ok((key, end))
+    if args.range_end.is_some() && (prefix || from_key) {
+        let flag = if prefix { "prefix" } else { "from-key" };
+        return bad_arguments(format!("unexpected endkey argument with --{flag} flag"));
     }
+    if prefix {
+        return Ok(prefix_range(args.key.as_bytes()));
+    }
+    // Keys cannot be empty; an empty argument means the first key.
+    let key = if args.key.is_empty() {
+        FIRST_KEY
+    } else {
+        Bytes::copy_from_slice(args.key.as_bytes())
+    };
+    let end = if from_key {
+        OPEN_END
+    } else {
+        Bytes::copy_from_slice(args.range_end.as_deref().unwrap_or_default().as_bytes())
+    };
+    Ok((key, end))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::line_of;
+    use crate::cli::args_of;
 
     #[test]
     fn permissions() {
@@ -234,8 +202,9 @@ mod tests {
             (&["r", "read", ""], Type::Read, "\0", ""),
             (&["r", "read", "", "b"], Type::Read, "\0", "b"),
         ] {
-            let line = line_of(&[&["role", "grant-permission"], arguments].concat());
-            let request = grant_request(&line).unwrap();
+            let request = args_of(arguments)
+                .and_then(|args| grant_request(&args))
+                .unwrap();
             let permission = request.perm.unwrap();
             assert_eq!(request.name, "r");
             assert_eq!(permission.perm_type(), kind, "{arguments:?}");
@@ -243,8 +212,11 @@ mod tests {
             assert_eq!(permission.range_end, end, "{arguments:?}");
         }
         for (arguments, error) in [
-            (&["r", "read"][..], GRANT_USAGE),
-            (&["r", "read", "a", "b", "c"], GRANT_USAGE),
+            (
+                &["r", "read"][..],
+                "the following required arguments were not provided:",
+            ),
+            (&["r", "read", "a", "b", "c"], "too many arguments"),
             (&["r", "exec", "a"], "invalid permission type: exec"),
             (
                 &["r", "exec", "a", "b", "--prefix"],
@@ -263,9 +235,14 @@ mod tests {
                 "--from-key and --prefix flags are mutually exclusive",
             ),
         ] {
-            let line = line_of(&[&["role", "grant-permission"], arguments].concat());
-            let failure = grant_request(&line).unwrap_err();
-            assert_eq!(failure.text(), Some(error), "{arguments:?}");
+            let failure = args_of(arguments)
+                .and_then(|args| grant_request(&args))
+                .unwrap_err();
+            assert_eq!(
+                failure.to_string().lines().next(),
+                Some(error),
+                "{arguments:?}"
+            );
         }
     }
 

@@ -1,11 +1,11 @@
 //! snapshot save
 
-use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path};
+use std::{os::unix::ffi::OsStrExt, path::Path};
 
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Status, Streaming};
 
-use super::{Context, bad_arguments};
+use super::Context;
 use crate::{
     Exit, Failure,
     connect::Link,
@@ -15,14 +15,11 @@ use crate::{
     signals::until_interrupted,
 };
 
-pub(super) async fn save(context: &Context<'_>) -> Result<(), Failure> {
-    until_interrupted(save_file(context)).await
+pub(super) async fn save(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
+    until_interrupted(save_file(context, path)).await
 }
 
-async fn save_file(context: &Context<'_>) -> Result<(), Failure> {
-    let [path] = context.line.positional() else {
-        return bad_arguments("snapshot save expects one argument <filename>");
-    };
+async fn save_file(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
     let endpoints = &context.client.globals().endpoints;
     if endpoints.len() != 1 {
         return Err(interrupted(format!(
@@ -30,7 +27,6 @@ async fn save_file(context: &Context<'_>) -> Result<(), Failure> {
             endpoints.join(" ")
         )));
     }
-    let path = Path::new(OsStr::from_bytes(path));
     let mut part = PartFile::create(path)?;
     // A snapshot can take long, so the timeout applies only if the user has set it.
     let version = if context.client.globals().command_timeout_given {

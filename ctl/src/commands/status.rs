@@ -4,7 +4,7 @@ use holdfast_console::{ClusterStatus, Severity};
 use holdfast_proto::admin::{HealthRequest, HealthResponse};
 use tonic::{Code, Response};
 
-use super::{Context, console, no_arguments};
+use super::{Context, console};
 use crate::{
     Exit, Failure,
     connect::{Link, Retry},
@@ -12,7 +12,6 @@ use crate::{
 };
 
 pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "status command accepts no arguments")?;
     let link = context.client.call(Retry::Safe, console::probe).await?;
     let status = ClusterStatus::read(console::settings(&context.client, &link)).await;
     output::write_stdout(&output::status::render(context.style, &status))?;

@@ -3,73 +3,81 @@
 use std::collections::HashMap;
 
 use holdfast_proto::admin::{
-    Tenant, TenantAuditRequest, TenantCreateRequest, TenantDeleteRequest, TenantGetOwnRequest,
-    TenantListRequest, TenantMode, TenantRenameRequest, TenantSetModeRequest,
-    TenantUndeleteRequest, TenantUpdateRequest,
+    Tenant, TenantAuditRequest, TenantCreateRequest, TenantDeleteRequest, TenantListRequest,
+    TenantMode, TenantRenameRequest, TenantSetModeRequest, TenantUndeleteRequest,
+    TenantUpdateRequest,
 };
 use tonic::{Code, Response, Status};
 
 use super::{
-    Context, bad_arguments, no_arguments,
+    Context, bad_arguments, items,
     tenant_cas::{self, GivenCas},
     tenant_files::{CA_KEY, TenantFiles, certificates_pem},
-    text,
+    tenant_lookup::{all, one, own, show},
 };
 use crate::{
     Exit, Failure,
-    cli::{Read, TenantAction},
+    cli::{
+        AuditFilter, TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits,
+        TenantUpdateArgs,
+    },
     connect::{Link, Retry},
     go_syntax::quote,
+    import,
     output::{self, Answer, utc_text},
     shell,
 };
 
-/// Tenants in one response, the maximum of the API.
-const PAGE_TENANTS: i64 = 1000;
-
-pub(super) async fn run(context: &Context<'_>, action: TenantAction) -> Result<(), Failure> {
-    match action {
-        TenantAction::Audit => audit(context).await,
-        TenantAction::Create => create(context).await,
-        TenantAction::List => list(context).await,
-        TenantAction::Get => get(context).await,
-        TenantAction::Usage => usage(context).await,
-        TenantAction::Update => update(context).await,
-        TenantAction::Rename => rename(context).await,
-        TenantAction::Suspend => suspend(context).await,
-        TenantAction::Resume => {
-            let name = only_name(context, "resume")?;
+pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Result<(), Failure> {
+    match command {
+        TenantCommand::Audit(filter) => audit(context, filter).await,
+        TenantCommand::Create(args) => create(context, args).await,
+        TenantCommand::List => context.show(Answer::Tenants(&all(context).await?)),
+        TenantCommand::Get { name } => get(context, name.as_deref()).await,
+        TenantCommand::Usage { name } => usage(context, name.as_deref()).await,
+        TenantCommand::Update(args) => update(context, args).await,
+        TenantCommand::Rename { name, new_name } => rename(context, name, new_name).await,
+        TenantCommand::Suspend { name, mode } => suspend(context, name, mode).await,
+        TenantCommand::Resume { name } => {
             let said = format!("Tenant {name} resumed\n");
             set_mode(context, name, TenantMode::Active, said).await
         }
-        TenantAction::Delete => delete(context).await,
-        TenantAction::SetClientCa => tenant_cas::set(context).await,
-        TenantAction::RegisterClientCa => tenant_cas::register(context).await,
-        TenantAction::Consent => tenant_cas::consent(context.line),
-        TenantAction::Undelete => undelete(context).await,
+        TenantCommand::Rollback(args) => {
+            Box::pin(import::rollback(context.client.globals(), args)).await
+        }
+        TenantCommand::Delete(args) => delete(context, args).await,
+        TenantCommand::SetClientCa { cas, force } => tenant_cas::set(context, cas, *force).await,
+        TenantCommand::RegisterClientCa { name, cas } => {
+            tenant_cas::register(context, name, cas).await
+        }
+        TenantCommand::Consent {
+            challenge,
+            pem_file,
+            consent,
+            uid,
+        } => tenant_cas::consent(challenge, pem_file, consent, uid.as_deref()),
+        TenantCommand::Undelete { name } => undelete(context, name).await,
     }
 }
 
-async fn create(context: &Context<'_>) -> Result<(), Failure> {
-    let line = context.line;
-    let name = only_name(context, "create")?;
-    if line.is_given("out") && line.is_given("client-ca") {
+async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Failure> {
+    if args.out.is_some() && args.client_ca.is_some() {
         return bad_arguments("--out creates a new client CA, so --client-ca cannot be given, too");
     }
-    if line.is_given("ca-key") && !line.is_given("client-ca") {
+    if !args.consent.ca_key.is_empty() && args.client_ca.is_none() {
         return bad_arguments("--ca-key needs --client-ca");
     }
     let mut request = TenantCreateRequest {
-        limits: limits(line)?,
-        client_ca_pem: client_ca(line)?,
-        name,
+        limits: limits(&args.limits)?,
+        client_ca_pem: match &args.client_ca {
+            Some(file) => certificates_pem(file)?,
+            None => String::new(),
+        },
+        name: args.name.clone(),
     };
-    GivenCas::new(line, request.client_ca_pem.clone()).check_keys()?;
+    GivenCas::new(&args.consent, request.client_ca_pem.clone()).check_keys()?;
     let name = request.name.clone();
-    let mut files = match line.is_given("out") {
-        true => Some(TenantFiles::begin(line.text("out"))?),
-        false => None,
-    };
+    let mut files = args.out.as_deref().map(TenantFiles::begin).transpose()?;
     let link = answering_link(context, &name).await?;
     if let Some(files) = &mut files {
         request.client_ca_pem = files.write(&name, context.client.globals())?;
@@ -84,8 +92,9 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
                 let text = format!("Warning: {}\n", response.warning.escape_debug());
                 output::write_stderr(holdfast_terminal::wrap(&text, output::width()).as_bytes());
             }
-            let cas = GivenCas::new(line, request.client_ca_pem);
-            finish_creation(context, response.tenant.unwrap_or_default(), cas, files).await
+            let cas = GivenCas::new(&args.consent, request.client_ca_pem);
+            let tenant = response.tenant.unwrap_or_default();
+            finish_creation(context, args, tenant, cas, files).await
         }
         // The files are removed here.
         Err(status) if is_refusal(&status) => Err(Failure::rpc(Exit::Error, &status)),
@@ -108,11 +117,12 @@ async fn create(context: &Context<'_>) -> Result<(), Failure> {
 /// Registers the CAs of a new tenant if their keys are here, and says how to continue.
 async fn finish_creation(
     context: &Context<'_>,
+    args: &TenantCreateArgs,
     tenant: Tenant,
     mut cas: GivenCas,
     files: Option<TenantFiles>,
 ) -> Result<(), Failure> {
-    let name = only_name(context, "create")?;
+    let name = &args.name;
     let mut said = format!("Tenant {name} created\n");
     if let Some(files) = files {
         cas.key_files.push(format!("{}/{CA_KEY}", files.dir()));
@@ -121,8 +131,8 @@ async fn finish_creation(
         output::write_stderr(notes.as_bytes());
     }
     if cas.key_files.is_empty() {
-        if !cas.pem.is_empty() {
-            said += &cas.next_steps(&tenant, &shell::word(context.line.text("client-ca")))?;
+        if let Some(file) = &args.client_ca {
+            said += &cas.next_steps(&tenant, &shell::word(file))?;
         }
         return show(context, Some(tenant), &said);
     }
@@ -177,15 +187,10 @@ fn is_refusal(status: &Status) -> bool {
         )
 }
 
-async fn list(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "tenant list command requires no arguments")?;
-    context.show(Answer::Tenants(&all(context).await?))
-}
-
-async fn get(context: &Context<'_>) -> Result<(), Failure> {
-    let tenant = match context.line.positional() {
-        [] => own(context).await?,
-        _ => one(context, &only_name(context, "get")?).await?,
+async fn get(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
+    let tenant = match name {
+        None => own(context).await?,
+        Some(name) => one(context, name).await?,
     };
     context.show(Answer::Tenant {
         tenant: &tenant,
@@ -193,83 +198,19 @@ async fn get(context: &Context<'_>) -> Result<(), Failure> {
     })
 }
 
-async fn usage(context: &Context<'_>) -> Result<(), Failure> {
-    let tenants = match context.line.positional() {
-        [] => all(context).await?,
-        [name] => vec![one(context, &text(name, "tenant name")?).await?],
-        _ => return bad_arguments("tenant usage command takes at most one tenant name"),
+async fn usage(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
+    let tenants = match name {
+        None => all(context).await?,
+        Some(name) => vec![one(context, name).await?],
     };
     context.show(Answer::TenantUsage(&tenants))
 }
 
-pub(super) async fn own(context: &Context<'_>) -> Result<Tenant, Failure> {
-    let response = context.client.call(Retry::Safe, |link| async move {
-        link.tenants().tenant_get_own(TenantGetOwnRequest {}).await
-    });
-    Ok(response.await?.tenant.unwrap_or_default())
-}
-
-pub(super) async fn one(context: &Context<'_>, name: &str) -> Result<Tenant, Failure> {
-    let (tenants, _) = page(context, name, "").await?;
-    let found = tenants.into_iter().find(|tenant| tenant.name == name);
-    found.ok_or_else(|| {
-        let name = quote(name.as_bytes());
-        Failure::new(Exit::Error, format!("tenant {name} does not exist"))
-    })
-}
-
-async fn all(context: &Context<'_>) -> Result<Vec<Tenant>, Failure> {
-    let mut tenants: Vec<Tenant> = Vec::new();
-    loop {
-        let last = tenants.last().map(|tenant| tenant.name.clone());
-        let after = last.unwrap_or_default();
-        let (next, more) = page(context, "", &after).await?;
-        tenants.extend(next);
-        if !more {
-            return Ok(tenants);
-        }
-        // Otherwise a faulty server could keep this loop running forever.
-        if tenants.last().is_none_or(|last| last.name <= after) {
-            let text = format!(
-                "the server repeats its list of tenants after {}",
-                quote(after.as_bytes())
-            );
-            return Err(Failure::new(Exit::Error, text));
-        }
-    }
-}
-
-/// One page of the list, and whether there are more.
-async fn page(
-    context: &Context<'_>,
-    name: &str,
-    after: &str,
-) -> Result<(Vec<Tenant>, bool), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| {
-            let request = TenantListRequest {
-                name: name.to_owned(),
-                after: after.to_owned(),
-                limit: PAGE_TENANTS,
-            };
-            async move { link.tenants().tenant_list(request).await }
-        })
-        .await?;
-    Ok((response.tenants, response.more))
-}
-
-async fn update(context: &Context<'_>) -> Result<(), Failure> {
-    let name = only_name(context, "update")?;
-    let line = context.line;
-    let names = line.text("reset-limit").split(',');
+async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Failure> {
     let request = TenantUpdateRequest {
-        limits: limits(line)?,
-        reset_limits: names
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect(),
-        name,
+        limits: limits(&args.limits)?,
+        reset_limits: items(&args.reset_limit).map(str::to_owned).collect(),
+        name: args.name.clone(),
     };
     if request.limits.is_empty() && request.reset_limits.is_empty() {
         return bad_arguments("tenant update needs --limit or --reset-limit");
@@ -285,17 +226,14 @@ async fn update(context: &Context<'_>) -> Result<(), Failure> {
     show(context, response.tenant, &said)
 }
 
-async fn audit(context: &Context<'_>) -> Result<(), Failure> {
-    let line = context.line;
-    no_arguments(context, "tenant audit command requires no arguments")?;
+async fn audit(context: &Context<'_>, filter: &AuditFilter) -> Result<(), Failure> {
     // An empty name is also a condition: it matches unauthenticated requests.
-    let given = |name| line.is_given(name).then(|| line.text(name).to_owned());
     let request = TenantAuditRequest {
-        since: line.text("since").to_owned(),
-        until: line.text("until").to_owned(),
-        principal: given("principal"),
-        rpc: given("rpc"),
-        outcome: line.text("outcome").to_owned(),
+        since: filter.since.clone().unwrap_or_default(),
+        until: filter.until.clone().unwrap_or_default(),
+        principal: filter.principal.clone(),
+        rpc: filter.rpc.clone(),
+        outcome: filter.outcome.clone().unwrap_or_default(),
     };
     let mut pages = context
         .client
@@ -313,13 +251,10 @@ async fn audit(context: &Context<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn rename(context: &Context<'_>) -> Result<(), Failure> {
-    let [name, new_name] = context.line.positional() else {
-        return bad_arguments("tenant rename command requires the old and the new tenant name");
-    };
+async fn rename(context: &Context<'_>, name: &str, new_name: &str) -> Result<(), Failure> {
     let request = TenantRenameRequest {
-        name: text(name, "tenant name")?,
-        new_name: text(new_name, "tenant name")?,
+        name: name.to_owned(),
+        new_name: new_name.to_owned(),
     };
     let response = context
         .client
@@ -332,9 +267,9 @@ async fn rename(context: &Context<'_>) -> Result<(), Failure> {
     show(context, response.tenant, &said)
 }
 
-async fn suspend(context: &Context<'_>) -> Result<(), Failure> {
-    let name = only_name(context, "suspend")?;
-    let mode = match context.line.text("mode") {
+async fn suspend(context: &Context<'_>, name: &str, mode: &str) -> Result<(), Failure> {
+    let said = format!("Tenant {name} is now {mode}\n");
+    let mode = match mode {
         "frozen" => TenantMode::Frozen,
         "read-only" => TenantMode::ReadOnly,
         other => {
@@ -342,13 +277,12 @@ async fn suspend(context: &Context<'_>) -> Result<(), Failure> {
             return bad_arguments(format!("--mode {other}: expected frozen or read-only"));
         }
     };
-    let said = format!("Tenant {name} is now {}\n", context.line.text("mode"));
     set_mode(context, name, mode, said).await
 }
 
 async fn set_mode(
     context: &Context<'_>,
-    name: String,
+    name: &str,
     mode: TenantMode,
     said: String,
 ) -> Result<(), Failure> {
@@ -356,7 +290,7 @@ async fn set_mode(
         .client
         .call(Retry::Unsafe, |link| {
             let request = TenantSetModeRequest {
-                name: name.clone(),
+                name: name.to_owned(),
                 mode: mode.into(),
             };
             async move { link.tenants().tenant_set_mode(request).await }
@@ -365,12 +299,11 @@ async fn set_mode(
     show(context, response.tenant, &said)
 }
 
-async fn delete(context: &Context<'_>) -> Result<(), Failure> {
-    let name = only_name(context, "delete")?;
+async fn delete(context: &Context<'_>, args: &TenantDeleteArgs) -> Result<(), Failure> {
     let request = TenantDeleteRequest {
-        force: context.line.flag("force"),
-        grace_seconds: grace_seconds(context.line)?,
-        name,
+        force: args.force,
+        grace_seconds: grace_seconds(args)?,
+        name: args.name.clone(),
     };
     let response = context
         .client
@@ -392,25 +325,24 @@ async fn delete(context: &Context<'_>) -> Result<(), Failure> {
 }
 
 /// The value of --grace; `None` for the server's default.
-fn grace_seconds(line: &Read) -> Result<Option<i64>, Failure> {
-    if !line.is_given("grace") {
+fn grace_seconds(args: &TenantDeleteArgs) -> Result<Option<i64>, Failure> {
+    let Some(grace) = args.grace else {
         return Ok(None);
-    }
-    let grace = line.duration("grace");
-    let seconds = i64::try_from(grace.as_secs()).ok();
+    };
     // Negative and very short durations would become 0, which removes the data at once.
-    if grace.subsec_nanos() != 0 || line.text("grace").starts_with('-') || seconds.is_none() {
+    if grace.subsec_nanoseconds() != 0 || grace.is_negative() {
         return bad_arguments("--grace takes whole seconds that are not negative");
     }
-    Ok(seconds)
+    Ok(Some(grace.whole_seconds()))
 }
 
-async fn undelete(context: &Context<'_>) -> Result<(), Failure> {
-    let name = only_name(context, "undelete")?;
+async fn undelete(context: &Context<'_>, name: &str) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
-            let request = TenantUndeleteRequest { name: name.clone() };
+            let request = TenantUndeleteRequest {
+                name: name.to_owned(),
+            };
             async move { link.tenants().tenant_undelete(request).await }
         })
         .await?;
@@ -421,51 +353,21 @@ async fn undelete(context: &Context<'_>) -> Result<(), Failure> {
     )
 }
 
-pub(super) fn show(
-    context: &Context<'_>,
-    tenant: Option<Tenant>,
-    said: &str,
-) -> Result<(), Failure> {
-    context.show(Answer::Tenant {
-        tenant: &tenant.unwrap_or_default(),
-        said: Some(said),
-    })
-}
-
-/// The only argument of a command, a tenant's name.
-fn only_name(context: &Context<'_>, command: &str) -> Result<String, Failure> {
-    match context.line.positional() {
-        [name] if !name.is_empty() => text(name, "tenant name"),
-        _ => bad_arguments(format!(
-            "tenant {command} command requires a tenant name as its argument"
-        )),
-    }
-}
-
-/// The CAs of --client-ca in PEM; empty without the flag.
-fn client_ca(line: &Read) -> Result<String, Failure> {
-    match line.is_given("client-ca") {
-        true => certificates_pem(line.text("client-ca")),
-        false => Ok(String::new()),
-    }
-}
-
 /// The values of --limit. The server checks the names.
-fn limits(line: &Read) -> Result<HashMap<String, i64>, Failure> {
-    let given = line.text("limit").split(',');
-    super::limit::parse("--limit", given.filter(|limit| !limit.is_empty()))
+fn limits(given: &TenantLimits) -> Result<HashMap<String, i64>, Failure> {
+    super::limit::parse("--limit", items(&given.limit))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::line_of;
+    use crate::cli::args_of;
 
     #[test]
     fn limits_can_be_repeated_and_joined() {
         let parsed = |flags: &[&str]| {
-            let line = line_of(&[&["tenant", "create", "a"], flags].concat());
-            limits(&line).map_err(|failure| failure.to_string())
+            let args = args_of(flags).unwrap();
+            limits(&args).map_err(|failure| failure.to_string())
         };
         let limits = parsed(&["--limit", "bytes=2", "--limit=keys=-1,leases = 3"]).unwrap();
         let expected = [("bytes", 2), ("keys", -1), ("leases", 3)];
@@ -490,8 +392,8 @@ mod tests {
     #[test]
     fn a_grace_period_is_never_rounded_to_zero() {
         let parsed = |flags: &[&str]| {
-            let line = line_of(&[&["tenant", "delete", "a"], flags].concat());
-            grace_seconds(&line).ok()
+            let args = args_of(&[&["a"], flags].concat()).unwrap();
+            grace_seconds(&args).ok()
         };
         assert_eq!(parsed(&[]), Some(None));
         assert_eq!(parsed(&["--grace", "1h"]), Some(Some(3600)));

@@ -6,16 +6,20 @@ use holdfast_certs::{CaCertificate, Challenge, Consent};
 use holdfast_proto::admin::{Tenant, TenantRegisterClientCasRequest, TenantSetClientCasRequest};
 
 use super::{
-    Context, bad_arguments,
-    tenant::{one, own, show},
+    Context, bad_arguments, items,
     tenant_files::certificates_pem,
-    text,
+    tenant_lookup::{one, own, show},
 };
-use crate::{Exit, Failure, cli::Read, connect::Retry, output};
+use crate::{
+    Exit, Failure,
+    cli::{ClientCaArgs, ConsentArgs},
+    connect::Retry,
+    output,
+};
 
 /// The CAs of a command line, with what proves the consent of their owners.
 pub(super) struct GivenCas {
-    pub(super) pem: String,
+    pem: String,
     pub(super) key_files: Vec<String>,
     accepts_platform_ca: bool,
     proof_pem: String,
@@ -23,25 +27,21 @@ pub(super) struct GivenCas {
 
 impl GivenCas {
     /// These CAs in PEM, with the values of --ca-key and --accept-platform-ca.
-    pub(super) fn new(line: &Read, pem: String) -> GivenCas {
+    pub(super) fn new(args: &ConsentArgs, pem: String) -> GivenCas {
         GivenCas {
             pem,
-            key_files: files(line, "ca-key").map(str::to_owned).collect(),
-            accepts_platform_ca: line.flag("accept-platform-ca"),
+            key_files: items(&args.ca_key).map(str::to_owned).collect(),
+            accepts_platform_ca: args.accept_platform_ca,
             proof_pem: String::new(),
         }
     }
 
-    fn read(line: &Read, file: &[u8]) -> Result<GivenCas, Failure> {
-        let pem = certificates_pem(&text(file, "file name")?)?;
-        Ok(GivenCas::new(line, pem))
-    }
-
-    fn with_proofs(mut self, line: &Read) -> Result<GivenCas, Failure> {
-        self.proof_pem = files(line, "proof")
+    fn read(args: &ClientCaArgs) -> Result<GivenCas, Failure> {
+        let mut cas = GivenCas::new(&args.consent, certificates_pem(&args.pem_file)?);
+        cas.proof_pem = items(&args.proof)
             .map(certificates_pem)
             .collect::<Result<_, _>>()?;
-        Ok(self)
+        Ok(cas)
     }
 
     fn consent(&self, challenge: &str) -> Result<Consent, Failure> {
@@ -113,54 +113,54 @@ impl GivenCas {
     }
 }
 
-pub(super) fn consent(line: &Read) -> Result<(), Failure> {
-    let [challenge, file] = line.positional() else {
-        return bad_arguments("tenant consent command requires a challenge and a PEM file");
-    };
-    let (challenge, cas) = (text(challenge, "challenge")?, GivenCas::read(line, file)?);
-    let consent = cas.consent(&challenge)?;
-    check_uid(line, &consent.challenge)?;
+pub(super) fn consent(
+    challenge: &str,
+    file: &str,
+    args: &ConsentArgs,
+    uid: Option<&str>,
+) -> Result<(), Failure> {
+    let cas = GivenCas::new(args, certificates_pem(file)?);
+    let consent = cas.consent(challenge)?;
+    check_uid(uid, &consent.challenge)?;
     if cas.key_files.is_empty() {
         return output::write_stdout(consent.to_string().as_bytes());
     }
     // The owner must see the text even if the proof goes to a file.
     output::write_stderr(consent.to_string().as_bytes());
-    output::write_stdout(cas.proofs(&challenge)?.as_bytes())
+    output::write_stdout(cas.proofs(challenge)?.as_bytes())
 }
 
 /// The platform's administrator can give the name of the owner's tenant to one that he controls.
-fn check_uid(line: &Read, challenge: &Challenge) -> Result<(), Failure> {
-    match line.text("uid") {
-        "" if challenge.generation == 0 && !line.is_given("uid") => Ok(()),
-        "" => bad_arguments(
+fn check_uid(uid: Option<&str>, challenge: &Challenge) -> Result<(), Failure> {
+    match uid {
+        None if challenge.generation == 0 => Ok(()),
+        None | Some("") => bad_arguments(
             "a tenant that is in use needs --uid: take its UID from your own records, not from the challenge or its sender",
         ),
-        uid if u128::from_str_radix(uid, 16) == Ok(challenge.uid) => Ok(()),
+        Some(uid) if u128::from_str_radix(uid, 16) == Ok(challenge.uid) => Ok(()),
         _ => Err(failed(
             "the challenge is for another tenant than --uid, even if the name is the same: do not issue a proof",
         )),
     }
 }
 
-pub(super) async fn register(context: &Context<'_>) -> Result<(), Failure> {
-    let line = context.line;
-    let [name, file] = line.positional() else {
-        return bad_arguments(
-            "tenant register-client-ca command requires a tenant name and a PEM file",
-        );
-    };
-    let cas = GivenCas::read(line, file)?.with_proofs(line)?;
-    let tenant = one(context, &text(name, "tenant name")?).await?;
+pub(super) async fn register(
+    context: &Context<'_>,
+    name: &str,
+    args: &ClientCaArgs,
+) -> Result<(), Failure> {
+    let cas = GivenCas::read(args)?;
+    let tenant = one(context, name).await?;
     let tenant = cas.register(context, &tenant).await?;
     show(context, tenant, "Client CAs registered\n")
 }
 
-pub(super) async fn set(context: &Context<'_>) -> Result<(), Failure> {
-    let line = context.line;
-    let [file] = line.positional() else {
-        return bad_arguments("tenant set-client-ca command requires a PEM file as its argument");
-    };
-    let cas = GivenCas::read(line, file)?.with_proofs(line)?;
+pub(super) async fn set(
+    context: &Context<'_>,
+    args: &ClientCaArgs,
+    force: bool,
+) -> Result<(), Failure> {
+    let cas = GivenCas::read(args)?;
     let request = TenantSetClientCasRequest {
         proof_pem: match cas.key_files.is_empty() {
             true => cas.proof_pem,
@@ -168,17 +168,13 @@ pub(super) async fn set(context: &Context<'_>) -> Result<(), Failure> {
         },
         client_ca_pem: cas.pem,
         accepts_platform_ca: cas.accepts_platform_ca,
-        force: line.flag("force"),
+        force,
     };
     let response = context.client.call(Retry::Unsafe, |link| {
         let request = request.clone();
         async move { link.tenants().tenant_set_client_cas(request).await }
     });
     show(context, response.await?.tenant, "Client CAs replaced\n")
-}
-
-fn files<'a>(line: &'a Read, flag: &'static str) -> impl Iterator<Item = &'a str> {
-    line.text(flag).split(',').filter(|file| !file.is_empty())
 }
 
 fn failed(error: impl Display) -> Failure {

@@ -1,17 +1,17 @@
 //! token-key list and rotate, through Holdfast's own administration API.
 
+use std::time::Duration;
+
 use holdfast_proto::admin::{ListTokenKeysRequest, RotateTokenKeyRequest};
 
-use super::{Context, bad_arguments, endpoint::ask_each, no_arguments};
+use super::{Context, bad_arguments, endpoint::ask_each};
 use crate::{
     Failure,
     connect::{Link, Retry},
     output::Answer,
 };
 
-pub(super) async fn rotate(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "token-key rotate command requires no arguments")?;
-    let overlap = context.line.duration("overlap");
+pub(super) async fn rotate(context: &Context<'_>, overlap: Duration) -> Result<(), Failure> {
     // Reject fractions of a second: rounded down to 0, they would mean "until the tokens expire".
     let whole = overlap.subsec_nanos() == 0;
     let Some(overlap_seconds) = i64::try_from(overlap.as_secs()).ok().filter(|_| whole) else {
@@ -22,7 +22,7 @@ pub(super) async fn rotate(context: &Context<'_>) -> Result<(), Failure> {
         let request = RotateTokenKeyRequest { overlap_seconds };
         link.admin().rotate_token_key(request).await
     };
-    let (answers, failed) = ask_each(context, "new token key", rotate).await?;
+    let (answers, failed) = ask_each(context, false, "new token key", rotate).await?;
     for answer in &answers {
         context.show(Answer::TokenKeyRotated(answer))?;
     }
@@ -30,7 +30,6 @@ pub(super) async fn rotate(context: &Context<'_>) -> Result<(), Failure> {
 }
 
 pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "token-key list command requires no arguments")?;
     let response = context
         .client
         .call(Retry::Safe, |link| async move {

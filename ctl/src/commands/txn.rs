@@ -2,14 +2,10 @@
 
 use std::io;
 
-use super::{Context, bad_arguments};
+use super::Context;
 use crate::{Failure, connect::Retry, output, output::Answer, txn::read_transaction};
 
-pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
-    if !context.line.positional().is_empty() {
-        return bad_arguments("txn command does not accept argument");
-    }
-    let interactive = context.line.flag("interactive");
+pub(super) async fn run(context: &Context<'_>, interactive: bool) -> Result<(), Failure> {
     let request = read_transaction(io::stdin().lock(), |text| {
         if interactive {
             output::write_stdout(format!("{text}\n").as_bytes())?;

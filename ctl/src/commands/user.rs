@@ -14,10 +14,14 @@ use holdfast_proto::{
     },
 };
 
-use super::{Context, bad_arguments, changed, no_arguments, role, text};
+use super::{
+    Context, bad_arguments, changed,
+    limit::{self, Owner},
+    role,
+};
 use crate::{
     Failure,
-    cli::Read as Line,
+    cli::{UserAddArgs, UserCommand},
     connect::Retry,
     output::{self, Answer},
     terminal,
@@ -27,8 +31,21 @@ use crate::{
 /// has less than 300.
 const MAX_HASH_BYTES: usize = 1024;
 
-pub(super) async fn add(context: &Context<'_>) -> Result<(), Failure> {
-    let request = add_request(context.line)?;
+pub(super) async fn run(context: &Context<'_>, command: &UserCommand) -> Result<(), Failure> {
+    match command {
+        UserCommand::Add(args) => add(context, args).await,
+        UserCommand::Delete { name } => delete(context, name).await,
+        UserCommand::Get { name, detail } => get(context, name, *detail).await,
+        UserCommand::GrantRole { name, role } => grant_role(context, name, role).await,
+        UserCommand::Limit(args) => limit::run(context, Owner::User, args).await,
+        UserCommand::List => list(context).await,
+        UserCommand::Passwd { name, interactive } => passwd(context, name, *interactive).await,
+        UserCommand::RevokeRole { name, role } => revoke_role(context, name, role).await,
+    }
+}
+
+async fn add(context: &Context<'_>, args: &UserAddArgs) -> Result<(), Failure> {
+    let request = add_request(args)?;
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
@@ -40,28 +57,22 @@ pub(super) async fn add(context: &Context<'_>) -> Result<(), Failure> {
     changed(context, response.header, said)
 }
 
-fn add_request(line: &Line) -> Result<AuthUserAddRequest, Failure> {
-    let [name] = line.positional() else {
-        return bad_arguments("user add command requires user name as its argument");
-    };
-    let name = text(name, "user name")?;
+fn add_request(args: &UserAddArgs) -> Result<AuthUserAddRequest, Failure> {
+    let name = args.name.clone();
     let mut request = AuthUserAddRequest {
         options: Some(UserAddOptions { no_password: false }),
         ..AuthUserAddRequest::default()
     };
-    let (given, hash_file) = (
-        line.text("new-user-password"),
-        line.text("password-hash-file"),
-    );
+    let (given, hash_file) = (&args.new_user_password, &args.password_hash_file);
     if !hash_file.is_empty() {
-        if line.flag("no-password") || !given.is_empty() {
+        if args.no_password || !given.is_empty() {
             return bad_arguments(
                 "--password-hash-file cannot be used with --new-user-password or --no-password",
             );
         }
         request.name = name;
         request.hashed_password = hash_of(hash_file)?;
-    } else if line.flag("no-password") {
+    } else if args.no_password {
         request.name = name;
         request.options = Some(UserAddOptions { no_password: true });
     } else if !given.is_empty() {
@@ -74,7 +85,7 @@ fn add_request(line: &Line) -> Result<AuthUserAddRequest, Failure> {
         request.name = name.to_owned();
         request.password = password.to_owned();
     } else {
-        request.password = new_password(line, &name)?;
+        request.password = new_password(args.interactive, &name)?;
         request.name = name;
     }
     Ok(request)
@@ -107,9 +118,9 @@ fn hash_of(path: &str) -> Result<String, Failure> {
 }
 
 /// Prompts twice for the new password of a user, or reads it from a line of standard input.
-fn new_password(line: &Line, user: &str) -> Result<String, Failure> {
+fn new_password(interactive: bool, user: &str) -> Result<String, Failure> {
     let nothing = || bad_arguments("empty password");
-    if !line.flag("interactive") {
+    if !interactive {
         return match terminal::line(&mut io::stdin().lock())? {
             // etcdctl accepts end of input as an empty password; here it is an error, because a
             // pipe may have failed.
@@ -131,14 +142,10 @@ fn new_password(line: &Line, user: &str) -> Result<String, Failure> {
     }
 }
 
-pub(super) async fn passwd(context: &Context<'_>) -> Result<(), Failure> {
-    let [name] = context.line.positional() else {
-        return bad_arguments("user passwd command requires user name as its argument");
-    };
-    let name = text(name, "user name")?;
+async fn passwd(context: &Context<'_>, name: &str, interactive: bool) -> Result<(), Failure> {
     let request = AuthUserChangePasswordRequest {
-        password: new_password(context.line, &name)?,
-        name,
+        password: new_password(interactive, name)?,
+        name: name.to_owned(),
         ..AuthUserChangePasswordRequest::default()
     };
     let response = context
@@ -151,36 +158,32 @@ pub(super) async fn passwd(context: &Context<'_>) -> Result<(), Failure> {
     changed(context, response.header, "Password updated\n")
 }
 
-pub(super) async fn delete(context: &Context<'_>) -> Result<(), Failure> {
-    let [name] = context.line.positional() else {
-        return bad_arguments("user delete command requires user name as its argument");
-    };
-    let name = text(name, "user name")?;
+async fn delete(context: &Context<'_>, name: &str) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
-            let request = AuthUserDeleteRequest { name: name.clone() };
+            let request = AuthUserDeleteRequest {
+                name: name.to_owned(),
+            };
             async move { link.auth().user_delete(request).await }
         })
         .await?;
     changed(context, response.header, format!("User {name} deleted\n"))
 }
 
-pub(super) async fn get(context: &Context<'_>) -> Result<(), Failure> {
-    let [name] = context.line.positional() else {
-        return bad_arguments("user get command requires user name as its argument");
-    };
-    let name = text(name, "user name")?;
+async fn get(context: &Context<'_>, name: &str, detail: bool) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Safe, |link| {
-            let request = AuthUserGetRequest { name: name.clone() };
+            let request = AuthUserGetRequest {
+                name: name.to_owned(),
+            };
             async move { link.auth().user_get(request).await }
         })
         .await?;
-    if !context.line.flag("detail") {
+    if !detail {
         return context.show(Answer::User {
-            name: &name,
+            name,
             response: &response,
         });
     }
@@ -192,8 +195,7 @@ pub(super) async fn get(context: &Context<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
-    no_arguments(context, "user list command requires no arguments")?;
+async fn list(context: &Context<'_>) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Safe, |link| async move {
@@ -203,17 +205,11 @@ pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
     context.show(Answer::Users(&response))
 }
 
-pub(super) async fn grant_role(context: &Context<'_>) -> Result<(), Failure> {
-    let [user, role] = context.line.positional() else {
-        return bad_arguments(
-            "user grant command requires user name and role name as its argument",
-        );
-    };
-    let (user, role) = (text(user, "user name")?, text(role, "role name")?);
+async fn grant_role(context: &Context<'_>, user: &str, role: &str) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
-            let (user, role) = (user.clone(), role.clone());
+            let (user, role) = (user.to_owned(), role.to_owned());
             let request = AuthUserGrantRoleRequest { user, role };
             async move { link.auth().user_grant_role(request).await }
         })
@@ -222,15 +218,11 @@ pub(super) async fn grant_role(context: &Context<'_>) -> Result<(), Failure> {
     changed(context, response.header, said)
 }
 
-pub(super) async fn revoke_role(context: &Context<'_>) -> Result<(), Failure> {
-    let [user, role] = context.line.positional() else {
-        return bad_arguments("user revoke-role requires user name and role name as its argument");
-    };
-    let (user, role) = (text(user, "user name")?, text(role, "role name")?);
+async fn revoke_role(context: &Context<'_>, user: &str, role: &str) -> Result<(), Failure> {
     let response = context
         .client
         .call(Retry::Unsafe, |link| {
-            let (name, role) = (user.clone(), role.clone());
+            let (name, role) = (user.to_owned(), role.to_owned());
             let request = AuthUserRevokeRoleRequest { name, role };
             async move { link.auth().user_revoke_role(request).await }
         })
@@ -244,11 +236,11 @@ mod tests {
     use std::io::Write;
 
     use super::*;
-    use crate::cli::line_of;
+    use crate::cli::args_of;
 
     fn request(arguments: &[&str]) -> Result<AuthUserAddRequest, String> {
-        let line = line_of(&[&["user", "add"], arguments].concat());
-        add_request(&line).map_err(|failure| failure.to_string())
+        let request = args_of(arguments).and_then(|args| add_request(&args));
+        request.map_err(|failure| failure.to_string().lines().take(1).collect())
     }
 
     #[test]
@@ -276,12 +268,9 @@ mod tests {
         for (arguments, text) in [
             (
                 &[][..],
-                "user add command requires user name as its argument",
+                "the following required arguments were not provided:",
             ),
-            (
-                &["a", "b"],
-                "user add command requires user name as its argument",
-            ),
+            (&["a", "b"], "too many arguments"),
             (&[":pw"], "empty user name is not allowed"),
         ] {
             assert_eq!(request(arguments).unwrap_err(), text, "{arguments:?}");

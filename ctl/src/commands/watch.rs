@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     io::{self, BufRead},
     os::unix::{ffi::OsStrExt, process::ExitStatusExt},
     process::{Command, ExitStatus},
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     Exit, Failure,
-    cli::{WATCH, read},
+    cli::{WatchArgs, parse_words},
     connect::Link,
     failure::{is_misconfigured, status_text},
     go_syntax::{quote, split_arguments},
@@ -39,9 +39,9 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// The watch id of responses that concern the whole stream.
 const ALL_WATCHES: i64 = -1;
 
-pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
+pub(super) async fn run(context: &Context<'_>, args: &WatchArgs) -> Result<(), Failure> {
     let preset = Preset::from_environment()?;
-    let interactive = context.line.flag("interactive");
+    let interactive = args.interactive;
     let mut session = Session {
         context,
         preset,
@@ -54,7 +54,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
         requests: None,
     };
     if !interactive {
-        let order = WatchOrder::from_line(context.line, &session.preset)?;
+        let order = WatchOrder::new(args, &session.preset)?;
         session.add(order);
     }
     // Connect first: the password prompt must read standard input before the watch lines are read
@@ -355,11 +355,10 @@ impl Session<'_> {
                     ));
                     return Ok(());
                 }
-                let line = read(&WATCH, &[], rest).map_err(|failure| {
-                    let text = failure.text().unwrap_or_default();
-                    Failure::new(Exit::BadArguments, text.lines().next().unwrap_or_default())
-                })?;
-                let order = WatchOrder::from_line(&line, &self.preset)?;
+                let words = rest.iter().map(|word| OsStr::from_bytes(word));
+                let args = parse_words("watch", words)
+                    .map_err(|failure| failure.with_exit(Exit::BadArguments))?;
+                let order = WatchOrder::new(&args, &self.preset)?;
                 self.add(order);
             }
             Some((name, _)) if name == b"progress" => {
@@ -372,14 +371,14 @@ impl Session<'_> {
 }
 
 /// Runs the user's command for one event and waits until it exits.
-async fn execute(command: &[Vec<u8>], event: &Event, revision: i64) -> Result<(), Failure> {
-    let shown: Vec<String> = command.iter().map(|argument| quote(argument)).collect();
+async fn execute(command: &[OsString], event: &Event, revision: i64) -> Result<(), Failure> {
+    let shown: Vec<String> = command.iter().map(|word| quote(word.as_bytes())).collect();
     let failed = |reason: String| {
         let text = format!("command [{}] error ({reason})\n", shown.join(" "));
         output::write_stderr(text.as_bytes());
         Failure::reported(Exit::Error)
     };
-    let mut arguments = command.iter().map(|argument| OsStr::from_bytes(argument));
+    let mut arguments = command.iter();
     let Some(program) = arguments.next() else {
         return Ok(());
     };

@@ -1,18 +1,18 @@
-//! Parses the arguments and flags of `watch`.
+//! Builds the request of `watch` from its arguments and the environment.
 
-use std::os::unix::ffi::OsStringExt;
+use std::{ffi::OsString, os::unix::ffi::OsStringExt};
 
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
 
 use super::{bad_arguments, kv::prefix_range};
-use crate::{Failure, cli::Read, go_syntax::quote};
+use crate::{Failure, cli::WatchArgs, go_syntax::quote};
 
 /// A watch request, and the command to run for each event; empty for no command.
 #[derive(Debug)]
 pub(super) struct WatchOrder {
     pub(super) create: WatchCreateRequest,
-    pub(super) exec: Vec<Vec<u8>>,
+    pub(super) exec: Vec<OsString>,
 }
 
 /// Key and range end from the environment; empty if not set.
@@ -40,13 +40,10 @@ impl Preset {
 }
 
 impl WatchOrder {
-    /// Parses `[key] [range_end] [-- command]` and the flags of `watch`.
-    pub(super) fn from_line(line: &Read, preset: &Preset) -> Result<WatchOrder, Failure> {
-        let (arguments, exec) = line.around_dashes();
-        if exec.is_some_and(<[_]>::is_empty) {
-            return bad_arguments("bad number of arguments (found separator --, but no commands)");
-        }
-        let (key, range_end) = match arguments {
+    pub(super) fn new(args: &WatchArgs, preset: &Preset) -> Result<WatchOrder, Failure> {
+        let arguments = args.key.iter().chain(&args.range_end).cloned();
+        let arguments: Vec<_> = arguments.map(OsString::into_vec).collect();
+        let (key, range_end) = match arguments.as_slice() {
             [] if !preset.key.is_empty() => {
                 let end = Some(&preset.range_end).filter(|end| !end.is_empty());
                 (&preset.key, end)
@@ -60,7 +57,7 @@ impl WatchOrder {
             [key, end] => (key, Some(end)),
             _ => return bad_arguments("bad number of arguments"),
         };
-        let (key, range_end) = match (line.flag("prefix"), range_end) {
+        let (key, range_end) = match (args.prefix, range_end) {
             (true, Some(_)) => {
                 return bad_arguments("`range_end` and `--prefix` are mutually exclusive");
             }
@@ -74,12 +71,12 @@ impl WatchOrder {
             create: WatchCreateRequest {
                 key,
                 range_end,
-                start_revision: line.int("rev"),
-                progress_notify: line.flag("progress-notify"),
-                prev_kv: line.flag("prev-kv"),
+                start_revision: args.rev,
+                progress_notify: args.progress_notify,
+                prev_kv: args.prev_kv,
                 ..WatchCreateRequest::default()
             },
-            exec: exec.unwrap_or_default().to_vec(),
+            exec: args.command.clone(),
         })
     }
 }
@@ -87,12 +84,11 @@ impl WatchOrder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{WATCH, read};
+    use crate::cli::args_of;
 
     fn order(arguments: &[&str], preset: &Preset) -> Result<WatchOrder, String> {
-        let arguments: Vec<Vec<u8>> = arguments.iter().map(|a| a.as_bytes().to_vec()).collect();
-        let line = read(&WATCH, &[], &arguments).unwrap();
-        WatchOrder::from_line(&line, preset).map_err(|failure| failure.to_string())
+        let order = args_of(arguments).and_then(|args| WatchOrder::new(&args, preset));
+        order.map_err(|failure| failure.to_string().lines().take(1).collect())
     }
 
     #[test]
@@ -114,14 +110,11 @@ mod tests {
             let order = order(arguments, preset).unwrap();
             assert_eq!(order.create.key, key, "{arguments:?}");
             assert_eq!(order.create.range_end, end, "{arguments:?}");
-            assert_eq!(
-                order.exec,
-                exec.iter().map(|a| a.as_bytes()).collect::<Vec<_>>()
-            );
+            assert_eq!(order.exec, exec);
         }
         for (arguments, preset, error) in [
             (&[][..], &none, "bad number of arguments"),
-            (&["a", "b", "c"], &none, "bad number of arguments"),
+            (&["a", "b", "c"], &none, "too many arguments"),
             (
                 &["a", "--"],
                 &none,

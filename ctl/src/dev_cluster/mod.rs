@@ -9,11 +9,10 @@ mod plan;
 mod process;
 
 use std::{
-    ffi::OsStr,
     fmt::Display,
     fs::{self, DirBuilder, File, OpenOptions},
     io::{Read as _, Write as _},
-    os::unix::{ffi::OsStrExt, fs::DirBuilderExt, fs::OpenOptionsExt},
+    os::unix::{fs::DirBuilderExt, fs::OpenOptionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -31,7 +30,7 @@ use self::{
 };
 use crate::{
     Exit, Failure,
-    cli::{Globals, Read},
+    cli::{DevClusterArgs, Globals},
     connect::Client,
     output, server_program,
     signals::Signals,
@@ -51,10 +50,10 @@ const STOP_DEADLINE: Duration = Duration::from_secs(30);
 const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a cluster until a signal arrives or the last member exits.
-pub(crate) async fn run(line: &Read) -> Result<(), Failure> {
-    let program = server_program::find(line.text("holdfast"))?;
+pub(crate) async fn run(args: &DevClusterArgs) -> Result<(), Failure> {
+    let program = server_program::find(&args.server.holdfast)?;
     let mut signals = Signals::new()?;
-    let site = Site::open(line)?;
+    let site = Site::open(args)?;
     let (access, mut processes) = site.start(&program)?;
     let globals = globals(&site.members, &access)?;
     let client = Client::new(&globals)?;
@@ -214,25 +213,24 @@ struct Site {
 }
 
 impl Site {
-    fn open(line: &Read) -> Result<Site, Failure> {
-        let members = match line.positional() {
-            [] => None,
-            [count] => Some(number(count).ok_or_else(|| {
+    fn open(args: &DevClusterArgs) -> Result<Site, Failure> {
+        let members = match &args.members {
+            None => None,
+            Some(count) => Some(number(count).ok_or_else(|| {
                 bad(format!(
                     "the number of members must be 1 to {}",
                     plan::MAX_MEMBERS
                 ))
             })?),
-            _ => return Err(bad("dev-cluster takes one argument, the number of members")),
         };
-        let base_port = match line.is_given("base-port") {
-            false => None,
-            true => match u16::try_from(line.int("base-port")) {
+        let base_port = match args.base_port {
+            None => None,
+            Some(port) => match u16::try_from(port) {
                 Ok(port) => Some(port),
                 Err(_) => return Err(bad("--base-port must be a port number")),
             },
         };
-        let dir = Path::new(line.text("dir"));
+        let dir = Path::new(&args.dir);
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -354,8 +352,7 @@ fn globals(members: &[Member], access: &Access) -> Result<Globals, Failure> {
     ))
 }
 
-fn number(text: &[u8]) -> Option<u8> {
-    let text = OsStr::from_bytes(text).to_str()?;
+fn number(text: &str) -> Option<u8> {
     let plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     plain.then(|| text.parse().ok()).flatten()
 }

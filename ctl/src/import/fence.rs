@@ -11,7 +11,7 @@ use holdfast_proto::{
 use super::{failed, migrate::Migration, say, side::Side};
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, MigrateArgs},
 };
 
 /// The member id of the alarm, which tells it from a real one.
@@ -33,8 +33,12 @@ pub(super) async fn fence(
 }
 
 /// Lifts the fence of the store that the global flags name.
-pub(crate) async fn unfence(globals: &Globals, line: &Read) -> Result<(), Failure> {
-    let source = Side::connect("source", globals, line).await?;
+pub(crate) async fn unfence(
+    globals: &Globals,
+    args: &MigrateArgs,
+    target_is_abandoned: bool,
+) -> Result<(), Failure> {
+    let source = Side::connect("source", globals, &args.retry).await?;
     let target = source
         .status_if_holdfast()
         .await?
@@ -48,7 +52,7 @@ pub(crate) async fn unfence(globals: &Globals, line: &Read) -> Result<(), Failur
             "this store is not fenced. Name the source with --endpoints and the credentials of its root",
         ));
     }
-    if !line.flag("target-is-abandoned") {
+    if !target_is_abandoned {
         return Err(failed(format!(
             "the source is fenced for {}, which may be open for writes. Delete or stop it, then give --target-is-abandoned",
             target.as_deref().unwrap_or("a target").escape_debug()

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{FinishArgs, Globals, MigrateArgs},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -68,13 +68,13 @@ impl LastChanges<'_> {
     async fn wait_for_quiet(
         &mut self,
         migration: &Migration<'_>,
-        line: &Read,
+        args: &FinishArgs,
     ) -> Result<Vec<LeaseTimes>, Failure> {
         let begun = Instant::now();
         loop {
             self.catch_up().await?;
             let (revision, at) = self.last_change;
-            if !line.flag("no-fence") || at.elapsed() >= line.duration("quiet-period") {
+            if !args.no_fence || at.elapsed() >= args.quiet_period {
                 let used = self.leased.values().copied().collect();
                 let leases = leases::read(self.source, &migration.map, &used).await?;
                 self.catch_up().await?;
@@ -82,7 +82,7 @@ impl LastChanges<'_> {
                     return Ok(leases);
                 }
             }
-            if self.last_change.1.duration_since(begun) >= line.duration("wait") {
+            if self.last_change.1.duration_since(begun) >= args.wait {
                 return Err(failed(format!(
                     "the source is still being written, last at revision {}. Stop its clients, or point them to the target, and run this command again",
                     self.last_change.0
@@ -98,19 +98,19 @@ impl LastChanges<'_> {
         migration: &Migration<'_>,
         status: &ImportStatusResponse,
         state: &mut State,
-        line: &Read,
+        args: &FinishArgs,
     ) -> Result<i64, Failure> {
-        match line.flag("no-fence") {
+        match args.no_fence {
             true => say("Waiting until nobody writes to the source.")?,
             false => fence(migration, status).await?,
         }
-        let mut leases = self.wait_for_quiet(migration, line).await?;
+        let mut leases = self.wait_for_quiet(migration, args).await?;
         if !migration.map.is_partial() && have_users_changed(migration, state).await? {
             say("Saving another snapshot, because users or roles may have changed.")?;
             let backup = migration.download(state).await?;
             users::check_protection(&migration.target, backup.contents.users().is_enabled).await?;
             migration.copy_users(&backup, state).await?;
-            leases = self.wait_for_quiet(migration, line).await?;
+            leases = self.wait_for_quiet(migration, args).await?;
         }
         let revision = leases::finish_with(&migration.target, &leases).await?;
         let revision = revision.unwrap_or(self.follower.revision);
@@ -124,9 +124,13 @@ impl LastChanges<'_> {
 }
 
 /// Compares both sides, fences the source, takes the last changes, and opens the target for writes.
-pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, line).await?;
-    let status = target.checked_status(line).await?;
+pub(crate) async fn finish(
+    globals: &Globals,
+    sides: &MigrateArgs,
+    args: &FinishArgs,
+) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, &sides.retry).await?;
+    let status = target.checked_status(&sides.to_tenant).await?;
     match status.phase() {
         ImportPhase::Following => {}
         ImportPhase::Copying => {
@@ -141,9 +145,9 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
             )));
         }
     }
-    let mut state = State::load(line, &status)?;
+    let mut state = State::load(sides, &status)?;
     let source = state.source(globals);
-    let migration = Migration::connect(target, &source, &state, line).await?;
+    let migration = Migration::connect(target, &source, &state, sides).await?;
     copy::check_target(&status, &migration.source_id)?;
     migration.adopt(&status, &mut state).await?;
     let Migration {
@@ -152,7 +156,7 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
         map,
         ..
     } = &migration;
-    let is_fenced = !line.flag("no-fence");
+    let is_fenced = !args.no_fence;
     if is_fenced && map.is_partial() {
         return Err(failed(
             "one prefix cannot be fenced. Stop its clients or revoke their permissions, then give --no-fence",
@@ -175,7 +179,7 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
     ))?;
     changes.leased = compared.leases;
     let revision = match changes
-        .open_target(&migration, &status, &mut state, line)
+        .open_target(&migration, &status, &mut state, args)
         .await
     {
         Err(failure) if is_fenced => {
@@ -188,7 +192,7 @@ pub(crate) async fn finish(globals: &Globals, line: &Read) -> Result<(), Failure
         return Ok(());
     }
     let used = changes.leased.into_values().collect();
-    report_late_changes(&migration, revision, &used, line).await
+    report_late_changes(&migration, revision, &used, args).await
 }
 
 /// Changes of users and roles have no events. etcd 3.4 does not tell their revision either.
@@ -213,9 +217,9 @@ async fn report_late_changes(
     Migration { source, map, .. }: &Migration<'_>,
     revision: i64,
     used: &BTreeSet<i64>,
-    line: &Read,
+    args: &FinishArgs,
 ) -> Result<(), Failure> {
-    say(match line.flag("no-fence") {
+    say(match args.no_fence {
         true => {
             "The source is not fenced, and the target lacks all its later writes. Make sure that no client uses it."
         }
@@ -226,7 +230,7 @@ async fn report_late_changes(
     let (mut follower, begun) = (Follower::after(source, map, revision), Instant::now());
     let mut renewals = leases::Renewals::default();
     loop {
-        let is_last = begun.elapsed() >= line.duration("observe");
+        let is_last = begun.elapsed() >= args.observe;
         let now = source.header().await?.revision;
         while follower.revision < now {
             if let Some(row) = follower.next(POLL_INTERVAL).await?.first() {

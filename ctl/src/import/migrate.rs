@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, MigrateArgs, StartArgs},
     failure::status_text,
     part_file::PartFile,
 };
@@ -45,10 +45,10 @@ impl<'a> Migration<'a> {
         target: Side<'a>,
         source: &'a Globals,
         state: &State,
-        line: &Read,
+        args: &MigrateArgs,
     ) -> Result<Migration<'a>, Failure> {
         let (source, map) = (
-            Side::connect("source", source, line).await?,
+            Side::connect("source", source, &args.retry).await?,
             state.key_map(),
         );
         let mut source_id = format!("cluster {:x}", source.header().await?.cluster_id);
@@ -156,7 +156,7 @@ impl<'a> Migration<'a> {
         &self,
         status: &ImportStatusResponse,
         state: &mut State,
-        line: &Read,
+        start: &StartArgs,
     ) -> Result<(), Failure> {
         let path = state.snapshot_path();
         // The source may have compacted since, so only the same snapshot is sure to fit.
@@ -171,7 +171,8 @@ impl<'a> Migration<'a> {
         };
         users::check_protection(&self.target, backup.contents.users().is_enabled).await?;
         if status.phase() == ImportPhase::None {
-            preflight::check(self, status, &backup, line).await?;
+            let etcd = self.is_from_etcd.then(|| self.source.globals());
+            preflight::check(&self.target, status, &backup, &self.map, etcd, start).await?;
         }
         let (backup, begun) = (Arc::new(backup), Instant::now());
         let (revision, compacted) = backup.contents.revisions();
@@ -208,16 +209,20 @@ impl<'a> Migration<'a> {
 }
 
 /// Copies the source, or continues that, and then follows it.
-pub(crate) async fn start(globals: &Globals, line: &Read) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, line).await?;
-    let status = target.checked_status(line).await?;
-    let mut state = State::load(line, &status)?;
+pub(crate) async fn start(
+    globals: &Globals,
+    args: &MigrateArgs,
+    start: &StartArgs,
+) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, &args.retry).await?;
+    let status = target.checked_status(&args.to_tenant).await?;
+    let mut state = State::load(args, &status)?;
     let source = state.source(globals);
-    let migration = Migration::connect(target, &source, &state, line).await?;
+    let migration = Migration::connect(target, &source, &state, args).await?;
     copy::check_target(&status, &migration.source_id)?;
     migration.adopt(&status, &mut state).await?;
     if status.phase() != ImportPhase::Following {
-        migration.copy(&status, &mut state, line).await?;
+        migration.copy(&status, &mut state, start).await?;
     }
     state.remove_snapshot()?;
     say(format!(

@@ -8,10 +8,10 @@ use holdfast_backup_file::{
 use holdfast_proto::admin::ImportStatusResponse;
 use serde_json::Value;
 
-use super::{failed, keys::KeyMap, migrate::Migration, rows::BATCH_ROWS, say, users};
+use super::{failed, keys::KeyMap, rows::BATCH_ROWS, say, side::Side, users};
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, StartArgs},
     commands::Pages,
 };
 
@@ -71,18 +71,21 @@ pub(super) fn report(problems: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Checks a migration that has not begun. `backup` is a snapshot of its source.
+/// Checks a migration that has not begun. `backup` is a snapshot of its source, and `etcd` is that
+/// source unless it is a Holdfast.
 pub(super) async fn check(
-    migration: &Migration<'_>,
-    target: &ImportStatusResponse,
+    target: &Side<'_>,
+    status: &ImportStatusResponse,
     backup: &Backup,
-    line: &Read,
+    map: &KeyMap,
+    etcd: Option<&Globals>,
+    args: &StartArgs,
 ) -> Result<(), Failure> {
-    let (is_whole, source_users) = (!migration.map.is_partial(), backup.contents.users());
-    let (mut needs, too_large) = measure(backup, &migration.map)
+    let (is_whole, source_users) = (!map.is_partial(), backup.contents.users());
+    let (mut needs, too_large) = measure(backup, map)
         .map_err(|error| failed(format!("cannot read the snapshot again: {error}")))?;
     if is_whole {
-        let mut names = users::names(&migration.target).await?;
+        let mut names = users::names(target).await?;
         names
             .users
             .extend(source_users.users.into_iter().map(|user| user.name));
@@ -95,23 +98,23 @@ pub(super) async fn check(
             needs.at_least(limit, backup.contents.records.leases.len());
         }
     }
-    let mut problems = needs.unmet(target);
+    let mut problems = needs.unmet(status);
     problems.extend(too_large.map(|revision| {
         format!("Revision {revision} changes more than {HELD_BYTES_MAX} bytes. Compact the source above it.")
     }));
     let brings_users = is_whole && source_users.is_enabled;
-    if !brings_users
-        && !line.flag("accept-missing-users")
-        && users::is_protected(&migration.target).await?
-    {
+    if !brings_users && !args.accept_missing_users && users::is_protected(target).await? {
         problems.push(
             "Authentication is on in the target, but the clients bring no users from the source. They will get `permission denied`. \
              Create a user with a role for the common name of each client certificate, then give --accept-missing-users."
                 .to_owned(),
         );
     }
-    if is_whole && migration.is_from_etcd && !line.flag("leave-v2-keys") {
-        problems.extend(v2_problem(migration.source.globals()).await?.map(|problem| {
+    if is_whole
+        && let Some(source) = etcd
+        && !args.leave_v2_keys
+    {
+        problems.extend(v2_problem(source).await?.map(|problem| {
             format!("{problem}. They do not move: copy them through the v2 API, and give --leave-v2-keys.")
         }));
     }

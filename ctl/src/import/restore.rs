@@ -1,6 +1,6 @@
 //! snapshot restore --to-tenant
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use holdfast_backup_file::{Backup, HashCheck};
 use holdfast_proto::admin::ImportPhase;
@@ -14,25 +14,29 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, SnapshotRestoreArgs},
 };
 
 /// Imports a snapshot into a new tenant of a running cluster.
-pub(crate) async fn restore(globals: &Globals, line: &Read, path: &Path) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, line).await?;
-    let status = target.checked_status(line).await?;
-    let check = match line.flag("skip-hash-check") {
+pub(crate) async fn restore(
+    globals: &Globals,
+    args: &SnapshotRestoreArgs,
+    tenant: &str,
+) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, &args.retry).await?;
+    let status = target.checked_status(tenant).await?;
+    let check = match args.snapshot.skip_hash_check {
         true => HashCheck::Skipped,
         false => HashCheck::Required,
     };
-    let mut backup = copy::open(path, check).await?;
-    check_single_tenant(line, &backup)?;
+    let mut backup = copy::open(args.snapshot.file.as_ref(), check).await?;
+    check_single_tenant(args, &backup)?;
     let (hash, before) = (backup.contents.hash, backup.contents.revisions());
     let source = format!("snapshot {hash:x} at revision {}", before.0);
     copy::check_target(&status, &source)?;
     let bump = backup
         .contents
-        .bump_revision(line.int("bump-revision"), line.flag("mark-compacted"));
+        .bump_revision(args.bump.bump_revision, args.bump.mark_compacted);
     bump.map_err(|error| failed(error.to_string()))?;
     let (source_users, mut own) = (backup.contents.users(), Imported::default());
     let foreign = match status.phase() {
@@ -59,15 +63,16 @@ pub(crate) async fn restore(globals: &Globals, line: &Read, path: &Path) -> Resu
 }
 
 /// Refuses to import `default` from a platform's snapshot if the user may mean another tenant.
-fn check_single_tenant(line: &Read, backup: &Backup) -> Result<(), Failure> {
+fn check_single_tenant(args: &SnapshotRestoreArgs, backup: &Backup) -> Result<(), Failure> {
     let platform = backup
         .platform()
         .map_err(|error| failed(error.to_string()))?;
     let has_others = platform.is_some_and(|platform| platform.others().next().is_some());
-    let decrypts = ["backup-key-file", "exclude", "output"]
-        .iter()
-        .any(|name| line.is_given(name));
-    match (line.text("tenant"), has_others, decrypts) {
+    let snapshot = &args.snapshot;
+    let decrypts =
+        snapshot.backup_key_file.is_some() || !snapshot.exclude.is_empty() || args.output.is_some();
+    let tenant = snapshot.tenant.as_deref().unwrap_or_default();
+    match (tenant, has_others, decrypts) {
         ("default", _, false) | ("", false, false) => Ok(()),
         _ => Err(failed(
             "--to-tenant needs the snapshot of one tenant. Of a platform's snapshot, choose --tenant=default, or first save another tenant with --tenant, --backup-key-file and --output".to_owned(),

@@ -29,27 +29,26 @@ use super::{
 };
 use crate::{
     Exit, Failure,
-    cli::{Globals, Read},
-    server_program,
+    cli::{Globals, RollbackArgs},
+    server_program::{self, flag},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Replaces the keys of the caller's tenant by those of a backup.
-pub(crate) async fn rollback(globals: &Globals, line: &Read) -> Result<(), Failure> {
-    let given = ["snapshot", "backup-url", "at", "revision"].map(|name| line.is_given(name));
-    let (
-        [name],
-        [true, false, false, false] | [false, true, true, false] | [false, true, false, true],
-    ) = (line.positional(), given)
+pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(), Failure> {
+    let ((Some(_), None, None, None)
+    | (None, Some(_), Some(_), None)
+    | (None, Some(_), None, Some(_))) = (&args.snapshot, &args.backup_url, &args.at, args.revision)
     else {
-        let text = "tenant rollback needs <tenant name>, and either --snapshot, or --backup-url with --at or --revision";
+        let text =
+            "tenant rollback needs either --snapshot, or --backup-url with --at or --revision";
         return Err(Failure::new(Exit::BadArguments, text));
     };
-    let target = Side::connect("target", globals, line).await?;
+    let target = Side::connect("target", globals, &args.retry).await?;
     let status = target.status().await?;
     let tenant = &status.tenant;
-    if tenant.as_bytes() != name {
+    if *tenant != args.name {
         return Err(failed(format!(
             "the credentials are of tenant {tenant:?}. Only the root of a tenant can roll it back"
         )));
@@ -57,12 +56,12 @@ pub(crate) async fn rollback(globals: &Globals, line: &Read) -> Result<(), Failu
         return Err(failed(format!(
             "tenant {tenant:?} is fenced, or in an import or a rollback"
         )));
-    } else if line.flag("with-users") && !["", "root"].contains(&&*status.user) {
+    } else if args.with_users && !["", "root"].contains(&&*status.user) {
         return Err(failed(
             "--with-users would delete your own user. Run it as root",
         ));
     }
-    let backup = open(&status, line).await?;
+    let backup = open(&status, args).await?;
     if backup.contents.revisions().0 <= 1 {
         return Err(failed(
             "the backup is from before the tenant's first write, or the end of its import",
@@ -70,13 +69,13 @@ pub(crate) async fn rollback(globals: &Globals, line: &Read) -> Result<(), Failu
     }
     let id = rand::random_range(1..=u64::MAX);
     let parts = stage(&target, &status, &backup, id).await?;
-    let revision = commit(&target, ImportCommitRequest { id, parts }, line).await?;
+    let revision = commit(&target, ImportCommitRequest { id, parts }, args).await?;
     say(format!(
         "Tenant {tenant:?} has the {} keys of revision {} again, at revision {revision}.",
         backup.contents.keys,
         backup.contents.revisions().0
     ))?;
-    if line.flag("with-users") {
+    if args.with_users {
         let replaced = users::replace(&target, &backup.contents.users()).await;
         let advice = "Users and roles are restored only in part. Run the command again";
         replaced.map_err(|failure| failure.wrapped(|text| format!("{text}. {advice}")))?;
@@ -85,11 +84,11 @@ pub(crate) async fn rollback(globals: &Globals, line: &Read) -> Result<(), Failu
 }
 
 /// Verifies the tenant's part of the backup.
-async fn open(status: &ImportStatusResponse, line: &Read) -> Result<Backup, Failure> {
-    if line.is_given("snapshot") {
-        let path = line.text("snapshot");
+async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Backup, Failure> {
+    if let Some(path) = &args.snapshot {
+        let key_file = args.backup_key_file.as_deref().unwrap_or_default();
         let whole = copy::open(path.as_ref(), HashCheck::Required).await?;
-        let part = extract(&whole, status, line.text("backup-key-file"));
+        let part = extract(&whole, status, key_file);
         return Ok(part
             .map_err(|error| failed(format!("{path}: {error}")))?
             .unwrap_or(whole));
@@ -102,17 +101,16 @@ async fn open(status: &ImportStatusResponse, line: &Read) -> Result<Backup, Fail
         format!("--tenant={}", status.uid),
         format!("--output={}", path.display()),
     ];
-    let names = [
-        "backup-url",
-        "backup-key-file",
-        "at",
-        "revision",
-        "timeline",
+    let flags = [
+        flag("backup-url", &args.backup_url),
+        flag("backup-key-file", &args.backup_key_file),
+        flag("at", &args.at),
+        flag("revision", &args.revision),
+        flag("timeline", &args.timeline),
     ];
-    let given = names.into_iter().filter(|name| line.is_given(name));
-    arguments.extend(given.map(|name| format!("--{name}={}", line.text(name))));
+    arguments.extend(flags.into_iter().flatten());
     let said =
-        server_program::run(line.text("holdfast"), arguments.into_iter().map(Into::into)).await?;
+        server_program::run(&args.server.holdfast, arguments.into_iter().map(Into::into)).await?;
     said.lines()
         .filter(|line| !line.contains("tenant.db"))
         .try_for_each(say)?;
@@ -255,7 +253,7 @@ async fn stage(
 async fn commit(
     target: &Side<'_>,
     request: ImportCommitRequest,
-    line: &Read,
+    args: &RollbackArgs,
 ) -> Result<i64, Failure> {
     target
         .call(|link| async move { link.import().import_commit(request).await })
@@ -268,7 +266,7 @@ async fn commit(
             return Ok(status.revision);
         } else if status.revision > revision {
             (revision, since) = (status.revision, Instant::now());
-        } else if since.elapsed() > line.duration("retry-timeout") {
+        } else if since.elapsed() > args.retry.timeout {
             return Err(failed(
                 "the rollback does not advance. See `alarm list` and the leader's log",
             ));

@@ -17,7 +17,7 @@ use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 use super::failed;
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, RetryArgs},
     connect::{Client, Link, LinkError},
     failure::status_text,
     output,
@@ -48,7 +48,7 @@ impl<'a> Side<'a> {
     pub(super) async fn connect(
         name: &'static str,
         globals: &'a Globals,
-        line: &Read,
+        retry: &RetryArgs,
     ) -> Result<Side<'a>, Failure> {
         let named = |failure: Failure| failure.wrapped(|text| format!("{name}: {text}"));
         let client = Client::new(globals).map_err(named)?;
@@ -58,7 +58,7 @@ impl<'a> Side<'a> {
             client,
             link: RefCell::new(Some(link)),
             next_endpoint: Cell::new(0),
-            retry_timeout: line.duration("retry-timeout"),
+            retry_timeout: retry.timeout,
         })
     }
 
@@ -143,9 +143,9 @@ impl<'a> Side<'a> {
     /// The state of the target. `--to-tenant` guards against the credentials of another one.
     pub(super) async fn checked_status(
         &self,
-        line: &Read,
+        wanted: &str,
     ) -> Result<ImportStatusResponse, Failure> {
-        let (status, wanted) = (self.status().await?, line.text("to-tenant"));
+        let status = self.status().await?;
         if !wanted.is_empty() && status.tenant != wanted {
             return Err(failed(format!(
                 "the credentials are of tenant {:?}, not of {wanted:?}. Use those of its root: \

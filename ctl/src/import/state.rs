@@ -17,7 +17,7 @@ use holdfast_proto::admin::{ImportPhase, ImportStatusResponse};
 use super::{failed, keys::KeyMap, users::Imported};
 use crate::{
     Exit, Failure,
-    cli::{Globals, Read},
+    cli::{Globals, MigrateArgs},
 };
 
 /// The flags that are remembered. Of `from-user`, only the name is.
@@ -33,6 +33,19 @@ const FLAGS: [&str; 7] = [
 const STATE_FILE: &str = "state";
 const SNAPSHOT_FILE: &str = "snapshot.db";
 
+/// The values of [`FLAGS`] on the command line, in the same order.
+fn given_flags(args: &MigrateArgs) -> [Option<String>; FLAGS.len()] {
+    [
+        (!args.from.is_empty()).then(|| args.from.join(",")),
+        args.from_cacert.clone(),
+        args.from_cert.clone(),
+        args.from_key.clone(),
+        args.from_user.clone(),
+        args.strip_prefix.clone(),
+        args.dest_prefix.clone(),
+    ]
+}
+
 pub(super) struct State {
     directory: PathBuf,
     flags: BTreeMap<&'static str, String>,
@@ -46,9 +59,12 @@ pub(super) struct State {
 impl State {
     /// Reads the state of the target's import, if there is one.
     /// Flags on the command line replace remembered ones.
-    pub(super) fn load(line: &Read, target: &ImportStatusResponse) -> Result<State, Failure> {
+    pub(super) fn load(
+        args: &MigrateArgs,
+        target: &ImportStatusResponse,
+    ) -> Result<State, Failure> {
         let tenant = &target.tenant;
-        let directory = match line.text("state-dir") {
+        let directory = match args.state_dir.as_str() {
             // The name comes from the server.
             "" => format!(
                 "holdfast-migrate-{}",
@@ -71,14 +87,15 @@ impl State {
             let text = "it is the state of another migration; name the right one with --state-dir";
             return Err(state.failed(&io::Error::other(text)));
         }
-        for name in FLAGS.into_iter().filter(|name| line.is_given(name)) {
-            let value = match (name, line.text(name)) {
+        for (name, value) in FLAGS.into_iter().zip(given_flags(args)) {
+            let Some(value) = value else { continue };
+            let value = match (name, value) {
                 ("from-cacert" | "from-cert" | "from-key", path) => {
                     let path = std::path::absolute(path)
                         .map_err(|error| failed(format!("--{name}: {error}")))?;
                     path.to_string_lossy().into_owned()
                 }
-                (_, value) => value.to_owned(),
+                (_, value) => value,
             };
             state.flags.insert(name, value);
         }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{copy, failed, migrate::Migration, side::Side, state::State};
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, MigrateArgs},
     output::{self, Format, MigrationStatus},
 };
 
@@ -20,15 +20,19 @@ const PERIOD: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Shows how far the target is behind the source.
-pub(crate) async fn status(globals: &Globals, line: &Read, format: Format) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, line).await?;
-    let status = target.checked_status(line).await?;
+pub(crate) async fn status(
+    globals: &Globals,
+    args: &MigrateArgs,
+    format: Format,
+) -> Result<(), Failure> {
+    let target = Side::connect("target", globals, &args.retry).await?;
+    let status = target.checked_status(&args.to_tenant).await?;
     if status.phase() == ImportPhase::None {
         return output::write_stdout(&of_target(&status).render(format));
     }
-    let state = State::load(line, &status)?;
+    let state = State::load(args, &status)?;
     let source = state.source(globals);
-    let migration = Migration::connect(target, &source, &state, line).await?;
+    let migration = Migration::connect(target, &source, &state, args).await?;
     copy::check_target(&status, &migration.source_id)?;
     let begun = Instant::now();
     loop {

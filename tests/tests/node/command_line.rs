@@ -45,25 +45,21 @@ fn the_help_of_every_command_of_the_client_fits_the_terminal() {
     holdfast_only!();
     for columns in SCREEN_WIDTHS {
         let help = |arguments: &[&str]| shown(&holdfastctl(), arguments, columns);
-        assert!(flags_in(&help(&["--help"])) < flags_in(&help(&["--help-all"])));
+        assert!(flags_in(&help(&["-h"])) < flags_in(&help(&["--help"])));
         let (mut waiting, mut seen) = (vec![String::new()], 0);
         while let Some(path) = waiting.pop() {
             let words: Vec<&str> = path.split_whitespace().chain(["--help"]).collect();
             let text = help(&words);
             seen += 1;
             let lists = text.split("\n\n").filter_map(|part| part.split_once(":\n"));
-            for (_, list) in lists.filter(|(title, _)| is_of_commands(title)) {
+            for (_, list) in lists.filter(|(title, _)| *title == "Commands") {
                 let names = list.lines().filter_map(|line| line[2..].split(' ').next());
-                let names = names.filter(|name| !name.is_empty());
+                let names = names.filter(|name| !["", "help"].contains(name));
                 waiting.extend(names.map(|name| format!("{path} {name}")));
             }
         }
         assert!(seen > 80, "{seen}");
     }
-}
-
-fn is_of_commands(title: &str) -> bool {
-    title.starts_with("Commands") || title == "Other commands"
 }
 
 #[test]
@@ -75,12 +71,12 @@ fn an_unknown_word_is_answered_with_the_nearest() {
         (&server, "version", "one is '--version'"),
         (&server, "backup lsit", "one is \"list\""),
         (&server, "--prot=1", "one is --port"),
-        (&client, "gte k", "\"holdfastctl get\""),
-        (&client, "delete k", "\"holdfastctl del\""),
-        (&client, "member lsit", "\"holdfastctl member list\""),
-        (&client, "get --prefxi k", "flag is --prefix."),
-        (&client, "get --endpoint=a:1 k", "flag is --endpoints."),
-        (&client, "get -cacert c k", "flag is --cacert."),
+        (&client, "gte k", "'get'"),
+        (&client, "delete k", "'del'"),
+        (&client, "member lsit", "'list'"),
+        (&client, "get --prefxi k", "exists: '--prefix'"),
+        (&client, "get --endpoint=a:1 k", "exists: '--endpoints'"),
+        (&client, "get -cacert c k", "exists: '--cacert'"),
     ] {
         let said = outcome(Command::new(program).args(line.split(' '))).unwrap_err();
         assert!(said.contains(meant), "{line}: {said}");

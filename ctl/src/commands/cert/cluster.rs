@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::Read,
-    commands::{bad_arguments, text},
+    cli::{CreateCaArgs, CreateClientArgs},
+    commands::bad_arguments,
     go_syntax::quote,
     output::Style,
     shell,
@@ -19,11 +19,8 @@ use crate::{
 
 pub(super) const RENEW_ADVICE: &str = "give --renew to replace it";
 
-pub(super) fn create_ca(line: &Read, style: Style) -> Result<(), Failure> {
-    if !line.positional().is_empty() {
-        return bad_arguments("cert create-ca takes no arguments: name the directory with --out");
-    }
-    let (out, validity) = (out_dir(line)?, line.duration("validity"));
+pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
+    let (out, validity) = (out_dir(&args.out)?, args.validity);
     let mut plan = Plan::new(false);
     let mut create = |kind: &str| {
         let (ca, own) =
@@ -34,13 +31,13 @@ pub(super) fn create_ca(line: &Read, style: Style) -> Result<(), Failure> {
     create("server")?;
     create("peer")?;
     let (clients, end) = create("client")?;
-    let request = client("root", line.duration("root-validity"));
+    let request = client("root", args.root_validity);
     let root = clients.issue(&request).map_err(failed)?;
     plan.pair(out, "client-root", &root);
     plan.backup_key(out, &new_backup_key().map_err(failed)?);
     plan.write("a CA is never replaced: give another directory with --out")?;
 
-    let (dir, root_end, flag) = (out.display(), day(root.not_after), out_flag(line));
+    let (dir, root_end, flag) = (out.display(), day(root.not_after), out_flag(&args.out));
     let said = format!(
         "Wrote to {dir}:\n  \
          server-ca, client-ca, peer-ca (.crt, .key)  the CAs, until {end}\n  \
@@ -52,13 +49,13 @@ pub(super) fn create_ca(line: &Read, style: Style) -> Result<(), Failure> {
     plan.report(style, &said)
 }
 
-pub(super) fn create_client(line: &Read, style: Style) -> Result<(), Failure> {
-    let (users, out) = (users(line)?, out_dir(line)?);
-    let ca = open_ca(ca_dir(line)?, "client-ca")?;
-    let mut plan = Plan::new(line.flag("renew"));
+pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(), Failure> {
+    let (users, out) = (users(args)?, out_dir(&args.issue.out)?);
+    let ca = open_ca(ca_dir(&args.issue)?, "client-ca")?;
+    let mut plan = Plan::new(args.issue.renew);
     let mut said = format!("Wrote to {}:\n", out.display());
     for user in &users {
-        let request = client(user, line.duration("validity"));
+        let request = client(user, args.issue.validity);
         let issued = ca.issue(&request).map_err(failed)?;
         let (name, end) = (file_stem(user), day(issued.not_after));
         plan.pair(out, &name, &issued);
@@ -66,17 +63,17 @@ pub(super) fn create_client(line: &Read, style: Style) -> Result<(), Failure> {
     }
     plan.write(RENEW_ADVICE)?;
     if let Some(user) = users.first() {
-        said.push_str(&next_step(line, user, ca_dir(line)?));
+        said.push_str(&next_step(args, user, ca_dir(&args.issue)?));
     }
     plan.report(style, &said)
 }
 
-fn next_step(line: &Read, user: &str, ca_dir: &Path) -> String {
+fn next_step(args: &CreateClientArgs, user: &str, ca_dir: &Path) -> String {
     let ca = ca_dir.join("server-ca.crt");
     let files = format!("A client needs its two files and {}.\n", ca.display());
     match user {
         "" => format!("{files}It then logs in with --user.\n"),
-        _ if user == "root" || line.flag("renew") => files,
+        _ if user == "root" || args.issue.renew => files,
         _ => format!(
             "{files}Next, if the user does not exist:\n  holdfastctl user add {} --no-password\n",
             shell::word(user)
@@ -85,12 +82,9 @@ fn next_step(line: &Read, user: &str, ca_dir: &Path) -> String {
 }
 
 /// The requested users. An empty name stands for a certificate without a user.
-fn users(line: &Read) -> Result<Vec<String>, Failure> {
-    let named = line.positional().iter().map(|name| text(name, "user"));
-    let mut users = named.collect::<Result<Vec<_>, _>>()?;
-    if line.is_given("user") {
-        users.push(line.text("user").to_owned());
-    }
+fn users(args: &CreateClientArgs) -> Result<Vec<String>, Failure> {
+    let mut users = args.users.clone();
+    users.extend(args.user.clone());
     let is_unfit =
         |user: &&String| user.is_empty() || user.contains('/') || user.contains(char::is_control);
     if let Some(user) = users.iter().find(is_unfit) {
@@ -100,7 +94,7 @@ fn users(line: &Read) -> Result<Vec<String>, Failure> {
             quote(user.as_bytes())
         ));
     }
-    if line.flag("no-user") {
+    if args.no_user {
         users.push(String::new());
     }
     for (at, user) in users.iter().enumerate() {

@@ -14,7 +14,7 @@ use holdfast_certs::{
 use super::failed;
 use crate::{
     Exit, Failure,
-    cli::Read,
+    cli::IssueArgs,
     commands::bad_arguments,
     go_syntax::quote,
     new_files::{Access, NewFiles},
@@ -23,26 +23,26 @@ use crate::{
 };
 
 /// The directory of `--out`.
-pub(super) fn out_dir(line: &Read) -> Result<&Path, Failure> {
-    match line.text("out") {
+pub(super) fn out_dir(out: &Option<String>) -> Result<&Path, Failure> {
+    match out.as_deref().unwrap_or("certs") {
         "" => bad_arguments("--out is empty: name a directory"),
         dir => Ok(Path::new(dir)),
     }
 }
 
 /// The directory of `--ca-dir`, or else that of `--out`.
-pub(super) fn ca_dir(line: &Read) -> Result<&Path, Failure> {
-    match line.text("ca-dir") {
-        "" => out_dir(line),
+pub(super) fn ca_dir(args: &IssueArgs) -> Result<&Path, Failure> {
+    match args.ca_dir.as_str() {
+        "" => out_dir(&args.out),
         dir => Ok(Path::new(dir)),
     }
 }
 
 /// ` --out DIR` for a suggested command, if this command had it.
-pub(super) fn out_flag(line: &Read) -> String {
-    match line.is_given("out") {
-        true => format!(" --out {}", shell::word(line.text("out"))),
-        false => String::new(),
+pub(super) fn out_flag(out: &Option<String>) -> String {
+    match out {
+        Some(dir) => format!(" --out {}", shell::word(dir)),
+        None => String::new(),
     }
 }
 

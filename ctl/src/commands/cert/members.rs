@@ -14,12 +14,7 @@ use super::{
     files::{Plan, backup_keys, ca_dir, ca_pem, day, open_ca, out_dir, out_flag},
 };
 use crate::{
-    Failure,
-    cli::Read,
-    commands::{bad_arguments, text},
-    go_syntax::quote,
-    output::Style,
-    shell,
+    Failure, cli::MemberCertArgs, commands::bad_arguments, go_syntax::quote, output::Style, shell,
 };
 
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -54,11 +49,11 @@ impl Member {
     }
 }
 
-pub(super) fn create_server(line: &Read, style: Style) -> Result<(), Failure> {
-    let (out, ca_dir) = (out_dir(line)?, ca_dir(line)?);
-    let members = members(line, "server")?;
-    let mut plan = Plan::new(line.flag("renew"));
-    let end = add_certificates(line, &members, "server", "client-ca", &mut plan)?;
+pub(super) fn create_server(args: &MemberCertArgs, style: Style) -> Result<(), Failure> {
+    let (out, ca_dir) = (out_dir(&args.issue.out)?, ca_dir(&args.issue)?);
+    let members = members(args, "server")?;
+    let mut plan = Plan::new(args.issue.renew);
+    let end = add_certificates(args, &members, "server", "client-ca", &mut plan)?;
     let has_variables = root_variables(&members, ca_dir)
         .is_some_and(|variables| plan.settings(out, "root.env", &variables));
     plan.write(RENEW_ADVICE)?;
@@ -73,8 +68,7 @@ pub(super) fn create_server(line: &Read, style: Style) -> Result<(), Failure> {
     }
     let lacks_peer = |member: &Member| !out.join(&member.name).join("peer.crt").exists();
     if members.iter().any(lacks_peer) {
-        let given = line.positional().iter();
-        let given = given.map(|argument| String::from_utf8_lossy(argument).into_owned());
+        let given = args.members.iter().cloned();
         let words = given.map(|word| match word.contains('*') {
             true => shell::word(&word),
             false => word,
@@ -84,7 +78,10 @@ pub(super) fn create_server(line: &Read, style: Style) -> Result<(), Failure> {
             .all(Member::is_local)
             .then(|| "--install-dir .".to_owned());
         let words = install_dir.into_iter().chain(words);
-        let start = format!("  holdfastctl cert create-peer{}", out_flag(line));
+        let start = format!(
+            "  holdfastctl cert create-peer{}",
+            out_flag(&args.issue.out)
+        );
         said.push_str(&format!("Next:\n{}", wrapped(start, words, " \\")));
     } else {
         said.push_str(COPY_AGAIN);
@@ -94,13 +91,17 @@ pub(super) fn create_server(line: &Read, style: Style) -> Result<(), Failure> {
 
 const COPY_AGAIN: &str = "Next, copy the files to the members. They load them without a restart.\n";
 
-pub(super) fn create_peer(line: &Read, style: Style) -> Result<(), Failure> {
-    let (out, install_dir) = (out_dir(line)?, install_dir(line)?);
-    let members = members(line, "peer")?;
-    let mut plan = Plan::new(line.flag("renew"));
-    let end = add_certificates(line, &members, "peer", "", &mut plan)?;
+pub(super) fn create_peer(
+    args: &MemberCertArgs,
+    install_dir: &str,
+    style: Style,
+) -> Result<(), Failure> {
+    let (out, install_dir) = (out_dir(&args.issue.out)?, checked_install_dir(install_dir)?);
+    let members = members(args, "peer")?;
+    let mut plan = Plan::new(args.issue.renew);
+    let end = add_certificates(args, &members, "peer", "", &mut plan)?;
     let joins = has_other_members(out, &members);
-    let (mut first_new, keys) = (None, backup_keys(ca_dir(line)?)?);
+    let (mut first_new, keys) = (None, backup_keys(ca_dir(&args.issue)?)?);
     for member in &members {
         let dir = out.join(&member.name);
         let founders = (!joins).then_some(members.as_slice());
@@ -125,7 +126,7 @@ pub(super) fn create_peer(line: &Read, style: Style) -> Result<(), Failure> {
             said.push_str(&format!(", {SETTINGS}\n"));
             said.push_str(&next_steps(member, out, install_dir, joins));
         }
-        None if line.flag("renew") => said.push_str(&format!(
+        None if args.issue.renew => said.push_str(&format!(
             "\n{SETTINGS} is not changed. Edit it if a host is new.\n{COPY_AGAIN}"
         )),
         None => said.push_str("\nNext, copy each folder to its member.\n"),
@@ -135,13 +136,17 @@ pub(super) fn create_peer(line: &Read, style: Style) -> Result<(), Failure> {
 
 /// Adds `<kind>.crt`, its key, its CA and `other_ca` for each member. Returns their last day.
 fn add_certificates(
-    line: &Read,
+    args: &MemberCertArgs,
     members: &[Member],
     kind: &str,
     other_ca: &str,
     plan: &mut Plan,
 ) -> Result<String, Failure> {
-    let (out, ca_dir, own_ca) = (out_dir(line)?, ca_dir(line)?, format!("{kind}-ca"));
+    let (out, ca_dir, own_ca) = (
+        out_dir(&args.issue.out)?,
+        ca_dir(&args.issue)?,
+        format!("{kind}-ca"),
+    );
     let ca = open_ca(ca_dir, &own_ca)?;
     let is_peer = kind == "peer";
     let mut end = String::new();
@@ -155,7 +160,7 @@ fn add_certificates(
             common_name: member.name.clone(),
             // A member presents the same certificate when it connects to another one.
             client_auth: is_peer,
-            validity: line.duration("validity"),
+            validity: args.issue.validity,
             ..LeafRequest::server(hosts)
         };
         let (issued, dir) = (ca.issue(&request).map_err(failed)?, out.join(&member.name));
@@ -170,10 +175,9 @@ fn add_certificates(
     Ok(end)
 }
 
-fn members(line: &Read, kind: &str) -> Result<Vec<Member>, Failure> {
+fn members(args: &MemberCertArgs, kind: &str) -> Result<Vec<Member>, Failure> {
     let mut members: Vec<Member> = Vec::new();
-    for argument in line.positional() {
-        let argument = text(argument, "argument")?;
+    for argument in &args.members {
         let (name, hosts) = match argument.split_once('=') {
             Some((name, hosts)) => (name, Some(hosts)),
             None => (argument.as_str(), None),
@@ -182,7 +186,9 @@ fn members(line: &Read, kind: &str) -> Result<Vec<Member>, Failure> {
         if members.iter().any(|member| member.name == name) {
             return bad_arguments(format!("the member {name} is named twice"));
         }
-        let file = out_dir(line)?.join(name).join(format!("{kind}.crt"));
+        let file = out_dir(&args.issue.out)?
+            .join(name)
+            .join(format!("{kind}.crt"));
         let hosts = match hosts {
             Some(hosts) => parse_hosts(hosts)?,
             None if file.exists() => hosts_in(&file)?,
@@ -190,11 +196,6 @@ fn members(line: &Read, kind: &str) -> Result<Vec<Member>, Failure> {
         };
         let name = name.to_owned();
         members.push(Member { name, hosts });
-    }
-    if members.is_empty() {
-        return bad_arguments(format!(
-            "cert create-{kind} needs NAME=HOST for each member, such as n1=10.0.0.1"
-        ));
     }
     Ok(members)
 }
@@ -261,8 +262,7 @@ fn hosts_in(file: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// The value of `--install-dir`. It stands unquoted in a file that shells and systemd read.
-fn install_dir(line: &Read) -> Result<&str, Failure> {
-    let dir = line.text("install-dir");
+fn checked_install_dir(dir: &str) -> Result<&str, Failure> {
     if shell::word(dir) != dir {
         return bad_arguments(format!(
             "--install-dir {} is empty, or has a space or a character that needs quotes",

@@ -8,21 +8,23 @@ mod tenant;
 
 use holdfast_certs::IssueError;
 
-use crate::{
-    Exit, Failure,
-    cli::{CertAction, Read},
-    output::Style,
-};
+use crate::{Exit, Failure, cli::CertCommand, output::Style};
 
-pub(super) fn run(action: CertAction, line: &Read, style: Style) -> Result<(), Failure> {
-    match action {
-        CertAction::CreateCa if line.is_given("tenant") => tenant::create_ca(line, style),
-        CertAction::CreateClient if line.is_given("tenant") => tenant::create_client(line, style),
-        CertAction::CreateCa => cluster::create_ca(line, style),
-        CertAction::CreateClient => cluster::create_client(line, style),
-        CertAction::CreateServer => members::create_server(line, style),
-        CertAction::CreatePeer => members::create_peer(line, style),
-        CertAction::Show => show::run(line, style),
+pub(super) fn run(command: &CertCommand, style: Style) -> Result<(), Failure> {
+    match command {
+        CertCommand::CreateCa(args) => match &args.tenant {
+            Some(name) => tenant::create_ca(name, args, style),
+            None => cluster::create_ca(args, style),
+        },
+        CertCommand::CreateClient(args) => match &args.tenant {
+            Some(name) => tenant::create_client(name, args, style),
+            None => cluster::create_client(args, style),
+        },
+        CertCommand::CreateServer(args) => members::create_server(args, style),
+        CertCommand::CreatePeer { args, install_dir } => {
+            members::create_peer(args, install_dir, style)
+        }
+        CertCommand::Show { files } => show::run(files, style),
     }
 }
 

@@ -1,9 +1,7 @@
 //! cert show
 
 use std::{
-    ffi::OsStr,
-    os::unix::ffi::OsStrExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
@@ -12,18 +10,12 @@ use serde_json::{Value, json};
 
 use crate::{
     Exit, Failure,
-    cli::Read,
-    commands::bad_arguments,
     output::{self, Format, Style},
 };
 
-pub(super) fn run(line: &Read, style: Style) -> Result<(), Failure> {
-    if line.positional().is_empty() {
-        return bad_arguments("cert show needs the file of a certificate");
-    }
+pub(super) fn run(files: &[PathBuf], style: Style) -> Result<(), Failure> {
     let (mut found, mut outcome) = (Vec::new(), Ok(()));
-    for argument in line.positional() {
-        let file = Path::new(OsStr::from_bytes(argument));
+    for file in files {
         match CertificateSummary::read(file) {
             Ok(summaries) => found.extend(summaries.into_iter().map(|each| (file, each))),
             Err(error) => {

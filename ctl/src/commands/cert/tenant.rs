@@ -7,7 +7,7 @@ use holdfast_certs::{ClientCa, IssueError, Issued, utc};
 use super::{failed, files::Plan};
 use crate::{
     Exit, Failure,
-    cli::Read,
+    cli::{CreateCaArgs, CreateClientArgs},
     commands::{
         bad_arguments,
         tenant_files::{CA_CERT, CA_KEY, ROOT_CERT, ROOT_KEY},
@@ -17,18 +17,14 @@ use crate::{
     output::{self, Answer, ClientCertificate, Style},
 };
 
-pub(super) fn create_ca(line: &Read, style: Style) -> Result<(), Failure> {
-    let (tenant, out) = (line.text("tenant"), line.text("out"));
-    if tenant.is_empty() || lacks_out(line) || !line.positional().is_empty() {
-        return bad_arguments("cert create-ca needs --tenant and --out, and no arguments");
-    }
-    if line.is_given("validity") {
-        return bad_arguments("the CA of a tenant is valid for ten years: omit --validity");
+pub(super) fn create_ca(tenant: &str, args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
+    // The default of `--out` is the directory of the cluster's own CAs, so a tenant needs another.
+    let out = args.out.as_deref().unwrap_or_default();
+    if tenant.is_empty() || out.is_empty() {
+        return bad_arguments("cert create-ca needs --tenant and --out");
     }
     let (ca, own) = ClientCa::create(tenant).map_err(failed)?;
-    let root = ca
-        .issue("root", line.duration("root-validity"))
-        .map_err(failed)?;
+    let root = ca.issue("root", args.root_validity).map_err(failed)?;
     let names = [CA_CERT, CA_KEY, ROOT_CERT, ROOT_KEY];
     let mut files = NewFiles::begin(Path::new(out), &names)?;
     files.add(CA_KEY, &own.key_pem, Access::Owner)?;
@@ -39,17 +35,22 @@ pub(super) fn create_ca(line: &Read, style: Style) -> Result<(), Failure> {
     show(style, Path::new(out), "root", &root, [ROOT_CERT, ROOT_KEY])
 }
 
-pub(super) fn create_client(line: &Read, style: Style) -> Result<(), Failure> {
-    let (tenant, user, out) = (line.text("tenant"), line.text("user"), line.text("out"));
-    if tenant.is_empty() || user.is_empty() || lacks_out(line) || !line.positional().is_empty() {
+pub(super) fn create_client(
+    tenant: &str,
+    args: &CreateClientArgs,
+    style: Style,
+) -> Result<(), Failure> {
+    let user = args.user.as_deref().unwrap_or_default();
+    let out = args.issue.out.as_deref().unwrap_or_default();
+    if tenant.is_empty() || user.is_empty() || out.is_empty() || !args.users.is_empty() {
         return bad_arguments(
             "cert create-client needs --tenant, --user and --out, and no arguments",
         );
     }
-    if line.flag("no-user") {
+    if args.no_user {
         return bad_arguments("--no-user cannot be combined with --tenant");
     }
-    if user.eq_ignore_ascii_case("ca") && line.flag("renew") {
+    if user.eq_ignore_ascii_case("ca") && args.issue.renew {
         return bad_arguments("--renew for a user \"ca\" would replace the files of the CA");
     }
     // The name is part of the file names.
@@ -59,15 +60,15 @@ pub(super) fn create_client(line: &Read, style: Style) -> Result<(), Failure> {
             "--user {user}: a slash or a control character cannot be used in a file name"
         ));
     }
-    let ca_dir = match line.text("ca-dir") {
+    let ca_dir = match args.issue.ca_dir.as_str() {
         "" => Path::new(out),
         dir => Path::new(dir),
     };
     let ca = own_ca(ca_dir, tenant)?;
-    let issued = ca.issue(user, line.duration("validity")).map_err(failed)?;
+    let issued = ca.issue(user, args.issue.validity).map_err(failed)?;
 
     let (cert, key) = (format!("client-{user}.crt"), format!("client-{user}.key"));
-    let mut plan = Plan::new(line.flag("renew"));
+    let mut plan = Plan::new(args.issue.renew);
     plan.pair(Path::new(out), &format!("client-{user}"), &issued);
     plan.write("use another directory, or move the file away")?;
 
@@ -123,9 +124,4 @@ fn own_ca(dir: &Path, tenant: &str) -> Result<ClientCa, Failure> {
             cert_file.display()
         )),
     }
-}
-
-/// The default of `--out` is the directory of the cluster's own CAs, so a tenant needs another.
-fn lacks_out(line: &Read) -> bool {
-    !line.is_given("out") || line.text("out").is_empty()
 }

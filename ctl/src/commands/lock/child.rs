@@ -1,7 +1,7 @@
 //! Runs the command of `lock`, and ends it when the lock is lost.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs,
     io::{self, IsTerminal, Read},
     os::unix::{
@@ -87,7 +87,7 @@ fn has_only_zombies(group: Pid) -> bool {
 
 /// Runs `command` to its end, and passes signals on to it. The lock is held until then.
 pub(super) async fn run(
-    command: &[Vec<u8>],
+    command: &[OsString],
     session: &Session<'_>,
     revision: i64,
     lost: impl Future<Output = Failure>,
@@ -139,7 +139,11 @@ pub(super) async fn run(
 }
 
 /// Starts the process of the command, which waits in [`start_when_armed`].
-fn spawn(command: &[Vec<u8>], session: &Session<'_>, revision: i64) -> io::Result<(Child, Target)> {
+fn spawn(
+    command: &[OsString],
+    session: &Session<'_>,
+    revision: i64,
+) -> io::Result<(Child, Target)> {
     // In a process group of its own, signals also reach the command's children. But it could then
     // not ask for a password at the terminal.
     let is_group = !io::stdin().is_terminal();
@@ -147,7 +151,7 @@ fn spawn(command: &[Vec<u8>], session: &Session<'_>, revision: i64) -> io::Resul
     starter
         .arg(OsStr::from_bytes(START_WHEN_ARMED))
         .arg(std::process::id().to_string())
-        .args(command.iter().map(|word| OsStr::from_bytes(word)))
+        .args(command)
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(session.key()))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::piped());

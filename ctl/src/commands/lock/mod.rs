@@ -5,6 +5,8 @@ mod child;
 mod session;
 pub(crate) mod watchdog;
 
+use std::{ffi::OsString, os::unix::ffi::OsStrExt};
+
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
     RangeRequest, RangeResponse,
@@ -14,18 +16,23 @@ use holdfast_proto::etcdserverpb::{
 pub(crate) use self::child::{START_WHEN_ARMED, start_when_armed};
 use self::session::{Session, read, wait_for_change};
 use super::{Context, bad_arguments, kv::prefix_range};
-use crate::{Exit, Failure, failover::Failover, output::Answer, signals::Signals};
+use crate::{
+    Exit, Failure,
+    cli::{ElectArgs, LockArgs},
+    failover::Failover,
+    output::Answer,
+    signals::Signals,
+};
 
-pub(super) async fn lock(context: &Context<'_>) -> Result<(), Failure> {
-    let Some((name, command)) = context.line.positional().split_first() else {
-        return bad_arguments("lock takes a lock name argument and an optional command to execute");
-    };
-    compete(context, name, b"", command, "").await
+pub(super) async fn lock(context: &Context<'_>, args: &LockArgs) -> Result<(), Failure> {
+    let name = args.name.as_bytes();
+    compete(context, args.ttl, name, b"", &args.command, "").await
 }
 
-pub(super) async fn elect(context: &Context<'_>) -> Result<(), Failure> {
-    match (context.line.positional(), context.line.flag("listen")) {
-        ([name], true) => {
+pub(super) async fn elect(context: &Context<'_>, args: &ElectArgs) -> Result<(), Failure> {
+    let name = args.name.as_bytes();
+    match (&args.proposal, args.listen) {
+        (None, true) => {
             let connection = Failover::connect(&context.client).await?;
             let mut signals = Signals::new()?;
             tokio::select! {
@@ -33,24 +40,23 @@ pub(super) async fn elect(context: &Context<'_>) -> Result<(), Failure> {
                 outcome = observe(context, connection, name) => outcome,
             }
         }
-        ([name, proposal], false) => compete(context, name, proposal, &[], "elect: ").await,
-        ([_], false) => bad_arguments("no proposal argument but -l not set"),
-        ([_, _], true) => bad_arguments("proposal given but -l is set"),
-        _ => bad_arguments(
-            "elect takes one election name argument and an optional proposal argument",
-        ),
+        (Some(proposal), false) => {
+            compete(context, args.ttl, name, proposal.as_bytes(), &[], "elect: ").await
+        }
+        (None, false) => bad_arguments("no proposal argument but -l not set"),
+        (Some(_), true) => bad_arguments("proposal given but -l is set"),
     }
 }
 
 /// Waits for the first place, keeps it until the command ends or a signal arrives, and leaves.
 async fn compete(
     context: &Context<'_>,
+    ttl: i64,
     name: &[u8],
     value: &[u8],
-    command: &[Vec<u8>],
+    command: &[OsString],
     error_prefix: &str,
 ) -> Result<(), Failure> {
-    let ttl = context.line.int("ttl");
     if ttl <= 0 {
         return bad_arguments("--ttl must be at least 1");
     }
@@ -70,7 +76,7 @@ async fn hold(
     context: &Context<'_>,
     session: &Session<'_>,
     value: &[u8],
-    command: &[Vec<u8>],
+    command: &[OsString],
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let mut expired = Box::pin(session.keep_alive());

@@ -11,7 +11,7 @@ use tonic::{Response, Status};
 use super::{Part, file_name, http::Pages, redact::Redactor};
 use crate::{
     Failure,
-    cli::{Globals, Read},
+    cli::{Globals, SupportBundleArgs},
     connect::{Client, Link, LinkError},
     failure::status_text,
     output::{self, Answer, EndpointAnswer, Format, Style},
@@ -28,13 +28,17 @@ struct Collected {
     token: Option<String>,
 }
 
-pub(super) async fn collect(globals: &Globals, line: &Read, redactor: &mut Redactor) -> Vec<Part> {
+pub(super) async fn collect(
+    globals: &Globals,
+    args: &SupportBundleArgs,
+    redactor: &mut Redactor,
+) -> Vec<Part> {
     let pages = Pages::new(globals);
     let mut parts = match Client::new(globals) {
         Ok(client) => members(&client, &pages, redactor).await,
         Err(failure) => vec![("members".to_owned(), Err(failure.to_string()))],
     };
-    let urls = line.text("metrics-urls").split(',');
+    let urls = args.metrics_urls.iter();
     for (url, number) in urls.filter(|url| !url.is_empty()).zip(1..) {
         let name = format!("metrics/{}.txt", label(url, number));
         parts.push((name, pages.get(url, "/metrics", None).await));

@@ -16,7 +16,7 @@ use super::{
     process::{self, Owner},
     redact::Redactor,
 };
-use crate::{cli::Read, server_program};
+use crate::{cli::SupportBundleArgs, server_program};
 
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_ERROR_BYTES: u64 = 64 << 10;
@@ -24,8 +24,8 @@ const MAX_JOURNAL_LINES: usize = 20_000;
 /// The environment file of the systemd unit.
 const DEFAULT_ENV_FILE: &str = "/etc/default/holdfast";
 
-pub(super) async fn versions(line: &Read) -> String {
-    let server = match server_program::find(line.text("holdfast")) {
+pub(super) async fn versions(args: &SupportBundleArgs) -> String {
+    let server = match server_program::find(&args.server.holdfast) {
         Ok(program) => output_of(Command::new(program).arg("--version")).await,
         Err(failure) => Err(failure.to_string()),
     };
@@ -51,15 +51,15 @@ struct Start {
 }
 
 /// The output of `--print-config` for the named files or process, or else for each running server.
-pub(super) async fn settings(line: &Read, redactor: &mut Redactor) -> Vec<Part> {
+pub(super) async fn settings(args: &SupportBundleArgs, redactor: &mut Redactor) -> Vec<Part> {
     let own = std::env::vars_os();
     own.for_each(|(name, value)| redactor.learn(&name.to_string_lossy(), &value.to_string_lossy()));
     let mut parts = Vec::new();
-    for (name, start) in starts(line) {
+    for (name, start) in starts(args) {
         let text = match start {
             Ok(start) => {
                 learn_secrets(&start, redactor);
-                print_config(line, &start).await
+                print_config(args, &start).await
             }
             Err(reason) => Err(reason),
         };
@@ -68,15 +68,15 @@ pub(super) async fn settings(line: &Read, redactor: &mut Redactor) -> Vec<Part> 
     parts
 }
 
-fn starts(line: &Read) -> Vec<(String, Result<Start, String>)> {
-    let (env_file, config_file) = (line.text("env-file"), line.text("config-file"));
+fn starts(args: &SupportBundleArgs) -> Vec<(String, Result<Start, String>)> {
+    let (env_file, config_file) = (args.env_file.as_str(), args.config_file.as_str());
     let has_files = !env_file.is_empty() || !config_file.is_empty();
-    let pids = match line.is_given("pid") {
-        true => vec![(line.int("pid"), Ok(()))],
-        false if has_files => Vec::new(),
-        false => {
-            let program = server_program::find(line.text("holdfast")).unwrap_or_default();
-            process::servers(&program, line.text("unit"))
+    let pids = match args.pid {
+        Some(pid) => vec![(pid, Ok(()))],
+        None if has_files => Vec::new(),
+        None => {
+            let program = server_program::find(&args.server.holdfast).unwrap_or_default();
+            process::servers(&program, &args.unit)
         }
     };
     let of_pid = |(pid, trusted): (i64, Result<(), String>)| {
@@ -159,8 +159,8 @@ fn learn_secrets(start: &Start, redactor: &mut Redactor) {
 /// Any user can start a process of this name, and root may run this command. So this never runs the
 /// process's own program, passes on only the server's variables, and keeps `--print-config` on.
 /// The settings name files, which are read with the rights of the process's owner.
-async fn print_config(line: &Read, start: &Start) -> Result<String, String> {
-    let program = server_program::find(line.text("holdfast")).map_err(|error| error.to_string())?;
+async fn print_config(args: &SupportBundleArgs, start: &Start) -> Result<String, String> {
+    let program = server_program::find(&args.server.holdfast).map_err(|error| error.to_string())?;
     let is_setting =
         |(name, _): &&(String, String)| name.starts_with("ETCD_") || name.starts_with("HOLDFAST_");
     let arguments = start.arguments.iter();
@@ -178,13 +178,13 @@ async fn print_config(line: &Read, start: &Start) -> Result<String, String> {
 }
 
 /// The ends of the named files, or else the journal.
-pub(super) async fn logs(line: &Read) -> Vec<Part> {
-    if line.text("log-file").is_empty() {
-        let journal = journal(line).await;
+pub(super) async fn logs(args: &SupportBundleArgs) -> Vec<Part> {
+    if args.log_file.iter().all(String::is_empty) {
+        let journal = journal(args).await;
         let journal = journal.map_err(|reason| format!("{reason}; name a log with --log-file"));
         return vec![("logs/journal.txt".to_owned(), journal)];
     }
-    let files = line.text("log-file").split(',').map(Path::new).zip(1..);
+    let files = args.log_file.iter().map(Path::new).zip(1..);
     let parts = files.map(|(file, number)| {
         let name = file_name(&file.file_name().unwrap_or_default().to_string_lossy());
         (format!("logs/{number}-{name}"), tail(file))
@@ -192,13 +192,13 @@ pub(super) async fn logs(line: &Read) -> Vec<Part> {
     parts.collect()
 }
 
-async fn journal(line: &Read) -> Result<String, String> {
-    let unit = line.text("unit");
+async fn journal(args: &SupportBundleArgs) -> Result<String, String> {
+    let unit = &args.unit;
     let mut command = Command::new("journalctl");
     command
         .args(["--no-pager", "--quiet", "--utc", "--output=short-iso"])
         .arg(format!("--unit={unit}"))
-        .arg(format!("--since=-{}s", line.duration("since").as_secs()))
+        .arg(format!("--since=-{}s", args.since.as_secs()))
         .arg(format!("--lines={MAX_JOURNAL_LINES}"));
     match output_of(&mut command).await? {
         text if text.trim().is_empty() => Err(format!(

@@ -10,7 +10,6 @@ mod redact;
 use std::{
     ffi::OsStr,
     io,
-    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -23,7 +22,7 @@ use self::redact::Redactor;
 use super::bad_arguments;
 use crate::{
     Exit, Failure,
-    cli::{Credentials, Globals, Read},
+    cli::{Credentials, Globals, SupportBundleArgs},
     new_files::{Access, NewFiles},
     output::{self, Format, Style},
 };
@@ -34,13 +33,16 @@ const MAX_FILE_BYTES: usize = 16 << 20;
 /// A file of the archive: its name, and its text or why that is missing.
 type Part = (String, Result<String, String>);
 
-pub(super) async fn run(globals: &Globals, line: &Read, style: Style) -> Result<(), Failure> {
+pub(super) async fn run(
+    globals: &Globals,
+    args: &SupportBundleArgs,
+    style: Style,
+) -> Result<(), Failure> {
     let now = SystemTime::now();
     let folder = format!("holdfast-support-{}", utc(now).replace([':', '-'], ""));
-    let path = match line.positional() {
-        [] => PathBuf::from(format!("{folder}.tar.gz")),
-        [path] => PathBuf::from(OsStr::from_bytes(path)),
-        _ => return bad_arguments("support-bundle takes at most one argument, the file"),
+    let path = match &args.file {
+        None => PathBuf::from(format!("{folder}.tar.gz")),
+        Some(path) => path.clone(),
     };
     let Some(name) = path.file_name().and_then(OsStr::to_str) else {
         return bad_arguments(format!("{} is not the name of a file", path.display()));
@@ -58,10 +60,10 @@ pub(super) async fn run(globals: &Globals, line: &Read, style: Style) -> Result<
     {
         redactor.add(secret);
     }
-    let mut parts = vec![("versions.txt".to_owned(), Ok(local::versions(line).await))];
-    parts.extend(cluster::collect(globals, line, &mut redactor).await);
-    parts.extend(local::settings(line, &mut redactor).await);
-    parts.extend(local::logs(line).await);
+    let mut parts = vec![("versions.txt".to_owned(), Ok(local::versions(args).await))];
+    parts.extend(cluster::collect(globals, args, &mut redactor).await);
+    parts.extend(local::settings(args, &mut redactor).await);
+    parts.extend(local::logs(args).await);
 
     let (mut files, mut missing) = (Vec::new(), Vec::new());
     for (name, outcome) in parts {

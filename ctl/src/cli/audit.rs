@@ -1,0 +1,86 @@
+//! Commands that read audit log files.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+#[derive(Subcommand)]
+pub(crate) enum AuditCommand {
+    /// Print the records that match all flags, unchanged: one JSON document per line.
+    ///
+    /// --principal, --rpc and --tenant match a prefix if they end in *. Exits with 1 if no record
+    /// matches.
+    Grep(AuditGrepArgs),
+    /// Print the last records, unchanged: one JSON document per line.
+    Tail(AuditTailArgs),
+    /// Check that no record was changed, added or removed.
+    ///
+    /// Exits with 0 only if every line is in the hash chain and covered by a checkpoint signed with
+    /// a key of --public-key. In a log that is still being written, the lines after the last
+    /// checkpoint are not signed yet.
+    Verify(AuditVerifyArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct AuditFilter {
+    /// Only requests with this outcome: ok, denied, failed or the name of a gRPC status code.
+    #[arg(long)]
+    pub(crate) outcome: Option<String>,
+    /// Only requests made by this user; an empty name matches unauthenticated requests.
+    #[arg(long)]
+    pub(crate) principal: Option<String>,
+    /// Only calls of this RPC, such as KV/Put or Auth/*.
+    #[arg(long)]
+    pub(crate) rpc: Option<String>,
+    /// Only records at or after this time: 2026-01-31T12:30:00Z (UTC), or a prefix such as
+    /// 2026-01-31.
+    #[arg(long)]
+    pub(crate) since: Option<String>,
+    /// Only records up to this time; 2026-01 means the end of that month.
+    #[arg(long)]
+    pub(crate) until: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct AuditGrepArgs {
+    /// Files or directories.
+    #[arg(required = true)]
+    pub(crate) paths: Vec<PathBuf>,
+    /// Only requests on keys with this prefix.
+    #[arg(long)]
+    pub(crate) key_prefix: Option<String>,
+    /// Only requests to this tenant.
+    #[arg(long)]
+    pub(crate) tenant: Option<String>,
+    #[command(flatten)]
+    pub(crate) filter: AuditFilter,
+}
+
+#[derive(Args)]
+pub(crate) struct AuditTailArgs {
+    /// The files of one log, or its directory.
+    #[arg(required = true)]
+    pub(crate) paths: Vec<PathBuf>,
+    /// Wait for new records and print them; follows rotation.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Number of records to print first.
+    #[arg(short = 'n', long, default_value_t = 10)]
+    pub(crate) lines: i64,
+}
+
+#[derive(Args)]
+pub(crate) struct AuditVerifyArgs {
+    /// Files or directories.
+    #[arg(required = true)]
+    pub(crate) paths: Vec<PathBuf>,
+    /// Require that the log was closed by a clean shutdown.
+    #[arg(long)]
+    pub(crate) closed: bool,
+    /// Require that the log contains this checkpoint, as printed by an earlier verify.
+    #[arg(long)]
+    pub(crate) expect: Option<String>,
+    /// File with the public keys of the nodes whose signatures are trusted, one per line.
+    #[arg(long, value_name = "FILE", value_delimiter = ',')]
+    pub(crate) public_key: Vec<String>,
+}

@@ -1,0 +1,105 @@
+//! Commands that create and show certificates.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+
+use crate::go_syntax::parse_duration;
+
+#[derive(Subcommand)]
+pub(crate) enum CertCommand {
+    /// Create the CAs of a cluster, its backup key, and root's certificate.
+    ///
+    /// There is one CA for the client listeners, one for clients and one for members. Existing
+    /// files are never replaced. No `cert` command needs a server.
+    ///
+    /// With --tenant, create another client CA for that tenant instead, and a certificate of its
+    /// root. `tenant set-client-ca` then replaces the old CA.
+    CreateCa(CreateCaArgs),
+    /// Create the certificates that members show to clients.
+    ///
+    /// Each member gets a folder with its name. The hosts are the names and IP addresses that
+    /// clients use; *.example is a wildcard, and localhost is always included. With --renew, a name
+    /// without hosts keeps those that it has.
+    CreateServer(MemberCertArgs),
+    /// Create the certificates that members show to each other.
+    ///
+    /// Each member gets a folder with its name, and its settings in holdfast.env. Name all members
+    /// of a new cluster in one command. The first host of each is the one in its URL. With --renew,
+    /// a name without hosts keeps those that it has.
+    CreatePeer {
+        #[command(flatten)]
+        args: MemberCertArgs,
+        /// Where a member's files will be on its machine, for holdfast.env.
+        #[arg(long, value_name = "DIR", default_value = "/etc/holdfast")]
+        install_dir: String,
+    },
+    /// Create certificates for users.
+    ///
+    /// The files are `client-<user>.crt` and `client-<user>.key`. With --tenant, --user and --out,
+    /// it signs with the CA that `tenant create --out` has written.
+    CreateClient(CreateClientArgs),
+    /// Show whom certificates identify, and when they end.
+    ///
+    /// It reads the files, and does not verify who has signed them.
+    Show {
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct CreateCaArgs {
+    /// Directory for the files; default: certs.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<String>,
+    /// How long root's certificate is valid.
+    #[arg(long, value_parser = parse_duration, default_value = "8760h")]
+    pub(crate) root_validity: Duration,
+    /// Name of the tenant; needs --out.
+    #[arg(long)]
+    pub(crate) tenant: Option<String>,
+    /// How long the CAs of a cluster are valid. That of a tenant is valid for ten years.
+    #[arg(long, value_parser = parse_duration, conflicts_with = "tenant", default_value = "87600h")]
+    pub(crate) validity: Duration,
+}
+
+#[derive(Args)]
+pub(crate) struct IssueArgs {
+    /// Directory of the CAs and their keys; default: that of --out.
+    #[arg(long, value_name = "DIR", default_value_t)]
+    pub(crate) ca_dir: String,
+    /// Directory for the files; default: certs.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<String>,
+    /// Replace certificates and keys that exist.
+    #[arg(long)]
+    pub(crate) renew: bool,
+    /// How long a certificate is valid, at most as long as its CA.
+    #[arg(long, value_parser = parse_duration, default_value = "8760h")]
+    pub(crate) validity: Duration,
+}
+
+#[derive(Args)]
+pub(crate) struct MemberCertArgs {
+    #[arg(required = true, value_name = "NAME=HOST,...")]
+    pub(crate) members: Vec<String>,
+    #[command(flatten)]
+    pub(crate) issue: IssueArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct CreateClientArgs {
+    pub(crate) users: Vec<String>,
+    /// Create client-anyone.crt, for clients that log in with a password.
+    #[arg(long)]
+    pub(crate) no_user: bool,
+    /// Name of the tenant, which must be that in the CA's subject.
+    #[arg(long)]
+    pub(crate) tenant: Option<String>,
+    /// Name of the user.
+    #[arg(long)]
+    pub(crate) user: Option<String>,
+    #[command(flatten)]
+    pub(crate) issue: IssueArgs,
+}

@@ -1,0 +1,168 @@
+//! Commands that inspect and change a cluster.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+
+use super::backup::ServerProgram;
+use super::pflag::ignored_arguments;
+use crate::go_syntax::parse_duration;
+
+#[derive(Subcommand)]
+pub(crate) enum EndpointCommand {
+    /// Check that each endpoint is reachable and has a quorum.
+    #[command(arg = ignored_arguments())]
+    Health,
+    /// Show the status of each endpoint.
+    ///
+    /// With -w simple: endpoint, ID, version, storage version, db size, in use, percentage not in
+    /// use, quota, is leader, is learner, raft term, raft index, raft applied index, errors,
+    /// downgrade target version, downgrade enabled.
+    #[command(arg = ignored_arguments())]
+    Status,
+    /// Show the hash of the key-value history of each endpoint.
+    #[command(arg = ignored_arguments())]
+    Hashkv {
+        /// Hash up to this revision; 0 for the latest.
+        #[arg(long, default_value_t)]
+        rev: i64,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum MemberCommand {
+    /// Add a member, and print the settings to start it with.
+    Add(MemberAddArgs),
+    /// List the members.
+    ///
+    /// With -w simple: ID, status, name, peer addresses, client addresses, is learner.
+    #[command(arg = ignored_arguments())]
+    List {
+        /// Either l for linearizable, s for serializable.
+        #[arg(long, default_value = "l")]
+        consistency: String,
+    },
+    /// Give a learner that has caught up a vote.
+    Promote {
+        /// The member's ID or name.
+        member: String,
+    },
+    /// Remove a member.
+    Remove {
+        /// The member's ID or name.
+        member: String,
+    },
+    /// Change the peer URLs of a member.
+    Update {
+        /// The member's ID or name.
+        member: String,
+        /// Comma-separated URLs at which the other members reach it.
+        #[arg(long, value_name = "URLS", default_value_t)]
+        peer_urls: String,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct MemberAddArgs {
+    pub(crate) name: String,
+    /// Refused with advice: etcd 2 took the peer URL here.
+    #[arg(hide = true)]
+    pub(crate) surplus: Vec<String>,
+    /// Add it without a vote, until `member promote`.
+    #[arg(long)]
+    pub(crate) learner: bool,
+    /// Comma-separated URLs at which the other members reach it.
+    #[arg(long, value_name = "URLS", default_value_t)]
+    pub(crate) peer_urls: String,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum AlarmCommand {
+    /// Disarm all alarms.
+    Disarm,
+    /// List the alarms of your tenant.
+    List,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum CheckCommand {
+    /// Check that the cluster sustains a rate of writes.
+    ///
+    /// It writes values of 1 KiB and deletes them afterwards. It passes with 90 % of the rate, no
+    /// error, no request above 0.5 s, and a standard deviation of at most 0.1 s.
+    Perf(CheckPerfArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct CheckPerfArgs {
+    /// Afterwards, compact the history of all keys.
+    #[arg(long)]
+    pub(crate) auto_compact: bool,
+    /// Afterwards, defragment each endpoint.
+    #[arg(long)]
+    pub(crate) auto_defrag: bool,
+    /// How long to write.
+    #[arg(long, value_parser = parse_duration, default_value = "60s")]
+    pub(crate) duration: Duration,
+    /// One of s, m, l or xl: 150, 1,000, 8,000 or 15,000 writes a second.
+    #[arg(long, default_value = "s")]
+    pub(crate) load: String,
+    /// Prefix of the written keys; it must have none.
+    #[arg(long, default_value = "/etcdctl-check-perf/")]
+    pub(crate) prefix: String,
+}
+
+#[derive(Args)]
+pub(crate) struct SupportBundleArgs {
+    pub(crate) file: Option<PathBuf>,
+    /// Take the settings from this YAML file.
+    #[arg(long, value_name = "FILE", default_value_t)]
+    pub(crate) config_file: String,
+    /// Take the settings from this environment file; default without a running server:
+    /// /etc/default/holdfast.
+    #[arg(long, value_name = "FILE", default_value_t)]
+    pub(crate) env_file: String,
+    /// Take the ends of these files instead of the journal.
+    #[arg(long, value_name = "FILE", value_delimiter = ',')]
+    pub(crate) log_file: Vec<String>,
+    /// Also read metrics at these URLs of --listen-metrics-urls, without a login.
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    pub(crate) metrics_urls: Vec<String>,
+    /// Take the settings from this process; default: each running holdfast.
+    #[arg(long)]
+    pub(crate) pid: Option<i64>,
+    /// How much of the journal.
+    #[arg(long, value_parser = parse_duration, default_value = "24h")]
+    pub(crate) since: Duration,
+    /// The systemd unit of the server.
+    #[arg(long, default_value = "holdfast")]
+    pub(crate) unit: String,
+    #[command(flatten)]
+    pub(crate) server: ServerProgram,
+}
+
+#[derive(Args)]
+pub(crate) struct DevClusterArgs {
+    pub(crate) members: Option<String>,
+    /// First port; an existing cluster keeps its recorded port; default: 2379.
+    #[arg(long)]
+    pub(crate) base_port: Option<i64>,
+    /// Directory of the cluster, created if it does not exist.
+    #[arg(long, default_value = "./holdfast-dev")]
+    pub(crate) dir: String,
+    #[command(flatten)]
+    pub(crate) server: ServerProgram,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum DiscoveryCommand {
+    /// Create a token for a new cluster, and print the flags for its members.
+    ///
+    /// The service may also be an etcd. If it needs a login, add --discovery-user, or
+    /// --discovery-cert and --discovery-key, to these flags.
+    Create {
+        /// The number of members of the new cluster.
+        #[arg(long, default_value_t)]
+        size: i64,
+    },
+}

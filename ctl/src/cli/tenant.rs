@@ -1,0 +1,226 @@
+//! Commands for tenants and their client CAs.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::{audit::AuditFilter, backup::RollbackArgs};
+use crate::go_syntax::{parse_duration, parse_duration_nanos};
+
+#[derive(Subcommand)]
+pub(crate) enum TenantCommand {
+    /// Print the audit records of your own tenant from the member that answers, one JSON document
+    /// per line.
+    ///
+    /// Only the tenant's administrators can do this.
+    Audit(AuditFilter),
+    /// Show what the owner of a CA consents to if the CAs in the file are registered.
+    ///
+    /// This needs no server. `tenant get` shows the challenge. The proof of consent is a client
+    /// certificate of the CA with the shown common name.
+    ///
+    /// With --ca-key, the output is that certificate, for --proof, and the text goes to standard
+    /// error.
+    Consent {
+        challenge: String,
+        pem_file: String,
+        #[command(flatten)]
+        consent: ConsentArgs,
+        /// UID of your tenant, from your own records. Required for a tenant that is in use.
+        #[arg(long)]
+        uid: Option<String>,
+    },
+    /// Create a tenant.
+    ///
+    /// Authentication is enabled in it. Its only user is `root`, who has no password.
+    ///
+    /// With --out, also creates a client CA for the tenant and a client certificate of its `root`,
+    /// and writes to the directory:
+    ///
+    /// client-ca.crt, client-ca.key: the CA. The server gets only its certificate. `cert
+    /// create-client` signs with its key.
+    ///
+    /// client.crt, client.key: the client certificate of `root`.
+    ///
+    /// server-ca.crt: the CAs of --cacert.
+    ///
+    /// etcdctl.env: variables for etcdctl and holdfastctl, to be read by a shell.
+    ///
+    /// kube-apiserver.flags: flags for a Kubernetes API server.
+    ///
+    /// With --client-ca but no --ca-key, the tenant accepts no client until `tenant
+    /// register-client-ca`.
+    ///
+    /// Without --out and --client-ca, the tenant accepts certificates of the platform's CA that
+    /// have its UID in their URI.
+    Create(TenantCreateArgs),
+    /// Delete a tenant.
+    ///
+    /// Until its grace period ends, `tenant undelete` restores it.
+    Delete(TenantDeleteArgs),
+    /// Show a tenant, by default your own: its UID, state, limits, CAs and usage.
+    ///
+    /// -w json has the CAs in PEM.
+    Get {
+        #[arg(value_parser = tenant_name)]
+        name: Option<String>,
+    },
+    /// List all tenants, ordered by name.
+    ///
+    /// With -w simple: name and state, with a space between them, for `while read -r name state`.
+    /// The state is active, read-only, frozen or deleted.
+    List,
+    /// Register the first client CAs of a new tenant, or renew CAs that have all expired.
+    ///
+    /// This is for administrators of the platform. Each CA needs --ca-key or --proof. A renewed CA
+    /// must keep its key and subject.
+    RegisterClientCa {
+        name: String,
+        #[command(flatten)]
+        cas: ClientCaArgs,
+    },
+    /// Rename a tenant.
+    ///
+    /// Its keys, users and CAs stay.
+    Rename { name: String, new_name: String },
+    /// Serve all requests of a suspended tenant again.
+    Resume {
+        #[arg(value_parser = tenant_name)]
+        name: String,
+    },
+    /// Replace all keys of your own tenant by those of a backup.
+    ///
+    /// Only the tenant's administrators can do this. The revision rises, all leases end, and
+    /// watchers must list again. An interruption leaves the old or the new keys.
+    Rollback(RollbackArgs),
+    /// Refuse requests of a tenant until `tenant resume`.
+    Suspend {
+        #[arg(value_parser = tenant_name)]
+        name: String,
+        /// The mode frozen refuses all requests, read-only those that change something.
+        #[arg(long, default_value = "frozen")]
+        mode: String,
+    },
+    /// Replace the client CAs of your own tenant.
+    ///
+    /// Only its administrators can do this, not those of the platform: whoever chooses the CA can
+    /// act as any user. To change a CA without a pause, first give both in one file. Each CA with a
+    /// new key or subject needs --ca-key or --proof.
+    SetClientCa {
+        #[command(flatten)]
+        cas: ClientCaArgs,
+        /// Also lock out your own certificate. The connection may then close before the response.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Restore a deleted tenant within its grace period.
+    Undelete {
+        #[arg(value_parser = tenant_name)]
+        name: String,
+    },
+    /// Change the limits of a tenant, or with the name default-limits those of all tenants that
+    /// have none of their own.
+    Update(TenantUpdateArgs),
+    /// Show what one tenant or all tenants use, on the member that answers.
+    ///
+    /// With -w simple: name, keys, size, revision, leases, watch streams, users, connections,
+    /// requests, received, sent, units. The last four count from the start of the member on.
+    Usage { name: Option<String> },
+}
+
+#[derive(Args)]
+pub(crate) struct TenantCreateArgs {
+    #[arg(value_parser = tenant_name)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) consent: ConsentArgs,
+    /// PEM file of existing CAs whose client certificates belong to the tenant.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_ca: Option<String>,
+    #[command(flatten)]
+    pub(crate) limits: TenantLimits,
+    /// Directory for a new client CA and the files above, which must not exist yet.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct TenantUpdateArgs {
+    #[arg(value_parser = tenant_name)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) limits: TenantLimits,
+    /// Name of a limit to reset to its default. Can be repeated.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) reset_limit: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct TenantLimits {
+    /// Limit as name=integer: bytes (of all data), keys, value-bytes, request-bytes,
+    /// txn-operations, leases, watches, streams, connections, users, roles, requests-per-second,
+    /// units-per-second, weight, user-quota-bytes. Can be repeated.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) limit: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct TenantDeleteArgs {
+    #[arg(value_parser = tenant_name)]
+    pub(crate) name: String,
+    /// Also delete a tenant that has keys.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// How long the tenant can be restored; with 0s, its data is lost at once; default: 24h.
+    #[arg(long, value_name = "DURATION", value_parser = signed_duration)]
+    pub(crate) grace: Option<time::Duration>,
+}
+
+#[derive(Args)]
+pub(crate) struct ConsentArgs {
+    /// Let the server's --trusted-ca-file name users of the tenant, too.
+    #[arg(long)]
+    pub(crate) accept_platform_ca: bool,
+    /// Key file of a CA, to issue its proof here. The key is not sent. Can be repeated.
+    #[arg(long, value_name = "FILE", value_delimiter = ',')]
+    pub(crate) ca_key: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct ClientCaArgs {
+    pub(crate) pem_file: String,
+    #[command(flatten)]
+    pub(crate) consent: ConsentArgs,
+    /// PEM file with the proof of a CA: see `tenant consent`. Can be repeated.
+    #[arg(long, value_name = "FILE", value_delimiter = ',')]
+    pub(crate) proof: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct TopArgs {
+    /// Time between two updates.
+    #[arg(long, value_parser = parse_duration, default_value = "2s")]
+    pub(crate) interval: Duration,
+    /// Print once and exit.
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// Maximum rows in each table.
+    #[arg(long, default_value_t = 15)]
+    pub(crate) rows: i64,
+    /// One of units, requests, memory, watches or leases.
+    #[arg(long, default_value = "units")]
+    pub(crate) sort: String,
+}
+
+fn tenant_name(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("expected the name of a tenant"),
+        name => Ok(name.to_owned()),
+    }
+}
+
+fn signed_duration(text: &str) -> Result<time::Duration, &'static str> {
+    parse_duration_nanos(text)
+        .map(time::Duration::nanoseconds)
+        .map_err(|_| "expected a duration such as 24h")
+}
