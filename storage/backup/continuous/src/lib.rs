@@ -8,6 +8,7 @@
 //! If they cannot be saved then, a new chain begins.
 
 mod clock;
+mod directory;
 mod error;
 mod file;
 mod manifest;

@@ -1,6 +1,7 @@
 //! Deletes the backups that are no longer needed: first from the manifest, then from the store.
 
 use crate::clock::Stamp;
+use crate::manifest::REGISTRY;
 use crate::{Archive, ArchiveError, Chain, Manifest};
 use std::time::Duration;
 
@@ -42,8 +43,16 @@ pub(crate) fn chain_directory(timeline: &str, uid: &str, term: u64, time: Stamp)
     )
 }
 
+fn is_hex(name: &str, digits: usize) -> bool {
+    name.len() == digits
+        && name
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 impl Archive {
     /// Deletes the chains that began before the retention period, and that a written manifest lacks.
+    /// Names that no leader generates stay.
     pub(crate) async fn delete_unlisted(
         &self,
         timeline: &str,
@@ -51,14 +60,17 @@ impl Archive {
         retention: Retention,
     ) -> Result<(), ArchiveError> {
         let horizon = manifest.before(retention.age);
-        for uid in self.list(timeline).await?.directories {
+        let mut uids = self.list(timeline).await?.directories;
+        uids.retain(|uid| uid == REGISTRY || is_hex(uid, 32));
+        for uid in uids {
             let chains = manifest.histories.get(&uid).map(|history| &history.chains);
             // Chains of a later leader, or after the newest one, may be in the next manifest.
             let newest = chains.map_or(horizon, |all| all.last().map_or(0, |last| last.first_time));
             for name in self.list(&format!("{timeline}/{uid}")).await?.directories {
                 let directory = format!("{timeline}/{uid}/{name}");
-                let mut fields = name.split('-').map(str::parse::<u64>);
-                if let (Some(Ok(term)), Some(Ok(time))) = (fields.next(), fields.next())
+                if let [term, time, random] = name.split('-').collect::<Vec<_>>()[..]
+                    && let (Ok(term), Ok(time)) = (term.parse::<u64>(), time.parse::<u64>())
+                    && is_hex(random, 8)
                     && term <= manifest.term
                     && time < horizon.min(newest)
                     && !chains
@@ -66,7 +78,8 @@ impl Archive {
                         .flatten()
                         .any(|chain| chain.directory == directory)
                 {
-                    for file in self.list(&directory).await?.files.keys() {
+                    let files = self.list(&directory).await?.files;
+                    for file in files.keys().filter(|file| is_hex(file, 16)) {
                         self.delete(&format!("{directory}/{file}")).await?;
                     }
                 }

@@ -1,6 +1,7 @@
 //! Uploads, downloads, lists and deletes objects. Names are relative to the archive's URL.
 
 use crate::ArchiveError;
+use crate::directory::{self, NewFile, blocking};
 use crate::manifest::Object;
 use bytes::Bytes;
 use holdfast_backup_file::ReadAt;
@@ -41,7 +42,7 @@ const RETRIES: usize = 3;
 pub struct Archive {
     pub(crate) store: Box<dyn ObjectStore>,
     pub(crate) key: Option<KeySet>,
-    /// The path of a `file` URL.
+    /// The path of a `file` URL. `store` then only reads, because it follows links.
     pub(crate) path: Option<PathBuf>,
     /// An outage begins after this many requests.
     #[cfg(test)]
@@ -62,11 +63,8 @@ impl Archive {
     pub fn open(url: &str, key_file: Option<&Path>) -> Result<Archive, ArchiveError> {
         let store: Box<dyn ObjectStore> = match url.split_once("://") {
             Some(("file", path)) if path.starts_with('/') => {
-                let local = LocalFileSystem::new()
-                    .with_fsync(!cfg!(test))
-                    .with_automatic_cleanup(true);
                 let prefix = ObjectPath::parse(path).map_err(|_| ArchiveError::Url)?;
-                Box::new(PrefixStore::new(local, prefix))
+                Box::new(PrefixStore::new(LocalFileSystem::new(), prefix))
             }
             Some(("s3", place)) if !place.contains(['@', '?']) => {
                 let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
@@ -134,7 +132,11 @@ impl Archive {
 
     /// Deletes an object, if it exists.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), ArchiveError> {
-        match self.store()?.delete(&name.into()).await {
+        let store = self.store()?;
+        if let Some(root) = self.path.clone() {
+            return blocking(name, move |name| directory::delete(&root, name)).await;
+        }
+        match store.delete(&name.into()).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -167,16 +169,13 @@ impl Archive {
         };
         let name = object.name(directory);
         let mut parts = self.parts(&name, file)?;
-        let first = parts.next()?;
-        if parts.is_done() {
-            self.store()?.put(&name.into(), first).await?;
-        } else {
-            let mut upload = self.store()?.put_multipart(&name.into()).await?;
-            if let Err(error) = upload_parts(&mut *upload, first, &mut parts).await {
-                // The first error matters. Parts that stay are removed by a rule of the bucket.
-                let _ = upload.abort().await;
-                return Err(error);
+        let store = self.store()?;
+        if let Some(root) = self.path.clone() {
+            if !write_file(root, &name, &mut parts).await? {
+                return Err(ArchiveError::object(&name, "it exists already"));
             }
+        } else {
+            put(store, &name.into(), &mut parts).await?;
         }
         (object.bytes, object.sha256) = (parts.stored_bytes, parts.hash.finalize().to_vec());
         Ok(object)
@@ -213,15 +212,15 @@ impl Archive {
         let body = message.encode_to_vec();
         let bytes = [message_header(name, &body), body].concat();
         let (mut parts, mut all) = (self.parts(name, &bytes)?, Vec::<Bytes>::new());
+        let store = self.store()?;
+        if let Some(root) = self.path.clone() {
+            return write_file(root, name, &mut parts).await;
+        }
         while !parts.is_done() {
             all.extend(parts.next()?);
         }
         let (path, payload) = (name.into(), all.into_iter().collect());
-        match self
-            .store()?
-            .put_opts(&path, payload, PutMode::Create.into())
-            .await
-        {
+        match store.put_opts(&path, payload, PutMode::Create.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             Err(error) => Err(error.into()),
@@ -325,6 +324,39 @@ fn s3(bucket: &str) -> AmazonS3Builder {
     }
 }
 
+/// Returns `false` if the name exists.
+async fn write_file(
+    root: PathBuf,
+    name: &str,
+    parts: &mut Parts<'_>,
+) -> Result<bool, ArchiveError> {
+    let mut file = blocking(name, move |name| NewFile::create(&root, name)).await?;
+    while !parts.is_done() {
+        let part = parts.next()?;
+        file = blocking(name, move |_| file.append(&part)).await?;
+    }
+    blocking(name, move |_| file.finish()).await
+}
+
+async fn put(
+    store: &dyn ObjectStore,
+    path: &ObjectPath,
+    parts: &mut Parts<'_>,
+) -> Result<(), ArchiveError> {
+    let first = parts.next()?;
+    if parts.is_done() {
+        store.put(path, first).await?;
+        return Ok(());
+    }
+    let mut upload = store.put_multipart(path).await?;
+    let uploaded = upload_parts(&mut *upload, first, parts).await;
+    if uploaded.is_err() {
+        // The first error matters. Parts that stay are removed by a rule of the bucket.
+        let _ = upload.abort().await;
+    }
+    uploaded
+}
+
 async fn upload_parts(
     upload: &mut dyn MultipartUpload,
     first: PutPayload,
@@ -406,6 +438,10 @@ mod tests {
             Some(out)
         };
         let (archive, mut object) = (open(Some("a")), String::new());
+        let as_bucket = Archive {
+            path: None,
+            ..open(Some("a"))
+        };
         for length in [
             5,
             CHUNK_BYTES,
@@ -414,8 +450,10 @@ mod tests {
         ] {
             let plain: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
             std::fs::write(place("plain"), &plain).unwrap();
-            object = archive.upload("chain", &plain).await.unwrap().name("chain");
-            assert!(download(&archive, &object).await == Some(plain));
+            for writer in [&as_bucket, &archive] {
+                object = writer.upload("chain", &plain).await.unwrap().name("chain");
+                assert!(download(&archive, &object).await.as_ref() == Some(&plain));
+            }
         }
         assert!(download(&open(Some("b")), &object).await.is_none());
         assert!(download(&open(None), &object).await.is_none());

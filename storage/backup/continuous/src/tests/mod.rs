@@ -1,5 +1,6 @@
 //! The uploader and the recovery together.
 
+mod faults;
 mod model;
 mod world;
 

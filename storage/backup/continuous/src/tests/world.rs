@@ -131,7 +131,8 @@ fn machine(contents: Vec<Change>, index: u64) -> Machine {
 
 pub(super) struct World {
     pub(super) store: Arc<dyn ObjectStore>,
-    folder: tempfile::TempDir,
+    pub(super) folder: tempfile::TempDir,
+    is_directory: bool,
     pub(super) group: Arc<Mutex<Group>>,
     /// The contents of the key file.
     pub(super) keys: String,
@@ -151,6 +152,7 @@ impl World {
             monotonic_ms: 0,
             uploaded_bytes: 0,
         };
+        let is_directory = store.is_none();
         let (store, group) = (
             store.unwrap_or(Arc::new(local)),
             Arc::new(Mutex::new(group)),
@@ -158,6 +160,7 @@ impl World {
         let mut world = World {
             store,
             folder,
+            is_directory,
             group,
             keys,
             members: Vec::new(),
@@ -171,7 +174,7 @@ impl World {
         Archive {
             store: Box::new(self.store.clone()),
             key: KeySet::parse(&self.keys),
-            path: None,
+            path: self.is_directory.then(|| self.folder.path().to_owned()),
             requests_left: u64::MAX.into(),
         }
     }

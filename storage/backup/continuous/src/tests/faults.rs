@@ -1,0 +1,62 @@
+//! Changes of the archive by others, and what the leader reports.
+
+use super::world::World;
+use super::{UID, backed_up, write};
+use crate::manifest::timeline_name;
+use std::fs;
+use std::path::PathBuf;
+
+fn timeline(world: &World) -> PathBuf {
+    world.folder.path().join(timeline_name(world.timeline().id))
+}
+
+const OBJECT: &str = "0123456789abcdef";
+
+#[tokio::test]
+async fn nothing_is_written_or_deleted_through_a_link() {
+    let (world, outside) = (backed_up().await, tempfile::tempdir().unwrap());
+    let archive = world.archive();
+    fs::create_dir(outside.path().join("below")).unwrap();
+    std::os::unix::fs::symlink(outside.path(), world.folder.path().join("link")).unwrap();
+    let sibling = format!("../{}", outside.path().file_name().unwrap().display());
+    for directory in ["link", "link/below", &sibling] {
+        let place = world.folder.path().join(directory);
+        fs::write(place.join(OBJECT), "").unwrap();
+        let before = place.read_dir().unwrap().count();
+        assert!(
+            archive
+                .delete(&format!("{directory}/{OBJECT}"))
+                .await
+                .is_err()
+        );
+        assert!(archive.upload(directory, &vec![1_u8]).await.is_err());
+        assert!(
+            archive
+                .create(&format!("{directory}/new/1"), &())
+                .await
+                .is_err()
+        );
+        assert_eq!(place.read_dir().unwrap().count(), before);
+    }
+}
+
+#[tokio::test]
+async fn the_retention_deletes_only_generated_names() {
+    let mut world = backed_up().await;
+    let files = [
+        format!("{UID}/0-0-0000000a/{OBJECT}"),
+        format!("{UID}/0-0-0000000a/notes"),
+        format!("{UID}/0-0-a/{OBJECT}"),
+        format!("other/0-0-0000000a/{OBJECT}"),
+    ]
+    .map(|name| timeline(&world).join(name));
+    for file in &files {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "").unwrap();
+    }
+    for _ in 0..12 {
+        write(&world).await;
+    }
+    world.round().await;
+    assert_eq!(files.map(|file| file.exists()), [false, true, true, true]);
+}
