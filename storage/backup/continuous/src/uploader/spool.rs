@@ -7,13 +7,26 @@ use holdfast_state::Tenant;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
 use holdfast_threads::CpuYielder;
-use tokio::sync::OwnedSemaphorePermit;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Disk space is reserved in these units, so that they also limit the open files.
 const UNIT_BYTES: u64 = 4 << 20;
-/// The units of all tenants, and of one file. A tenant has at most two files.
+/// The units of all tenants. A tenant has at most two files.
 pub(super) const UNITS_MAX: usize = 256;
-const FILE_UNITS_MAX: usize = 64;
+/// A file grows only while more than this many units are free for each of its own. With this dynamic
+/// threshold, each large file leaves most of the free units to later ones.
+const FREE_PER_HELD_UNIT: usize = 4;
+
+/// Adds a unit to those of a file, if the threshold permits it.
+fn reserve(free: &Arc<Semaphore>, held: &mut Vec<OwnedSemaphorePermit>) -> bool {
+    held.len() * FREE_PER_HELD_UNIT < free.available_permits()
+        && free
+            .clone()
+            .try_acquire_owned()
+            .map(|unit| held.push(unit))
+            .is_ok()
+}
 
 /// The beginning of a tenant's next increment.
 #[derive(Default)]
@@ -104,12 +117,26 @@ impl Uploader {
         copy_rows(&self.tenants.store().view(), tenant, revisions, |row| {
             writer.add(row)?;
             while writer.bytes > spool.units.len() as u64 * UNIT_BYTES {
-                match self.spool_units.clone().try_acquire_owned() {
-                    Ok(unit) if spool.units.len() < FILE_UNITS_MAX => spool.units.push(unit),
-                    _ => return Ok(false),
+                if !reserve(&self.spool_units, &mut spool.units) {
+                    return Ok(false);
                 }
             }
             Ok(true)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn four_tenants_leave_units_for_others() {
+        let free = Arc::new(Semaphore::new(UNITS_MAX));
+        let mut files: [Vec<_>; 9] = Default::default();
+        for held in &mut files {
+            while reserve(&free, held) {}
+        }
+        assert!(files[0].len() > 50 && files[8].len() >= 8);
     }
 }
