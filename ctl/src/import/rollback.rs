@@ -268,7 +268,7 @@ async fn commit(
             (revision, since) = (status.revision, Instant::now());
         } else if since.elapsed() > args.retry.timeout {
             return Err(failed(
-                "the rollback does not advance. See `alarm list` and the leader's log",
+                "the rollback does not advance. See the leader's log",
             ));
         }
         sleep(POLL_INTERVAL).await;

@@ -190,8 +190,6 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
             let command = Command::Import(ImportStep::Rollback(step));
             match worker.propose_internal(&tenant, &command).await {
                 Ok(_) => has_advanced = true,
-                // The alarm is reported, and the rollback continues after it.
-                Err(ProposeError::Refused(Refusal::Corrupt)) => {}
                 Err(error) => {
                     tracing::warn!(tenant = %tenant.name(), %error, "cannot continue a rollback")
                 }

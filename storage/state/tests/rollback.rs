@@ -2,7 +2,8 @@
 
 use crate::node::{Node, TENANTS};
 use holdfast_state::{
-    Command, ImportError, ImportStep, Refusal, RollbackPart, RollbackStep, TenantChange,
+    Alarm, AlarmKind, Command, ImportError, ImportStep, Refusal, RollbackPart, RollbackStep,
+    TenantChange,
 };
 use holdfast_storage::lease::{LeaseRecord, Millis};
 use holdfast_storage::{Revision, Row, TenantId};
@@ -147,4 +148,17 @@ fn a_fence_stops_leases_and_rollbacks_until_its_own_target_lifts_it() {
     assert!(!expires(node));
     apply(node, fence("a", true)).unwrap();
     assert!(expires(node));
+}
+
+#[test]
+fn alarms_do_not_stop_a_committed_rollback() {
+    let node = &mut Node::new();
+    apply(node, stage(1, 0, 0..3)).unwrap();
+    apply(node, commit(1, 1, 9)).unwrap();
+    for kind in [AlarmKind::Corrupt, AlarmKind::NoSpace] {
+        node.apply(&[(ID, Command::RaiseAlarm(Alarm { member: 1, kind }))]);
+        assert!(node.tenant(ID).is_alarmed(kind));
+    }
+    complete(node);
+    assert_eq!(node.tenant(ID).keys(), 3);
 }

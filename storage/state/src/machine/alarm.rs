@@ -5,6 +5,7 @@ use crate::answer::{Alarm, AlarmKind, Refusal};
 use crate::command::Command;
 use crate::import::ImportStep;
 use crate::records::{BY_QUOTA, alarm_bit, alarm_key};
+use crate::rollback::RollbackStep;
 use crate::state::{Tenant, alarm_bits};
 use crate::tenants::Tenants;
 use bytes::Bytes;
@@ -81,6 +82,10 @@ pub(super) fn check_alarms(alarms: u8, command: &Command) -> Result<(), Refusal>
                 | Command::ClearAlarm(_)
                 | Command::LeaseCheckpoint(_)
                 | Command::Verify(_)
+                // A tenant can raise the alarm itself, and has no backups during a rollback.
+                | Command::Import(ImportStep::Rollback(
+                    RollbackStep::Continue(_) | RollbackStep::Discard(_)
+                ))
                 // Changes of permissions must not wait until the data is repaired. etcd accepts
                 // these, too.
                 | Command::Auth(_)
