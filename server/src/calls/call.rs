@@ -293,7 +293,7 @@ impl<'a> Call<'a> {
             }
             _ => return Ok(()),
         };
-        Err(status::refused(&refusal.into()))
+        Err(status::refused(&tenant.import_refusal(refusal).into()))
     }
 
     /// Refuses a linearizable read if another store may have later writes.

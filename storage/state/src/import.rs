@@ -79,6 +79,9 @@ pub enum ImportError {
         "etcdserver: the keys are being imported, and only serializable reads are served until that is finished"
     )]
     Following,
+    /// A client uses a tenant between the commit and the end of a rollback.
+    #[error("etcdserver: the tenant is being rolled back, and serves again when that is complete")]
+    RollingBack,
     /// A client uses a fenced tenant.
     #[error("etcdserver: the tenant is fenced, because its keys move to another tenant or cluster")]
     Fenced,

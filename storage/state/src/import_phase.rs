@@ -31,6 +31,14 @@ impl Tenant {
         self.import_phase.load(Ordering::Acquire) == COPYING
     }
 
+    /// The refusal `of_import`, unless the import in progress is a rollback.
+    pub fn import_refusal(&self, of_import: ImportError) -> ImportError {
+        match self.rollback().is_running() {
+            true => ImportError::RollingBack,
+            false => of_import,
+        }
+    }
+
     /// Whether the tenant is fenced.
     pub fn is_fenced(&self) -> bool {
         self.is_fenced.load(Ordering::Acquire)
@@ -50,12 +58,12 @@ impl Tenant {
     /// leases need that, after their ReadIndex.
     ///
     /// # Errors
-    /// [`ImportError::Fenced`], [`ImportError::Following`].
+    /// [`ImportError::Fenced`], [`ImportError::Following`], [`ImportError::RollingBack`].
     pub fn check_authoritative(&self) -> Result<(), ImportError> {
         if self.is_fenced() {
             Err(ImportError::Fenced)
         } else if self.is_importing() {
-            Err(ImportError::Following)
+            Err(self.import_refusal(ImportError::Following))
         } else {
             Ok(())
         }

@@ -220,7 +220,7 @@ impl Tenant {
     pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
         let index = self.index()?;
         match self.is_copying() {
-            true => Err(ImportError::Copying.into()),
+            true => Err(self.import_refusal(ImportError::Copying).into()),
             false => Ok(index),
         }
     }

@@ -52,7 +52,7 @@ fn complete(node: &mut Node) {
         let tenant = node.tenant(ID);
         assert_eq!(
             node.machine().tenants().snapshot(&tenant).err(),
-            Some(ImportError::Copying.into())
+            Some(ImportError::RollingBack.into())
         );
         apply(
             node,
@@ -86,7 +86,7 @@ fn readers_see_the_old_or_the_new_contents() {
     assert!(!node.tenant(ID).is_importing());
     apply(node, commit(3, 2, 9)).unwrap();
     for step in [ImportStep::Follow { compacted: 0 }, stage(4, 0, 0..1)] {
-        assert_eq!(apply(node, step), Err(ImportError::Importing.into()));
+        assert_eq!(apply(node, step), Err(ImportError::RollingBack.into()));
     }
     complete(node);
     apply(node, commit(3, 2, 9)).unwrap();

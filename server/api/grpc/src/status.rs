@@ -20,6 +20,7 @@ pub fn refused(refusal: &Refusal) -> Status {
             ImportError::Copying
             | ImportError::Importing
             | ImportError::Following
+            | ImportError::RollingBack
             | ImportError::Fenced,
         ) => Code::Unavailable,
         Refusal::Import(_) => Code::FailedPrecondition,

@@ -25,7 +25,7 @@ impl Tenant {
     /// Refuses the commands that would interfere with an import, on its target or its source.
     ///
     /// # Errors
-    /// [`ImportError::Importing`], [`ImportError::Fenced`].
+    /// [`ImportError::Importing`], [`ImportError::RollingBack`], [`ImportError::Fenced`].
     pub fn check_importing(&self, caller: &Caller, command: &Command) -> Result<(), ImportError> {
         let interferes = || match command {
             Command::Put(_)
@@ -51,7 +51,7 @@ impl Tenant {
         if self.is_fenced() && interferes() {
             Err(ImportError::Fenced)
         } else if self.is_importing() && interferes() {
-            Err(ImportError::Importing)
+            Err(self.import_refusal(ImportError::Importing))
         } else {
             Ok(())
         }
