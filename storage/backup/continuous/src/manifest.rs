@@ -10,6 +10,8 @@ use std::time::Duration;
 pub(crate) const REGISTRY: &str = "tenants";
 /// More parts of a chain move to an index, because the manifest is written in every round.
 pub(crate) const LISTED_PARTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+/// The highest number that fits a [`numbered_name`].
+pub(crate) const NUMBER_MAX: u64 = 999_999_999_999;
 /// How often a reader tries again, if a leader replaces the manifest meanwhile.
 const READ_ATTEMPTS: usize = 10;
 

@@ -60,3 +60,29 @@ async fn the_retention_deletes_only_generated_names() {
     world.round().await;
     assert_eq!(files.map(|file| file.exists()), [false, true, true, true]);
 }
+
+#[tokio::test]
+async fn the_last_manifest_number_begins_another_timeline() {
+    for junk in ["999999999998", "999999999999"] {
+        let mut world = backed_up().await;
+        let first = world.timeline().id;
+        fs::write(timeline(&world).join("manifest").join(junk), "x").unwrap();
+        for _ in 0..3 {
+            write(&world).await;
+            world.round_within(u64::MAX).await;
+        }
+        world.assert_current().await;
+        assert_eq!(world.timeline().parent, first);
+        assert!(world.group.lock().failures > 0);
+    }
+}
+
+#[tokio::test]
+async fn an_emptied_archive_is_filled_in_the_next_round() {
+    let mut world = backed_up().await;
+    fs::remove_dir_all(timeline(&world)).unwrap();
+    write(&world).await;
+    world.round().await;
+    world.assert_current().await;
+    assert_eq!(world.group.lock().failures, 1);
+}

@@ -71,6 +71,7 @@ pub(super) struct Group {
     pub(super) time_ms: u64,
     pub(super) monotonic_ms: u64,
     pub(super) uploaded_bytes: u64,
+    pub(super) failures: u64,
 }
 
 impl Group {
@@ -111,7 +112,9 @@ impl Member for TestMember {
     fn uploaded(&self, _: bool, bytes: u64) {
         self.0.lock().uploaded_bytes += bytes;
     }
-    fn failed(&self) {}
+    fn failed(&self) {
+        self.0.lock().failures += 1;
+    }
     fn backup_age(&self, _: Duration) {}
 }
 
@@ -151,6 +154,7 @@ impl World {
             time_ms: 1_800_000_000_000,
             monotonic_ms: 0,
             uploaded_bytes: 0,
+            failures: 0,
         };
         let is_directory = store.is_none();
         let (store, group) = (

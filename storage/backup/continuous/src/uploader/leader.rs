@@ -4,7 +4,7 @@ use super::Uploader;
 use super::capture::hash;
 use super::tenant::TenantBackup;
 use crate::clock::{Alignment, READING_INTERVAL_MS, Stamp, unix_ms};
-use crate::manifest::{REGISTRY, manifests_of, numbered_name, timeline_name};
+use crate::manifest::{NUMBER_MAX, REGISTRY, manifests_of, numbered_name, timeline_name};
 use crate::{ArchiveError, Chain, Manifest};
 use holdfast_state::{REGISTRY_ID, TenantUid, Timeline};
 use holdfast_storage::TenantId;
@@ -48,6 +48,17 @@ impl Shared {
     /// Whether a snapshot has replaced the store, with compactions that were not reported.
     pub(super) fn is_outdated(&self) -> bool {
         self.uploader.tenants.installed_at() != self.installed_at
+    }
+
+    /// Marks all newest chains as damaged. An archive that has lost a manifest may be empty.
+    fn abandon_chains(&self, missing: &str) {
+        let error = ArchiveError::object(missing, "it is missing, so all tenants get full backups");
+        self.uploader.failed("all", &error);
+        for history in self.manifest.lock().histories.values_mut() {
+            if let Some(chain) = history.chains.last_mut() {
+                chain.is_damaged = true;
+            }
+        }
     }
 
     /// Marks the newest chains that are damaged, so that they are replaced, and deletes old ones.
@@ -109,6 +120,8 @@ pub(crate) struct Leader {
     number: u64,
     /// Whether the last attempt to write a manifest failed.
     has_failed: bool,
+    /// Whether it has found its last manifest missing, and has not begun new chains yet.
+    has_lost_manifest: bool,
     /// By UID; `None` while a task has it.
     backups: HashMap<String, Option<TenantBackup>>,
     uploads: JoinSet<TenantBackup>,
@@ -137,8 +150,8 @@ impl Uploader {
         Ok(None)
     }
 
-    /// The manifest that this member continues, with its number. `None` if it cannot read the
-    /// timeline, or if that has a history that this cluster lacks.
+    /// The manifest that this member continues, with its number. `None` if it cannot read or extend
+    /// the timeline, or if that has a history that this cluster lacks.
     async fn continued(
         &self,
         timeline: Timeline,
@@ -157,6 +170,14 @@ impl Uploader {
             found.index <= index && (found.term < term || found.writer == self.writer)
         };
         match manifest.filter(is_own) {
+            Some(_) if *number == NUMBER_MAX => {
+                let name = numbered_name(&directory, *number);
+                self.failed(
+                    "all",
+                    &ArchiveError::object(&name, "no manifest can follow this number"),
+                );
+                confirmed.map(|()| None)
+            }
             Some(manifest) => Ok(Some((*number, manifest))),
             None => confirmed.map(|()| None),
         }
@@ -211,11 +232,12 @@ impl Leader {
             shared: Arc::new(shared),
             number,
             has_failed: false,
+            has_lost_manifest: false,
             backups: HashMap::new(),
             uploads: JoinSet::new(),
             checks: JoinSet::new(),
             // Leaders may change more often than the interval.
-            check_at_ms: uploader.member.monotonic_ms() + uploader.check_interval_ms() / 10,
+            check_at_ms: 0,
         })
     }
 
@@ -228,12 +250,40 @@ impl Leader {
             // This is cheaper than files of all tenants that are written in vain.
             self.commit().await?;
         }
-        let (now, mut started) = (shared.now(), HashSet::new());
+        let now = shared.now();
+        let mut written = self.upload(now, patience).await?;
+        if self.has_lost_manifest {
+            written = self.upload(now, patience).await?;
+        }
+        let mut present = written
+            .histories
+            .values()
+            .filter(|history| history.removed.is_none());
+        let is_complete = present.all(|history| {
+            history
+                .chains
+                .last()
+                .is_some_and(|chain| !chain.is_damaged && chain.last.until >= now)
+        });
+        self.checks.try_join_next();
+        let now_ms = shared.uploader.member.monotonic_ms();
+        if self.checks.is_empty() && now_ms >= self.check_at_ms {
+            self.check_at_ms = now_ms + shared.uploader.check_interval_ms();
+            self.checks
+                .spawn(async move { shared.check(written).await });
+        }
+        Ok(is_complete)
+    }
+
+    /// Uploads the changes before `now`, and returns the manifest that it has written.
+    async fn upload(&mut self, now: Stamp, patience: Duration) -> Result<Manifest, ArchiveError> {
+        self.has_lost_manifest = false;
+        let mut started = HashSet::new();
         while let Some(Ok(backup)) = self.uploads.try_join_next() {
             self.backups.insert(backup.uid.clone(), Some(backup));
         }
         // The registry comes first, so that each of its tenants gets a backup in this round.
-        shared
+        self.shared
             .manifest
             .lock()
             .histories
@@ -245,25 +295,7 @@ impl Leader {
             started.extend(self.start(id, Some(uid), now));
         }
         self.wait(&mut started, patience).await;
-        let written = self.commit().await?;
-        let mut present = written
-            .histories
-            .values()
-            .filter(|history| history.removed.is_none());
-        let is_complete = present.all(|history| {
-            history
-                .chains
-                .last()
-                .is_some_and(|chain| chain.last.until >= now)
-        });
-        self.checks.try_join_next();
-        let now_ms = shared.uploader.member.monotonic_ms();
-        if self.checks.is_empty() && now_ms >= self.check_at_ms {
-            self.check_at_ms = now_ms + shared.uploader.check_interval_ms();
-            self.checks
-                .spawn(async move { shared.check(written).await });
-        }
-        Ok(is_complete)
+        self.commit().await
     }
 
     /// Notes new, renamed and removed tenants, and returns the present ones.
@@ -346,6 +378,10 @@ impl Leader {
         {
             return Err(SUPERSEDED);
         }
+        if self.number > 0 && listed.iter().all(|(number, _)| *number != self.number) {
+            shared.abandon_chains(&numbered_name(&directory, self.number));
+            self.has_lost_manifest = true;
+        }
         let manifest = {
             let mut manifest = shared.manifest.lock();
             uploader
@@ -357,6 +393,11 @@ impl Leader {
             manifest.clone()
         };
         let number = later.last().map_or(self.number, |(number, _)| *number) + 1;
+        if number > NUMBER_MAX {
+            return Err(ArchiveError::Conflict(
+                "the timeline has no further numbers",
+            ));
+        }
         if !uploader
             .archive
             .create(&numbered_name(&directory, number), &manifest)
