@@ -429,6 +429,8 @@ groups:
     rules:
       - alert: HoldfastBackupOld
         expr: max by (job) (holdfast_backup_age_seconds{job="holdfast"}) / 60 > 15
+        # The age is infinite until a new leader has completed its first round.
+        for: 2m
         labels: {severity: critical}
         annotations:
           summary: >-

@@ -149,7 +149,8 @@ fn of_platform(sample: &Sample) -> Vec<Warning> {
             _ => ("The leader's log has the details:", LOG_COMMAND),
         };
         all.push(Warning {
-            is_critical: problem.kind == "damaged",
+            is_critical: problem.kind == "damaged"
+                || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),
             ..warning(describe(problem), advice, command)
         });
@@ -360,7 +361,7 @@ fn quota(history: &History, sample: &Sample) -> Option<Warning> {
     ))
 }
 
-/// Only the leader uploads backups; the others report 0.
+/// Only the leader uploads backups.
 pub(crate) fn backup_age_seconds(sample: &Sample) -> Option<f64> {
     Some(sample.of_leader()?.backup_age_seconds? as f64)
 }

@@ -74,9 +74,15 @@ fn summary(sample: &Sample, own: &[Certificate], warnings: &[Warning]) -> Vec<St
     let facts = health::facts(sample).into_iter();
     lines.extend(facts.map(|(name, text)| format!("{name}: {text}")));
     if sample.platform().is_some() {
+        let is_unknown = sample.of_leader().is_none_or(|report| {
+            report
+                .problems
+                .iter()
+                .any(|one| one.kind == "backup_unknown")
+        });
         lines.push(match health::backup_age_seconds(sample) {
             Some(age) => format!("Oldest backup: {} ago", format::seconds(age)),
-            None if sample.of_leader().is_none() => "Oldest backup: unknown".to_owned(),
+            None if is_unknown => "Oldest backup: unknown".to_owned(),
             None => "Oldest backup: no continuous backup runs (--backup-url)".to_owned(),
         });
     }

@@ -4,7 +4,7 @@ use futures::future::BoxFuture;
 use holdfast_config::Config;
 use holdfast_continuous_backup::metrics::BackupMetrics;
 use holdfast_continuous_backup::{
-    Archive, ArchiveError, Member, Retention, Uploader, UploaderOptions,
+    Archive, ArchiveError, BackupHealth, Member, Retention, Uploader, UploaderOptions,
 };
 use holdfast_metrics::Registry;
 use holdfast_node::Node;
@@ -71,8 +71,17 @@ impl Member for ThisMember {
         self.metrics.failed();
     }
 
-    fn backup_age(&self, age: Duration) {
-        self.metrics.set_age(age);
+    fn report(&self, health: Option<BackupHealth>) {
+        self.metrics.set_age(
+            health
+                .as_ref()
+                .map_or(Some(Duration::ZERO), |health| health.age),
+        );
+        let (health, mut findings) = (
+            health.unwrap_or_default(),
+            self.node.cluster.findings.lock(),
+        );
+        (findings.backup_age, findings.backup_failure) = (health.age, health.failure);
     }
 }
 

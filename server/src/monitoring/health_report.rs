@@ -79,13 +79,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         let is_near = |quota| tenant.size_bytes() > quota / 10 * 9;
         tenant.quota_bytes().is_some_and(is_near) && !tenant.is_alarmed(AlarmKind::NoSpace)
     });
-    let failure = node.cluster.findings.lock().failure.clone();
-    let is_unverified = failure.is_some() && node.raft.status.leads();
-    let unverified = format!(
-        "The last verification was incomplete: {}",
-        failure.unwrap_or_default()
-    );
-    vec![
+    let mut all = vec![
         damage(node),
         of_tenants(
             "corrupt",
@@ -113,11 +107,38 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             "A client CA is valid for less than 30 days",
             expiring,
         ),
-        problem("not_verified", &unverified, is_unverified),
         problem(
             "no_backup_key",
             "There are tenants, but no backup key",
             lacks_key,
+        ),
+    ];
+    all.extend(of_leader(node));
+    all
+}
+
+/// The problems of the tasks that only a leader runs.
+fn of_leader(node: &Node) -> [pb::HealthProblem; 3] {
+    let (leads, findings) = (node.raft.status.leads(), node.cluster.findings.lock());
+    let failed = |kind, what: &str, error: Option<&str>| {
+        let summary = format!("{what}: {}", error.unwrap_or_default());
+        problem(kind, &summary, leads && error.is_some())
+    };
+    [
+        failed(
+            "not_verified",
+            "The last verification was incomplete",
+            findings.failure.as_deref(),
+        ),
+        failed(
+            "backup_fails",
+            "The continuous backup has failed",
+            findings.backup_failure.as_deref(),
+        ),
+        problem(
+            "backup_unknown",
+            "The leader knows no complete backup yet",
+            leads && node.config.backup.is_some() && findings.backup_age.is_none(),
         ),
     ]
 }
@@ -138,8 +159,7 @@ pub(crate) fn gauges(node: &Node, sees_tenants: bool) -> Vec<ProblemGauges> {
 
 /// The whole report, for administrators of the platform.
 pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
-    let [backup_age, server, peer] = metrics.gauge_values([
-        "holdfast_backup_age_seconds",
+    let [server, peer] = metrics.gauge_values([
         "holdfast_certificate_not_after_seconds",
         "holdfast_peer_certificate_not_after_seconds",
     ]);
@@ -168,6 +188,7 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
             .map(|t| value(t))
             .fold(0, u64::saturating_add)
     };
+    let backup_age = node.cluster.findings.lock().backup_age;
     let verified_at = node.cluster.findings.lock().completed_at;
     pb::PlatformHealth {
         problems: problems(node)
@@ -185,7 +206,7 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
             .fold(0, i64::wrapping_add),
         store_bytes: node.state.tenants.store().disk_bytes(),
         disk_free_bytes: node.store.disks.store_space().ok().map(|space| space.free),
-        backup_age_seconds: backup_age.first().map(|age| *age as u64),
+        backup_age_seconds: backup_age.map(|age| age.as_secs()),
         certificate,
         certificate_expires_at_unix,
         verifies: node.verification_interval().is_some(),

@@ -292,6 +292,17 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     let metric = |name| metric(&server, name);
     let is_late = || async { (metric("holdfast_backup_age_seconds").await > 1.0).then_some(()) };
     eventually(PATIENCE, "the age grows", is_late).await;
+    let status = format!("--endpoints={} status", server.endpoint());
+    let has_error = async || {
+        let said = String::from_utf8(ctl(folder, &status).output().unwrap().stdout).unwrap();
+        said.contains("The continuous backup has failed")
+            .then_some(said)
+    };
+    let said = eventually(PATIENCE, "the status has the error", has_error).await;
+    assert!(
+        said.contains("Critical") && said.contains("Oldest backup: unknown"),
+        "{said}"
+    );
     assert!(metric("holdfast_backup_failures_total").await > 0.0);
     fs::remove_file(folder.join("backups")).unwrap();
     wait_for_revision(list(folder, &url), 2).await;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// State about the other members.
@@ -37,7 +37,7 @@ pub struct Cluster {
     pub given_up_by: OnceLock<String>,
     /// Warnings about expired or soon expiring certificates.
     pub certificate_endings: Mutex<Vec<String>>,
-    /// The results of verifications.
+    /// The results of verifications and backups.
     pub findings: Mutex<Findings>,
     /// Audit log of the peer port.
     pub audit: Arc<PeerAudit>,
@@ -101,7 +101,7 @@ pub enum TimeoutCause {
     ConnectionLost,
 }
 
-/// What this member knows from verifications.
+/// What this member knows from verifications and backups.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// When it last compared all tenants on all members, as the leader.
@@ -111,6 +111,10 @@ pub struct Findings {
     /// The members whose copy of a tenant differs or cannot be read, until the tenant is verified
     /// again. Unlike an alarm, the tenant can neither raise nor clear this.
     pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
+    /// The age of the continuous backup, if it leads and knows a complete one.
+    pub backup_age: Option<Duration>,
+    /// The last error of the continuous backup, until all tenants have a later backup.
+    pub backup_failure: Option<String>,
     /// The number of steps that it was asked for.
     pub(super) steps: u64,
 }

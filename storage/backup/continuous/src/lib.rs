@@ -29,4 +29,4 @@ pub use recovery::{Recovered, Recovery, Target};
 pub use restores::Restore;
 pub use retention::Retention;
 pub use store::Archive;
-pub use uploader::{Member, Uploader, UploaderOptions};
+pub use uploader::{BackupHealth, Member, Uploader, UploaderOptions};

@@ -25,7 +25,7 @@ impl BackupMetrics {
         BackupMetrics {
             age: r.float_gauge(
                 "holdfast_backup_age_seconds",
-                "The backups have all changes that are older than this. 0 unless this member is the leader.",
+                "The backups have all changes that are older than this. 0 unless this member is the leader, and infinite if it knows no complete backup.",
             ),
             failures: r.counter(
                 "holdfast_backup_failures_total",
@@ -51,8 +51,9 @@ impl BackupMetrics {
         self.failures.inc();
     }
 
-    /// Sets the age of the oldest change that may have no backup.
-    pub fn set_age(&self, age: Duration) {
-        self.age.set(age.as_secs_f64());
+    /// Sets the age of the oldest change that may have no backup; `None` if it is unknown.
+    pub fn set_age(&self, age: Option<Duration>) {
+        self.age
+            .set(age.map_or(f64::INFINITY, |age| age.as_secs_f64()));
     }
 }

@@ -86,3 +86,39 @@ async fn an_emptied_archive_is_filled_in_the_next_round() {
     world.assert_current().await;
     assert_eq!(world.group.lock().failures, 1);
 }
+
+#[tokio::test]
+async fn an_outage_is_reported_and_a_new_leader_claims_no_age() {
+    let mut world = backed_up().await;
+    write(&world).await;
+    world.round_within(0).await;
+    assert_eq!(world.health(), (Some(1_000), true));
+    for _ in 0..2 {
+        world.elect();
+        world.round_within(0).await;
+        assert_eq!(world.health(), (None, true));
+    }
+    write(&world).await;
+    world.round().await;
+    assert_eq!(world.health(), (Some(0), false));
+}
+
+#[tokio::test]
+async fn a_new_leader_finds_a_damaged_chain_and_does_not_count_it() {
+    let mut world = backed_up().await;
+    write(&world).await;
+    world.round().await;
+    let chains = timeline(&world).join(UID.to_string());
+    fs::remove_dir_all(&chains).unwrap();
+    world.elect();
+    world.round().await;
+    // This prevents the repair.
+    fs::write(&chains, "").unwrap();
+    assert!(!world.round_within(u64::MAX).await);
+    assert_eq!(world.health(), (Some(1_000), true));
+    fs::remove_file(&chains).unwrap();
+    world.tick().await;
+    world.round().await;
+    world.assert_current().await;
+    assert_eq!(world.health(), (Some(0), false));
+}

@@ -2,7 +2,7 @@
 
 use crate::uploader::Leader;
 use crate::{
-    Archive, ArchiveError, Member, Recovered, Recovery, Retention, Target, Uploader,
+    Archive, ArchiveError, BackupHealth, Member, Recovered, Recovery, Retention, Target, Uploader,
     UploaderOptions,
 };
 use bytes::Bytes;
@@ -115,7 +115,7 @@ impl Member for TestMember {
     fn failed(&self) {
         self.0.lock().failures += 1;
     }
-    fn backup_age(&self, _: Duration) {}
+    fn report(&self, _: Option<BackupHealth>) {}
 }
 
 fn machine(contents: Vec<Change>, index: u64) -> Machine {
@@ -228,6 +228,15 @@ impl World {
     pub(super) fn uploader(&self) -> (Arc<Uploader>, u64) {
         let term = self.group.lock().term;
         (self.members[term as usize % 2].clone(), term)
+    }
+
+    /// The age in milliseconds that the leader reports, and whether it reports an error.
+    pub(super) fn health(&self) -> (Option<u128>, bool) {
+        let health = self.uploader().0.health().unwrap();
+        (
+            health.age.map(|age| age.as_millis()),
+            health.failure.is_some(),
+        )
     }
 
     /// A round in which the archive fails after some requests. Returns whether it was complete.

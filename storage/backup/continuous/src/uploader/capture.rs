@@ -100,6 +100,8 @@ impl Source {
         }
         if stored.is_importing {
             if last.revision > 1 {
+                let replaced = self.uid.map(|uid| (uid.to_string(), time));
+                self.shared.replaced_at.lock().extend(replaced);
                 return Err(ArchiveError::Conflict("the tenant is being replaced"));
             }
             (stored.revision, stored.compacted) = (1, 0);

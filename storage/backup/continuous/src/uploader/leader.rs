@@ -30,6 +30,8 @@ pub(super) struct Shared {
     pub(super) alignment: Alignment,
     /// The next manifest. All its objects are uploaded.
     pub(super) manifest: Mutex<Manifest>,
+    /// By UID: when a tenant was last found in a rollback, which discards its earlier changes.
+    pub(super) replaced_at: Mutex<HashMap<String, Stamp>>,
     installed_at: u64,
     /// Hashes of the names and ETags of the objects that the last check found intact.
     checked: Mutex<HashSet<u64>>,
@@ -48,6 +50,26 @@ impl Shared {
     /// Whether a snapshot has replaced the store, with compactions that were not reported.
     pub(super) fn is_outdated(&self) -> bool {
         self.uploader.tenants.installed_at() != self.installed_at
+    }
+
+    /// Takes the age of the backup from a written manifest.
+    fn note_complete(&self, written: &Manifest) {
+        let member = &self.uploader.member;
+        let (time_ms, now) = (member.time_ms(), member.monotonic_ms() as i64);
+        let present = written
+            .histories
+            .iter()
+            .filter(|(_, history)| history.removed.is_none());
+        let times = present.map(|(uid, history)| {
+            let intact = history.chains.iter().rfind(|chain| !chain.is_damaged);
+            let replaced_at = self.replaced_at.lock().get(uid).copied();
+            let until = intact.map(|chain| chain.last.until).max(replaced_at);
+            // The registry and `default` have no time of creation.
+            let created_ms = Some(history.created_at.saturating_mul(1_000)).filter(|at| *at > 0);
+            Some(now - time_ms.abs_diff(until.map(unix_ms).or(created_ms)?) as i64)
+        });
+        let oldest = times.min().flatten();
+        *self.uploader.complete_at_ms.lock() = oldest.map(|at| (self.term, at));
     }
 
     /// Marks all newest chains as damaged. An archive that has lost a manifest may be empty.
@@ -226,6 +248,7 @@ impl Leader {
             alignment,
             manifest: Mutex::new(manifest),
             installed_at: uploader.tenants.installed_at(),
+            replaced_at: Mutex::default(),
             checked: Mutex::default(),
         };
         Ok(Leader {
@@ -406,13 +429,7 @@ impl Leader {
             return Err(SUPERSEDED);
         }
         (self.number, self.has_failed) = (number, false);
-        let newest = manifest
-            .histories
-            .values()
-            .filter_map(|history| history.chains.last());
-        uploader.note_complete(
-            newest.map(|chain| (TenantId(chain.tenant_id), unix_ms(chain.last.until))),
-        );
+        shared.note_complete(&manifest);
         let old = listed.len().saturating_sub(MANIFESTS_KEPT - 1);
         for (number, _) in &listed[..old.min(DELETIONS_MAX)] {
             if let Err(error) = uploader

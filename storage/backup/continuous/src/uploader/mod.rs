@@ -11,7 +11,7 @@ mod tenant;
 use crate::clock::{Clock, READING_INTERVAL_MS, Stamp};
 use crate::{Archive, ArchiveError, Retention};
 use futures::future::BoxFuture;
-use holdfast_state::{REGISTRY_ID, Tenant, Tenants, Timeline};
+use holdfast_state::{Tenant, Tenants, Timeline};
 use holdfast_storage::TenantId;
 pub(crate) use leader::Leader;
 use parking_lot::Mutex;
@@ -55,8 +55,18 @@ pub trait Member: Send + Sync {
     fn uploaded(&self, is_full: bool, bytes: u64);
     /// A backup failed or was found damaged, or old ones could not be deleted.
     fn failed(&self);
-    /// The archive has all changes that are older than this. Zero unless this member is the leader.
-    fn backup_age(&self, age: Duration);
+    /// Called twice a second, with `None` unless this member is the leader.
+    fn report(&self, health: Option<BackupHealth>);
+}
+
+/// What a leader knows about the archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupHealth {
+    /// The archive has all changes that are older than this. `None` until this leader has written
+    /// a manifest from which the cluster can be restored.
+    pub age: Option<Duration>,
+    /// The last error, until all tenants have a later backup.
+    pub failure: Option<String>,
 }
 
 /// The settings of an [`Uploader`].
@@ -87,8 +97,10 @@ pub struct Uploader {
     spool_units: Arc<Semaphore>,
     uploads: Semaphore,
     full_backups: Semaphore,
-    /// The archive has each tenant's changes up to this monotonic time.
-    complete_at_ms: Mutex<HashMap<TenantId, i64>>,
+    /// A term, and the monotonic time up to which its last manifest has all changes.
+    complete_at_ms: Mutex<Option<(u64, i64)>>,
+    /// The last error, with its monotonic time.
+    failure: Mutex<Option<(i64, String)>>,
     is_stopping: AtomicBool,
     stopped: Notify,
     logged_at: Mutex<Option<Instant>>,
@@ -114,6 +126,7 @@ impl Uploader {
             uploads: Semaphore::new(UPLOADS_MAX),
             full_backups: Semaphore::new(FULL_BACKUPS_MAX),
             complete_at_ms: Mutex::default(),
+            failure: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             stopped: Notify::new(),
             logged_at: Mutex::default(),
@@ -140,8 +153,7 @@ impl Uploader {
     pub async fn record_marks(&self) {
         while !self.is_stopping.load(Relaxed) {
             self.mark().await;
-            self.member
-                .backup_age(self.ages().into_values().max().unwrap_or_default());
+            self.member.report(self.health());
             let elapsed = (self.member.time_ms() + READING_LEAD_MS) % READING_INTERVAL_MS;
             sleep(Duration::from_millis(READING_INTERVAL_MS - elapsed)).await;
         }
@@ -167,34 +179,19 @@ impl Uploader {
         }
     }
 
-    /// For each tenant and [`REGISTRY_ID`]: the archive has all changes that are older than this.
-    /// Without a backup, it is the time since this leader first saw the tenant. Empty on a follower.
-    pub fn ages(&self) -> HashMap<TenantId, Duration> {
-        let mut complete = self.complete_at_ms.lock();
-        let (now, before) = (
-            self.member.monotonic_ms() as i64,
-            std::mem::take(&mut *complete),
-        );
-        if self.member.leading_term().is_some() {
-            let ids = self
-                .tenants
-                .all()
-                .into_iter()
-                .map(|tenant| tenant.id)
-                .chain([REGISTRY_ID]);
-            complete.extend(ids.map(|id| (id, before.get(&id).copied().unwrap_or(now))));
-        }
-        complete
-            .iter()
-            .map(|(id, at)| (*id, Duration::from_millis(now.abs_diff(*at))))
-            .collect()
-    }
-
-    /// Takes the times of the tenants in a written manifest.
-    fn note_complete(&self, times_ms: impl Iterator<Item = (TenantId, u64)>) {
-        let (time, now) = (self.member.time_ms(), self.member.monotonic_ms() as i64);
-        let monotonic = times_ms.map(|(id, at)| (id, now - time.abs_diff(at) as i64));
-        self.complete_at_ms.lock().extend(monotonic);
+    pub(crate) fn health(&self) -> Option<BackupHealth> {
+        let Some(term) = self.member.leading_term() else {
+            *self.failure.lock() = None;
+            return None;
+        };
+        let complete = *self.complete_at_ms.lock();
+        let complete_at = complete.and_then(|(of_term, at)| (of_term == term).then_some(at));
+        let (now, mut failure) = (self.member.monotonic_ms() as i64, self.failure.lock());
+        failure.take_if(|(at, _)| Some(*at) < complete_at);
+        Some(BackupHealth {
+            age: complete_at.map(|at| Duration::from_millis(now.abs_diff(at))),
+            failure: failure.as_ref().map(|(_, error)| error.clone()),
+        })
     }
 
     /// Uploads while this member is the leader, until [`Uploader::stop`]. Needs a runtime of its own,
@@ -296,6 +293,8 @@ impl Uploader {
             return tracing::debug!(tenant, %error, "repeating a backup");
         }
         self.member.failed();
+        let now = self.member.monotonic_ms() as i64;
+        *self.failure.lock() = Some((now, error.to_string()));
         let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
