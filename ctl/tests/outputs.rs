@@ -441,6 +441,7 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
         created_at_unix: 1_767_225_600,
         purged_at_unix: 0,
         alarms: Vec::new(),
+        conditions: Vec::new(),
         limits: limits.map(|(name, value)| (name.to_owned(), value)).into(),
         client_ca_pem: ca.repeat(2),
         uid: format!("{:032x}", 0xacce),

@@ -109,11 +109,16 @@ pub fn describe(problem: &HealthProblem) -> String {
     }
 }
 
-/// The problems in the members' reports. Those that a tenant can cause are not critical.
-fn of_platform(sample: &Sample) -> Vec<Warning> {
+/// The problems in the members' reports. Those that another tenant can cause are not critical.
+fn of_reports(sample: &Sample) -> Vec<Warning> {
     let mut all: Vec<Warning> = Vec::new();
     let reports = sample.members.iter().filter_map(Member::platform);
-    for problem in reports.flat_map(|report| &report.problems) {
+    let answers = sample.members.iter().flat_map(|member| &member.health);
+    let own = Vec::from_iter(answers.flat_map(|health| &health.problems));
+    for problem in reports
+        .flat_map(|report| &report.problems)
+        .chain(own.iter().copied())
+    {
         if all.iter().any(|w| w.reported.as_ref() == Some(problem)) {
             continue;
         }
@@ -134,6 +139,10 @@ fn of_platform(sample: &Sample) -> Vec<Warning> {
                 "Writes are refused until it is. The tenant's root sees the progress:",
                 "holdfastctl migrate status --help",
             ),
+            "rolling_back" => (
+                "Requests are refused until the cluster has completed it. Check again:",
+                "holdfastctl status",
+            ),
             "fenced" => (
                 "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
                 "holdfastctl migrate unfence --help",
@@ -149,7 +158,8 @@ fn of_platform(sample: &Sample) -> Vec<Warning> {
             _ => ("The leader's log has the details:", LOG_COMMAND),
         };
         all.push(Warning {
-            is_critical: problem.kind == "damaged"
+            is_critical: own.contains(&problem)
+                || problem.kind == "damaged"
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),
             ..warning(describe(problem), advice, command)
@@ -187,7 +197,8 @@ pub(crate) fn warnings(
         all.extend(of_member(history, sample, member));
     }
     all.extend(reported(sample));
-    all.extend(of_platform(sample));
+    all.extend(of_reports(sample));
+    all.extend(backup_keys(sample));
     all.extend(quota(history, sample));
     if let Some(age) = backup_age_seconds(sample).filter(|age| *age > OLD_BACKUP_SECONDS) {
         all.push(critical(
@@ -217,7 +228,28 @@ pub(crate) fn warnings(
     all
 }
 
-fn leadership(sample: &Sample) -> Option<Warning> {
+fn backup_keys(sample: &Sample) -> Option<Warning> {
+    let all = sample
+        .members
+        .iter()
+        .filter_map(|m| Some((&m.name, &m.platform()?.backup_key_id)));
+    let keys = Vec::from_iter(all.filter(|(_, id)| !id.is_empty()));
+    keys.windows(2).any(|two| two[0].1 != two[1].1).then(|| {
+        let each = keys
+            .iter()
+            .map(|(name, id)| format!("{} on {name}", names::shown(id)));
+        warning(
+            format!(
+                "The backup keys differ: {}.",
+                Vec::from_iter(each).join(", ")
+            ),
+            "Keep all of them. Give all members the same --backup-key-file, and restart each:",
+            "systemctl restart holdfast",
+        )
+    })
+}
+
+pub(crate) fn leadership(sample: &Sample) -> Option<Warning> {
     if sample.statuses().next().is_none() {
         return Some(critical(
             "No member tells its status.",
@@ -225,9 +257,15 @@ fn leadership(sample: &Sample) -> Option<Warning> {
             "holdfastctl endpoint health",
         ));
     }
-    sample.leader().is_none().then(|| {
+    // A leader notices the loss of its quorum only after an election timeout.
+    let voters = || sample.members.iter().filter(|member| !member.is_learner);
+    let silent = voters().filter(|member| member.endpoint.is_some() && member.status.is_err());
+    (sample.leader().is_none() || 2 * silent.count() >= voters().count()).then(|| {
         critical(
-            "The cluster has no leader.",
+            match sample.leader() {
+                None => "The cluster has no leader.",
+                Some(_) => "No majority of the members answers.",
+            },
             "Writes fail until a majority of the members runs and can reach each other. \
              Start the missing members, and check:",
             STATUS_COMMAND,

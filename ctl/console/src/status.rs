@@ -46,8 +46,8 @@ impl ClusterStatus {
             &cluster.settings.certificates,
         );
         let sample = Sampler::new(&cluster, limit).sample(false).await;
-        // Without a leader, this would only wait for the timeout.
-        if sample.leader().is_some() {
+        // Without a leader or a quorum, this would only wait for the timeout.
+        if health::leadership(&sample).is_none() {
             let _ = timeout(limit, rights.get(&cluster)).await;
         }
         let is_auth_off = rights.last().is_some_and(|rights| rights.is_auth_off);

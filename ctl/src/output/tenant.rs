@@ -35,12 +35,13 @@ pub(super) const USAGE_COLUMNS: &[&str] = &[
     "units",
 ];
 
-/// The mode and the alarms, or `deleted`.
+/// The mode, the alarms and the conditions, or `deleted`.
 pub(super) fn state(tenant: &Tenant) -> Cow<'static, str> {
+    let problems = [&tenant.alarms[..], &tenant.conditions].concat().join(" ");
     match tenant.purged_at_unix {
-        0 if tenant.alarms.is_empty() => mode(tenant),
-        0 if tenant.mode() == TenantMode::Active => tenant.alarms.join(" ").into(),
-        0 => format!("{} {}", mode(tenant), tenant.alarms.join(" ")).into(),
+        0 if problems.is_empty() => mode(tenant),
+        0 if tenant.mode() == TenantMode::Active => problems.into(),
+        0 => format!("{} {problems}", mode(tenant)).into(),
         _ => "deleted".into(),
     }
 }
@@ -127,6 +128,7 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
     o.text_unless_empty("uid", &tenant.uid);
     o.text("mode", &mode(tenant));
     o.texts_unless_empty("alarms", &tenant.alarms);
+    o.texts_unless_empty("conditions", &tenant.conditions);
     o.number("created_at_unix", tenant.created_at_unix);
     o.number_unless_zero("purged_at_unix", tenant.purged_at_unix);
     o.object("limits", |o| {

@@ -3,6 +3,7 @@
 
 use crate::metrics::problems::ProblemGauges;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
+use holdfast_backup_file::encryption::KeySet;
 use holdfast_login::unix_now;
 use holdfast_metrics::Registry;
 use holdfast_node::Node;
@@ -35,14 +36,24 @@ fn of_tenants(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::Health
     }
 }
 
-fn damage(node: &Node) -> pb::HealthProblem {
+fn damage(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
     let members = node.state.tenants.members();
-    let damaged = node.cluster.findings.lock().damaged.clone();
     let (mut tenants, mut names) = (Vec::new(), BTreeSet::new());
-    for (id, on) in damaged {
+    for tenant in among {
+        let on = node
+            .cluster
+            .findings
+            .lock()
+            .damaged
+            .get(&tenant.id)
+            .cloned();
         // Removing the member is the repair.
-        let on: Vec<_> = on.iter().filter_map(|id| members.get(*id)).collect();
-        if let Some(tenant) = node.state.tenants.get(id).filter(|_| !on.is_empty()) {
+        let on: Vec<_> = on
+            .iter()
+            .flatten()
+            .filter_map(|id| members.get(*id))
+            .collect();
+        if !on.is_empty() {
             tenants.push(tenant.name());
             names.extend(on.iter().map(|member| member.name.clone()));
         }
@@ -54,19 +65,53 @@ fn damage(node: &Node) -> pb::HealthProblem {
     of_tenants("damaged", &summary, tenants)
 }
 
+/// The states in which tenants refuse writes because their keys move.
+fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
+    let those = |has: fn(&Tenant) -> bool| {
+        tenants
+            .iter()
+            .filter(|t| has(t))
+            .map(|t| t.name())
+            .collect()
+    };
+    [
+        of_tenants(
+            "importing",
+            "An import is not finished",
+            those(|tenant| tenant.is_importing() && !tenant.rollback().is_running()),
+        ),
+        of_tenants(
+            "rolling_back",
+            "A rollback is not finished",
+            those(|tenant| tenant.rollback().is_running()),
+        ),
+        of_tenants(
+            "fenced",
+            "A migration has set a fence",
+            those(Tenant::is_fenced),
+        ),
+    ]
+}
+
+/// Why requests of a tenant fail, apart from alarms. It tells nothing about other tenants.
+pub(crate) fn conditions(node: &Node, tenant: &Arc<Tenant>) -> Vec<pb::HealthProblem> {
+    let only = std::slice::from_ref(tenant);
+    let all = [damage(node, only)].into_iter().chain(transfers(only));
+    all.filter(|problem| problem.count > 0).collect()
+}
+
 /// All kinds of problems, also those with a count of 0. The alarms and the quota of `default` are
 /// in etcd's status and metrics instead.
 fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     let mut tenants = node.state.tenants.all();
     let lacks_key = tenants.len() > 1 && node.config.lacks_backup_key();
+    let damaged = damage(node, &tenants);
     let registry = node.state.tenants.registry();
-    tenants.retain(|t| {
-        t.id != TenantId::DEFAULT && registry.get(t.id).is_some_and(|r| !r.is_deleted())
-    });
+    tenants.retain(|t| registry.get(t.id).is_some_and(|r| !r.is_deleted()));
     let those = |has: &dyn Fn(&Tenant) -> bool| -> Vec<Arc<str>> {
         tenants
             .iter()
-            .filter(|tenant| has(tenant))
+            .filter(|tenant| tenant.id != TenantId::DEFAULT && has(tenant))
             .map(|tenant| tenant.name())
             .collect()
     };
@@ -80,7 +125,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         tenant.quota_bytes().is_some_and(is_near) && !tenant.is_alarmed(AlarmKind::NoSpace)
     });
     let mut all = vec![
-        damage(node),
+        damaged,
         of_tenants(
             "corrupt",
             "The alarm CORRUPT is raised",
@@ -93,16 +138,6 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         ),
         of_tenants("near_quota", "Over 90 % of the quota is used", nearly_full),
         of_tenants(
-            "importing",
-            "An import is not finished",
-            those(&Tenant::is_importing),
-        ),
-        of_tenants(
-            "fenced",
-            "A migration has fenced the tenant",
-            those(&Tenant::is_fenced),
-        ),
-        of_tenants(
             "ca_expires",
             "A client CA is valid for less than 30 days",
             expiring,
@@ -113,6 +148,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             lacks_key,
         ),
     ];
+    all.extend(transfers(&tenants));
     all.extend(of_leader(node));
     all
 }
@@ -209,6 +245,11 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
         backup_age_seconds: backup_age.map(|age| age.as_secs()),
         certificate,
         certificate_expires_at_unix,
+        backup_key_id: match node.config.backup_key_file.as_deref().map(KeySet::read) {
+            Some(Ok(keys)) => keys.id().to_string(),
+            Some(Err(_)) => "unreadable".to_owned(),
+            None => String::new(),
+        },
         verifies: node.verification_interval().is_some(),
         verified_age_seconds: verified_at.map(|at| at.elapsed().as_secs()),
     }

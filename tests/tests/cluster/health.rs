@@ -191,6 +191,24 @@ async fn a_member_with_another_value_gets_the_alarm_corrupt() {
     assert_eq!(alarms, [expected]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_backup_key_is_a_problem_and_a_lost_majority_is_critical() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady().idle_neighbour());
+    let status = |cluster: &Cluster| ctl(cluster, Tenant::Default, "status");
+    let (follower, folder) = (cluster.follower().await, tempfile::tempdir().unwrap());
+    let key = holdfast_certs::backup_key_in(folder.path()).unwrap();
+    assert!(!status(&cluster).1.contains("backup keys differ"));
+    cluster.terminate(follower);
+    cluster.restart_with(follower, &format!("--backup-key-file={}", key.display()));
+    check(status(&cluster), 8, &["backup keys differ"]);
+    let leader = cluster.leader().await;
+    (0..3)
+        .filter(|index| *index != leader)
+        .for_each(|index| cluster.kill(index));
+    check(status(&cluster), 1, &["Critical", "a majority"]);
+}
+
 /// Damages five blocks of each large table. Returns the number of these tables.
 fn damage_tables(path: &Path) -> usize {
     if let Ok(entries) = fs::read_dir(path) {
@@ -235,5 +253,6 @@ async fn damaged_blocks_of_a_follower_are_reported_and_do_not_stop_the_tenant() 
         member.name()
     );
     check(ctl(&cluster, Tenant::Default, "status"), 1, &[&expected]);
+    check(ctl(&cluster, Tenant::Inside, "status"), 1, &[&expected]);
     raw.put(put("still", "writable")).await.unwrap();
 }

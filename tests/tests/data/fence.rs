@@ -57,6 +57,21 @@ async fn only_one_side_of_a_migration_serves_writes_and_linearizable_reads() {
         assert!(error.message().contains("is fenced"), "{error}");
     }
     source.admin(follower).put(put("k", "")).await.unwrap();
+    for (command, code, text) in [
+        ("status", 1, "a fence in tenant inside"),
+        ("tenant get", 0, "state: fenced"),
+    ] {
+        let mut command = ctl(
+            target.folder(),
+            &format!("--endpoints={endpoint} {command}"),
+        );
+        let ended = command.args(&access).output().unwrap();
+        let said = String::from_utf8(ended.stdout).unwrap();
+        assert!(
+            ended.status.code() == Some(code) && said.contains(text),
+            "{said}"
+        );
+    }
     let mut unfence = ctl(
         target.folder(),
         &format!("--endpoints={endpoint} migrate unfence"),

@@ -98,13 +98,15 @@ fn row(tenant: &Tenant, defaults: Option<&Tenant>, own_quota: Option<f64>) -> Ma
             td {
                 @match TenantMode::try_from(tenant.mode) {
                     _ if tenant.purged_at_unix != 0 => span.tag.bad { "deleted" },
-                    Ok(TenantMode::Active) if !tenant.alarms.is_empty() => {},
+                    Ok(TenantMode::Active) if tenant.alarms.len() + tenant.conditions.len() > 0 => {},
                     Ok(TenantMode::Active) => span.tag.good { "active" },
                     Ok(TenantMode::ReadOnly) => span.tag { "read-only" },
                     Ok(TenantMode::Frozen) => span.tag.bad { "frozen" },
                     _ => span.tag { "unknown" },
                 }
-                @for alarm in tenant.alarms.iter().take(2) { " " span.tag.bad { (shown(alarm)) } }
+                @for problem in tenant.alarms.iter().chain(&tenant.conditions).take(4) {
+                    " " span.tag.bad { (shown(problem)) }
+                }
             }
             td.number { (format::number(usage.keys)) }
             td {

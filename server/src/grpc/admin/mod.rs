@@ -133,6 +133,7 @@ impl<'a> AdminService<'a> {
             let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
             Ok(pb::HealthResponse {
                 tenant: self.tenant.name().to_string(),
+                problems: health_report::conditions(&node, &self.connection.tenant),
                 platform: match sees_all {
                     true => Some(
                         off_runtime(move || health_report::report(&node, &metrics.registry))

@@ -6,6 +6,7 @@ use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected;
 use crate::calls::writer::Writer;
+use crate::monitoring::health_report;
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
@@ -405,6 +406,10 @@ impl<'a> TenantsService<'a> {
         let tenant = self.state.tenants.get(id);
         let alarms = tenant.iter().flat_map(|tenant| tenant.alarms());
         let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
+        let problems = tenant
+            .iter()
+            .flat_map(|tenant| health_report::conditions(self.connection.node(), tenant));
+        let conditions = problems.map(|problem| problem.kind).collect();
         let usage = tenant.map(|tenant| pb::TenantUsage {
             keys: tenant.keys() as i64,
             bytes: tenant.size_bytes() as i64,
@@ -442,6 +447,7 @@ impl<'a> TenantsService<'a> {
                 .map(|ca| holdfast_certs::certificate_pem(&ca.certificate))
                 .collect(),
             usage,
+            conditions,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             uid,
             challenge,
