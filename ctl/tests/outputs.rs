@@ -440,8 +440,6 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
         mode: TenantMode::ReadOnly.into(),
         created_at_unix: 1_767_225_600,
         purged_at_unix: 0,
-        alarms: Vec::new(),
-        conditions: Vec::new(),
         limits: limits.map(|(name, value)| (name.to_owned(), value)).into(),
         client_ca_pem: ca.repeat(2),
         uid: format!("{:032x}", 0xacce),
@@ -461,6 +459,7 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
             watch_streams: 7,
             users: 2,
         }),
+        ..Tenant::default()
     };
     let deleted = Tenant {
         name: "old".to_owned(),

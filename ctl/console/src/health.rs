@@ -86,7 +86,7 @@ pub(crate) fn facts(sample: &Sample) -> Vec<(&'static str, String)> {
     }
     let verified = match sample.verified_age_seconds() {
         Some(age) => format!("{} ago", format::seconds(age as f64)),
-        None if all.verifies => "not yet since the members started".to_owned(),
+        None if all.verifies => "not yet by this leader".to_owned(),
         None => "never, --corrupt-check-time is 0".to_owned(),
     };
     vec![

@@ -97,10 +97,7 @@ impl Sample {
     }
 
     pub(crate) fn verified_age_seconds(&self) -> Option<u64> {
-        self.members
-            .iter()
-            .filter_map(|m| m.platform()?.verified_age_seconds)
-            .min()
+        self.of_leader()?.verified_age_seconds
     }
 
     pub(crate) fn state_of(&self, member: &Member) -> &'static str {

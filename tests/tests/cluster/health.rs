@@ -209,6 +209,23 @@ async fn another_backup_key_is_a_problem_and_a_lost_majority_is_critical() {
     check(status(&cluster), 1, &["Critical", "a majority"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for a verification"]
+async fn the_verification_of_a_former_leader_does_not_count() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, options().idle_neighbour());
+    let follower = cluster.follower().await;
+    cluster.terminate(follower);
+    cluster.restart_with(follower, "--corrupt-check-time=1h");
+    logged(&cluster, "compared all tenants").await;
+    cluster.lead(follower).await;
+    check(
+        ctl(&cluster, Tenant::Default, "status"),
+        0,
+        &["verified: not yet"],
+    );
+}
+
 /// Damages five blocks of each large table. Returns the number of these tables.
 fn damage_tables(path: &Path) -> usize {
     if let Ok(entries) = fs::read_dir(path) {

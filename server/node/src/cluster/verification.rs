@@ -22,7 +22,7 @@ const SPARE_STEPS: u64 = 1_000;
 /// A batch ends at one of these, because members keep their old state until it is read.
 const BATCH_TENANTS: usize = 256;
 const BATCH_BYTES: u64 = 64 << 20;
-/// The first verification of a process, and the one after a failure, do not wait a whole interval.
+/// The first verification of a leader, and the one after a failure, do not wait a whole interval.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -263,11 +263,17 @@ async fn verify_when_due(node: &Node) {
     let (mut since, mut wait) = (Instant::now(), interval.min(RETRY_DELAY));
     loop {
         tokio::time::sleep(interval.min(POLL_INTERVAL)).await;
+        if !node.raft.status.leads() {
+            // Only the leader knows of differing hashes, so an earlier result may be outdated.
+            node.cluster.findings.lock().completed_at = None;
+            wait = interval.min(RETRY_DELAY);
+            continue;
+        }
         let may_retry = since.elapsed() >= RETRY_DELAY
             && node.cluster.findings.lock().failure.is_some()
             && node.cluster.net.connected().len() + 1
                 >= node.state.tenants.members().iter().count();
-        if !node.raft.status.leads() || (since.elapsed() < wait && !may_retry) {
+        if since.elapsed() < wait && !may_retry {
             continue;
         }
         let failure = node.verify_all().await.err();
