@@ -25,7 +25,7 @@ pub(super) struct TenantFlags {
 #[derive(Default)]
 pub(super) struct Others {
     pub(super) tenants: Vec<OtherTenant>,
-    /// The records of the registry, without the tenants that are left out.
+    /// The records of the registry, without the tenants that are left out, and the fence of `default`.
     pub(super) registry: Vec<(Bytes, Bytes)>,
     /// A line for each tenant.
     pub(super) report: String,
@@ -82,6 +82,12 @@ impl TenantFlags {
         others
             .registry
             .retain(|(key, _)| registry_record_tenant(key).is_none_or(is_kept));
+        if let Some(target) = platform.fence {
+            others.report += "Tenant default: fenced by a migration.\n";
+            others
+                .registry
+                .push((TenantRecords::fence_key(TenantId::DEFAULT), target.into()));
+        }
         Ok(others)
     }
 

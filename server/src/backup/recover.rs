@@ -7,10 +7,13 @@ use super::list::list;
 use super::owner::Owner;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
+use bytes::Bytes;
 use holdfast_backup_file::{Contents, Progress, with_progress};
 use holdfast_config::Config;
 use holdfast_continuous_backup::{Archive, Recovered, Recovery, Restore, Target, time_text};
-use holdfast_state::{Registry, TenantUid, Timeline, registry_record_tenant};
+use holdfast_state::{
+    Registry, TenantMode, TenantRecord, TenantRecords, TenantUid, Timeline, registry_record_tenant,
+};
 use holdfast_storage::TenantId;
 use holdfast_storage::datadir::DataDir;
 use std::fs::File;
@@ -158,7 +161,7 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
     }
 }
 
-fn describe(recovered: &Recovered, is_deleted: bool) -> String {
+fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
     let contents = &recovered.backup.contents;
     let mut text = format!(
         "revision {} with {} keys",
@@ -178,7 +181,13 @@ fn describe(recovered: &Recovered, is_deleted: bool) -> String {
     if recovered.is_importing {
         text += "; its import was not finished, and must be started again";
     }
-    if is_deleted {
+    if record.is_some_and(|record| record.mode != TenantMode::Active) {
+        text += "; suspended";
+    }
+    if recovered.fence.is_some() {
+        text += "; fenced by a migration";
+    }
+    if record.is_some_and(TenantRecord::is_deleted) {
         text += "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`";
     }
     format!("{text}.\n{}", super::notes(contents))
@@ -208,8 +217,8 @@ async fn recover_each(
                 missing += &format!("Tenant {name}: it has no backup of its unfinished import.\n");
             }
             Ok(recovered) => {
-                let is_deleted = record.is_some_and(|record| record.is_deleted());
-                said += &format!("Tenant {name}: {}", describe(&recovered, is_deleted));
+                let record = record.map(|record| &**record);
+                said += &format!("Tenant {name}: {}", describe(&recovered, record));
                 each(id.unwrap_or(TenantId::DEFAULT), uid, recovered);
             }
             Err(error) => missing += &format!("Tenant {name}: {error}.\n"),
@@ -308,19 +317,7 @@ async fn restore_member(
             contents.records.revision
         );
     }
-    let parent = u128::from_str_radix(&recovery.timeline, 16).unwrap_or(0);
-    let mut records = vec![Timeline { id: 0, parent }.record()];
-    if let Some(mut registry) = registry {
-        registry.keep_deleted();
-        records.extend(registry.to_records());
-        let is_restored = |id| tenants.binary_search_by_key(&id, |(id, ..)| *id).is_ok();
-        records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));
-        records.extend(
-            tenants
-                .iter()
-                .flat_map(|(.., one)| one.other_records.clone()),
-        );
-    }
+    let records = other_records(&recovery, registry, &tenants);
     said += &with_progress("restoring", |progress| {
         restore::restore(config, data_dir, owner, |rows| {
             Ok(Restored {
@@ -335,6 +332,30 @@ async fn restore_member(
         finished.map_err(CommandError::OtherRestores)?;
     }
     Ok(said)
+}
+
+/// The state records that the snapshots of the tenants lack.
+fn other_records(
+    recovery: &Recovery,
+    registry: Option<Registry>,
+    tenants: &[(TenantId, TenantUid, Recovered)],
+) -> Vec<(Bytes, Bytes)> {
+    let parent = u128::from_str_radix(&recovery.timeline, 16).unwrap_or(0);
+    let mut records = vec![Timeline { id: 0, parent }.record()];
+    if let Some(mut registry) = registry {
+        registry.keep_deleted();
+        records.extend(registry.to_records());
+        let is_restored = |id| tenants.binary_search_by_key(&id, |(id, ..)| *id).is_ok();
+        records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));
+    }
+    for (id, _, one) in tenants {
+        records.extend(
+            one.fence
+                .clone()
+                .map(|target| (TenantRecords::fence_key(*id), target)),
+        );
+    }
+    records
 }
 
 /// What the members of one restore have in common.

@@ -2,8 +2,8 @@
 
 use crate::answer::{Alarm, AlarmKind};
 use crate::records::{
-    ALARM, AUTH, BY_QUOTA, COMPACTED, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION, alarm_bit,
-    alarm_key, auth_key, lease_key, record_key, revision_record, with_prefix,
+    ALARM, AUTH, BY_QUOTA, COMPACTED, FENCE, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION,
+    alarm_bit, alarm_key, auth_key, lease_key, record_key, revision_record, with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::restore_error::{RestoreError, damaged};
@@ -61,6 +61,17 @@ impl TenantRecords {
                 ..
             ]
         )
+    }
+
+    /// The key of the state record that a fenced tenant has. Its value names the target, in UTF-8.
+    pub fn fence_key(tenant: TenantId) -> Bytes {
+        record_key(FENCE, tenant, &[])
+    }
+
+    /// The value of the fence among the state records of a tenant.
+    pub fn fence(records: &[(Bytes, Bytes)]) -> Option<Bytes> {
+        let found = records.iter().find(|(key, _)| key.starts_with(&[FENCE]));
+        found.map(|(_, target)| target.clone())
     }
 
     /// Whether these state records show an import in progress.

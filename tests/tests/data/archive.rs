@@ -1,6 +1,7 @@
 //! The continuous backup into a directory.
 
 use super::{all_keys, ctl};
+use holdfast_proto::admin::{ImportFenceRequest, import_client::ImportClient};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, eventually, free_port, holdfast_only, http_get, outcome,
@@ -410,4 +411,43 @@ async fn root_leaves_no_download_after_a_restore_for_another_user() {
         (count(folder.join("lib")), count(data.join("snap"))),
         (1, 0)
     );
+}
+
+#[tokio::test]
+async fn the_fence_of_default_survives_restores() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::etcd()),
+    );
+    let mut server = Server::start_with(options);
+    let fence = ImportFenceRequest {
+        target: "elsewhere".to_owned(),
+        lift: false,
+    };
+    // A fence closes the tenant's connections, possibly before its own answer is sent.
+    let _ = ImportClient::new(server.raw().await.carrier)
+        .import_fence(fence)
+        .await;
+    let endpoint = server.endpoint();
+    let online = |line: &str| ctl(folder, &format!("--endpoints={endpoint} {line}"));
+    let status = String::from_utf8(online("status").output().unwrap().stdout).unwrap();
+    assert!(
+        status.contains("Critical") && status.contains("a fence in tenant default"),
+        "{status}"
+    );
+    outcome(&mut online("snapshot save all.db")).unwrap();
+    server.terminate();
+    for (kind, source) in [("snapshot", "all.db"), ("backup", &url)] {
+        let command = |verb| ctl(folder, &format!("{kind} {verb} {source} --tenant=default"));
+        assert!(
+            outcome(&mut command("verify"))
+                .unwrap()
+                .contains("fenced by a migration")
+        );
+        let restored = restored(folder, &mut command("restore")).unwrap();
+        let refusal = restored.raw().await.put(put("k", "")).await.unwrap_err();
+        assert!(refusal.message().contains("is fenced"), "{refusal}");
+    }
 }

@@ -89,7 +89,7 @@ async fn only_one_side_of_a_migration_serves_writes_and_linearizable_reads() {
 async fn limits_and_missing_users_are_reported_before_the_copy() {
     holdfast_only!();
     let (source, site) = (Server::etcd(), Site::new());
-    let (old, target) = (source.raw().await, site.strict(&["--max-deleted-keys=50"]));
+    let (target, old) = (site.strict(&["--max-deleted-keys=50"]), source.raw().await);
     for first in (0..1_000).step_by(100) {
         let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
         old.txn(always(puts.collect())).await.unwrap();

@@ -7,7 +7,7 @@ use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_backup_file::{Backup, HashCheck, Progress};
-use holdfast_state::{Registry, TenantUid};
+use holdfast_state::{Registry, TenantRecords, TenantUid};
 use holdfast_storage::TenantId;
 use rustix::fs::OFlags;
 use std::fs::File;
@@ -43,8 +43,8 @@ pub struct Recovered {
     pub records_time_ms: u64,
     /// Whether it was the target of an unfinished import. The snapshot then has no keys.
     pub is_importing: bool,
-    /// The state records that a snapshot has no place for.
-    pub other_records: Vec<(Bytes, Bytes)>,
+    /// The target for which it was fenced. The snapshot has no place for it.
+    pub fence: Option<Bytes>,
     closed: ClosedFile<PathBuf>,
 }
 
@@ -197,7 +197,7 @@ impl Recovery {
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
             is_importing: plan.parts[plan.state].is_importing,
-            other_records,
+            fence: TenantRecords::fence(&other_records),
             closed,
         })
     }

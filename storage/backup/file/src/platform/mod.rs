@@ -18,6 +18,8 @@ use sha2::{Digest, Sha256};
 const HEAD: &str = "holdfastPlatform";
 const REGISTRY_HASH: &str = "registry";
 const STREAM_HEADER: &str = "header";
+/// Also in [`HEAD`], if `default` is fenced. Like its keys, this is not authenticated.
+const FENCE: &str = "fence";
 /// The state records of the registry.
 const REGISTRY: &str = "holdfastTenants";
 /// Each value is an encrypted [`Chunk`], by its number.

@@ -1,7 +1,8 @@
 //! Decrypts and verifies the other tenants of a snapshot, one at a time and only in memory.
 
 use super::{
-    Chunk, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash, stream_name,
+    Chunk, FENCE, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash,
+    stream_name,
 };
 use crate::bolt::{Cursor, Database, FileWriter};
 use crate::contents::{EachRow, RowCheck, invalid};
@@ -22,6 +23,8 @@ use std::iter::Peekable;
 pub struct Platform<'a> {
     /// All tenants. Only [`Platform::read`] proves that the list is authentic.
     pub registry: Registry,
+    /// The target for which `default` is fenced.
+    pub fence: Option<String>,
     database: Database<'a>,
     cluster_id: u64,
     stream_name: String,
@@ -70,6 +73,7 @@ impl Backup {
         let cluster_id = self.contents.cluster_id;
         Ok(Some(Platform {
             registry: Registry::from_records(&records).map_err(invalid)?,
+            fence: take(FENCE).map(|target| String::from_utf8_lossy(&target).into_owned()),
             database,
             cluster_id,
             stream_name: stream_name(cluster_id, self.contents.records.revision, &hash),

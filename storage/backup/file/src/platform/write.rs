@@ -1,7 +1,8 @@
 //! Writes the platform's snapshot. It keeps one chunk and one tenant's records in memory.
 
 use super::{
-    Chunk, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash, stream_name,
+    Chunk, FENCE, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash,
+    stream_name,
 };
 use crate::ExportError;
 use crate::bolt::{BucketWriter, FileWriter};
@@ -30,6 +31,10 @@ pub(crate) fn write<W: Write + Seek>(
     file.add_all(REGISTRY, records)?;
     let name = stream_name(cluster_id, stored_revision(view, TenantId::DEFAULT)?, &hash);
     let mut head = vec![(REGISTRY_HASH, hash.into_bytes())];
+    let fence = view
+        .meta(&TenantRecords::fence_key(TenantId::DEFAULT))?
+        .pop();
+    head.extend(fence.map(|(_, target)| (FENCE, target.to_vec())));
     if let Some(keys) = keys {
         let (header, cipher) = keys.seal(&name)?;
         head.push((STREAM_HEADER, header));
