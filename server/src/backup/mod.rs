@@ -47,6 +47,10 @@ pub(crate) enum CommandError {
         "cannot compare this restore with earlier ones, or record it: {0}. With --ignore-other-restores, it may repeat their cluster id and revisions"
     )]
     OtherRestores(ArchiveError),
+    #[error(
+        "the backups are intact, but the record of the last restore is not: {0}. Remove it, or restore with --ignore-other-restores"
+    )]
+    RestoreRecord(ArchiveError),
     #[error("the backups are incomplete:\n{0}")]
     Incomplete(String),
     #[error("{}: {source}", path.display())]

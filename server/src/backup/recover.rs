@@ -235,6 +235,10 @@ async fn recover_each(
 async fn verify(selection: &Selection, downloads: &Downloads) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
     let (_, said) = recover_each(selection, &recovery, |_, _, _| {}).await?;
+    recovery
+        .last_restore()
+        .await
+        .map_err(CommandError::RestoreRecord)?;
     Ok(said + "These backups are intact and can be restored.\n")
 }
 
@@ -283,16 +287,23 @@ async fn restore_member(
     let mut tenants = Vec::new();
     let keep = |id, uid, one| tenants.push((id, uid, one));
     let (registry, mut said) = recover_each(selection, &recovery, keep).await?;
+    let members = Vec::from_iter(config.initial_cluster.iter().map(|member| &*member.name));
     let request = request(config, &tenants);
     let restore = match selection.ignores_other_restores {
-        true => Ok(Restore::default()),
+        true => Ok((Restore::default(), false)),
         false => {
             recovery
-                .begin_restore(&request, &config.name, flags.bump)
+                .begin_restore(&request, &config.name, &members, flags.bump)
                 .await
         }
     };
-    let restore = restore.map_err(CommandError::OtherRestores)?;
+    let (restore, has_joined) = restore.map_err(CommandError::OtherRestores)?;
+    if has_joined {
+        said += &format!(
+            "This member joins the restore of {}.\n",
+            time_text(restore.time_ms)
+        );
+    }
     // An import can only begin at revision 1.
     for (id, uid, one) in tenants
         .iter_mut()

@@ -181,6 +181,9 @@ async fn compactions_and_restarts_leave_no_gap() {
         );
         outcome(backup(command).arg("--exclude=inside")).unwrap();
     }
+    fs::write(folder.join("backups/restores/000000000009"), "x").unwrap();
+    let said = outcome(&mut backup("verify --exclude=inside")).unwrap_err();
+    assert!(said.contains("restores/000000000009"), "{said}");
 }
 
 #[tokio::test]

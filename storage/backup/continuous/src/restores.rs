@@ -7,6 +7,7 @@ use holdfast_state::TenantUid;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 const DIRECTORY: &str = "restores";
 /// A member loses the race for a record at most once to each other restore.
@@ -24,6 +25,12 @@ pub struct Restore {
     /// By UID: the highest revision in any timeline or earlier restore, plus the bump.
     #[prost(btree_map = "string, int64", tag = "3")]
     revisions: BTreeMap<String, i64>,
+    /// When it began, in milliseconds since the epoch.
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+    /// The timelines that existed then.
+    #[prost(string, repeated, tag = "5")]
+    timelines: Vec<String>,
 }
 
 impl Restore {
@@ -43,8 +50,37 @@ impl Restore {
 }
 
 impl Recovery {
-    /// Joins the newest restore if it has the same `request` and still lacks `member`. Otherwise
-    /// records a new one.
+    /// The newest restore with its number, or an empty one.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub async fn last_restore(&self) -> Result<(u64, Restore), ArchiveError> {
+        let Some((number, bytes)) = self.archive.numbered(DIRECTORY).await?.pop() else {
+            return Ok(Default::default());
+        };
+        let name = numbered_name(DIRECTORY, number);
+        Ok((number, self.archive.message(&name, bytes).await?))
+    }
+
+    /// Whether `member` is missing in a restore, and cannot found its cluster a second time.
+    async fn can_join(
+        &self,
+        restore: &Restore,
+        member: &str,
+        members: &[&str],
+    ) -> Result<bool, ArchiveError> {
+        // Receipts are written before the timeline, so they must be listed after it.
+        let timelines = self.archive.timelines().await?;
+        let has_started = timelines.iter().any(|id| !restore.timelines.contains(id));
+        let files = self.archive.list(DIRECTORY).await?.files;
+        let is_restored = |name: &str| files.contains_key(&restore.receipt(name));
+        // A majority may start before the last member is restored. Otherwise receipts were lost.
+        let is_late = 2 * members.iter().filter(|name| is_restored(name)).count() > members.len();
+        Ok(!is_restored(member) && (!has_started || is_late))
+    }
+
+    /// Joins the newest restore if it has the same `request` and still lacks `member`, which is one
+    /// of `members`. Otherwise records a new one. Also returns whether it has joined.
     ///
     /// # Errors
     /// [`ArchiveError`], also if `bump` is given and another timeline cannot be read.
@@ -52,24 +88,20 @@ impl Recovery {
         &self,
         request: &str,
         member: &str,
+        members: &[&str],
         bump: i64,
-    ) -> Result<Restore, ArchiveError> {
+    ) -> Result<(Restore, bool), ArchiveError> {
         let archive = &self.archive;
         let request = Sha256::digest(format!("{} {bump} {request}", self.timeline)).to_vec();
         for _ in 0..ATTEMPTS {
-            let (number, mut restore) = match archive.numbered(DIRECTORY).await?.pop() {
-                Some((number, bytes)) => (
-                    number,
-                    archive
-                        .message(&numbered_name(DIRECTORY, number), bytes)
-                        .await?,
-                ),
-                None => (0, Restore::default()),
-            };
-            let files = archive.list(DIRECTORY).await?.files;
-            if restore.request == request && !files.contains_key(&restore.receipt(member)) {
-                return Ok(restore);
+            let (number, mut restore) = self.last_restore().await?;
+            if restore.request == request && self.can_join(&restore, member, members).await? {
+                return Ok((restore, true));
             }
+            restore.time_ms = UNIX_EPOCH
+                .elapsed()
+                .map_or(0, |time| time.as_millis() as u64);
+            restore.timelines = archive.timelines().await?;
             (restore.id, restore.request) = (rand::random(), request.clone());
             if bump > 0 {
                 self.raise(&mut restore.revisions, bump).await?;
@@ -78,7 +110,7 @@ impl Recovery {
                 .create(&numbered_name(DIRECTORY, number + 1), &restore)
                 .await?
             {
-                return Ok(restore);
+                return Ok((restore, false));
             }
         }
         Err(ArchiveError::Conflict("other restores are running"))

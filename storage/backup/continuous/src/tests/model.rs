@@ -171,10 +171,15 @@ impl Model {
         let parent = all.choose(&mut self.random).unwrap();
         let recovery = self.world.open(parent).await?;
         let (registry, _) = recovery.registry(Target::Newest).await?;
-        let restore = recovery.begin_restore("", "a", BUMP).await?;
-        for member in ["a", "b"] {
+        let members = ["a", "b"];
+        let (restore, _) = recovery.begin_restore("", "a", &members, BUMP).await?;
+        for member in members {
             assert_eq!(
-                recovery.begin_restore("", member, BUMP).await?.id,
+                recovery
+                    .begin_restore("", member, &members, BUMP)
+                    .await?
+                    .0
+                    .id,
                 restore.id
             );
             recovery.finish_restore(&restore, member).await?;
