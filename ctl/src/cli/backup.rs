@@ -127,7 +127,7 @@ pub(crate) struct BackupArgs {
     /// The server's --backup-key-file.
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) backup_key_file: Option<String>,
-    /// The id of a timeline from `backup list`, if there are several.
+    /// The id of a timeline from `backup list`, unless the newest one continues all others.
     #[arg(long, global = true)]
     pub(crate) timeline: Option<String>,
     /// Only this tenant, by name or UID; default: all.
@@ -197,7 +197,7 @@ pub(crate) struct RollbackArgs {
     /// The state at this revision.
     #[arg(long)]
     pub(crate) revision: Option<i64>,
-    /// The id of a timeline from `backup list`, if there are several.
+    /// The id of a timeline from `backup list`, unless the newest one continues all others.
     #[arg(long)]
     pub(crate) timeline: Option<String>,
     /// Afterwards, also replace all users and roles but root.

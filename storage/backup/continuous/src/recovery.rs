@@ -10,6 +10,7 @@ use holdfast_backup_file::{Backup, HashCheck, Progress};
 use holdfast_state::{Registry, TenantRecords, TenantUid};
 use holdfast_storage::TenantId;
 use rustix::fs::OFlags;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -81,7 +82,7 @@ struct Plan<'a> {
 }
 
 impl Recovery {
-    /// Without `timeline`, the archive must have only one.
+    /// Without `timeline`, it takes the one that continues all others.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -94,6 +95,7 @@ impl Recovery {
         let timeline = match (timeline, &all[..]) {
             (_, []) => return Err(not_found("--backup-url has no backups")),
             (None, [only]) => only.clone(),
+            (None, _) => only_leaf(&archive, &all).await?,
             (Some(named), _) if all.iter().any(|id| id == named) => named.to_owned(),
             _ => {
                 let all = all.join(", ");
@@ -328,6 +330,30 @@ impl Recovery {
             .download(&chain.directory, &part.object, &file)
             .await?;
         Ok(ClosedFile::new(&file, path)?)
+    }
+}
+
+/// The only timeline without a child. It must also be the newest, because a parent that is still
+/// written belongs to a running cluster.
+async fn only_leaf(archive: &Archive, all: &[String]) -> Result<String, ArchiveError> {
+    let (mut leaves, mut times, mut choices) = (all.to_vec(), BTreeMap::new(), String::new());
+    for id in all {
+        match archive.manifest(id).await {
+            Ok(manifest) => {
+                leaves.retain(|leaf| *leaf != manifest.parent);
+                times.insert(id, unix_ms(manifest.time()));
+                let (cluster, time) = (manifest.cluster_id, time_text(manifest.time()));
+                choices += &format!("\n{id} of cluster {cluster:x} until {time}");
+            }
+            Err(error @ ArchiveError::Store(_)) => return Err(error),
+            Err(error) => choices += &format!("\n{id}, which cannot be read: {error}"),
+        }
+    }
+    match &leaves[..] {
+        [only] if times.get(only) == times.values().max() => Ok(only.clone()),
+        _ => Err(not_found(format!(
+            "no timeline continues all others, so give one as --timeline:{choices}"
+        ))),
     }
 }
 

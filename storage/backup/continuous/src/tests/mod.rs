@@ -4,7 +4,7 @@ mod faults;
 mod model;
 mod world;
 
-use crate::{ArchiveError, Target};
+use crate::{ArchiveError, Recovery, Target};
 use holdfast_auth::AuthChange;
 use holdfast_state::{Command, ImportStep, RollbackPart, RollbackStep, TenantUid};
 use holdfast_storage::{Change, TenantId};
@@ -269,4 +269,22 @@ async fn a_tenant_that_has_no_backup_of_a_second_is_named_and_an_import_is_empty
             .is_importing
     );
     world.assert_current().await;
+}
+
+#[tokio::test]
+async fn a_timeline_is_the_default_until_it_has_a_sibling() {
+    let mut world = backed_up().await;
+    let (contents, index) = disks(&world);
+    write(&world).await;
+    world.round().await;
+    for has_sibling in [false, true] {
+        world.found(contents.clone(), index);
+        world.round().await;
+        let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
+        let own = crate::manifest::timeline_name(world.timeline().id);
+        assert_eq!(
+            opened.ok().map(|found| found.timeline),
+            (!has_sibling).then_some(own)
+        );
+    }
 }
