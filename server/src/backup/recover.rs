@@ -34,6 +34,7 @@ struct Selection {
     target: Target,
     output: Option<PathBuf>,
     is_json: bool,
+    is_restore: bool,
 }
 
 fn invalid(text: &'static str) -> CommandError {
@@ -42,7 +43,7 @@ fn invalid(text: &'static str) -> CommandError {
 
 impl Selection {
     /// Removes its flags from `arguments`.
-    fn parse(arguments: &mut Vec<String>) -> Result<Selection, CommandError> {
+    fn parse(command: &str, arguments: &mut Vec<String>) -> Result<Selection, CommandError> {
         let mut take = |name: &str| {
             let at = arguments
                 .iter()
@@ -85,6 +86,7 @@ impl Selection {
             target,
             output: take("--output").map(PathBuf::from),
             is_json: take("--json").is_some(),
+            is_restore: command == "restore",
         })
     }
 
@@ -128,7 +130,7 @@ impl Selection {
 pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, CommandError> {
     let (what, flags) = arguments.split_first().ok_or(CommandError::ArchiveUsage)?;
     let mut flags = flags.to_vec();
-    let selection = Selection::parse(&mut flags)?;
+    let selection = Selection::parse(what, &mut flags)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -202,7 +204,7 @@ async fn recover_each(
 ) -> Result<(Option<Registry>, String), CommandError> {
     let (registry, tenants) = selection.tenants(recovery).await?;
     let (mut said, mut missing) = (format!("Timeline {}\n", recovery.timeline), String::new());
-    for uid in tenants {
+    for &uid in &tenants {
         let (id, record) = registry.as_ref().and_then(|all| all.with_uid(uid)).unzip();
         let name = record
             .map_or(recovery.name_of(uid), |record| &record.name)
@@ -211,9 +213,11 @@ async fn recover_each(
             missing += &format!("Tenant {name}: it was created, but had no backup yet.\n");
             continue;
         }
+        // `default` cannot be excluded, and must not prevent the restore of other tenants.
+        let is_required = uid == TenantUid(0) && tenants.len() > 1;
+        let needs_keys = registry.is_none() || (selection.is_restore && !is_required);
         match recovery.recover(uid, selection.target).await {
-            // Such a snapshot would empty the tenant that is rolled back to it.
-            Ok(recovered) if recovered.is_importing && registry.is_none() => {
+            Ok(recovered) if recovered.is_importing && needs_keys => {
                 missing += &format!("Tenant {name}: it has no backup of its unfinished import.\n");
             }
             Ok(recovered) => {

@@ -1,6 +1,6 @@
 //! The continuous backup into a directory.
 
-use super::{all_keys, ctl};
+use super::{all_keys, ctl, import::Importer};
 use holdfast_proto::admin::{ImportFenceRequest, import_client::ImportClient};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_tests::{
@@ -453,4 +453,29 @@ async fn the_fence_of_default_survives_restores() {
         let refusal = restored.raw().await.put(put("k", "")).await.unwrap_err();
         assert!(refusal.message().contains("is fenced"), "{refusal}");
     }
+}
+
+#[tokio::test]
+async fn a_restore_does_not_empty_an_importing_tenant() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (options, url)) = (
+        folder.path(),
+        backed_up(folder.path(), ServerOptions::new()),
+    );
+    let mut server = Server::start_with(options);
+    Importer::begin(&server.raw().await).await.unwrap();
+    server.terminate();
+    let backup = |line: &str| outcome(&mut ctl(folder, &format!("backup {line} {url}")));
+    assert!(
+        backup("verify")
+            .unwrap()
+            .contains("import was not finished")
+    );
+    assert!(
+        backup("restore --data-dir=data")
+            .unwrap_err()
+            .contains("unfinished import")
+    );
+    backup("restore --data-dir=data --exclude=inside").unwrap();
 }
