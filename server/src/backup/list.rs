@@ -69,7 +69,7 @@ fn chains(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
                 "key": format!("{:016x}", chain.key_id),
                 "first_revision": chain.first_revision,
                 "last_revision": chain.last.revision,
-                "first_time": time_text(chain.first_time.saturating_add(999)),
+                "first_time": time_text(chain.first_time.saturating_add(999).min(chain.last.until)),
                 "last_time": time_text(chain.last.until),
                 "bytes": chain.bytes,
                 "is_removed": history.removed.is_some(),

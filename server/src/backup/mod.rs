@@ -26,6 +26,9 @@ use platform::TenantFlags;
 use restore::{Restored, Rows};
 use std::path::{Path, PathBuf};
 
+/// Unlike an archive, a file has no record of its restores, so cluster id and revisions would repeat.
+const SECOND_RESTORE: &str = "To restore the cluster from this file a second time, give a new --initial-cluster-token and a larger --bump-revision.\n";
+
 /// Why `holdfast snapshot` or `holdfast backup` failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
@@ -187,7 +190,7 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
                     restore::restore(&config, data_dir, owner, |rows| read(progress, rows))
                 })
             });
-            Ok(restored? + &said)
+            Ok(restored? + &said + SECOND_RESTORE)
         }
         _ => Err(CommandError::Usage),
     }
@@ -222,6 +225,13 @@ fn read_all(
         }
         restored.tenants.push((other.id, other.contents));
         restored.registry.extend(other.migration);
+    }
+    if flags.bump > 0 {
+        let names = ["default".to_owned()].into_iter().chain(others.names);
+        for (name, (_, contents)) in names.zip(&restored.tenants) {
+            let revision = contents.records.revision;
+            *said += &format!("Tenant {name} continues at revision {revision}.\n");
+        }
     }
     Ok(restored)
 }

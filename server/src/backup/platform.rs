@@ -27,6 +27,8 @@ pub(super) struct Others {
     pub(super) tenants: Vec<OtherTenant>,
     /// The records of the registry, without the tenants that are left out, and the fence of `default`.
     pub(super) registry: Vec<(Bytes, Bytes)>,
+    /// The names of `tenants`.
+    pub(super) names: Vec<String>,
     /// A line for each tenant.
     pub(super) report: String,
 }
@@ -75,6 +77,7 @@ impl TenantFlags {
                 .zip(platform.registry.get(id));
             let text = found.map_or_else(|| "left out.\n".to_owned(), describe);
             others.report += &format!("Tenant {name}: {text}");
+            others.names.extend(found.map(|_| name));
         }
         let is_kept = |id| id == TenantId::DEFAULT || selected.contains(&id);
         platform.registry.keep_deleted();

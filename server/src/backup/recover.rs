@@ -230,6 +230,9 @@ async fn recover_each(
     }
     match missing.is_empty() {
         true => Ok((registry, said)),
+        false if registry.is_none() => Err(CommandError::Incomplete(
+            missing + "Choose another state with --at or --revision",
+        )),
         false => Err(CommandError::Incomplete(
             missing + "Choose another state with --at, or leave tenants out with --exclude",
         )),

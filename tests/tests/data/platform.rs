@@ -136,6 +136,8 @@ async fn suspended_deleted_and_importing_tenants_are_restored_as_such() {
         "; deleted",
         "import is not finished",
         "unwanted: left out",
+        "gone continues at revision 1002",
+        "a new --initial-cluster-token",
     ] {
         assert_has(&said, text);
     }

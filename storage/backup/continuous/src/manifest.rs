@@ -1,6 +1,6 @@
 //! The manifest of a timeline. An object is part of a backup only if the manifest has its hash.
 
-use crate::clock::{Period, Stamp, time_text};
+use crate::clock::{Period, Stamp, time_text, unix_ms};
 use crate::{Archive, ArchiveError};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -174,8 +174,12 @@ impl Manifest {
             (Some(_), _) => "that second is ambiguous, because a clock was set back: give another one, or --revision".to_owned(),
             (None, _) => {
                 let text = |period: &Period| format!("{} to {}", time_text(period.from.saturating_add(999)), time_text(period.to));
-                let all: Vec<String> = self.periods.iter().map(text).collect();
-                format!("no backup covers that second, only {}", all.join(", "))
+                let has_second = |period: &&Period| unix_ms(period.from).div_ceil(1_000) <= unix_ms(period.to) / 1_000;
+                let all: Vec<String> = self.periods.iter().filter(has_second).map(text).collect();
+                match all.is_empty() {
+                    true => "no backup covers a whole second yet".to_owned(),
+                    false => format!("no backup covers that second, only {}", all.join(", ")),
+                }
             }
         }))
     }
