@@ -76,7 +76,8 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
         backup.contents.revisions().0
     ))?;
     if args.with_users {
-        let replaced = users::replace(&target, &backup.contents.users()).await;
+        let restored = backup.contents.users_for(tenant == "default");
+        let replaced = users::replace(&target, &restored).await;
         let advice = "Users and roles are restored only in part. Run the command again";
         replaced.map_err(|failure| failure.wrapped(|text| format!("{text}. {advice}")))?;
     }

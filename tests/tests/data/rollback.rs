@@ -179,3 +179,17 @@ async fn the_continuous_backup_rolls_a_tenant_back_and_continues() {
         assert_eq!(run("get k"), format!("k\n{value}\n"));
     }
 }
+
+#[test]
+fn a_rollback_of_default_keeps_the_administrators_of_the_platform() {
+    holdfast_only!();
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let run = |arguments| run(&site, &server, "default", arguments);
+    run("put k v");
+    run("user add ops --no-password");
+    run("user grant-role ops holdfast:platform-admin");
+    run("snapshot save all.db");
+    run("tenant rollback default --snapshot=all.db --with-users");
+    assert!(run("user get ops").contains("holdfast:platform-admin"));
+}

@@ -48,7 +48,7 @@ pub struct User {
     pub name: String,
     /// In bcrypt's format or in that of PHC.
     pub password_hash: Option<String>,
-    /// Its roles, without that of the platform's administrators.
+    /// Its roles.
     pub roles: Vec<String>,
     /// Its own limits, by name.
     pub limits: Vec<(&'static str, i64)>,
@@ -81,17 +81,25 @@ impl Contents {
         .collect()
     }
 
-    /// All users and roles.
+    /// All users and roles, without the role of the platform's administrators.
     pub fn users(&self) -> Users {
+        self.users_for(false)
+    }
+
+    /// All users and roles. Only `default` of the same platform keeps its administrators.
+    pub fn users_for(&self, is_same_platform: bool) -> Users {
         let (auth, mut notes) = (&self.records.auth, self.notes.clone());
         let users = auth.users().map(|user| {
-            if user.roles.contains(PLATFORM_ADMIN) {
+            if !is_same_platform && user.roles.contains(PLATFORM_ADMIN) {
                 notes.push(format!(
                     "User {:?} does not get the role {PLATFORM_ADMIN}.",
                     user.name
                 ));
             }
-            let roles = user.roles.iter().filter(|role| &***role != PLATFORM_ADMIN);
+            let roles = user
+                .roles
+                .iter()
+                .filter(|role| is_same_platform || &***role != PLATFORM_ADMIN);
             User {
                 name: user.name.to_string(),
                 password_hash: user.password.as_ref().map(|hash| hash.as_str().to_owned()),
