@@ -23,7 +23,11 @@ pub(super) async fn fence(
     target: &ImportStatusResponse,
 ) -> Result<(), Failure> {
     if migration.is_from_etcd {
-        alarm(&migration.source, AlarmAction::Activate).await?;
+        if !alarm(&migration.source, AlarmAction::Activate).await? {
+            return Err(failed(
+                "the source has not confirmed the alarm CORRUPT, so it may accept writes. Stop its clients, then give --no-fence",
+            ));
+        }
         return say("The source is fenced with the alarm CORRUPT. Its data is not damaged.");
     }
     let cluster = migration.target.header().await?.cluster_id;

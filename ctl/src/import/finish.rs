@@ -9,7 +9,7 @@ use bytes::Bytes;
 use holdfast_backup_file::LeaseTimes;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
-    etcdserverpb::AuthStatusRequest,
+    etcdserverpb::{AuthStatusRequest, AuthStatusResponse},
 };
 use tokio::time::Instant;
 
@@ -187,20 +187,26 @@ pub(crate) async fn finish(
         }
         opened => opened?,
     };
+    let auth_revision = state.auth_revision;
     state.remove()?;
     if is_fenced && !migration.is_from_etcd {
         return Ok(());
     }
     let used = changes.leased.into_values().collect();
-    report_late_changes(&migration, revision, &used, args).await
+    report_late_changes(&migration, (revision, auth_revision), &used, args).await
+}
+
+/// `None` for etcd 3.4, which lacks this call.
+async fn auth_status(source: &Side<'_>) -> Result<Option<AuthStatusResponse>, Failure> {
+    let status =
+        source.try_call(|link| async move { link.auth().auth_status(AuthStatusRequest {}).await });
+    Ok(status.await?.ok())
 }
 
 /// Changes of users and roles have no events. etcd 3.4 does not tell their revision either.
 async fn have_users_changed(migration: &Migration<'_>, state: &State) -> Result<bool, Failure> {
     let source = &migration.source;
-    let status =
-        source.try_call(|link| async move { link.auth().auth_status(AuthStatusRequest {}).await });
-    if let Ok(status) = status.await? {
+    if let Some(status) = auth_status(source).await? {
         // Enabling authentication does not count as a change.
         users::check_protection(&migration.target, status.enabled).await?;
         return Ok(status.auth_revision != state.auth_revision);
@@ -212,10 +218,10 @@ async fn have_users_changed(migration: &Migration<'_>, state: &State) -> Result<
 }
 
 /// Fails if a client uses the source within `--observe`. The target has opened at `revision`, and its
-/// keys have the leases `used`.
+/// keys have the leases `used`. Its users are those of `auth_revision`.
 async fn report_late_changes(
     Migration { source, map, .. }: &Migration<'_>,
-    revision: i64,
+    (revision, auth_revision): (i64, u64),
     used: &BTreeSet<i64>,
     args: &FinishArgs,
 ) -> Result<(), Failure> {
@@ -244,6 +250,15 @@ async fn report_late_changes(
             return Err(failed(format!(
                 "a client still renews lease {id:x} at the source. It expires in the target, so a lock can get two holders. Stop the source, or move that client, now"
             )));
+        }
+        if !map.is_partial()
+            && auth_status(source)
+                .await?
+                .is_some_and(|now| now.auth_revision > auth_revision)
+        {
+            return Err(failed(
+                "a client has changed users or roles at the source. Repeat that change in the target, and stop the source",
+            ));
         }
         if is_last {
             return Ok(());

@@ -197,3 +197,25 @@ async fn v2_keys_and_late_writes_of_an_unfenced_source_are_reported() {
     source.raw().await.put(put("late", "")).await.unwrap();
     assert!(!finish.process.wait().unwrap().success());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_change_of_roles_is_reported() {
+    holdfast_only!();
+    let (source, target) = (Server::etcd(), Server::etcd());
+    let start = format!("start --from={}", source.endpoint());
+    Running::start(&mut migrate(&target, &start)).wait_says("Following the source");
+    let mut finish = Running::start(&mut migrate(
+        &target,
+        "finish --no-fence --quiet-period=1ms --observe=1m",
+    ));
+    finish.wait_says("The source is not fenced");
+    source.raw().await.role_add("late").await.unwrap();
+    assert!(!finish.process.wait().unwrap().success());
+    let is_reported = async || {
+        finish
+            .errors
+            .contains("changed users or roles")
+            .then_some(())
+    };
+    eventually(PATIENCE, "the change is reported", is_reported).await;
+}
