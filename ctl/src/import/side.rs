@@ -41,6 +41,7 @@ pub(super) struct Side<'a> {
 #[derive(Default)]
 pub(super) struct Retries {
     failing_since: Option<Instant>,
+    count: u64,
 }
 
 impl<'a> Side<'a> {
@@ -117,10 +118,12 @@ impl<'a> Side<'a> {
     pub(super) async fn retry(&self, retries: &mut Retries, reason: &str) -> Result<(), Failure> {
         let name = self.name;
         self.link.take();
-        let since = *retries.failing_since.get_or_insert_with(|| {
+        let since = *retries.failing_since.get_or_insert_with(Instant::now);
+        retries.count += 1;
+        // A single failure is normal: a fence closes the connections of its tenant.
+        if retries.count == 2 {
             output::write_stderr(format!("warning: {name}: {reason}; trying again\n").as_bytes());
-            Instant::now()
-        });
+        }
         if since.elapsed() >= self.retry_timeout {
             return Err(failed(format!(
                 "{name}: {reason}. Run the same command again to continue"
