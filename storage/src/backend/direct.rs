@@ -15,13 +15,13 @@ use super::{
     keys::{ROW_KEY_LEN, parse_row_key, row_key},
     persist::BatchRow,
     record,
-    staged::Segment,
+    staged::Chunk,
 };
 use crate::types::{Revision, Row, TenantId};
 use fjall::AbstractTree;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Staged bytes after which no further segment joins a table. Its rows stay in memory until it is
+/// Staged bytes after which no further chunk joins a table. Its rows stay in memory until it is
 /// complete.
 const STAGED_BYTES_MAX: usize = 32 << 20;
 
@@ -34,30 +34,30 @@ const LAST_REVISION: Revision = Revision {
 pub(super) struct TableRows<'a> {
     /// For each tenant, runs of rows that are not empty, in ascending order.
     runs: BTreeMap<TenantId, Vec<&'a [Row]>>,
-    /// The number of segments that they come from.
-    pub(super) segments: usize,
-    /// The staged memory of these segments.
+    /// The number of chunks that they come from.
+    pub(super) chunks: usize,
+    /// The staged memory of these chunks.
     pub(super) bytes: usize,
 }
 
 impl<'a> TableRows<'a> {
-    /// The rows of the first `segments`, if they take at least `bytes_min` of staged memory. Drops go
+    /// The rows of the first `chunks`, if they take at least `bytes_min` of staged memory. Drops go
     /// through the journal, so the table ends before them.
-    pub(super) fn of(segments: &'a [Arc<Segment>], bytes_min: usize) -> Option<TableRows<'a>> {
+    pub(super) fn of(chunks: &'a [Arc<Chunk>], bytes_min: usize) -> Option<TableRows<'a>> {
         let (mut count, mut bytes, mut row_bytes) = (0, 0, 0);
-        for segment in segments {
-            if !segment.drops.is_empty() || bytes >= STAGED_BYTES_MAX {
+        for chunk in chunks {
+            if !chunk.drops.is_empty() || bytes >= STAGED_BYTES_MAX {
                 break;
             }
             count += 1;
-            bytes += segment.bytes;
-            row_bytes += segment.row_bytes;
+            bytes += chunk.bytes;
+            row_bytes += chunk.row_bytes;
         }
         if row_bytes < bytes_min.max(1) {
             return None;
         }
         let mut runs = BTreeMap::<_, Vec<&[Row]>>::new();
-        for (tenant, run) in segments[..count].iter().flat_map(|segment| &segment.rows) {
+        for (tenant, run) in chunks[..count].iter().flat_map(|chunk| &chunk.rows) {
             let earlier = runs.entry(*tenant).or_default();
             let last = earlier.last().and_then(|run| run.last());
             // fjall asserts the order.
@@ -68,7 +68,7 @@ impl<'a> TableRows<'a> {
         }
         Some(TableRows {
             runs,
-            segments: count,
+            chunks: count,
             bytes,
         })
     }

@@ -101,7 +101,7 @@ impl FjallWriter {
             && space_at(self.engine.dir()).is_ok_and(has_room)
     }
 
-    /// Writes `rows` directly to a table, and then `others`, the remaining changes of their segments.
+    /// Writes `rows` directly to a table, and then `others`, the remaining changes of their chunks.
     /// Returns `false` if neither was written, because the engine's worker has become busy.
     pub(super) fn write_directly(
         &mut self,

@@ -9,7 +9,7 @@ use super::{
     fjall_writer::FjallWriter,
     keys::META_KEY_MAX_BYTES,
     record,
-    staged::{Segment, Staged},
+    staged::{Chunk, Staged},
 };
 use crate::planted::{Defect, is_planted};
 use crate::types::{LogPosition, Revision, TenantId};
@@ -72,7 +72,7 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    fn without_rows(group: &'a [Arc<Segment>], persisted: LogPosition) -> Batch<'a> {
+    fn without_rows(group: &'a [Arc<Chunk>], persisted: LogPosition) -> Batch<'a> {
         let mut batch = Batch {
             rows: Vec::new(),
             drops: HashSet::new(),
@@ -80,25 +80,25 @@ impl<'a> Batch<'a> {
             position: persisted,
             bytes: 0,
         };
-        for segment in group {
-            batch.drops.extend(&segment.drops);
-            batch.meta.extend(&segment.meta);
+        for chunk in group {
+            batch.drops.extend(&chunk.drops);
+            batch.meta.extend(&chunk.meta);
             if !is_planted(Defect::AppliedBehind) {
-                batch.position = batch.position.max(segment.position);
+                batch.position = batch.position.max(chunk.position);
             }
-            batch.bytes += segment.bytes;
+            batch.bytes += chunk.bytes;
         }
         batch.position.index += u64::from(is_planted(Defect::AppliedAhead));
         batch
     }
 
     fn new(
-        group: &'a [Arc<Segment>],
+        group: &'a [Arc<Chunk>],
         persisted: LogPosition,
         mut filling: Option<&mut CpuYielder>,
     ) -> Batch<'a> {
         let mut batch = Batch::without_rows(group, persisted);
-        let of_tenants = || group.iter().flat_map(|segment| &segment.rows);
+        let of_tenants = || group.iter().flat_map(|chunk| &chunk.rows);
         batch.rows.reserve_exact(
             of_tenants()
                 .map(|(_, of_tenant)| of_tenant.rows.len())
@@ -239,12 +239,12 @@ impl Persister {
         options: &StoreOptions,
     ) -> Result<Persisted, PersistError> {
         self.writer.check_running()?;
-        let segments = staged.seal();
+        let chunks = staged.seal();
         let mut moved = Persisted {
             position: self.persisted,
             ..Persisted::default()
         };
-        let mut rest = segments.as_slice();
+        let mut rest = chunks.as_slice();
         while !rest.is_empty() {
             let (count, rows) = match self.write_directly(rest, cache, options)? {
                 Some(written) => written,
@@ -252,7 +252,7 @@ impl Persister {
             };
             let (group, later) = rest.split_at(count);
             moved.rows += rows;
-            moved.bytes += group.iter().map(|segment| segment.bytes).sum::<usize>();
+            moved.bytes += group.iter().map(|chunk| chunk.bytes).sum::<usize>();
             moved.position = self.persisted;
             staged.unpin(count);
             rest = later;
@@ -268,11 +268,11 @@ impl Persister {
         }
     }
 
-    /// Writes the first of `segments` with a direct table, if that is possible and worthwhile.
-    /// Returns the numbers of segments and rows.
+    /// Writes the first of `chunks` with a direct table, if that is possible and worthwhile.
+    /// Returns the numbers of chunks and rows.
     fn write_directly(
         &mut self,
-        segments: &[Arc<Segment>],
+        chunks: &[Arc<Chunk>],
         cache: &RowCache,
         options: &StoreOptions,
     ) -> Result<Option<(usize, usize)>, PersistError> {
@@ -280,11 +280,11 @@ impl Persister {
         let (None, Writer::Fjall(writer)) = (self.engine_ahead(), &mut self.writer) else {
             return Ok(None);
         };
-        let rows = TableRows::of(segments, options.direct_bytes);
+        let rows = TableRows::of(chunks, options.direct_bytes);
         let Some(rows) = rows.filter(|rows| writer.takes_directly(rows, options)) else {
             return Ok(None);
         };
-        let others = Batch::without_rows(&segments[..rows.segments], self.persisted);
+        let others = Batch::without_rows(&chunks[..rows.chunks], self.persisted);
         others.check()?;
         if !writer.write_directly(&rows, &others)? {
             return Ok(None);
@@ -296,25 +296,25 @@ impl Persister {
                 cache.insert(writer.engine.generation(), tenant, revision, record);
             }
         }
-        Ok(Some((rows.segments, rows.count())))
+        Ok(Some((rows.chunks, rows.count())))
     }
 
-    /// Writes at least one of `segments` as one batch. Returns the numbers of segments and rows.
+    /// Writes at least one of `chunks` as one batch. Returns the numbers of chunks and rows.
     fn write_batch(
         &mut self,
-        segments: &[Arc<Segment>],
+        chunks: &[Arc<Chunk>],
         cache: &RowCache,
         options: &StoreOptions,
     ) -> Result<(usize, usize), PersistError> {
         // The engine's position must not go back behind the changes that it has.
         let ahead = self.engine_ahead();
         let mut bytes = 0;
-        let fitting = segments.iter().take_while(|segment| {
-            bytes += segment.bytes;
-            bytes <= options.max_batch_bytes || Some(segment.position) <= ahead
+        let fitting = chunks.iter().take_while(|chunk| {
+            bytes += chunk.bytes;
+            bytes <= options.max_batch_bytes || Some(chunk.position) <= ahead
         });
         let count = fitting.count().max(1);
-        let batch = Batch::new(&segments[..count], self.persisted, self.writer.filling());
+        let batch = Batch::new(&chunks[..count], self.persisted, self.writer.filling());
         batch.check()?;
         let rows = self.writer.write(&batch, options)?;
         self.persisted = batch.position;

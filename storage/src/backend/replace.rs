@@ -53,7 +53,7 @@ impl IncomingStore {
     /// The received contents, to be read before the installation.
     pub fn view(&self) -> StoreView {
         let capture = Capture {
-            segments: Vec::new(),
+            chunks: Vec::new(),
             position: self.info.position,
         };
         StoreView::new(self.writer.engine().snapshot(), capture)

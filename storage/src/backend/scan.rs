@@ -8,7 +8,7 @@ use super::{
     engine::{RowIter, Snapshot},
     errors::ReadError,
     record::{self, RowHeader},
-    staged::{Capture, Segment},
+    staged::{Capture, Chunk},
 };
 use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
@@ -17,14 +17,14 @@ use std::{collections::BTreeSet, iter::Peekable, sync::Arc};
 
 /// The location of a row in the merge.
 pub(super) enum Found {
-    Staged(Arc<Segment>, usize),
+    Staged(Arc<Chunk>, usize),
     Persisted(Revision, Bytes),
 }
 
 /// One tenant's rows between two revisions, in order.
 pub(super) struct Merge {
     tenant: TenantId,
-    segments: Vec<Arc<Segment>>,
+    chunks: Vec<Arc<Chunk>>,
     staged: Peekable<std::vec::IntoIter<(Revision, u32, u32)>>,
     persisted: RowIter,
     /// The next persisted row, read ahead.
@@ -40,12 +40,12 @@ impl Merge {
         from: Revision,
         through_main: i64,
     ) -> Merge {
-        // Newer segments first, so that of equal revisions the newer one is kept.
+        // Newer chunks first, so that of equal revisions the newer one is kept.
         let mut order: Vec<(Revision, u32, u32)> = Vec::new();
-        for (s, segment) in capture.segments.iter().enumerate().rev() {
-            let range = segment.range(tenant, from, through_main);
+        for (s, chunk) in capture.chunks.iter().enumerate().rev() {
+            let range = chunk.range(tenant, from, through_main);
             let Some(first) = range.first() else { continue };
-            let offset = segment.rows.get(&tenant).map_or(0, |t| {
+            let offset = chunk.rows.get(&tenant).map_or(0, |t| {
                 t.rows.partition_point(|r| r.revision < first.revision)
             });
             order.extend(
@@ -55,7 +55,7 @@ impl Merge {
                     .map(|(i, row)| (row.revision, s as u32, (offset + i) as u32)),
             );
         }
-        order.sort_by_key(|&(revision, segment, _)| (revision, std::cmp::Reverse(segment)));
+        order.sort_by_key(|&(revision, chunk, _)| (revision, std::cmp::Reverse(chunk)));
         order.dedup_by_key(|&mut (revision, _, _)| revision);
         let through = Revision {
             main: through_main,
@@ -63,7 +63,7 @@ impl Merge {
         };
         Merge {
             tenant,
-            segments: capture.segments,
+            chunks: capture.chunks,
             staged: order.into_iter().peekable(),
             persisted: snapshot.rows(tenant, from, through),
             ahead: None,
@@ -72,7 +72,7 @@ impl Merge {
     }
 
     fn dropped(&self, revision: Revision) -> bool {
-        self.segments
+        self.chunks
             .iter()
             .any(|s| !s.drops.is_empty() && s.drops.contains(&(self.tenant, revision)))
     }
@@ -97,10 +97,10 @@ impl Merge {
                     if ahead.as_ref().is_some_and(|(r, _)| *r == revision) {
                         self.ahead = None;
                     }
-                    let Some(segment) = self.segments.get(s as usize) else {
+                    let Some(chunk) = self.chunks.get(s as usize) else {
                         continue;
                     };
-                    (revision, Found::Staged(Arc::clone(segment), i as usize))
+                    (revision, Found::Staged(Arc::clone(chunk), i as usize))
                 }
                 _ => match self.ahead.take() {
                     Some((revision, record)) => (revision, Found::Persisted(revision, record)),
@@ -126,7 +126,7 @@ impl Merge {
                 self.done = true;
                 return None;
             }
-            Ok(Some((_, Found::Staged(segment, at)))) => segment
+            Ok(Some((_, Found::Staged(chunk, at)))) => chunk
                 .rows
                 .get(&self.tenant)
                 .and_then(|t| t.rows.get(at))
@@ -194,7 +194,7 @@ impl Iterator for RowHeaders {
 /// Rows and state records as at one log position.
 pub struct StoreView {
     snapshot: Snapshot,
-    segments: Vec<Arc<Segment>>,
+    chunks: Vec<Arc<Chunk>>,
     position: LogPosition,
 }
 
@@ -202,7 +202,7 @@ impl StoreView {
     pub(super) fn new(snapshot: Snapshot, capture: Capture) -> StoreView {
         StoreView {
             snapshot,
-            segments: capture.segments,
+            chunks: capture.chunks,
             position: capture.position,
         }
     }
@@ -221,7 +221,7 @@ impl StoreView {
     /// The rows of `tenant` from `from` through transaction `through_main`, in revision order.
     pub fn scan(&self, tenant: TenantId, from: Revision, through_main: i64) -> RowScan {
         let capture = Capture {
-            segments: self.segments.clone(),
+            chunks: self.chunks.clone(),
             position: self.position,
         };
         RowScan(Merge::new(
@@ -239,8 +239,8 @@ impl StoreView {
     /// [`ReadError::Engine`] if the store cannot be read.
     pub fn meta(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
         let mut found = self.snapshot.meta(prefix)?;
-        for segment in &self.segments {
-            for (key, value) in &segment.meta {
+        for chunk in &self.chunks {
+            for (key, value) in &chunk.meta {
                 if key.starts_with(prefix) {
                     match value {
                         Some(value) => found.insert(key.clone(), value.clone()),
@@ -266,8 +266,8 @@ impl StoreView {
             tenants.insert(tenant);
             from = tenant.0.checked_add(1);
         }
-        tenants.extend(self.segments.iter().flat_map(|s| s.rows.keys().copied()));
-        if self.segments.iter().all(|s| s.drops.is_empty()) {
+        tenants.extend(self.chunks.iter().flat_map(|s| s.rows.keys().copied()));
+        if self.chunks.iter().all(|s| s.drops.is_empty()) {
             return Ok(tenants.into_iter().collect());
         }
         // A tenant whose last rows are dropped, but still on disk, has no rows.

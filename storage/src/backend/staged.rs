@@ -1,7 +1,7 @@
 //! Changes that are applied but not yet in fjall: pinned in memory, visible to every read at once.
 //!
-//! They are kept in segments. The newest one grows under the lock. It is sealed when it has the
-//! size of a batch, or when a reader needs a stable view. A sealed segment never changes, so the
+//! They are kept in chunks. The newest one grows under the lock. It is sealed when it has the
+//! size of a batch, or when a reader needs a stable view. A sealed chunk never changes, so the
 //! persister and long reads use it without the lock.
 //!
 //! The same lock protects the engine's handle. So a reader always sees staged changes and engine
@@ -27,14 +27,14 @@ const DROP_OVERHEAD_BYTES: usize = 48;
 /// The maximum number of changes staged under the lock. More of them are collected before it is
 /// taken.
 const CHANGES_UNDER_LOCK_MAX: usize = 10_000;
-/// A scan copies up to this many rows of the growing segment. If there are more, it seals the
-/// segment instead.
+/// A scan copies up to this many rows of the growing chunk. If there are more, it seals the
+/// chunk instead.
 const COPY_ROWS_MAX: usize = 64;
 /// How often to check whether the last reader of a closing engine has finished.
 const READERS_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]
-pub(super) struct Segment {
+pub(super) struct Chunk {
     pub(super) position: LogPosition,
     pub(super) rows: TenantMap<TenantRows>,
     pub(super) drops: HashSet<(TenantId, Revision)>,
@@ -45,10 +45,10 @@ pub(super) struct Segment {
     pub(super) row_bytes: usize,
 }
 
-/// One tenant's rows of a segment, in revision order.
+/// One tenant's rows of a chunk, in revision order.
 #[derive(Debug)]
 pub(super) struct TenantRows {
-    /// The bounds are stored beside the map's key, so that a lookup can skip a segment without
+    /// The bounds are stored beside the map's key, so that a lookup can skip a chunk without
     /// reading its rows.
     first: Revision,
     last: Revision,
@@ -58,7 +58,7 @@ pub(super) struct TenantRows {
 pub(super) type TenantMap<T> = HashMap<TenantId, T, BuildHasherDefault<TenantHasher>>;
 
 /// The server assigns tenant ids, which are small numbers, so clients cannot cause collisions. A
-/// lookup hashes once per segment.
+/// lookup hashes once per chunk.
 #[derive(Default)]
 pub(super) struct TenantHasher(u64);
 
@@ -99,7 +99,7 @@ fn row_bytes(row: &Row) -> usize {
     ROW_OVERHEAD_BYTES + row.key.len() + row.value.len()
 }
 
-impl Segment {
+impl Chunk {
     /// Adds changes, and returns the memory that they take.
     fn take(&mut self, changes: Vec<Change>) -> usize {
         let mut added = 0;
@@ -214,8 +214,8 @@ struct State {
     engine: Engine,
     /// The position up to which the engine has everything.
     persisted: LogPosition,
-    sealed: Vec<Arc<Segment>>,
-    active: Segment,
+    sealed: Vec<Arc<Chunk>>,
+    active: Chunk,
 }
 
 impl State {
@@ -242,7 +242,7 @@ pub(super) struct Staged {
 
 /// The staged changes at one moment, oldest first.
 pub(super) struct Capture {
-    pub(super) segments: Vec<Arc<Segment>>,
+    pub(super) chunks: Vec<Arc<Chunk>>,
     pub(super) position: LogPosition,
 }
 
@@ -254,9 +254,9 @@ impl Staged {
                 engine,
                 persisted: applied,
                 sealed: Vec::new(),
-                active: Segment {
+                active: Chunk {
                     position: applied,
-                    ..Segment::default()
+                    ..Chunk::default()
                 },
             }),
             bytes: AtomicUsize::new(0),
@@ -275,7 +275,7 @@ impl Staged {
         let active = &mut state.active;
         let added = active.take(changes);
         active.position = active.position.max(position);
-        // Counted under the lock: the persister may unpin a sealed segment as soon as the lock is
+        // Counted under the lock: the persister may unpin a sealed chunk as soon as the lock is
         // free.
         self.bytes.fetch_add(added, Ordering::Relaxed);
         if active.bytes >= self.seal_at_bytes {
@@ -283,18 +283,18 @@ impl Staged {
         }
     }
 
-    /// Stages many changes as a separate segment, which is filled while readers go on.
+    /// Stages many changes as a separate chunk, which is filled while readers go on.
     fn stage_many(&self, position: LogPosition, changes: Vec<Change>) {
-        let mut segment = Segment {
+        let mut chunk = Chunk {
             position,
-            ..Segment::default()
+            ..Chunk::default()
         };
-        let added = segment.take(changes);
+        let added = chunk.take(changes);
         let mut state = self.state.write();
         state.seal();
-        segment.position = position.max(state.active.position);
-        state.active.position = segment.position;
-        state.sealed.push(Arc::new(segment));
+        chunk.position = position.max(state.active.position);
+        state.active.position = chunk.position;
+        state.sealed.push(Arc::new(chunk));
         // Under the lock, as above.
         self.bytes.fetch_add(added, Ordering::Relaxed);
     }
@@ -352,9 +352,9 @@ impl Staged {
         position: LogPosition,
         at_that_moment: impl FnOnce(),
     ) {
-        let active = Segment {
+        let active = Chunk {
             position,
-            ..Segment::default()
+            ..Chunk::default()
         };
         let gone = {
             let mut state = self.state.write();
@@ -402,8 +402,8 @@ impl Staged {
         Ok(true)
     }
 
-    /// Seals what is staged and returns all sealed segments, oldest first.
-    pub(super) fn seal(&self) -> Vec<Arc<Segment>> {
+    /// Seals what is staged and returns all sealed chunks, oldest first.
+    pub(super) fn seal(&self) -> Vec<Arc<Chunk>> {
         let mut state = self.state.write();
         state.seal();
         state.sealed.clone()
@@ -415,50 +415,50 @@ impl Staged {
         let mut state = self.state.write();
         state.seal();
         let capture = Capture {
-            segments: state.sealed.clone(),
+            chunks: state.sealed.clone(),
             position: state.active.position,
         };
         (capture, state.engine.snapshot())
     }
 
-    /// Like [`Staged::capture`], for one tenant's revision range. Irrelevant segments are left out,
-    /// and a few rows of the growing segment are copied instead of sealing it.
+    /// Like [`Staged::capture`], for one tenant's revision range. Irrelevant chunks are left out,
+    /// and a few rows of the growing chunk are copied instead of sealing it.
     pub(super) fn capture_range(
         &self,
         tenant: TenantId,
         from: Revision,
         through_main: i64,
     ) -> (Capture, Snapshot) {
-        let wanted = |segment: &Segment| {
-            !segment.range(tenant, from, through_main).is_empty() || !segment.drops.is_empty()
+        let wanted = |chunk: &Chunk| {
+            !chunk.range(tenant, from, through_main).is_empty() || !chunk.drops.is_empty()
         };
         {
             let state = self.state.read();
             let few = state.active.range(tenant, from, through_main);
             if few.len() <= COPY_ROWS_MAX && state.active.drops.len() <= COPY_ROWS_MAX {
-                let mut segments: Vec<_> =
+                let mut chunks: Vec<_> =
                     state.sealed.iter().filter(|s| wanted(s)).cloned().collect();
                 if wanted(&state.active) {
-                    segments.push(Arc::new(Segment {
+                    chunks.push(Arc::new(Chunk {
                         position: state.active.position,
                         rows: few_rows(tenant, few),
                         drops: state.active.drops.clone(),
-                        ..Segment::default()
+                        ..Chunk::default()
                     }));
                 }
                 let capture = Capture {
-                    segments,
+                    chunks,
                     position: state.active.position,
                 };
                 return (capture, state.engine.snapshot());
             }
         }
         let (mut capture, taken) = self.capture();
-        capture.segments.retain(|s| wanted(s));
+        capture.chunks.retain(|s| wanted(s));
         (capture, taken)
     }
 
-    /// Drops the `count` oldest sealed segments, which are now in fjall.
+    /// Drops the `count` oldest sealed chunks, which are now in fjall.
     pub(super) fn unpin(&self, count: usize) {
         let gone: Vec<_> = {
             let mut state = self.state.write();
@@ -510,8 +510,8 @@ fn find_in(state: &State, tenant: TenantId, revision: Revision) -> Lookup {
         Lookup::Absent => {}
         found => return found,
     }
-    for segment in state.sealed.iter().rev() {
-        match segment.find(tenant, revision) {
+    for chunk in state.sealed.iter().rev() {
+        match chunk.find(tenant, revision) {
             Lookup::Absent => {}
             found => return found,
         }

@@ -26,8 +26,8 @@ fn with_writer(store: &Store, work: impl FnOnce(&mut FjallWriter)) {
 
 /// Writes the staged rows to a table, but not their position.
 fn write_pending_table(store: &Store) {
-    let segments = store.staged.seal();
-    let rows = TableRows::of(&segments, 0).unwrap();
+    let chunks = store.staged.seal();
+    let rows = TableRows::of(&chunks, 0).unwrap();
     with_writer(store, |writer| {
         assert!(writer.write_pending_table(&rows).unwrap())
     });
