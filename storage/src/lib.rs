@@ -1,8 +1,8 @@
-//! What is kept: the MVCC index, the rows behind it (fjall), leases, the raft log and snapshots.
+//! What is kept: the MVCC index, the rows behind it, leases, the raft log and snapshots.
 //!
 //! This crate must not know about the network, TLS, users or permissions. Key ranges arrive as
 //! plain bounds, time as a parameter; clocks only say how long to pause. It is the only crate that
-//! names fjall.
+//! names lsm-tree.
 
 pub mod backend;
 pub mod datadir;

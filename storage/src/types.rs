@@ -101,12 +101,15 @@ pub struct LogPosition {
 /// One change of the persisted state. The state machine stages them in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Write a row.
+    /// Write a row. Its revision must be above those of all earlier rows of its tenant.
     PutRow(TenantId, Row),
     /// Write rows, in revision order. For thousands, this saves copying them.
     PutRows(TenantId, Vec<Row>),
     /// Remove a row (compaction).
     DropRow(TenantId, Revision),
+    /// Remove all rows of a tenant, which gets no further ones. The store then erases them from its
+    /// files, with all state records that were removed so far.
+    EraseTenant(TenantId),
     /// Write a small state record (leases, alarms, compaction marks, membership) under a key of the
     /// caller's choice.
     PutMeta(Bytes, Bytes),

@@ -109,8 +109,6 @@ pub trait PeerHandler: Send + Sync + 'static {
 /// State of the store and its disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreState {
-    /// The store has stopped and must be reopened.
-    pub is_stopped: bool,
     /// The store's disk is nearly full.
     pub is_disk_low: bool,
     /// Disk space that the store uses, in bytes.

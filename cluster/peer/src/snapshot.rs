@@ -118,7 +118,7 @@ async fn out_of_room(handler: &dyn PeerHandler) {
     loop {
         let state = handler.store_state();
         let kept = state.bytes.saturating_sub(begun);
-        if state.is_stopped || (state.is_disk_low && kept > KEPT_BYTES_MAX) {
+        if state.is_disk_low && kept > KEPT_BYTES_MAX {
             return;
         }
         tokio::time::sleep(ROOM_INTERVAL).await;

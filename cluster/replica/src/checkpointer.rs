@@ -7,12 +7,11 @@
 
 use holdfast_consensus::{CoreError, LogAllowance, Status};
 use holdfast_storage::LogPosition;
-use holdfast_storage::backend::{OpenError, PersistError, Persisted, Store};
+use holdfast_storage::backend::{PersistError, Persisted, Store};
 use holdfast_storage::disk::{DiskSpace, Purpose};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::planted::{Defect, is_planted};
 use std::io;
-use std::time::Duration;
 
 /// A disk error other than lack of space. The process must stop; after a restart, it reads back
 /// what was written.
@@ -21,9 +20,6 @@ pub enum CheckpointError {
     /// The store cannot be written or synced.
     #[error(transparent)]
     Store(#[from] PersistError),
-    /// The store stopped and cannot be reopened.
-    #[error("cannot reopen the store, which had stopped because its disk was full: {0}")]
-    Reopen(#[from] OpenError),
     /// The raft log cannot be truncated.
     #[error("cannot compact the raft log: {0}")]
     Log(#[from] CoreError),
@@ -33,12 +29,6 @@ pub enum CheckpointError {
 pub trait DiskRoom {
     /// Whether writes of clients are refused to reserve space for operations that free some.
     fn is_low(&self) -> bool;
-
-    /// Space on the store's disk.
-    ///
-    /// # Errors
-    /// The system call failed.
-    fn store_space(&self) -> io::Result<DiskSpace>;
 
     /// Space on the raft log's disk.
     ///
@@ -83,13 +73,6 @@ const LOG_AHEAD_BYTES_MAX: u64 = 512 << 20;
 const LOW_DISK_LOG_BYTES: u64 = 16 << 20;
 /// Retry interval while the store's disk is full.
 const RETRY_INTERVAL: Millis = Millis(1_000);
-/// While the disk is full, only every fifth attempt tries to reopen a stopped store.
-const REOPEN_WITHOUT_ROOM_EVERY: u32 = 5;
-/// Reopening the store blocks new readers until the current ones finish. This is the timeout for
-/// the first attempt; each further attempt extends it.
-const READERS_PATIENCE_MIN: Duration = Duration::from_millis(50);
-/// Maximum factor for this timeout.
-const READERS_PATIENCE_STEPS: u32 = 20;
 
 /// How to truncate the raft log after a checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -108,14 +91,10 @@ pub struct Checkpointer {
     options: CheckpointOptions,
     /// The error, while the store's disk is full.
     full: Option<PersistError>,
-    is_stopped: bool,
-    reopen_attempts: u32,
     retry_at: Millis,
     persisted: LogPosition,
     checkpointed: LogPosition,
     checkpointed_at: Millis,
-    /// Reopening the store made a checkpoint, and the log was not truncated since.
-    is_cut_due: bool,
     /// Size of the log after the last truncation.
     log_bytes: u64,
 }
@@ -126,13 +105,10 @@ impl Checkpointer {
         Checkpointer {
             options,
             full: None,
-            is_stopped: false,
-            reopen_attempts: 0,
             retry_at: now,
             persisted: LogPosition::default(),
             checkpointed: LogPosition::default(),
             checkpointed_at: now,
-            is_cut_due: false,
             log_bytes: status.log_bytes(),
         }
     }
@@ -140,11 +116,6 @@ impl Checkpointer {
     /// The error, while the store's disk is full. The rows remain in memory and in the log.
     pub fn full(&self) -> Option<&PersistError> {
         self.full.as_ref()
-    }
-
-    /// Whether the store stopped because of a full disk, and must be reopened.
-    pub fn is_stopped(&self) -> bool {
-        self.is_stopped
     }
 
     /// Size of the raft log in bytes at which writers must wait for a truncation.
@@ -160,7 +131,6 @@ impl Checkpointer {
     pub fn persist(
         &mut self,
         store: &Store,
-        room: &dyn DiskRoom,
         now: Millis,
     ) -> Result<Option<Persisted>, CheckpointError> {
         if self.full.is_some() {
@@ -168,9 +138,6 @@ impl Checkpointer {
                 return Ok(None);
             }
             self.retry_at = now.plus(RETRY_INTERVAL);
-            if self.is_stopped && !self.reopen(store, room)? {
-                return Ok(None);
-            }
         }
         match store.persist() {
             Ok(persisted) => {
@@ -184,44 +151,16 @@ impl Checkpointer {
 
     /// Handles a full disk. Returns all other errors.
     fn without_room(&mut self, error: PersistError, now: Millis) -> Result<(), CheckpointError> {
-        match error {
-            PersistError::NoSpace { .. } => {}
-            PersistError::Stopped { no_space: true, .. } => self.is_stopped = true,
-            error => return Err(error.into()),
+        if !matches!(error, PersistError::NoSpace { .. }) {
+            return Err(error.into());
         }
         self.full.get_or_insert(error);
         self.retry_at = now.plus(RETRY_INTERVAL);
         Ok(())
     }
 
-    /// Reopens a store that stopped because of a full disk, when space is available. Also tries it
-    /// occasionally without space, since the store's own leftover files may fill the disk. Returns
-    /// whether the store is open.
-    fn reopen(&mut self, store: &Store, room: &dyn DiskRoom) -> Result<bool, OpenError> {
-        let space = room.store_space();
-        let has_room = space.is_ok_and(|space| space.has_room(Purpose::Accepted, 0));
-        self.reopen_attempts += 1;
-        if !has_room
-            && !self
-                .reopen_attempts
-                .is_multiple_of(REOPEN_WITHOUT_ROOM_EVERY)
-        {
-            return Ok(false);
-        }
-        // With many concurrent readers, the store is never unused by itself.
-        let patience = READERS_PATIENCE_MIN * self.reopen_attempts.min(READERS_PATIENCE_STEPS);
-        let Some(reopened) = store.reopen(patience)? else {
-            return Ok(false);
-        };
-        (self.is_stopped, self.reopen_attempts) = (false, 0);
-        if let Some(position) = reopened.checkpoint {
-            (self.checkpointed, self.is_cut_due) = (position, true);
-        }
-        Ok(true)
-    }
-
     /// If a checkpoint is due, syncs the store and calls `cut` to truncate the raft log. Also works
-    /// on a full disk, where it frees space. `at_once` forces it at shutdown.
+    /// on a full disk, where it frees space. `at_once` forces it.
     ///
     /// # Errors
     /// The same as [`Checkpointer::persist`], and the error of `cut`.
@@ -235,21 +174,20 @@ impl Checkpointer {
         cut: impl FnOnce(&LogCut) -> Result<(), CoreError>,
     ) -> Result<(), CheckpointError> {
         let entries = self.persisted.index.saturating_sub(self.checkpointed.index);
-        if !(at_once || self.is_cut_due || self.is_due(status, room, now, entries)) {
+        if !(at_once || self.is_due(status, room, now, entries)) {
             return Ok(());
         }
-        (self.checkpointed_at, self.is_cut_due) = (now, false);
-        let mut has_failed = self.is_stopped;
-        if !has_failed && (entries > 0 || self.full.is_some()) {
-            match store.checkpoint() {
-                Ok(position) => self.checkpointed = position,
-                Err(_) if is_planted(Defect::FailedCheckpointCounts) => {
-                    self.checkpointed = self.persisted;
-                }
-                Err(error) => {
-                    self.without_room(error, now)?;
-                    has_failed = true;
-                }
+        self.checkpointed_at = now;
+        let mut has_failed = false;
+        // Also without new entries, because rows are dropped and copied between them.
+        match store.checkpoint() {
+            Ok(position) => self.checkpointed = position,
+            Err(_) if is_planted(Defect::FailedCheckpointCounts) => {
+                self.checkpointed = self.persisted;
+            }
+            Err(error) => {
+                self.without_room(error, now)?;
+                has_failed = true;
             }
         }
         // Truncate even without a new checkpoint: a member for which the log was kept may have
@@ -300,7 +238,7 @@ impl Checkpointer {
         LogAllowance {
             after_snapshot: twice.min(room),
             behind: once.min(options.behind_bytes_max).min(room),
-            // On a small disk, the store's merges and snapshot transfers need the space more.
+            // On a small disk, the store's copies and snapshot transfers need the space more.
             recent: twice.min((room / 8).max(LOW_DISK_LOG_BYTES)),
         }
     }

@@ -48,10 +48,6 @@ impl DiskRoom for Quiet {
         false
     }
 
-    fn store_space(&self) -> io::Result<DiskSpace> {
-        Ok(DiskSpace::UNLIMITED)
-    }
-
     fn log_space(&self) -> io::Result<DiskSpace> {
         Ok(DiskSpace::UNLIMITED)
     }
@@ -205,10 +201,7 @@ fn two_replicas_in_one_process_serve_their_own_data() {
         replica.hub.step(Instant::now());
         let store = replica.tenants.store();
         let status = replica.core.status().clone();
-        replica
-            .checkpointer
-            .persist(store, &Quiet, Millis(0))
-            .unwrap();
+        replica.checkpointer.persist(store, Millis(0)).unwrap();
         let core = &mut replica.core;
         let cut = |cut: &holdfast_replica::LogCut| {
             core.cut_log(cut.position, cut.allowance).unwrap();

@@ -109,6 +109,7 @@ fn add_default_tenant(sampler: &mut Sampler<Node>) {
         "Quota for the logical size of the data, in bytes; 0 without a quota.",
         |node| node.state.default_tenant.quota_bytes().unwrap_or(0),
     );
+    disk_space(sampler);
     sampler.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
         "Logical size of the data in bytes, including old revisions.",
@@ -215,5 +216,28 @@ fn add_store(sampler: &mut Sampler<Node>) {
         "holdfast_writes_slowed_total",
         "Write batches delayed so that a follower can catch up after a snapshot.",
         |node| node.store.condition.writes_slowed.load(Ordering::Relaxed),
+    );
+}
+
+fn disk_space(sampler: &mut Sampler<Node>) {
+    sampler.gauge(
+        "holdfast_store_live_bytes",
+        "Disk space of the rows and state records of all tenants.",
+        |node| node.state.tenants.store().space().live_bytes,
+    );
+    sampler.gauge(
+        "holdfast_store_reclaimable_bytes",
+        "Disk space of compacted rows and removed tenants that the store has not freed yet.",
+        |node| node.state.tenants.store().space().reclaimable_bytes,
+    );
+    sampler.gauge(
+        "holdfast_store_free_bytes",
+        "Free space on the store's disk; 0 if it cannot be measured.",
+        |node| node.store.disks.store_space().map_or(0, |space| space.free),
+    );
+    sampler.gauge(
+        "holdfast_store_pending_erasures",
+        "Removed tenants whose data may still be in files of this member's store.",
+        |node| node.state.tenants.pending_erasures(),
     );
 }

@@ -6,15 +6,11 @@ use holdfast_replica::PRUNE_BATCH_BYTES;
 use holdfast_shares::{FairQueue, Flow};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
-use holdfast_storage::backend::Reclaimed;
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The cost of a batch that is full, of rows or of bytes. A pause follows this much work.
 const BATCH_COST: u64 = 1_000_000;
-/// On a nearly full disk, space is reclaimed this often even if compactions never end.
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a deletion waits for responses that may need its rows. A user can delay its own ones.
 const PINNED_MAX: Duration = Duration::from_secs(5);
@@ -117,12 +113,11 @@ pub(crate) fn remove_compacted(node: &Node, uploader: Option<&Uploader>) {
 fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
     let mut jobs = Jobs::default();
     let mut cost_since_pause = 0;
-    let mut reclaimed_at = Instant::now();
     jobs.add_requested(node);
     while let Some((flow, mut job)) = jobs.queue.pop() {
         let batch = match job.garbage {
             Garbage::Compacted(tenant) => remove_revisions(node, uploader, tenant, &mut job),
-            Garbage::Purged => remove_purged(node, &job),
+            Garbage::Purged => remove_purged(node),
         };
         job.batches += 1;
         if batch.is_last {
@@ -145,11 +140,6 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
         jobs.add_requested(node);
         // An empty turn has a cost, too. Otherwise a loop of requests would always be first.
         jobs.queue.charge(flow, batch.cost.max(BATCH_COST / 100));
-        let is_due = jobs.queue.is_empty() || reclaimed_at.elapsed() >= RECLAIM_INTERVAL;
-        if is_due && node.store.disks.is_low() {
-            reclaim(node);
-            reclaimed_at = Instant::now();
-        }
     }
     true
 }
@@ -214,11 +204,9 @@ fn remove_revisions(
     Batch { cost, is_last }
 }
 
-/// Deletes a batch of the data of removed tenants.
-fn remove_purged(node: &Node, job: &Job) -> Batch {
-    // Nobody waits for this, so the steps are smaller than those of a compaction.
-    let most = (node.config.compaction_batch_limit / 4).max(1);
-    match node.state.tenants.find_purged(most) {
+/// Begins the erasure of one removed tenant.
+fn remove_purged(node: &Node) -> Batch {
+    match node.state.tenants.find_purged() {
         Ok(Some(found)) => {
             node.raft
                 .group
@@ -228,40 +216,9 @@ fn remove_purged(node: &Node, job: &Job) -> Batch {
                 is_last: false,
             };
         }
-        Ok(None) if job.batches == 0 => {}
-        Ok(None) => {
-            let took_ms = job.begun.elapsed().as_millis() as u64;
-            tracing::info!(took_ms, "removed the data of deleted tenants");
-        }
+        Ok(None) => {}
         // Tried again with the next compaction.
         Err(error) => tracing::warn!(%error, "cannot read the data of a removed tenant"),
     }
     Batch::NOTHING
-}
-
-/// Makes the store return the disk space of deleted rows. The store does this itself when it
-/// writes, but a nearly full disk gets no other writes.
-fn reclaim(node: &Node) {
-    let live_bytes = node
-        .state
-        .tenants
-        .all()
-        .iter()
-        .map(|t| t.size_bytes())
-        .sum();
-    let is_stopped = || node.store.condition.is_stopped.load(Ordering::Relaxed);
-    match node.state.tenants.store().reclaim(live_bytes, is_stopped) {
-        Ok(Reclaimed::Done { before, after }) => {
-            tracing::info!(before, after, "freed the disk space of compacted rows");
-        }
-        Ok(Reclaimed::NoRoom { needed }) => {
-            tracing::warn!(
-                needed,
-                "cannot free the disk space of compacted rows: rewriting the store needs more space than the disk has"
-            );
-        }
-        // Retried with the next compaction, or after the store was reopened.
-        Ok(Reclaimed::NothingToGain | Reclaimed::Busy) => {}
-        Err(error) => tracing::error!(%error, "cannot free the disk space of compacted rows"),
-    }
 }

@@ -6,5 +6,6 @@ pub(crate) mod continuous_backup;
 pub(crate) mod idle_tenants;
 pub(crate) mod persister;
 pub(crate) mod quota_alarms;
+mod reclaimer;
 pub(crate) mod spare_segments;
 pub(crate) mod tasks;

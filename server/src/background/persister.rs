@@ -1,6 +1,7 @@
 //! The thread that moves applied rows from memory to the store, syncs it, and truncates the raft
 //! log. A full disk does not stop the process: work resumes when there is free space again.
 
+use super::reclaimer::{Reclaimer, report_erasures};
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
 use holdfast_threads::lower_thread_priority;
@@ -9,18 +10,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Size of staged rows at which they are moved at once.
-const PERSIST_AT_BYTES: usize = 512 << 10;
+const PERSIST_AT_BYTES: usize = 4 << 20;
 /// The intended size of a batch. Larger ones are long bursts of CPU use, which delay requests.
-/// Smaller ones cost mostly the wake-up of the thread.
-const BATCH_BYTES: u32 = 64 << 10;
+/// Smaller ones cost mostly system calls, for each tenant.
+const BATCH_BYTES: u32 = 1 << 20;
 /// Minimum interval between two batches below [`PERSIST_AT_BYTES`].
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
-/// Staged rows are gathered for one direct table while they grow by this many bytes a second.
-const GATHER_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
-/// Size of staged rows at which the gathering ends.
-const GATHER_BYTES_MAX: usize = 12 << 20;
-/// How often the thread looks at the rows that it gathers.
-const GATHER_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum interval between two batches.
 const PERSIST_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a leader with a full store tries to transfer leadership, since all members may be in
@@ -61,28 +56,29 @@ impl Persister {
         lower_thread_priority();
         let mut offered_at = None;
         let (mut interval, begun) = (PERSIST_INTERVAL, Instant::now());
-        let (mut persisted_at, mut gathers) = (begun, false);
+        let (store, mut reclaimer) = (node.state.tenants.store(), Reclaimer::new());
         loop {
-            let stopped = match gathers {
-                true => self.pause(GATHER_INTERVAL),
-                false => self.wait(node, &checkpointer, interval),
+            let pause = if reclaimer.is_busy() {
+                BUSY_INTERVAL
+            } else {
+                interval
             };
-            let is_short_of_room = checkpointer.full().is_some() || node.store.disks.is_low();
-            gathers = !(stopped || is_short_of_room)
-                && is_gathering(
-                    node.state.tenants.store().staged_bytes(),
-                    persisted_at.elapsed(),
-                );
-            if !gathers {
-                persisted_at = Instant::now();
-                let bytes = persist(node, &mut checkpointer)?;
-                let moved = u32::try_from(bytes).unwrap_or(u32::MAX).max(1);
-                interval = (interval * BATCH_BYTES / moved)
-                    .min(interval * 2)
-                    .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
+            let stopped = self.wait(node, &checkpointer, pause);
+            reclaimer.accept(node);
+            let persisted_at = Instant::now();
+            let bytes = persist(node, &mut checkpointer)?;
+            let moved = u32::try_from(bytes.unwrap_or(0)).unwrap_or(u32::MAX).max(1);
+            interval = (pause * BATCH_BYTES / moved)
+                .min(interval * 2)
+                .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
+            reclaimer.step(store, bytes.map(|_| persisted_at.elapsed()))?;
+            let (is_early, checkpointed_at) = (reclaimer.wants_checkpoint(store), Instant::now());
+            checkpoint(node, &mut checkpointer, stopped || is_early)?;
+            if is_early {
+                reclaimer.checkpointed(checkpointed_at.elapsed());
             }
-            checkpoint(node, &mut checkpointer, stopped)?;
-            node.state.tenants.store().adapt_cache(begun.elapsed());
+            report_erasures(node);
+            store.adapt_cache(begun.elapsed());
             report(node, &checkpointer);
             node.store.measure_disks();
             node.store.report_condition();
@@ -91,15 +87,6 @@ impl Persister {
                 return Ok(());
             }
         }
-    }
-
-    /// Returns whether to stop.
-    fn pause(&self, time: Duration) -> bool {
-        let mut stopped = self.stopped.lock();
-        if !*stopped {
-            self.wake.wait_for(&mut stopped, time);
-        }
-        *stopped
     }
 
     /// Waits for the next batch. Returns whether to stop.
@@ -113,24 +100,14 @@ impl Persister {
     }
 }
 
-/// Whether to wait for more rows, when `staged_bytes` were staged within `time`.
-fn is_gathering(staged_bytes: usize, time: Duration) -> bool {
-    staged_bytes < GATHER_BYTES_MAX
-        && staged_bytes as f64 > GATHER_BYTES_PER_SECOND * time.as_secs_f64()
-}
-
-/// Returns the bytes that were moved.
-fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<usize, CheckpointError> {
+/// Returns the bytes that were moved; `None` if the disk is full.
+fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<Option<usize>, CheckpointError> {
     let begun = Instant::now();
-    let moved = checkpointer.persist(
-        node.state.tenants.store(),
-        &node.store.disks,
-        node.state.clock.now(),
-    )?;
+    let moved = checkpointer.persist(node.state.tenants.store(), node.state.clock.now())?;
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
         node.store.metrics.persisted(begun.elapsed());
     }
-    Ok(moved.map_or(0, |moved| moved.bytes))
+    Ok(moved.map(|moved| moved.bytes))
 }
 
 fn checkpoint(
@@ -177,15 +154,6 @@ fn report(node: &Node, checkpointer: &Checkpointer) {
             tracing::info!("the store's disk has room again: rows are written to it");
         }
         _ => {}
-    }
-    let was_stopped = node
-        .store
-        .condition
-        .is_stopped
-        .swap(checkpointer.is_stopped(), Ordering::Relaxed);
-    if was_stopped && !checkpointer.is_stopped() {
-        // Deleted rows may still use the free space.
-        node.store.compaction.requested();
     }
     node.store
         .condition

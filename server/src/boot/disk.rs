@@ -8,7 +8,6 @@ use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
-use holdfast_threads::lower_thread_priority;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -118,17 +117,7 @@ impl Directory {
             ..StoreOptions::default()
         };
         let store_dir = self.data_dir.store_dir();
-        // The store's own threads inherit the low priority of the thread that opens it.
-        let opened = std::thread::scope(|scope| {
-            scope
-                .spawn(|| {
-                    lower_thread_priority();
-                    Store::open(&store_dir, options)
-                })
-                .join()
-        });
-        // Unreachable in practice: a panic on any thread aborts the process.
-        let (store, opened) = opened.map_err(|_| BootError::StorePanicked)??;
+        let (store, opened) = Store::open(&store_dir, options)?;
         let is_new = log.hard_state().vote == 0 && log.last_index() <= FOUNDING_INDEX;
         if self.known.is_some() && is_new && opened.applied.index <= FOUNDING_INDEX {
             bootstrap::tell_if_founded_otherwise(config, identity);
@@ -136,14 +125,6 @@ impl Directory {
         if self.known.is_none() && opened.applied.index > FOUNDING_INDEX {
             // For example after an interrupted restore.
             return Err(self.without_identity());
-        }
-        if let Some(cut) = &opened.recovered {
-            tracing::warn!(
-                journal = %cut.journal.display(),
-                at = cut.at,
-                reason = cut.reason,
-                "truncated the store's journal after its last valid batch; replaying the rest from the raft log"
-            );
         }
         if let Some(path) = &opened.set_aside {
             tracing::error!(path = %path.display(), "the store was damaged and moved aside; rebuilding it from the raft log");

@@ -78,8 +78,6 @@ pub(crate) enum BootError {
     MemberKey,
     #[error("cannot start the threads that check passwords: {0}")]
     Threads(io::Error),
-    #[error("panic while opening the store")]
-    StorePanicked,
     #[error("the default tenant is missing")]
     NoDefaultTenant,
     #[error(transparent)]

@@ -52,6 +52,7 @@ impl Directory {
             // have named other initial members, which the store still has.
             holdfast_state::found_anew(&store, opened.applied, &options.founding)?;
             store.persist()?;
+            store.checkpoint()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
         if machine.tenants().members().is_empty() && log.last_index() > 0 {

@@ -1,4 +1,4 @@
-//! Holds the store's directory open and locked. fjall finds its files by path, but the directory
+//! Holds the store's directory open and locked. Its files are found by path, but the directory
 //! may be moved, or another disk mounted over it, while the process runs. The path would then lead
 //! to files of another process. So all paths begin at the open descriptor (`/proc/self/fd/<n>`).
 
@@ -30,8 +30,7 @@ impl Drop for Anchor {
 }
 
 impl Anchor {
-    /// Opens and locks an existing directory. Call this before reading or repairing the journals,
-    /// since fjall takes its own lock only later.
+    /// Opens and locks an existing directory.
     pub(super) fn take(dir: &Path) -> Result<Arc<Anchor>, OpenError> {
         let directory = File::open(dir).map_err(OpenError::io(dir))?;
         let path = dir.join(LOCK_FILE);

@@ -1,12 +1,11 @@
 //! Errors of the store, one enum per operation.
 
 use super::anchor::shown;
-use crate::disk::is_disk_full;
 use crate::types::{Revision, TenantId};
-use std::{io, path::PathBuf};
-
-/// An error of the engine, whose type stays inside this crate.
-pub type EngineError = Box<dyn std::error::Error + Send + Sync>;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -44,14 +43,6 @@ pub enum OpenError {
         /// What is wrong, with the offset where there is one.
         reason: String,
     },
-    /// The engine failed for another reason.
-    #[error("store {}: {source}", path.display())]
-    Engine {
-        /// The store's directory.
-        path: PathBuf,
-        /// The engine's error.
-        source: EngineError,
-    },
 }
 
 impl OpenError {
@@ -60,28 +51,26 @@ impl OpenError {
         let (OpenError::Io { path, .. }
         | OpenError::Locked { path }
         | OpenError::NewerFormat { path, .. }
-        | OpenError::Damaged { path, .. }
-        | OpenError::Engine { path, .. }) = &mut self;
+        | OpenError::Damaged { path, .. }) = &mut self;
         *path = shown(path);
         self
     }
 
-    /// Whether opening failed because the disk is full.
-    pub(super) fn is_disk_full(&self) -> bool {
-        match self {
-            OpenError::Io { source, .. } => is_disk_full(source),
-            OpenError::Engine { source, .. } => match source.downcast_ref() {
-                Some(fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e))) => {
-                    is_disk_full(e)
-                }
-                _ => matches!(
-                    source.downcast_ref(),
-                    Some(
-                        PersistError::NoSpace { .. } | PersistError::Stopped { no_space: true, .. }
-                    )
-                ),
-            },
-            _ => false,
+    pub(super) fn damaged(path: &Path, reason: impl Into<String>) -> OpenError {
+        OpenError::Damaged {
+            path: path.to_owned(),
+            reason: reason.into(),
+        }
+    }
+
+    /// Tells a missing or invalid file from a failure to read it.
+    pub(super) fn unreadable(path: &Path, error: io::Error) -> OpenError {
+        match error.kind() {
+            io::ErrorKind::NotFound => OpenError::damaged(path, "is missing"),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
+                OpenError::damaged(path, error.to_string())
+            }
+            _ => OpenError::io(path)(error),
         }
     }
 
@@ -104,21 +93,14 @@ pub enum ReadError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A key in the row keyspace is not a valid row key.
-    #[error("store has an invalid row key near tenant {tenant}")]
-    CorruptKey {
-        /// The tenant being read.
-        tenant: TenantId,
+    /// A file could not be read, or is damaged.
+    #[error("store could not be read: {}: {source}", path.file_name().unwrap_or_default().display())]
+    Io {
+        /// The file or directory. The message has only its name, because clients may see it.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
     },
-    /// The engine could not read (I/O error or a failed block checksum).
-    #[error("store could not be read: {0}")]
-    Engine(#[source] EngineError),
-}
-
-impl ReadError {
-    pub(super) fn engine(error: fjall::Error) -> ReadError {
-        ReadError::Engine(Box::new(error))
-    }
 }
 
 /// Why staged rows could not be written to disk. They stay staged and readable.
@@ -131,35 +113,14 @@ pub enum PersistError {
         /// The store's directory.
         path: PathBuf,
     },
-    /// A write failed, and the engine accepts no writes until the store is reopened. The member
-    /// must stop serving writes. Changes applied meanwhile are in the raft log.
-    #[error("store in {} stopped writing{}: {reason}", shown(path).display(), if *no_space { " because the disk is, or was, full" } else { "" })]
+    /// A write or sync failed, so the contents of the files are unknown. The process must stop. The
+    /// raft log has all changes since the last checkpoint.
+    #[error("store in {} stopped writing: {reason}", shown(path).display())]
     Stopped {
         /// The store's directory.
         path: PathBuf,
-        /// Whether a full disk is the cause, or may be.
-        no_space: bool,
         /// The first failure.
         reason: String,
-    },
-    /// The mark beside the journal could not be written. The raft log must not be cut. A later call
-    /// can succeed.
-    #[error("{}: {source}", shown(path).display())]
-    Mark {
-        /// The file.
-        path: PathBuf,
-        /// The operating system's error.
-        source: io::Error,
-    },
-    /// The journal on disk does not end where the engine reported.
-    #[error("journal {} is damaged at offset {offset}: {reason}", shown(path).display())]
-    Journal {
-        /// The journal file.
-        path: PathBuf,
-        /// The position in the file, in bytes.
-        offset: u64,
-        /// What is wrong.
-        reason: &'static str,
     },
     /// The key of a state record is too long for the engine.
     #[error("key of a state record has {len} bytes, more than the limit of {max}")]

@@ -1,14 +1,13 @@
 //! Records which contents of a store's directory are in use.
 //!
 //! A received snapshot is written beside the present contents, as the next *generation*. Replacing
-//! the file `current`, which names the generation in use, is the switch. Every store begins with
-//! generation 0, which is in the store's directory itself (`fjall/`, `store.mark`). Generation n is
-//! in `generation-<n>/`. Without `current`, generation 0 is in use.
+//! the file `current`, which names the generation in use, is the switch. Generation n is in
+//! `generation-<n>/`.
 //!
 //! `"HFCURR" | version u16 | generation u64 | installed u8 | crc32c u32`, big endian. `installed`
 //! is 1 from the switch until the raft log has recorded the snapshot.
 
-use super::{anchor::shown, errors::OpenError, home::NotSwitched, mark::Mark};
+use super::{anchor::shown, errors::OpenError};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -19,9 +18,6 @@ pub(super) const VERSION: u16 = 1;
 const CURRENT_FILE: &str = "current";
 const CURRENT_FILE_NEW: &str = "current.new";
 const DIR_PREFIX: &str = "generation-";
-pub(super) const ENGINE_DIR: &str = "fjall";
-pub(super) const ENGINE_DIR_NEW: &str = "fjall.new";
-pub(super) const MARK_FILE: &str = "store.mark";
 
 /// The content of the file `current`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,12 +35,20 @@ pub(super) enum Unreadable {
     Newer(u16),
 }
 
+/// Why the switch to another generation failed.
+pub(super) struct NotSwitched {
+    pub(super) path: PathBuf,
+    pub(super) source: io::Error,
+    /// Whether the switch may have happened all the same, now or after a crash.
+    pub(super) maybe: bool,
+}
+
 impl Current {
     /// Reads the file in `dir`.
-    pub(super) fn read(dir: &Path) -> Result<Current, Unreadable> {
+    pub(super) fn read(dir: &Path) -> Result<Option<Current>, Unreadable> {
         match std::fs::read(Self::path(dir)) {
-            Ok(bytes) => Current::decode(&bytes),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Current::default()),
+            Ok(bytes) => Current::decode(&bytes).map(Some),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(Unreadable::Io(e)),
         }
     }
@@ -99,20 +103,16 @@ impl Current {
 
 /// The directory of a generation inside the store's directory `dir`.
 pub(super) fn home(dir: &Path, generation: u64) -> PathBuf {
-    match generation {
-        0 => dir.to_owned(),
-        n => dir.join(format!("{DIR_PREFIX}{n}")),
-    }
+    dir.join(format!("{DIR_PREFIX}{generation}"))
 }
 
-/// The generations above 0 that have a directory.
+/// The generations that have a directory.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
         if let Some(n) = name.to_str().and_then(|n| n.strip_prefix(DIR_PREFIX))
             && let Ok(n) = n.parse::<u64>()
-            && n > 0
         {
             found.push(n);
         }
@@ -121,41 +121,19 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(found)
 }
 
-/// Whether any files of generation 0 exist.
-fn has_first(dir: &Path) -> io::Result<bool> {
-    for name in [ENGINE_DIR, MARK_FILE] {
-        if dir.join(name).try_exists()? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Removes a generation that is not in use, with all its files.
-pub(super) fn remove(dir: &Path, generation: u64) -> io::Result<()> {
-    let missing_is_fine = |result: io::Result<()>| match result {
+/// Removes a directory with all its files.
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
-    };
-    let home = home(dir, generation);
-    if generation > 0 {
-        return missing_is_fine(std::fs::remove_dir_all(home));
     }
-    missing_is_fine(std::fs::remove_dir_all(home.join(ENGINE_DIR_NEW)))?;
-    missing_is_fine(std::fs::remove_dir_all(home.join(ENGINE_DIR)))?;
-    let mark = home.join(MARK_FILE);
-    missing_is_fine(std::fs::remove_file(Mark::next_path(&mark)))?;
-    missing_is_fine(std::fs::remove_file(mark))
 }
 
 /// Removes all generations but `current`: replaced and unfinished ones. Returns the highest number
 /// found, so that none is reused while files of it may remain.
 pub(super) fn clear(dir: &Path, current: u64) -> Result<u64, OpenError> {
     let found = list(dir).map_err(OpenError::io(dir))?;
-    let mut stale: Vec<u64> = found.iter().copied().filter(|n| *n != current).collect();
-    if current != 0 && has_first(dir).map_err(OpenError::io(dir))? {
-        stale.push(0);
-    }
+    let stale: Vec<u64> = found.iter().copied().filter(|n| *n != current).collect();
     if !stale.is_empty() {
         tracing::info!(path = %shown(dir).display(), generations = stale.len(), "removing unused generations of the store");
     }
@@ -168,7 +146,7 @@ pub(super) fn clear(dir: &Path, current: u64) -> Result<u64, OpenError> {
 /// Removes a generation. If that fails, it is retried when the store is next opened.
 pub(super) fn discard(dir: &Path, generation: u64) {
     let path = home(dir, generation);
-    match remove(dir, generation) {
+    match remove_if_exists(&path) {
         // Not logged as info: this happens after each rejected snapshot, and other members decide
         // how many there are.
         Ok(()) => {
@@ -187,14 +165,14 @@ mod tests {
     #[test]
     fn what_is_current_reads_back_and_no_damage_passes() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Current::read(dir.path()).unwrap(), Current::default());
+        assert_eq!(Current::read(dir.path()).unwrap(), None);
         for installed in [true, false] {
             let current = Current {
                 generation: 7,
                 installed,
             };
             assert!(current.write(dir.path()).is_ok());
-            assert_eq!(Current::read(dir.path()).unwrap(), current);
+            assert_eq!(Current::read(dir.path()).unwrap(), Some(current));
             let bytes = current.encode();
             for at in 0..bytes.len() {
                 let mut bad = bytes.clone();

@@ -5,11 +5,11 @@ use super::{
     anchor::{Anchor, shown},
     engine::{Holder, MemoryStore, memory_place},
     errors::OpenError,
-    generations::{self, Current},
-    open,
+    files,
+    generations::{self, Current, NotSwitched},
     persist::Writer,
 };
-use crate::types::LogPosition;
+use crate::disk::Purpose;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -34,14 +34,6 @@ enum Place {
         store: MemoryStore,
         holder: Arc<Holder>,
     },
-}
-
-/// Why the switch to another generation failed.
-pub(super) struct NotSwitched {
-    pub(super) path: PathBuf,
-    pub(super) source: io::Error,
-    /// Whether the switch may have happened all the same, now or after a crash.
-    pub(super) maybe: bool,
 }
 
 impl Home {
@@ -86,29 +78,19 @@ impl Home {
         options: &StoreOptions,
     ) -> Result<Writer, OpenError> {
         match &self.place {
-            Place::Directory { dir, anchor } => open::begin(dir, generation, options, anchor)
-                .map(|writer| Writer::Fjall(Box::new(writer)))
-                .map_err(OpenError::shown),
+            Place::Directory { dir, anchor } => {
+                let path = generations::home(dir, generation);
+                // The directory's name must be durable before anything refers to it.
+                let created = files::create(&path).and_then(|()| holdfast_files::sync_dir(dir));
+                created.map_err(OpenError::io(shown(&path)))?;
+                let (mut writer, _) =
+                    files::open(&path, generation, options, anchor).map_err(OpenError::shown)?;
+                writer.purpose = Purpose::Optional;
+                Ok(Writer::Files(Box::new(writer)))
+            }
             Place::Memory { store, holder } => {
                 let (engine, _) = store.generation(generation, holder);
                 Ok(Writer::Memory(engine))
-            }
-        }
-    }
-
-    /// Reopens the files of a closed generation, with all checks and repairs.
-    pub(super) fn reopen(
-        &self,
-        generation: u64,
-        options: &StoreOptions,
-    ) -> Result<(Writer, LogPosition), OpenError> {
-        match &self.place {
-            Place::Directory { dir, anchor } => open::reopen(dir, generation, options, anchor)
-                .map(|(writer, applied)| (Writer::Fjall(Box::new(writer)), applied))
-                .map_err(OpenError::shown),
-            Place::Memory { store, holder } => {
-                let (engine, applied) = store.generation(generation, holder);
-                Ok((Writer::Memory(engine), applied))
             }
         }
     }

@@ -1,14 +1,12 @@
 //! The rows behind the index, shared by all tenants, and the state machine's small records.
 //!
 //! A change passes through three places. First it is *staged*: in memory and visible at once. Then
-//! it is written to the engine, fjall, with a buffered write that survives the process. At last a
-//! *checkpoint* syncs it, and the raft log may be cut up to there. The raft log is what makes a
-//! change durable; this store is always behind it and is brought up to date by replay. If many rows
-//! are staged, they skip fjall's journal: see [`StoreOptions::direct_bytes`].
+//! it is *persisted*: written to the engine without a sync. At last a *checkpoint* syncs it, and the
+//! raft log may be cut up to there. The raft log is what makes a change durable; a store opens at its
+//! last checkpoint, and is brought up to date by replay.
 //!
-//! One thread, the persister, calls [`Store::persist`] and [`Store::checkpoint`]; nothing else
-//! writes to fjall. fjall syncs under its journal lock (tens of milliseconds), so threads that
-//! answer requests must not make these calls.
+//! One thread, the persister, calls [`Store::persist`], [`Store::checkpoint`] and
+//! [`Store::reclaim`]. They wait for the disk, so threads that answer requests must not call them.
 //!
 //! A member that is too far behind receives a snapshot. [`Store::incoming`] writes it beside the
 //! present contents, and [`Store::install`] replaces them by it.
@@ -17,25 +15,17 @@
 //! [`MemoryStore`] that can crash.
 
 mod anchor;
-mod bulk;
+mod batch;
 mod cache;
-mod direct;
 mod engine;
 mod errors;
-mod fjall_writer;
+mod files;
 mod generations;
 mod home;
-mod journal;
-mod journal_sync;
-mod keys;
-mod manifests;
-mod mark;
 mod open;
 mod persist;
 mod reclaim;
 mod record;
-mod reopen;
-mod repair;
 mod replace;
 mod scan;
 mod staged;
@@ -43,11 +33,10 @@ mod staged;
 mod tests;
 
 pub use engine::MemoryStore;
-pub use errors::{EngineError, OpenError, PersistError, ReadError};
+pub use errors::{OpenError, PersistError, ReadError};
+pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use persist::Persisted;
-pub use reclaim::Reclaimed;
 pub use record::RowHeader;
-pub use reopen::Reopened;
 pub use replace::{IncomingStore, ReplaceError};
 pub use scan::{RowHeaders, RowScan, StoreView};
 
@@ -68,6 +57,9 @@ use std::{
     time::Duration,
 };
 
+/// Staged changes are sealed at this size, so that no large vector grows while readers wait.
+const CHUNK_BYTES: usize = 1 << 20;
+
 /// Sizes of a [`Store`]. All are bounds on memory or disk; the defaults suit a node with 512 MiB.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
@@ -75,22 +67,13 @@ pub struct StoreOptions {
     pub cache_bytes: u64,
     /// The same while many reads of single rows need it; see [`Store::adapt_cache`].
     pub grown_cache_bytes: u64,
-    /// Bytes of fjall's own block cache.
-    pub block_cache_bytes: u64,
-    /// Bytes after which fjall flushes its sorted buffer of rows to a table. Up to four such
-    /// buffers are in memory under load.
-    pub memtable_bytes: u64,
-    /// Bytes of sealed journals after which fjall flushes buffers early; at least 64 MiB.
-    pub journal_bytes: u64,
-    /// Bytes after which staged changes become one fjall batch. One [`Store::stage`] call is never
+    /// Bytes after which a tenant's rows continue in a new segment. Reclaiming copies this much at once.
+    pub segment_bytes: u64,
+    /// Bytes after which staged changes become one batch. One [`Store::stage`] call is never
     /// split.
     pub max_batch_bytes: usize,
-    /// Bytes of staged rows from which [`Store::persist`] writes them directly to a table. That
-    /// takes several syncs, but less CPU time for each row.
-    pub direct_bytes: usize,
-    /// Free bytes that must remain on the disk. Below that, [`Store::persist`] returns an error
-    /// before the engine meets the full disk, which would stop it until [`Store::reopen`]. `None`
-    /// means the share of the disk that [`crate::disk::DiskSpace::reserve`] returns.
+    /// Free bytes that must remain on the disk. Below that, [`Store::persist`] returns an error.
+    /// `None` means the share of the disk that [`crate::disk::DiskSpace::reserve`] returns.
     pub reserve_bytes: Option<u64>,
     /// Whether a store that cannot be repaired is renamed and replaced by an empty one. Use `false`
     /// if the raft log does not begin with its first entry and no peer or snapshot can rebuild the
@@ -103,11 +86,8 @@ impl Default for StoreOptions {
         StoreOptions {
             cache_bytes: 4 << 20,
             grown_cache_bytes: 64 << 20,
-            block_cache_bytes: 8 << 20,
-            memtable_bytes: 8 << 20,
-            journal_bytes: 64 << 20,
-            max_batch_bytes: 1 << 20,
-            direct_bytes: 4 << 20,
+            segment_bytes: 8 << 20,
+            max_batch_bytes: 8 << 20,
             reserve_bytes: None,
             may_set_aside: true,
         }
@@ -121,9 +101,6 @@ pub struct Opened {
     /// the raft log begins later than the next entry, the store cannot be brought up to date. The
     /// caller must then refuse to start, or fetch a snapshot.
     pub applied: LogPosition,
-    /// A tail of the engine's journal that was never synced was lost and cut off. Replay restores
-    /// what is missing.
-    pub recovered: Option<JournalCut>,
     /// The store was damaged beyond repair and was renamed to this path. The new store is empty and
     /// must be rebuilt.
     pub set_aside: Option<PathBuf>,
@@ -131,19 +108,6 @@ pub struct Opened {
     /// not confirmed yet that the raft log knows it. If the log does not hold the entry at
     /// `applied`, it must be restarted there.
     pub installed: bool,
-}
-
-/// A cut of the engine's journal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JournalCut {
-    /// The journal file.
-    pub journal: PathBuf,
-    /// Its length after the cut.
-    pub at: u64,
-    /// Why it was cut there.
-    pub reason: String,
-    /// Where the removed data is kept, `None` for an unfinished write at the very end.
-    pub kept: Option<PathBuf>,
 }
 
 /// The store of one replica: rows and records of all its tenants.
@@ -166,15 +130,14 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the store in `dir`, creating it if it is missing. Unsynced journal pages that a power
-    /// failure lost are cut off. [`Opened`] reports what was repaired;
-    /// [`StoreOptions::may_set_aside`] decides about damage beyond that.
+    /// Opens the store in `dir`, creating it if it is missing.
+    /// [`StoreOptions::may_set_aside`] decides about damage.
     ///
     /// # Errors
     /// See [`OpenError`].
     pub fn open(dir: &Path, options: StoreOptions) -> Result<(Store, Opened), OpenError> {
         let (home, writer, opened) = open::open(dir, &options)?;
-        let writer = Writer::Fjall(Box::new(writer));
+        let writer = Writer::Files(Box::new(writer));
         let store = Store::assemble(Arc::new(home), writer, &opened, options);
         Ok((store, opened))
     }
@@ -204,14 +167,17 @@ impl Store {
 
     fn assemble(home: Arc<Home>, writer: Writer, opened: &Opened, options: StoreOptions) -> Store {
         Store {
-            staged: Staged::new(writer.engine(), opened.applied, options.max_batch_bytes),
+            staged: Staged::new(
+                writer.engine(),
+                opened.applied,
+                options.max_batch_bytes.min(CHUNK_BYTES),
+            ),
             cache: RowCache::new(
                 options.cache_bytes,
                 options.grown_cache_bytes,
                 home.is_memory(),
             ),
             persister: Mutex::new(Persister {
-                has_failed_sync: false,
                 persisted: opened.applied,
                 writer,
                 installed: opened.installed,
@@ -350,7 +316,6 @@ impl Store {
         let Some(record) = engine.get(tenant, revision)? else {
             return Ok(None);
         };
-        let record = record::detached(&record);
         let row =
             record::decode_sharing(revision, &record).map_err(|reason| ReadError::Corrupt {
                 tenant,
@@ -370,7 +335,7 @@ impl Store {
     }
 
     /// The headers of all rows of `tenant` in revision order, to build an index from. Values are
-    /// not decoded.
+    /// not read.
     pub fn row_headers(&self, tenant: TenantId) -> RowHeaders {
         RowHeaders::new(self.rows_between(tenant, Revision::first(0), i64::MAX))
     }
@@ -383,7 +348,7 @@ impl Store {
     /// The state records whose key begins with `prefix`, in key order.
     ///
     /// # Errors
-    /// [`ReadError::Engine`] if the store cannot be read.
+    /// [`ReadError::Io`] if the store cannot be read.
     pub fn meta(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
         self.view().meta(prefix)
     }
@@ -391,7 +356,7 @@ impl Store {
     /// The tenants that have rows, in order of their ids.
     ///
     /// # Errors
-    /// [`ReadError::Engine`] if the store cannot be read.
+    /// [`ReadError::Io`] if the store cannot be read.
     pub fn tenants(&self) -> Result<Vec<TenantId>, ReadError> {
         self.view().tenants()
     }
@@ -404,15 +369,14 @@ impl Store {
         StoreView::new(snapshot, capture)
     }
 
-    /// The disk space of the store in bytes, including journals: allocated blocks, not file
-    /// lengths, because journals are sparse. 0 in memory.
+    /// The sum of [`Store::space`].
     pub fn disk_bytes(&self) -> u64 {
-        self.staged.engine().disk_bytes()
+        let space = self.space();
+        space.live_bytes + space.reclaimable_bytes
     }
 
     /// Writes everything staged so far to the engine, and unpins it. After a crash, the store has
-    /// exactly the changes up to its applied position. Only for the persister thread; waits if fjall
-    /// is behind.
+    /// exactly the changes up to its applied position. Only for the persister thread.
     ///
     /// # Errors
     /// See [`PersistError`]: what was not moved stays staged.
@@ -422,7 +386,7 @@ impl Store {
         persister.persist(&self.staged, &self.cache, &self.options)
     }
 
-    /// Syncs what was persisted, and durably records how far the journals are valid. The raft log
+    /// Syncs what was persisted, and removes the files that this makes needless. The raft log
     /// may be cut up to the returned position, not further. Only for the persister thread.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! The stored form of a row: `version u8 | flags u8 | create varint | version varint | lease zigzag
 //! | key len varint | value len varint | [writer varint] | key | value`.
 //!
-//! The header comes first, so that an index rebuild never reads values. Blocks and journal batches
+//! The header comes first, so that an index rebuild never reads values. Blocks
 //! have their own checksums. The checks here find records that are intact, but were not written by
 //! this program.
 
@@ -12,9 +12,10 @@ const RECORD_VERSION: u8 = 1;
 const FLAG_TOMBSTONE: u8 = 1;
 /// The record has a writer, which is not 0.
 const FLAG_WRITER: u8 = 2;
+const WRONG_LENGTH: &str = "record length does not match its key and value";
 
 /// Records of at least this size keep the buffer that they were read in. Smaller ones are copied,
-/// because a slice would keep a whole fjall block in memory while the row is cached or queued.
+/// because a slice would keep a whole read buffer in memory while the row is cached or queued.
 const COPY_BELOW_BYTES: usize = 16 * 1024;
 
 /// A row without its value, as needed to rebuild the index.
@@ -90,6 +91,9 @@ pub(crate) fn decode(revision: Revision, record: &Bytes) -> Result<Row, &'static
 pub(super) fn decode_sharing(revision: Revision, record: &Bytes) -> Result<Row, &'static str> {
     let head = decode_head(record)?;
     let value_start = head.key_start + head.key_len;
+    if (record.len() - value_start) as u64 != head.value_len {
+        return Err(WRONG_LENGTH);
+    }
     Ok(Row {
         revision,
         key: record.slice(head.key_start..value_start),
@@ -100,6 +104,12 @@ pub(super) fn decode_sharing(revision: Revision, record: &Bytes) -> Result<Row, 
         tombstone: head.tombstone,
         writer: head.writer,
     })
+}
+
+/// The beginning of a record that [`decode_header`] needs.
+pub(super) fn without_value(record: &[u8]) -> Result<&[u8], &'static str> {
+    let head = decode_head(record)?;
+    Ok(&record[..head.key_start + head.key_len])
 }
 
 /// Decodes all but the value. The key is copied, because an index keeps it for a long time.
@@ -113,12 +123,12 @@ pub(super) fn decode_header(revision: Revision, record: &[u8]) -> Result<RowHead
         lease: head.lease,
         tombstone: head.tombstone,
         writer: head.writer,
-        value_bytes: (record.len() - head.key_start - head.key_len) as u64,
+        value_bytes: head.value_len,
     })
 }
 
 /// Copies a small record, so that it does not keep a larger buffer in memory.
-pub(super) fn detached(record: &Bytes) -> Bytes {
+fn detached(record: &Bytes) -> Bytes {
     if record.len() < COPY_BELOW_BYTES {
         Bytes::copy_from_slice(record)
     } else {
@@ -134,10 +144,10 @@ struct Head {
     writer: u64,
     key_start: usize,
     key_len: usize,
+    value_len: u64,
 }
 
-/// Checks all lengths of a record. Afterwards `key_start + key_len <= record.len()`, and the rest
-/// is the value.
+/// Checks a record up to its value. Afterwards `key_start + key_len <= record.len()`.
 fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
     let &[version, flags, ref rest @ ..] = record else {
         return Err("record is shorter than its header");
@@ -161,8 +171,8 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
             writer => writer,
         },
     };
-    if key_len.checked_add(value_len) != Some(rest.len() as u64) {
-        return Err("record length does not match its key and value");
+    if key_len > rest.len() as u64 {
+        return Err(WRONG_LENGTH);
     }
     Ok(Head {
         create_revision,
@@ -170,6 +180,7 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
         lease: ((lease >> 1) as i64) ^ -((lease & 1) as i64),
         tombstone: flags & FLAG_TOMBSTONE != 0,
         writer,
+        value_len,
         key_start: record.len() - rest.len(),
         key_len: usize::try_from(key_len).map_err(|_| "key length out of range")?,
     })

@@ -6,12 +6,10 @@ use super::{
     generations::Current,
     home::Home,
     persist::{Persister, Writer},
-    record,
     staged::Capture,
 };
 use crate::disk::is_disk_full;
 use crate::snapshot::{InstallError, Installer, SnapshotInfo};
-use crate::types::{Change, LogPosition, Row, TenantId};
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
 /// Why a received snapshot was not installed.
@@ -110,8 +108,6 @@ impl IncomingGeneration {
         let options = StoreOptions {
             // Nothing reads the rows while they arrive.
             cache_bytes: 0,
-            // One table for each call of `persist`; the caller limits its size.
-            max_batch_bytes: usize::MAX,
             ..options.clone()
         };
         let writer = home.begin(generation, &options)?;
@@ -119,31 +115,12 @@ impl IncomingGeneration {
         Ok(IncomingGeneration { store, guard })
     }
 
-    /// Writes rows without staging them, and without regard for other users of CPU and disk.
-    pub(crate) fn write_rows(
-        &self,
-        rows: impl Iterator<Item = (TenantId, Row)> + Send,
-    ) -> Result<(), PersistError> {
-        match &mut self.store.persister.lock().writer {
-            Writer::Fjall(writer) => {
-                let rows = rows.map(|(tenant, row)| (tenant, row.revision, record::encode(&row)));
-                writer.write_tables(rows)
-            }
-            Writer::Memory(_) | Writer::Closed { .. } => {
-                let changes = rows.map(|(tenant, row)| Change::PutRow(tenant, row));
-                self.store.stage(LogPosition::default(), changes.collect());
-                Ok(())
-            }
-        }
-    }
-
     /// Writes and syncs what was staged, as the snapshot that `info` describes.
     pub(crate) fn finish(self, info: SnapshotInfo) -> Result<IncomingStore, PersistError> {
         self.store.stage(info.position, Vec::new());
         self.store.persist()?;
         self.store.checkpoint()?;
-        let mut writer = self.store.persister.into_inner().writer;
-        writer.filled();
+        let writer = self.store.persister.into_inner().writer;
         Ok(IncomingStore {
             info,
             writer,
@@ -211,6 +188,7 @@ impl Store {
         }
         guard.in_use = true;
         let old = std::mem::replace(&mut persister.writer, writer);
+        persister.writer.succeed(&old);
         persister.persisted = info.position;
         self.staged
             .replace(persister.writer.engine(), info.position, || {

@@ -29,6 +29,7 @@ pub(super) struct Merge {
     persisted: RowIter,
     /// The next persisted row, read ahead.
     ahead: Option<(Revision, Bytes)>,
+    with_values: bool,
     done: bool,
 }
 
@@ -67,19 +68,18 @@ impl Merge {
             staged: order.into_iter().peekable(),
             persisted: snapshot.rows(tenant, from, through),
             ahead: None,
+            with_values: true,
             done: from > through,
         }
     }
 
     fn dropped(&self, revision: Revision) -> bool {
-        self.chunks
-            .iter()
-            .any(|s| !s.drops.is_empty() && s.drops.contains(&(self.tenant, revision)))
+        self.chunks.iter().any(|s| s.drops(self.tenant, revision))
     }
 
     fn read_ahead(&mut self) -> Result<(), ReadError> {
         if self.ahead.is_none() {
-            self.ahead = self.persisted.next(self.tenant)?;
+            self.ahead = self.persisted.next(self.with_values)?;
         }
         Ok(())
     }
@@ -126,12 +126,14 @@ impl Merge {
                 self.done = true;
                 return None;
             }
-            Ok(Some((_, Found::Staged(chunk, at)))) => chunk
+            Ok(Some((revision, Found::Staged(chunk, at)))) => chunk
                 .rows
                 .get(&self.tenant)
                 .and_then(|t| t.rows.get(at))
                 .map(staged)
-                .ok_or(ReadError::CorruptKey {
+                .ok_or(ReadError::Corrupt {
+                    revision,
+                    reason: "it is missing in memory",
                     tenant: self.tenant,
                 }),
             Ok(Some((_, Found::Persisted(revision, record)))) => persisted(revision, &record)
@@ -174,7 +176,10 @@ pub struct RowHeaders {
 impl RowHeaders {
     pub(super) fn new(merge: Merge) -> RowHeaders {
         RowHeaders {
-            merge,
+            merge: Merge {
+                with_values: false,
+                ..merge
+            },
             yielder: CpuYielder::default(),
         }
     }
@@ -213,7 +218,7 @@ impl StoreView {
     }
 
     /// The headers of all rows of `tenant` in revision order, to build an index from. Values are
-    /// not decoded.
+    /// not read.
     pub fn row_headers(&self, tenant: TenantId) -> RowHeaders {
         RowHeaders::new(self.scan(tenant, Revision::first(0), i64::MAX).0)
     }
@@ -236,7 +241,7 @@ impl StoreView {
     /// The state records whose key begins with `prefix`, in key order.
     ///
     /// # Errors
-    /// [`ReadError::Engine`] if the store cannot be read.
+    /// [`ReadError::Io`] if the store cannot be read.
     pub fn meta(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
         let mut found = self.snapshot.meta(prefix)?;
         for chunk in &self.chunks {
@@ -255,19 +260,19 @@ impl StoreView {
     /// The tenants that have rows, in order of their ids.
     ///
     /// # Errors
-    /// [`ReadError::Engine`] if the store cannot be read.
+    /// [`ReadError::Io`] if the store cannot be read.
     pub fn tenants(&self) -> Result<Vec<TenantId>, ReadError> {
         let mut tenants = BTreeSet::new();
         let mut from = Some(0u32);
         while let Some(id) = from {
-            let Some(tenant) = self.snapshot.next_tenant(TenantId(id))? else {
+            let Some(tenant) = self.snapshot.next_tenant(TenantId(id)) else {
                 break;
             };
             tenants.insert(tenant);
             from = tenant.0.checked_add(1);
         }
         tenants.extend(self.chunks.iter().flat_map(|s| s.rows.keys().copied()));
-        if self.chunks.iter().all(|s| s.drops.is_empty()) {
+        if self.chunks.iter().all(|s| !s.has_drops()) {
             return Ok(tenants.into_iter().collect());
         }
         // A tenant whose last rows are dropped, but still on disk, has no rows.

@@ -1,7 +1,7 @@
-//! Changes that are applied but not yet in fjall: pinned in memory, visible to every read at once.
+//! Changes that are applied but not yet in the engine: pinned in memory, visible to every read at once.
 //!
-//! They are kept in chunks. The newest one grows under the lock. It is sealed when it has the
-//! size of a batch, or when a reader needs a stable view. A sealed chunk never changes, so the
+//! They are kept in chunks. The newest one grows under the lock. It is sealed when it is
+//! large, or when a reader needs a stable view. A sealed chunk never changes, so the
 //! persister and long reads use it without the lock.
 //!
 //! The same lock protects the engine's handle. So a reader always sees staged changes and engine
@@ -30,19 +30,16 @@ const CHANGES_UNDER_LOCK_MAX: usize = 10_000;
 /// A scan copies up to this many rows of the growing chunk. If there are more, it seals the
 /// chunk instead.
 const COPY_ROWS_MAX: usize = 64;
-/// How often to check whether the last reader of a closing engine has finished.
-const READERS_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     pub(super) position: LogPosition,
     pub(super) rows: TenantMap<TenantRows>,
     pub(super) drops: HashSet<(TenantId, Revision)>,
+    pub(super) erased: Vec<TenantId>,
     /// `None` removes the record.
     pub(super) meta: BTreeMap<Bytes, Option<Bytes>>,
     pub(super) bytes: usize,
-    /// The part of `bytes` that the rows take.
-    pub(super) row_bytes: usize,
 }
 
 /// One tenant's rows of a chunk, in revision order.
@@ -106,20 +103,20 @@ impl Chunk {
         for change in changes {
             match change {
                 Change::PutRow(tenant, row) => {
-                    let bytes = row_bytes(&row);
-                    added += bytes;
-                    self.row_bytes += bytes;
+                    added += row_bytes(&row);
                     self.push(tenant, row);
                 }
                 Change::PutRows(tenant, rows) => {
-                    let bytes: usize = rows.iter().map(row_bytes).sum();
-                    added += bytes;
-                    self.row_bytes += bytes;
+                    added += rows.iter().map(row_bytes).sum::<usize>();
                     self.push_all(tenant, rows);
                 }
                 Change::DropRow(tenant, revision) => {
                     added += DROP_OVERHEAD_BYTES;
                     self.drops.insert((tenant, revision));
+                }
+                Change::EraseTenant(tenant) => {
+                    added += DROP_OVERHEAD_BYTES;
+                    self.erased.push(tenant);
                 }
                 Change::PutMeta(key, value) => {
                     added += ROW_OVERHEAD_BYTES + key.len() + value.len();
@@ -169,8 +166,16 @@ impl Chunk {
         of_tenant.last = of_tenant.last.max(revision);
     }
 
+    pub(super) fn has_drops(&self) -> bool {
+        !self.drops.is_empty() || !self.erased.is_empty()
+    }
+
+    pub(super) fn drops(&self, tenant: TenantId, revision: Revision) -> bool {
+        self.erased.contains(&tenant) || self.drops.contains(&(tenant, revision))
+    }
+
     fn find(&self, tenant: TenantId, revision: Revision) -> Lookup {
-        if !self.drops.is_empty() && self.drops.contains(&(tenant, revision)) {
+        if self.drops(tenant, revision) {
             return Lookup::Dropped;
         }
         match self.rows.get(&tenant).and_then(|t| t.locate(revision)) {
@@ -303,6 +308,12 @@ impl Staged {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn erasures(&self) -> usize {
+        let state = self.state.read();
+        let sealed: usize = state.sealed.iter().map(|chunk| chunk.erased.len()).sum();
+        sealed + state.active.erased.len()
+    }
+
     pub(super) fn position(&self) -> LogPosition {
         self.state.read().active.position
     }
@@ -377,31 +388,6 @@ impl Staged {
         drop(gone);
     }
 
-    /// Closes the current engine and replaces it by the one that `open` returns. Reads and staging
-    /// wait meanwhile. `open` must drop the only other handle first.
-    ///
-    /// Returns `false`, with nothing changed, if readers did not finish within `patience`.
-    pub(super) fn reopen<E>(
-        &self,
-        patience: Duration,
-        open: impl FnOnce() -> Result<Engine, E>,
-    ) -> Result<bool, E> {
-        const HANDLES: usize = 2;
-        let deadline = Instant::now() + patience;
-        let mut state = self.state.write();
-        // New handles need this lock: from here on there can only be fewer.
-        while state.engine.handles() > HANDLES {
-            if Instant::now() > deadline {
-                return Ok(false);
-            }
-            std::thread::sleep(READERS_POLL_INTERVAL);
-        }
-        let generation = state.engine.generation();
-        state.engine = Engine::Closed { generation };
-        state.engine = open()?;
-        Ok(true)
-    }
-
     /// Seals what is staged and returns all sealed chunks, oldest first.
     pub(super) fn seal(&self) -> Vec<Arc<Chunk>> {
         let mut state = self.state.write();
@@ -430,7 +416,7 @@ impl Staged {
         through_main: i64,
     ) -> (Capture, Snapshot) {
         let wanted = |chunk: &Chunk| {
-            !chunk.range(tenant, from, through_main).is_empty() || !chunk.drops.is_empty()
+            !chunk.range(tenant, from, through_main).is_empty() || chunk.has_drops()
         };
         {
             let state = self.state.read();
@@ -443,6 +429,7 @@ impl Staged {
                         position: state.active.position,
                         rows: few_rows(tenant, few),
                         drops: state.active.drops.clone(),
+                        erased: state.active.erased.clone(),
                         ..Chunk::default()
                     }));
                 }
@@ -458,7 +445,7 @@ impl Staged {
         (capture, taken)
     }
 
-    /// Drops the `count` oldest sealed chunks, which are now in fjall.
+    /// Drops the `count` oldest sealed chunks, which are now in the engine.
     pub(super) fn unpin(&self, count: usize) {
         let gone: Vec<_> = {
             let mut state = self.state.write();

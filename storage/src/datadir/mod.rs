@@ -35,7 +35,7 @@ use std::{
 
 /// The version of the directory's layout. A directory of another version is refused unchanged.
 /// Builds before the first release used 1 and 2.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
 const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_WORD: &str = "holdfast-data";

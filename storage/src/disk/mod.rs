@@ -8,13 +8,10 @@
 
 mod memory;
 mod real;
-mod rewrite;
 mod space;
 
 pub use memory::{MemDisk, MemFile};
-pub(crate) use real::has_no_room_for;
 pub use real::{RealDisk, RealFile, space_at};
-pub(crate) use rewrite::rewrite;
 pub use space::{DiskSpace, Purpose, is_disk_full};
 
 use std::fmt;

@@ -1,9 +1,7 @@
 //! A directory of the operating system.
 
-use super::{Disk, DiskFile, DiskSpace, is_disk_full};
-use rustix::fs::{
-    AtFlags, Dir, FallocateFlags, Mode, OFlags, StatVfs, openat, renameat, statat, unlinkat,
-};
+use super::{Disk, DiskFile, DiskSpace};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, StatVfs, openat, renameat, statat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 use std::fs::File;
 use std::io;
@@ -52,20 +50,6 @@ const FILES_MIN: u64 = 32;
 /// The space in the file system of `path`.
 pub fn space_at(path: &Path) -> io::Result<DiskSpace> {
     Ok(space_in(&rustix::fs::statvfs(path)?))
-}
-
-/// Whether the file system refuses to allocate this many bytes in a folder. Writes no data.
-pub(crate) fn has_no_room_for(folder: &Path, bytes: u64) -> bool {
-    let path = folder.join("room.tmp");
-    let try_it = || {
-        let file = File::create(&path)?;
-        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
-        Ok::<_, io::Error>(())
-    };
-    let is_full = try_it().is_err_and(|error| is_disk_full(&error));
-    // A file that cannot be removed does no harm.
-    let _ = std::fs::remove_file(path);
-    is_full
 }
 
 fn space_in(stat: &StatVfs) -> DiskSpace {

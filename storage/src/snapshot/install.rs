@@ -11,7 +11,7 @@ use crate::{
 use std::path::Path;
 
 /// Staged bytes after which rows are written to disk.
-const PERSIST_ABOVE_BYTES: usize = 8 << 20;
+const PERSIST_ABOVE_BYTES: usize = 4 << 20;
 
 /// Why a snapshot was not installed. The present store is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -137,16 +137,23 @@ impl StoreBuilder {
         })
     }
 
-    /// Writes rows, each at most once. That is fastest in the order of tenants and revisions.
+    /// Writes rows. Those of each tenant must come in revision order.
     ///
     /// # Errors
     /// [`InstallError::Persist`].
     pub fn add(
         &mut self,
-        rows: impl IntoIterator<Item = (TenantId, Row), IntoIter: Send>,
+        rows: impl IntoIterator<Item = (TenantId, Row)>,
     ) -> Result<(), InstallError> {
-        let rows = rows.into_iter().inspect(|_| self.rows += 1);
-        Ok(self.generation.write_rows(rows)?)
+        let store = &self.generation.store;
+        for (tenant, row) in rows {
+            self.rows += 1;
+            store.stage(LogPosition::default(), vec![Change::PutRow(tenant, row)]);
+            if store.staged_bytes() > PERSIST_ABOVE_BYTES {
+                store.persist()?;
+            }
+        }
+        Ok(())
     }
 
     /// Syncs the rows, and makes them the store's contents.

@@ -156,7 +156,7 @@ fn a_snapshot_is_of_its_moment_and_installs_as_it_was() {
         assert_eq!(info.rows, 399 + 100);
         let (installed, opened) = Store::open(&target, options()).unwrap();
         assert_eq!(opened.applied, info.position);
-        assert_eq!((opened.recovered, opened.set_aside), (None, None));
+        assert_eq!(opened.set_aside, None);
         assert_eq!(contents(&installed.view()), expected);
     }
     let left: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();
@@ -205,6 +205,7 @@ fn every_damage_is_found_and_leaves_the_present_store() {
     let position = LogPosition { index: 5, term: 1 };
     present.stage(position, vec![Change::PutRow(TenantId(1), row(2, 3))]);
     present.persist().unwrap();
+    present.checkpoint().unwrap();
     drop(present);
     let cut = &stream[..stream.len() - 1];
     assert!(install(pieces(cut, 70_000), &target, None, &options()).is_err());
@@ -279,19 +280,15 @@ fn an_impossible_position_is_damage() {
 }
 
 #[test]
-fn a_store_is_filled_with_rows_in_any_order() {
+fn a_store_refuses_rows_that_are_out_of_order() {
     let dir = tempfile::tempdir().unwrap();
     let position = LogPosition { index: 2, term: 1 };
     let mut builder = StoreBuilder::begin(dir.path(), options(), position).unwrap();
-    // Each step back begins another table.
-    let revisions = (0..40).flat_map(|first| (2 + first..402).step_by(40));
-    let rows = revisions.map(|main| (TenantId(1), row(main, 3)));
-    builder.add(rows).unwrap();
-    builder.finish().unwrap();
-    let (store, _) = Store::open(dir.path(), options()).unwrap();
-    let found = store.scan(TenantId(1), Revision::first(0), i64::MAX);
-    let found: Vec<Row> = found.map(Result::unwrap).collect();
-    assert_eq!(found, Vec::from_iter((2..402).map(|main| row(main, 3))));
+    builder
+        .add([2, 4, 3].map(|main| (TenantId(1), row(main, 1 << 20))))
+        .unwrap();
+    let error = builder.finish().unwrap_err().to_string();
+    assert!(error.ends_with("not in revision order"), "{error}");
 }
 
 #[test]

@@ -95,6 +95,10 @@ impl TenantScan {
             let headers = view.row_headers(self.id);
             let (mvcc, _) = build_index(self.id, records.revision, compacted, headers)?;
             self.index = Some(mvcc.snapshot());
+        } else {
+            // They are in files of their own, which the next start needs.
+            view.row_headers(self.id)
+                .try_for_each(|header| header.map(drop))?;
         }
         Ok(Revision::first(0))
     }

@@ -71,11 +71,11 @@ fn keys(group: &mut Group, id: TenantId) -> Vec<String> {
     keys.map(|key| String::from_utf8(key).unwrap()).collect()
 }
 
-/// Removes the data of removed tenants, in steps of two rows.
+/// Removes the data of removed tenants, and returns their number.
 fn clean(group: &mut Group) -> usize {
     let tenants = group.machine().tenants().clone();
     let mut steps = 0;
-    while let Some(found) = tenants.find_purged(2).unwrap() {
+    while let Some(found) = tenants.find_purged().unwrap() {
         group.machine().drop_purged(found);
         steps += 1;
     }
@@ -183,7 +183,7 @@ fn the_data_of_a_removed_tenant_vanishes() {
     // A member that was restarted, or received a snapshot, continues.
     group.restart(&[]);
     assert!(of(&group, a) > 5);
-    assert!(clean(&mut group) >= 4);
+    assert_eq!(clean(&mut group), 1);
     assert_eq!(of(&group, a), 0);
     assert_eq!(of(&group, b), kept);
     group.restart(&[]);

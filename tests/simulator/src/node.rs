@@ -166,10 +166,6 @@ impl DiskRoom for Disks {
         self.is_full
     }
 
-    fn store_space(&self) -> io::Result<DiskSpace> {
-        self.log_space()
-    }
-
     fn log_space(&self) -> io::Result<DiskSpace> {
         let free = if self.is_full {
             0

@@ -70,7 +70,7 @@ impl World {
         }
         let (store, status) = (tenants.store(), core.status().clone());
         checkpointer
-            .persist(store, &disks, now)
+            .persist(store, now)
             .map_err(|error| error.to_string())?;
         let mut is_cut = false;
         checkpointer
@@ -98,7 +98,7 @@ impl World {
         };
         let tenants = process.replica.tenants.clone();
         let mut is_done = true;
-        match tenants.find_purged(most) {
+        match tenants.find_purged() {
             Ok(None) => {}
             Ok(Some(found)) => {
                 applier.machine().drop_purged(found);

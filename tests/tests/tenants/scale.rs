@@ -104,7 +104,7 @@ async fn the_deletion_of_a_large_tenant_delays_nobody() {
     let log = server.server.log().clone();
     let removed = async {
         tenants(&admin).tenant_delete(delete).await.unwrap();
-        let removed = "removed the data of deleted tenants";
+        let removed = "erased a removed tenant";
         let said = tokio::task::spawn_blocking(move || log.wait_after(0, removed, 9 * PATIENCE));
         assert!(said.await.unwrap().is_some());
     };

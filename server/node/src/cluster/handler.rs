@@ -149,7 +149,6 @@ impl PeerHandler for Handler {
     fn store_state(&self) -> StoreState {
         let node = &self.node;
         StoreState {
-            is_stopped: node.store.condition.is_stopped.load(Ordering::Relaxed),
             is_disk_low: node.store.disks.is_low(),
             bytes: node.state.tenants.store().disk_bytes(),
         }

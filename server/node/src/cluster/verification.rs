@@ -8,7 +8,6 @@ use holdfast_peer::VerifiedTenants;
 use holdfast_state::{Alarm, AlarmKind, Command};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
@@ -86,10 +85,6 @@ impl Node {
         let _turn = self.store.hashes.acquire().await;
         let step = tokio::task::spawn_blocking(move || verification.step(STEP_BYTES)).await;
         let step = step.map_err(|_| Status::internal("a background computation failed"))?;
-        if self.store.condition.is_stopped.load(Ordering::Relaxed) {
-            // Reads of a closed store fail without any damage.
-            return Err(Status::failed_precondition("its disk is full"));
-        }
         let Some(hashes) = step else {
             return Ok(None);
         };
@@ -289,7 +284,7 @@ async fn verify_when_due(node: &Node) {
     }
 }
 
-/// A view keeps replaced files on the disk, and a stopped store from being reopened.
+/// A view keeps replaced files on the disk.
 async fn release_unused_views(node: &Node) {
     let (mut seen, mut seen_at) = ((0, 0), Instant::now());
     loop {
@@ -301,8 +296,7 @@ async fn release_unused_views(node: &Node) {
         if progress != seen {
             (seen, seen_at) = (progress, Instant::now());
         }
-        let is_stopped = node.store.condition.is_stopped.load(Ordering::Relaxed);
-        if is_stopped || node.store.disks.is_low() || seen_at.elapsed() > STEP_TIMEOUT {
+        if node.store.disks.is_low() || seen_at.elapsed() > STEP_TIMEOUT {
             node.state.tenants.end_verification(verification.index);
         }
     }

@@ -7,8 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 pub struct StoreCondition {
     /// Whether the store's disk is full. Rows then stay in memory, so only few more are accepted.
     pub is_full: AtomicBool,
-    /// Whether the store failed on a full disk. It is reopened when no reads are in progress.
-    pub is_stopped: AtomicBool,
     /// Length of the raft log in bytes at which writes wait until it is truncated.
     pub log_bytes_max: AtomicU64,
     /// Bytes of raft log that a lagging member needs when writers reach their lowest rate.
@@ -22,7 +20,6 @@ impl StoreCondition {
     pub fn new(checkpointer: &Checkpointer) -> StoreCondition {
         StoreCondition {
             is_full: AtomicBool::new(false),
-            is_stopped: AtomicBool::new(false),
             log_bytes_max: AtomicU64::new(checkpointer.log_bytes_max()),
             catch_up_bytes_max: AtomicU64::new(u64::MAX),
             writes_slowed: AtomicU64::new(0),

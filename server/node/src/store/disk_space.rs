@@ -36,15 +36,17 @@ impl Disks {
     }
 
     /// Calls [`Disks::measure`], unless the last measurement is recent.
-    pub fn measure_if_due(&self, staged: u64) -> bool {
+    pub fn measure_if_due(&self, staged: u64) {
         let now = self.begun.elapsed().as_millis() as u64;
         let last = self.measured_at.load(Ordering::Relaxed);
-        now >= last + MEASURE_INTERVAL_MS
+        if now >= last + MEASURE_INTERVAL_MS
             && self
                 .measured_at
                 .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
-            && self.measure(staged)
+        {
+            self.measure(staged);
+        }
     }
 
     /// Whether writes that add keys or leases are rejected, to keep space for operations that free
@@ -64,15 +66,14 @@ impl Disks {
     }
 
     /// Measures the free space and updates [`Disks::is_low`]. `staged` bytes of rows are not
-    /// written to the store yet. Returns whether the disks have just become low.
-    fn measure(&self, staged: u64) -> bool {
-        // Each row is written twice: to the store's journal now and to a table later.
+    /// written to the store yet.
+    fn measure(&self, staged: u64) {
         let has_room = |space: io::Result<DiskSpace>| {
-            space.map_or(true, |space| space.has_room(Purpose::Growth, 2 * staged))
+            space.map_or(true, |space| space.has_room(Purpose::Growth, staged))
         };
         let is_low = !has_room(self.log_space()) || !has_room(self.store_space());
         if self.is_low.swap(is_low, Ordering::Relaxed) == is_low {
-            return false;
+            return;
         }
         if is_low {
             tracing::warn!(
@@ -82,17 +83,12 @@ impl Disks {
         } else {
             tracing::info!("the disks have room again: accepting puts and new leases");
         }
-        is_low
     }
 }
 
 impl DiskRoom for Disks {
     fn is_low(&self) -> bool {
         Disks::is_low(self)
-    }
-
-    fn store_space(&self) -> io::Result<DiskSpace> {
-        Disks::store_space(self)
     }
 
     fn log_space(&self) -> io::Result<DiskSpace> {

@@ -2,12 +2,14 @@
 
 pub mod compaction;
 pub mod condition;
+pub mod defragmentation;
 pub mod disk_space;
 pub mod metrics;
 pub(crate) mod write_pace;
 
 use compaction::Compaction;
 use condition::StoreCondition;
+use defragmentation::Defragmentations;
 use disk_space::Disks;
 use holdfast_consensus::{Condition, Status};
 use holdfast_replica::Checkpointer;
@@ -29,6 +31,8 @@ pub const STAGED_BYTES_MAX: usize = 96 << 20;
 pub struct Store {
     /// The deletion of compacted rows.
     pub compaction: Arc<Compaction>,
+    /// The calls of Defragment.
+    pub defragmentations: Defragmentations,
     /// The state of the store.
     pub condition: StoreCondition,
     /// The free space on the disks.
@@ -56,6 +60,7 @@ impl Store {
     ) -> Store {
         Store {
             compaction,
+            defragmentations: Defragmentations::default(),
             condition: StoreCondition::new(checkpointer),
             disks: Disks::new(data_dir.log_dir(), &data_dir.store_dir()),
             snap_dir: data_dir.snap_dir(),
@@ -75,10 +80,7 @@ impl Store {
     /// Checks the free disk space. Cheap enough to be called for each batch of commands.
     pub fn measure_disks(&self) {
         let staged = self.tenants.store().staged_bytes() as u64;
-        if self.disks.measure_if_due(staged) {
-            // Deleted rows may still use disk space.
-            self.compaction.requested();
-        }
+        self.disks.measure_if_due(staged);
     }
 
     /// Reports this member's condition to the leader.

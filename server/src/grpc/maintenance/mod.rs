@@ -182,13 +182,20 @@ impl<'a> MaintenanceService<'a> {
         call.run(async {
             call.authorize(Whole).await?;
             let begun = Instant::now();
-            // The store frees disk space by itself. This only deletes the rows that compaction has
-            // marked.
             self.node
                 .store
                 .compaction
                 .wait_until_removed(self.tenant, self.tenant.compacted())
                 .await;
+            match self.node.store.defragmentations.run(self.tenant.id).await {
+                Some(true) => {}
+                Some(false) => {
+                    return Err(Status::data_loss(
+                        "etcdserver: cannot defragment: this member's store is damaged",
+                    ));
+                }
+                None => return Err(Status::unavailable("etcdserver: server stopped")),
+            }
             self.node.store.metrics.defragmented(begun.elapsed());
             // Defragment responses carry no header (docs/internals/etcd-behaviour.md §1.3).
             Ok(pb::DefragmentResponse { header: None })

@@ -267,7 +267,6 @@ impl Disk {
         if !self.is_held_by(holder) {
             return Err(PersistError::Stopped {
                 path: place(),
-                no_space: false,
                 reason: CRASHED.to_owned(),
             });
         }
@@ -344,7 +343,7 @@ impl MemoryEngine {
         self.contents.read().rows.get(&(tenant, revision)).cloned()
     }
 
-    pub(super) fn contents(&self) -> Arc<Contents> {
+    pub(in crate::backend) fn contents(&self) -> Arc<Contents> {
         Arc::clone(&self.contents.read())
     }
 
@@ -379,7 +378,6 @@ impl MemoryEngine {
             }
             return Err(PersistError::Stopped {
                 path: place(),
-                no_space: false,
                 reason: "injected sync failure".to_owned(),
             });
         }

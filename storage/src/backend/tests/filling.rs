@@ -1,8 +1,7 @@
-//! The tables that a received snapshot is written to.
+//! The segments that a received snapshot is written to.
 
 use super::*;
 use crate::snapshot::SnapshotReader;
-use ::fjall::AbstractTree;
 
 /// Rows of each tenant, some 20 MB in all.
 const LAST: i64 = 2_500;
@@ -39,28 +38,6 @@ fn filled(ground: &Ground, last: i64) -> Store {
 }
 
 #[test]
-fn received_rows_go_straight_to_tables() {
-    for (last, tables) in [(20, 1..2), (LAST, 2..9)] {
-        let ground = Ground::Directory(tempfile::tempdir().unwrap());
-        let store = filled(&ground, last);
-        let rows = &fjall(&store).rows;
-        let count = rows.tree.table_count();
-        assert!(tables.contains(&count), "{count} tables");
-        assert!(rows.tree.active_memtable().is_empty());
-        assert_eq!(rows.sealed_memtable_count(), 0);
-        assert!(bulk::newest_table(rows.path()).is_some());
-        for t in 0..TENANTS {
-            let expected: Vec<Row> = (1..=last).map(|main| large(t, main)).collect();
-            assert!(rows_of(&store, t) == expected, "tenant {t}");
-        }
-        // From now on the journal is used again.
-        store.stage(at(9_000), vec![put(T1, last + 1)]);
-        store.persist().unwrap();
-        assert!(!rows.tree.active_memtable().is_empty());
-    }
-}
-
-#[test]
 fn what_becomes_of_received_rows_outlives_restarts() {
     let ground = Ground::Directory(tempfile::tempdir().unwrap());
     let store = filled(&ground, LAST);
@@ -88,8 +65,8 @@ fn what_becomes_of_received_rows_outlives_restarts() {
         let (store, opened) = ground.open();
         assert_eq!(opened.applied, at(20_000));
         check(&store);
-        // Also once the tables are merged.
-        fjall(&store).rows.major_compact().unwrap();
+        // Also once the segments are rewritten.
+        assert_eq!(defragment(&store, T2), Reclaimed::Done);
         check(&store);
     }
 }

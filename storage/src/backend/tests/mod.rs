@@ -1,17 +1,15 @@
 //! Tests of the store's public interface.
 
 mod damage;
-mod direct;
 mod filling;
 mod memory;
 mod reclaiming;
-mod reopening;
 mod replacing;
 mod threads;
 
 use super::*;
 use crate::types::{LogPosition, Revision};
-use keys::{FORMAT_KEY, row_key};
+use std::collections::BTreeMap;
 
 pub(super) const T1: TenantId = TenantId(1);
 pub(super) const T2: TenantId = TenantId(2);
@@ -42,18 +40,24 @@ impl Ground {
     }
 }
 
-pub(super) fn fjall(store: &Store) -> Arc<engine::FjallEngine> {
-    match store.staged.engine() {
-        Engine::Fjall(engine) => engine,
-        Engine::Memory(_) | Engine::Closed { .. } => panic!("not fjall"),
-    }
+pub(super) fn sync(store: &Store) {
+    store.persist().unwrap();
+    store.checkpoint().unwrap();
+}
+
+/// Makes all steps, and a checkpoint.
+pub(super) fn defragment(store: &Store, tenant: TenantId) -> Reclaimed {
+    let mut job = Defragmentation::new(tenant);
+    store.persist().unwrap();
+    while store.defragment(&mut job).unwrap() == Reclaimed::Step {}
+    store.checkpoint().unwrap();
+    store.defragment(&mut job).unwrap()
 }
 
 pub(super) fn small() -> StoreOptions {
     StoreOptions {
         cache_bytes: 1 << 20,
-        block_cache_bytes: 1 << 20,
-        memtable_bytes: 1 << 20,
+        segment_bytes: 16 << 10,
         max_batch_bytes: 64 << 10,
         reserve_bytes: Some(0),
         ..StoreOptions::default()
@@ -273,35 +277,14 @@ fn positions_advance_without_changes() {
         assert_eq!(store.staged_position(), at(5));
         assert_eq!(store.persist().unwrap().position, at(5));
         assert_eq!(store.persist().unwrap().rows, 0);
+        store.checkpoint().unwrap();
         drop(store);
         assert_eq!(ground.open().1.applied, at(5));
     }
 }
 
 #[test]
-fn a_record_that_is_no_row_is_an_error_that_names_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let (store, _) = Store::open(&dir.path().join("s"), small()).unwrap();
-    stage(&store, 2..=4);
-    store.persist().unwrap();
-    let bad = rev(7);
-    fjall(&store).rows.insert(row_key(T1, bad), [9, 9]).unwrap();
-    let error = store.get(T1, bad).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "row 7/0 of tenant 1 is damaged: unknown record version"
-    );
-    assert_eq!(store.scan(T1, rev(0), 6).filter(Result::is_ok).count(), 3);
-    let all: Vec<bool> = store
-        .scan(T1, rev(0), i64::MAX)
-        .map(|r| r.is_ok())
-        .collect();
-    assert_eq!(all, [true, true, true, false]);
-    assert!(store.row_headers(T1).any(|h| h.is_err()));
-}
-
-#[test]
-fn a_second_opener_and_a_newer_format_are_refused() {
+fn a_second_opener_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s");
     let (store, _) = Store::open(&path, small()).unwrap();
@@ -309,19 +292,7 @@ fn a_second_opener_and_a_newer_format_are_refused() {
         Store::open(&path, small()),
         Err(OpenError::Locked { .. })
     ));
-    fjall(&store)
-        .meta
-        .insert(FORMAT_KEY, 3u32.to_be_bytes())
-        .unwrap();
     drop(store);
-    assert!(matches!(
-        Store::open(&path, small()),
-        Err(OpenError::NewerFormat {
-            found: 3,
-            supported: 1,
-            ..
-        })
-    ));
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn a_snapshot_takes_the_place_of_everything() {
         assert_eq!(before.meta(b"").unwrap().len(), 1);
         if let Ground::Directory(dir) = &ground {
             let dir = dir.path().join("deep").join("store");
-            assert!(dir.join("fjall").exists());
+            assert!(dir.join("generation-0").exists());
             drop(before);
             store.persist().unwrap();
             assert_eq!(entries(&dir), ["current", "generation-1", "store.lock"]);
@@ -146,7 +146,7 @@ fn what_was_received_but_not_installed_is_removed() {
     for ground in Ground::both() {
         let (store, _) = ground.open();
         stage(&store, 2..=40);
-        store.persist().unwrap();
+        sync(&store);
         let stream = stream(1000, 5);
         let mut half = store.incoming(Some(CLUSTER)).unwrap();
         half.push(&stream[0]).unwrap();
@@ -161,7 +161,7 @@ fn what_was_received_but_not_installed_is_removed() {
                 let (copy, opened) = Store::open(&killed, small()).unwrap();
                 assert_eq!((opened.applied, opened.installed), (at(40), false));
                 check(&copy, 40);
-                let left = ["fjall", "store.lock", "store.mark", "store.mark.new"];
+                let left = ["current", "generation-0", "store.lock"];
                 assert_eq!(entries(&killed), left);
                 drop((half, whole));
                 assert_eq!(entries(&dir), left);
@@ -184,7 +184,7 @@ fn a_kill_at_any_point_of_the_switch_leaves_the_old_or_the_new() {
     let live = dir.path().join("live");
     let (store, _) = Store::open(&live, small()).unwrap();
     stage(&store, 2..=40);
-    store.persist().unwrap();
+    sync(&store);
     let incoming = receive(&store, &stream(30, 5));
     let killed = |name: &str| {
         let copy = dir.path().join(name);
@@ -198,14 +198,13 @@ fn a_kill_at_any_point_of_the_switch_leaves_the_old_or_the_new() {
     store.install(incoming).unwrap();
     let after = killed("after");
     let half_removed = killed("half removed");
-    fs::remove_file(half_removed.join("fjall/0.jnl")).unwrap();
-    fs::remove_file(half_removed.join("store.mark")).unwrap();
+    fs::remove_file(half_removed.join("generation-0/catalog/current")).unwrap();
     let without_lock = killed("without lock");
     fs::remove_file(without_lock.join("store.lock")).unwrap();
     drop(reading);
     store.persist().unwrap();
     let removed = killed("removed");
-    assert!(!removed.join("fjall").exists());
+    assert!(!removed.join("generation-0").exists());
     for old in [before, half_written] {
         let (store, opened) = Store::open(&old, small()).unwrap();
         assert_eq!((opened.applied, opened.installed), (at(40), false));
@@ -235,15 +234,14 @@ fn installed_contents_lose_a_torn_tail_and_nothing_before_the_checkpoint() {
     store.persist().unwrap();
     let torn = dir.path().join("torn");
     image(&live, &torn);
-    let journal = torn.join("generation-1/fjall/0.jnl");
-    let mut bytes = fs::read(&journal).unwrap();
+    let rows = torn.join("generation-1/segments/1-0.rows");
+    let mut bytes = fs::read(&rows).unwrap();
     let end = bytes.iter().rposition(|&b| b != 0).unwrap();
     bytes[end - 10..].fill(0x55);
-    fs::write(&journal, bytes).unwrap();
+    fs::write(&rows, bytes).unwrap();
     let (copy, opened) = Store::open(&torn, small()).unwrap();
     assert_eq!(opened.applied, at(1005));
     assert!(opened.installed);
-    assert_eq!(opened.recovered.unwrap().journal, journal);
     check_tagged(&copy, 30, 5);
 }
 
@@ -304,6 +302,7 @@ fn a_switch_that_fails_leaves_the_old_contents() {
 
     // The target is a directory that cannot be replaced, so the rename fails. It is then unknown
     // whether the switch is on disk.
+    fs::remove_file(dir.join("current")).unwrap();
     fs::create_dir(dir.join("current")).unwrap();
     let failed = store.install(receive(&store, &stream(30, 5)));
     assert!(matches!(failed, Err(ReplaceError::Unknown { .. })));
@@ -314,7 +313,7 @@ fn a_switch_that_fails_leaves_the_old_contents() {
         store.checkpoint(),
         Err(PersistError::Stopped { .. })
     ));
-    assert!(dir.join("generation-2").exists() && dir.join("fjall").exists());
+    assert!(dir.join("generation-2").exists() && dir.join("generation-0").exists());
 }
 
 #[test]
@@ -447,7 +446,7 @@ fn a_power_cut_takes_nothing_of_what_was_installed() {
     let memory = MemoryStore::default();
     let (store, _) = Store::in_memory(&memory, small()).unwrap();
     stage(&store, 2..=40);
-    store.persist().unwrap();
+    sync(&store);
     store.install(receive(&store, &stream(30, 5))).unwrap();
     store.stage(at(1006), vec![Change::PutRow(T1, tagged(31, 5))]);
     store.persist().unwrap();

@@ -15,7 +15,6 @@ fn scan_while_rows_move(ground: &Ground) {
     let options = StoreOptions {
         cache_bytes: 32 << 10,
         max_batch_bytes: 8 << 10,
-        memtable_bytes: 256 << 10,
         ..small()
     };
     let (store, _) = ground.try_open(options).unwrap();

@@ -143,7 +143,6 @@ impl Machine {
         *tenants.members.write() = Arc::new(state.members);
         tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
         self.given_up = state.given_up;
-        tenants.purged.lock().replace(state.purged);
         let mut registry = state.registry;
         registry.replaces(&tenants.registry());
         let mut gone: Vec<TenantId> = tenants.by_id.read().keys().copied().collect();
@@ -170,6 +169,10 @@ impl Machine {
                 }
             }
         }
+        tenants
+            .purged
+            .lock()
+            .replace([&state.purged[..], &gone].concat(), &registry);
         for id in gone {
             let Some(tenant) = tenants.by_id.write().remove(&id) else {
                 continue;

@@ -73,7 +73,7 @@ impl Machine {
         }
         tenants.share_lease_ownership();
         *tenants.registry.write() = registry;
-        tenants.purged.lock().replace(purged);
+        tenants.purged.lock().replace(purged, &tenants.registry());
         let given_up = stored_given_up(&view)?;
         // The view would keep staged changes in memory.
         drop(view);

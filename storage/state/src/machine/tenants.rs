@@ -139,13 +139,9 @@ impl Machine {
             // It was found in another store.
             return;
         }
-        if found.changes.is_empty() {
-            purged.next.remove(&found.tenant);
-        } else {
-            purged.next.insert(found.tenant, found.next);
-            drop(purged);
-            self.tenants.store.stage(self.position, found.changes);
-        }
+        // Under the lock, so that the tenant always counts as pending in one of the two places.
+        self.tenants.store.stage(self.position, found.changes);
+        purged.ids.remove(&found.tenant);
     }
 }
 

@@ -51,6 +51,7 @@ impl Group {
             let (store, _) = Store::open(dir.path(), StoreOptions::default()).unwrap();
             store.stage(LogPosition { index: 1, term: 1 }, changes.to_vec());
             store.persist().unwrap();
+            store.checkpoint().unwrap();
         }
         let machine = Some(open(dir.path(), founding)?);
         let term = 1;
@@ -91,6 +92,7 @@ impl Group {
     /// Ends the process with everything in the store, and starts it again.
     pub(crate) fn restart(&mut self, founding: &[Member]) {
         self.machine().tenants().store().persist().unwrap();
+        self.machine().tenants().store().checkpoint().unwrap();
         self.machine = None;
         self.machine = Some(open(self.dir.path(), founding).unwrap());
     }

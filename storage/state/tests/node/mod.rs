@@ -55,6 +55,7 @@ impl Node {
         let (store, _) = Store::open(dir.path(), store_options()).unwrap();
         store.stage(LogPosition::default(), vec![tenant_record(TENANTS[1])]);
         store.persist().unwrap();
+        store.checkpoint().unwrap();
         drop(store);
         let mut node = Node {
             dir,
@@ -109,10 +110,11 @@ impl Node {
 
     /// The process ends; what was not persisted is replayed from the log, with the same answers.
     pub(crate) fn restart(&mut self) {
-        self.machine = None;
+        if let Some(machine) = self.machine.take() {
+            machine.tenants().store().checkpoint().unwrap();
+        }
         self.undropped.clear();
         let (store, opened) = Store::open(self.dir.path(), store_options()).unwrap();
-        assert_eq!(opened.recovered, None);
         let store = Arc::new(store);
         let mut machine = Machine::restore(
             store,

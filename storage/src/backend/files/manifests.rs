@@ -1,17 +1,13 @@
-//! Checks fjall's lists of tables, and the tables' own lists of sections, before fjall reads them.
-//! fjall trusts these lists: it would panic on a damaged one, and restart a keyspace whose list is
-//! missing. The content of the sections has checksums that fjall does verify.
+//! Checks the catalog's list of tables, and the tables' own lists of sections, before lsm-tree reads
+//! them. It would panic on a damaged list, and begin a new tree if the list is missing. The content
+//! of the sections has checksums that it does verify.
 //!
-//! `keyspaces/<n>/current` is `version u64 | xxh3 of the list u128 | 0`, all little-endian; the
-//! list is `keyspaces/<n>/v<version>`. Its section `tables` is `levels u8`, for each `runs u8`, for
-//! each `tables u32`, for each `number u64 | 0 | xxh3 u128 | sequence u64`. A table,
-//! `keyspaces/<n>/tables/<m>`, ends with its sections and `"SFA!" | 1 | 0 | xxh3 of the sections
-//! u128 | their offset u64 | their length u64`.
+//! `current` is `version u64 | xxh3 of the list u128 | 0`, all little-endian; the list is
+//! `v<version>`. Its section `tables` is `levels u8`, for each `runs u8`, for each `tables u32`, for
+//! each `number u64 | 0 | xxh3 u128 | sequence u64`. A table, `tables/<number>`, ends with its
+//! sections and `"SFA!" | 1 | 0 | xxh3 of the sections u128 | their offset u64 | their length u64`.
 
-use super::{
-    errors::OpenError,
-    open::{Failure, damaged},
-};
+use crate::backend::errors::OpenError;
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom},
@@ -19,55 +15,36 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-const KEYSPACES_DIR: &str = "keyspaces";
-const CURRENT_FILE: &str = "current";
-/// fjall's own keyspace, the rows, and the small records.
-const KEYSPACES: usize = 3;
+pub(super) const CURRENT_FILE: &str = "current";
 pub(super) const TABLES_DIR: &str = "tables";
 const TRAILER_BYTES: u64 = 38;
 const TRAILER_MAGIC: &[u8; 6] = b"SFA!\x01\x00";
 /// A table has some ten sections with short names.
 const SECTIONS_BYTES_MAX: u64 = 64 << 10;
 
-pub(super) fn check_manifests(engine_dir: &Path) -> Result<(), Failure> {
-    let dir = engine_dir.join(KEYSPACES_DIR);
-    let entries = std::fs::read_dir(&dir)
-        .and_then(Iterator::collect::<io::Result<Vec<_>>>)
-        .map_err(|e| unreadable(&dir, e))?;
-    let mut found = 0;
-    for entry in entries {
-        let path = entry.path();
-        if path.is_dir() {
-            check_keyspace(&path)?;
-            found += 1;
-        }
-    }
-    if found < KEYSPACES {
-        return Err(damaged(
-            &dir,
-            format!("holds {found} of {KEYSPACES} keyspaces"),
-        ));
-    }
-    Ok(())
-}
-
-fn check_keyspace(keyspace: &Path) -> Result<(), Failure> {
-    let current = keyspace.join(CURRENT_FILE);
-    let bytes = std::fs::read(&current).map_err(|e| unreadable(&current, e))?;
+pub(super) fn check_manifest(catalog: &Path) -> Result<(), OpenError> {
+    let current = catalog.join(CURRENT_FILE);
+    let bytes = std::fs::read(&current).map_err(|e| OpenError::unreadable(&current, e))?;
     let (version, checksum) =
-        parse_current(&bytes).ok_or_else(|| damaged(&current, "is malformed"))?;
-    let manifest = keyspace.join(format!("v{version}"));
-    let bytes = std::fs::read(&manifest).map_err(|e| unreadable(&manifest, e))?;
+        parse_current(&bytes).ok_or_else(|| OpenError::damaged(&current, "is malformed"))?;
+    let manifest = catalog.join(format!("v{version}"));
+    let bytes = std::fs::read(&manifest).map_err(|e| OpenError::unreadable(&manifest, e))?;
     if xxh3_128(&bytes) != checksum {
-        return Err(damaged(&manifest, "does not match its checksum"));
+        return Err(OpenError::damaged(&manifest, "does not match its checksum"));
     }
-    let tables = tables(&bytes).ok_or_else(|| damaged(&manifest, "has no valid list of tables"))?;
+    let tables = tables(&bytes)
+        .ok_or_else(|| OpenError::damaged(&manifest, "has no valid list of tables"))?;
     for table in tables {
-        let path = keyspace.join(TABLES_DIR).join(table.to_string());
+        let path = catalog.join(TABLES_DIR).join(table.to_string());
         match has_sections(&path) {
             Ok(true) => {}
-            Ok(false) => return Err(damaged(&path, "has no valid list of its sections")),
-            Err(e) => return Err(unreadable(&path, e)),
+            Ok(false) => {
+                return Err(OpenError::damaged(
+                    &path,
+                    "has no valid list of its sections",
+                ));
+            }
+            Err(e) => return Err(OpenError::unreadable(&path, e)),
         }
     }
     Ok(())
@@ -126,11 +103,4 @@ fn parse_current(mut bytes: &[u8]) -> Option<(u64, u128)> {
     let version = u64::from_le_bytes(take(&mut bytes)?);
     let checksum = u128::from_le_bytes(take(&mut bytes)?);
     (bytes == [0]).then_some((version, checksum))
-}
-
-fn unreadable(path: &Path, error: io::Error) -> Failure {
-    match error.kind() {
-        io::ErrorKind::NotFound => damaged(path, "is missing"),
-        _ => OpenError::io(path)(error).into(),
-    }
 }

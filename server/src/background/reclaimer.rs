@@ -1,0 +1,118 @@
+//! Paces the steps in which the persister thread frees the store's space, and reports erasures.
+
+use holdfast_node::Node;
+use holdfast_node::store::defragmentation::Callers;
+use holdfast_storage::TenantId;
+use holdfast_storage::backend::{Defragmentation, PersistError, Reclaimed, Store};
+use std::collections::{HashSet, VecDeque};
+use std::time::{Duration, Instant};
+
+/// Freeing a byte may need three to be copied. So reclaiming keeps up if it gets this multiple of
+/// the time that new rows take.
+const RECLAIM_FACTOR: u32 = 3;
+/// Work that a tenant can cause at will is followed by a pause of this multiple of its time.
+const PAUSE_FACTOR: u32 = 3;
+/// Minimum time between two early checkpoints.
+const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_millis(100);
+
+pub(super) struct Reclaimer {
+    /// Requests whose dropped rows may still be staged.
+    accepted: Vec<(TenantId, Callers)>,
+    /// Tenants take turns.
+    running: VecDeque<(Defragmentation, Callers)>,
+    /// The tenants in either.
+    tenants: HashSet<TenantId>,
+    defragment_at: Instant,
+    checkpoint_at: Instant,
+    /// Whether a step has had to wait since the last early checkpoint.
+    has_waited: bool,
+    has_reclaimed: bool,
+}
+
+impl Reclaimer {
+    pub(super) fn new() -> Reclaimer {
+        Reclaimer {
+            accepted: Vec::new(),
+            running: VecDeque::new(),
+            tenants: HashSet::new(),
+            defragment_at: Instant::now(),
+            checkpoint_at: Instant::now(),
+            has_waited: false,
+            has_reclaimed: false,
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.has_reclaimed || !self.running.is_empty()
+    }
+
+    /// Takes new requests, before the staged changes are persisted.
+    pub(super) fn accept(&mut self, node: &Node) {
+        let new = node
+            .store
+            .defragmentations
+            .take(|id| !self.tenants.contains(&id));
+        self.tenants.extend(new.iter().map(|(id, _)| id));
+        self.accepted.extend(new);
+    }
+
+    /// `persisted_in` is the time that the staged changes took; `None` if the disk was full.
+    pub(super) fn step(
+        &mut self,
+        store: &Store,
+        persisted_in: Option<Duration>,
+    ) -> Result<(), PersistError> {
+        let until = Instant::now() + persisted_in.unwrap_or_default() * RECLAIM_FACTOR;
+        loop {
+            self.has_reclaimed = store.reclaim()? == Reclaimed::Step;
+            if !self.has_reclaimed || Instant::now() >= until {
+                break;
+            }
+        }
+        if persisted_in.is_some() {
+            let begun = self
+                .accepted
+                .drain(..)
+                .map(|(id, callers)| (Defragmentation::new(id), callers));
+            self.running.extend(begun);
+        }
+        self.defragment(store)
+    }
+
+    fn defragment(&mut self, store: &Store) -> Result<(), PersistError> {
+        let begun = Instant::now();
+        if begun >= self.defragment_at
+            && let Some((mut job, callers)) = self.running.pop_front()
+        {
+            match store.defragment(&mut job)? {
+                ended @ (Reclaimed::Done | Reclaimed::Unreadable) => {
+                    self.tenants.remove(&job.tenant);
+                    callers.send_replace(Some(ended == Reclaimed::Done));
+                }
+                step => {
+                    self.has_waited |= step == Reclaimed::Waiting;
+                    self.running.push_back((job, callers));
+                }
+            }
+            self.defragment_at = Instant::now() + begun.elapsed() * PAUSE_FACTOR;
+        }
+        Ok(())
+    }
+
+    /// Whether to make a checkpoint before it is due. [`Reclaimer::checkpointed`] must follow.
+    pub(super) fn wants_checkpoint(&self, store: &Store) -> bool {
+        Instant::now() >= self.checkpoint_at && (self.has_waited || store.wants_checkpoint())
+    }
+
+    pub(super) fn checkpointed(&mut self, took: Duration) {
+        self.checkpoint_at = Instant::now() + (took * PAUSE_FACTOR).max(CHECKPOINT_PAUSE_MIN);
+        self.has_waited = false;
+    }
+}
+
+/// Logs the erasures that are finished.
+pub(super) fn report_erasures(node: &Node) {
+    for tenant in node.state.tenants.store().take_erased() {
+        tracing::info!(%tenant, "erased a removed tenant from the store's files");
+    }
+}

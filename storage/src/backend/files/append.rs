@@ -1,0 +1,120 @@
+//! Encodes the next rows of a segment.
+//!
+//! The file of headers is a sequence of `length u32 | block`. A block has, for each of some rows,
+//! `main i64 | sub u32 | length of the row's block u32 | length u32 | record without value`, all
+//! little endian.
+
+use super::{
+    block::{self, Place},
+    directory::Part,
+    segment::{Entry, ROWS_MAX, Segment, SegmentId},
+};
+use crate::{backend::record, types::Revision};
+use bytes::BufMut;
+use std::sync::Arc;
+
+/// The window of LZ4: longer blocks would not compress better.
+const HEADER_BLOCK_BYTES: usize = 64 << 10;
+
+/// Rows in memory that continue a segment.
+pub(super) struct Append {
+    pub(super) id: SegmentId,
+    /// The segment's rows before, and the lengths of its files.
+    rows_before: usize,
+    row_offset: u32,
+    header_offset: u32,
+    entries: Vec<Entry>,
+    rows: Vec<u8>,
+    headers: Vec<u8>,
+    /// Headers that are in no block yet.
+    open_block: Vec<u8>,
+}
+
+impl Append {
+    pub(super) fn to(segment: &Segment) -> Append {
+        Append {
+            id: *segment.id,
+            rows_before: segment.entries.len(),
+            row_offset: segment.row_bytes(),
+            header_offset: segment.header_bytes,
+            entries: Vec::new(),
+            rows: Vec::new(),
+            headers: Vec::new(),
+            open_block: Vec::new(),
+        }
+    }
+
+    /// Whether the segment takes no more rows after these.
+    pub(super) fn is_full(&self, segment_bytes: u64) -> bool {
+        self.rows_before + self.entries.len() >= ROWS_MAX
+            || u64::from(self.row_offset + self.header_offset) + self.bytes() >= segment_bytes
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        (self.rows.len() + self.headers.len()) as u64
+    }
+
+    /// Adds a row. Fails if `record` is invalid.
+    pub(super) fn push(&mut self, revision: Revision, record: &[u8]) -> Result<(), &'static str> {
+        let (header, start) = (record::without_value(record)?, self.rows.len());
+        block::encode(Place::Row(self.id.tenant, revision), record, &mut self.rows);
+        self.push_header(revision, header, self.rows.len() - start);
+        Ok(())
+    }
+
+    /// Adds a row of another segment. If its block is damaged, it stays so.
+    pub(super) fn push_block(&mut self, revision: Revision, header: &[u8], block: &[u8]) {
+        self.rows.extend_from_slice(block);
+        self.push_header(revision, header, block.len());
+    }
+
+    fn push_header(&mut self, revision: Revision, header: &[u8], block_bytes: usize) {
+        self.entries.push(Entry::new(
+            revision,
+            self.row_offset + self.rows.len() as u32,
+        ));
+        self.open_block.put_i64_le(revision.main);
+        self.open_block.put_u32_le(revision.sub);
+        self.open_block.put_u32_le(block_bytes as u32);
+        self.open_block.put_u32_le(header.len() as u32);
+        self.open_block.put_slice(header);
+        if self.open_block.len() >= HEADER_BLOCK_BYTES {
+            self.end_block();
+        }
+    }
+
+    /// Must follow the last row.
+    pub(super) fn end_block(&mut self) {
+        if self.open_block.is_empty() {
+            return;
+        }
+        let offset = self.header_offset + self.headers.len() as u32;
+        let (place, mut block) = (
+            Place::Headers(self.id.tenant, self.id.number, offset),
+            Vec::new(),
+        );
+        block::encode(place, &self.open_block, &mut block);
+        self.headers.put_u32_le(block.len() as u32);
+        self.headers.put_slice(&block);
+        self.open_block.clear();
+    }
+
+    /// What is to be written to each file, and at which offset.
+    pub(super) fn writes(&self) -> [(Part, u32, &[u8]); 2] {
+        [
+            (Part::Rows, self.row_offset, &self.rows),
+            (Part::Headers, self.header_offset, &self.headers),
+        ]
+    }
+
+    /// Makes the written rows a part of their segment.
+    pub(super) fn apply_to(&self, segment: &mut Segment) {
+        let entries = Arc::make_mut(&mut segment.entries);
+        // Doubling would leave a quarter of this memory unused.
+        if entries.spare_capacity_mut().len() < self.entries.len() {
+            entries.reserve_exact(self.entries.len().max(entries.len() / 8));
+        }
+        entries.extend_from_slice(&self.entries);
+        segment.header_bytes += self.headers.len() as u32;
+    }
+}

@@ -1,0 +1,228 @@
+//! Makes the written batches durable, and then removes the files that they have made needless.
+
+use super::{
+    catalog::{Catalog, Kind},
+    directory::Part,
+    segment::SegmentId,
+    writer::{Erasure, FileWriter, Obsolete},
+};
+use crate::{
+    backend::errors::PersistError,
+    disk::{Purpose, is_disk_full},
+    types::{LogPosition, TenantId},
+};
+use std::{collections::BTreeSet, io, ops::Range, panic::resume_unwind, sync::Arc, thread};
+
+/// The version of the formats of segments and catalog.
+pub(super) const FORMAT_VERSION: u32 = 1;
+/// Concurrent syncs share the commits of the file system's journal, and the device's latency.
+const SYNC_THREADS_MAX: usize = 8;
+const SYNCS_PER_THREAD_MIN: usize = 16;
+/// Changes of the catalog in memory, and obsolete segments, for which a checkpoint comes early.
+const BUFFERED_BYTES_MAX: u64 = 8 << 20;
+pub(super) const OBSOLETE_BYTES_MAX: u64 = 96 << 20;
+
+type Unsynced = ((SegmentId, Part), (Range<u32>, u32));
+
+pub(super) fn set_position(catalog: &mut Catalog, position: LogPosition) {
+    let (index, term) = (position.index.to_be_bytes(), position.term.to_be_bytes());
+    let record = [&FORMAT_VERSION.to_be_bytes()[..], &index, &term].concat();
+    catalog.set(Kind::Checkpoint, &[], Some(&record));
+}
+
+impl FileWriter {
+    /// Whether a checkpoint would free much memory or needed space, or continue an erasure.
+    pub(in crate::backend) fn wants_checkpoint(&self) -> bool {
+        let waiting = self
+            .obsolete
+            .iter()
+            .filter(|segment| segment.since > self.checkpointed.1);
+        let waiting_bytes: u64 = waiting.map(|segment| segment.bytes).sum();
+        self.catalog.buffered_bytes >= BUFFERED_BYTES_MAX
+            || (waiting_bytes > 0 && waiting_bytes >= OBSOLETE_BYTES_MAX.min(self.spare_bytes()))
+            || self.can_continue_erasure()
+    }
+
+    /// The free space beyond all reserves.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        let space = self.disk_space();
+        match self.is_full {
+            true => 0,
+            false => space.free.saturating_sub(space.reserve(Purpose::Optional)),
+        }
+    }
+
+    pub(in crate::backend) fn checkpoint(
+        &mut self,
+        position: LogPosition,
+    ) -> Result<(), PersistError> {
+        self.check_running()?;
+        if self.changed.is_empty()
+            && self.checkpointed == (position, self.catalog.now())
+            && !self.can_continue_erasure()
+        {
+            self.renew_ballast();
+            return Ok(());
+        }
+        if !self.changed.is_empty() {
+            // Also if the disk was full: a failed sync may have discarded the written pages.
+            self.sync_segments().map_err(|error| self.stop(error))?;
+            self.record_segments();
+        }
+        set_position(&mut self.catalog, position);
+        self.publish();
+        let oldest_view = self.catalog.oldest_view();
+        self.using_ballast(0, |writer| writer.catalog.flush())?;
+        self.checkpointed = (position, self.catalog.now());
+        self.remove_obsolete()?;
+        self.renew_ballast();
+        match self.merge_catalog(oldest_view) {
+            // The next checkpoint tries again.
+            Err(error) if is_disk_full(&error) => {}
+            merged => merged.map_err(|error| self.stop(error))?,
+        }
+        self.checkpointed.1 = self.catalog.now();
+        self.publish();
+        Ok(())
+    }
+
+    fn sync_segments(&mut self) -> io::Result<()> {
+        let files = Vec::from_iter(std::mem::take(&mut self.unsynced));
+        let directory = &self.engine.directory;
+        let sync = |files: &[Unsynced]| {
+            let mut files = files.iter().cloned();
+            files.try_for_each(|((id, part), (extent, crc))| directory.sync(id, part, extent, crc))
+        };
+        let mut shares = files.chunks(
+            files
+                .len()
+                .div_ceil(SYNC_THREADS_MAX)
+                .max(SYNCS_PER_THREAD_MIN),
+        );
+        thread::scope(|scope| {
+            let (own, mut others) = (shares.next().unwrap_or_default(), Vec::new());
+            for share in shares {
+                match thread::Builder::new().spawn_scoped(scope, || sync(share)) {
+                    Ok(other) => others.push(other),
+                    Err(_) => sync(share)?,
+                }
+            }
+            sync(own)?;
+            others
+                .into_iter()
+                .try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })?;
+        directory.sync_names()
+    }
+
+    fn record_segments(&mut self) {
+        let (changed, contents) = (
+            std::mem::take(&mut self.changed),
+            self.engine.contents.read(),
+        );
+        let tenants: BTreeSet<TenantId> = changed.iter().map(|id| id.tenant).collect();
+        let segments = tenants
+            .into_iter()
+            .flat_map(|tenant| contents.segments(tenant));
+        for segment in segments.filter(|segment| changed.contains(&segment.id)) {
+            let record = [
+                &segment.header_bytes.to_be_bytes()[..],
+                &segment.dropped.to_bytes(),
+            ]
+            .concat();
+            self.catalog
+                .set(Kind::Segment, &segment.id.key(), Some(&record));
+        }
+    }
+
+    /// Removes the segments that neither a reader nor the last checkpoint needs.
+    pub(super) fn remove_obsolete(&mut self) -> Result<(), PersistError> {
+        let is_unused = |segment: &mut Obsolete| {
+            segment.since <= self.checkpointed.1 && Arc::strong_count(&segment.id) == 1
+        };
+        let unused: Vec<_> = self.obsolete.extract_if(.., is_unused).collect();
+        if unused.is_empty() {
+            return Ok(());
+        }
+        let directory = &self.engine.directory;
+        let mut files = unused
+            .iter()
+            .flat_map(|segment| Part::BOTH.map(|part| (*segment.id, part)));
+        let removed = files.try_for_each(|(id, part)| directory.truncate(id, part, 0));
+        // A file system with a journal reuses the blocks only after a sync.
+        removed
+            .and_then(|()| directory.sync_names())
+            .map_err(|error| self.stop(error))?;
+        self.publish();
+        Ok(())
+    }
+
+    /// Allocates room for a checkpoint, and if the disk is not nearly full, for two segments.
+    pub(super) fn renew_ballast(&mut self) {
+        let for_checkpoint = self.checkpoint_ballast_bytes();
+        self.ballast.grow_to(for_checkpoint);
+        let bytes = for_checkpoint + self.total_bytes.min(2 * self.segment_bytes);
+        self.ballast.shrink_to(2 * bytes);
+        if self.disk_space().has_room(Purpose::Growth, bytes) {
+            self.ballast.grow_to(bytes);
+        }
+    }
+
+    /// Each step of an erasure waits for the views that are older than the previous step.
+    fn can_continue_erasure(&self) -> bool {
+        self.erasures.values().any(|erasure| match *erasure {
+            Erasure::Removed(at) => at <= self.catalog.oldest_view() && self.can_rewrite_catalog(),
+            Erasure::Merged(at) => at <= self.catalog.oldest_view(),
+            Erasure::Unlinked(_) => false,
+        })
+    }
+
+    fn can_rewrite_catalog(&self) -> bool {
+        self.disk_space()
+            .has_room(Purpose::Reclaim, self.catalog.disk_bytes())
+    }
+
+    /// Follows a flush, before which `oldest_view` was read.
+    fn merge_catalog(&mut self, oldest_view: u64) -> io::Result<()> {
+        self.catalog.merge_some()?;
+        let has_room = self.can_rewrite_catalog();
+        let is_due = |erasure: &Erasure| {
+            has_room && matches!(*erasure, Erasure::Removed(at) if at <= oldest_view)
+        };
+        if self.erasures.values().any(is_due) {
+            self.catalog.merge_all()?;
+        }
+        for erasure in self.erasures.values_mut() {
+            *erasure = match *erasure {
+                due if is_due(&due) => Erasure::Merged(self.catalog.now()),
+                Erasure::Merged(at) if at <= oldest_view => Erasure::Unlinked(at),
+                waiting => waiting,
+            };
+        }
+        Ok(())
+    }
+
+    /// The tenants whose erasure has begun, and was not reported.
+    pub(in crate::backend) fn erasures(&self) -> Vec<TenantId> {
+        self.erasures.keys().copied().collect()
+    }
+
+    /// The tenants that no file has data of any more.
+    pub(in crate::backend) fn take_erased(&mut self) -> Vec<TenantId> {
+        // Segments of any id count, because a rollback keeps a tenant's rows under another one.
+        let oldest = self
+            .obsolete
+            .first()
+            .map_or(u64::MAX, |segment| segment.since);
+        let mut erased = self.erasures();
+        erased
+            .retain(|tenant| matches!(self.erasures[tenant], Erasure::Unlinked(at) if at < oldest));
+        for tenant in &erased {
+            self.erasures.remove(tenant);
+            self.catalog
+                .set(Kind::Erasure, &tenant.0.to_be_bytes(), None);
+            self.publish();
+        }
+        erased
+    }
+}

@@ -1,0 +1,143 @@
+//! The folder of the segments, each of which is `<tenant>-<number>.rows` and `….headers`.
+
+use super::segment::SegmentId;
+use bytes::Bytes;
+use quick_cache::sync::Cache;
+use rustix::fs::{Advice, Mode, OFlags, fadvise, openat};
+use std::{
+    fs::File, io, num::NonZeroU64, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc,
+};
+
+/// Files of rows that stay open for readers.
+const OPEN_FILES_MAX: usize = 96;
+/// Write-back starts whenever a file has grown by this much. Otherwise a checkpoint would write
+/// many megabytes at once, and delay the syncs of the raft log.
+const WRITE_BACK_BYTES: u64 = 1 << 20;
+
+/// One of the two files of a segment.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Part {
+    /// A block for each row.
+    Rows,
+    /// The rows again without their values, so that a start need not read those.
+    Headers,
+}
+
+impl Part {
+    pub(super) const BOTH: [Part; 2] = [Part::Rows, Part::Headers];
+
+    pub(super) fn extension(self) -> &'static str {
+        match self {
+            Part::Rows => "rows",
+            Part::Headers => "headers",
+        }
+    }
+
+    fn file_name(self, id: SegmentId) -> String {
+        format!("{}-{}.{}", id.tenant.0, id.number, self.extension())
+    }
+}
+
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    handle: File,
+    open_files: Cache<u64, Arc<File>>,
+}
+
+impl Directory {
+    pub(super) fn open(path: PathBuf) -> io::Result<Directory> {
+        Ok(Directory {
+            handle: File::open(&path)?,
+            path,
+            open_files: Cache::new(OPEN_FILES_MAX),
+        })
+    }
+
+    pub(super) fn path_of(&self, id: SegmentId, part: Part) -> PathBuf {
+        self.path.join(part.file_name(id))
+    }
+
+    fn file(&self, id: SegmentId, part: Part, flags: OFlags) -> io::Result<File> {
+        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        Ok(openat(&self.handle, part.file_name(id), flags, mode)?.into())
+    }
+
+    pub(super) fn read(&self, id: SegmentId, part: Part, extent: Range<u32>) -> io::Result<Bytes> {
+        let open = || self.file(id, part, OFlags::RDONLY).map(Arc::new);
+        let file = match part {
+            Part::Rows => self.open_files.get_or_insert_with(&id.number, open)?,
+            Part::Headers => open()?,
+        };
+        let mut bytes = vec![0; extent.len()];
+        file.read_exact_at(&mut bytes, extent.start.into())?;
+        Ok(bytes.into())
+    }
+
+    /// Writes without a sync. At offset 0, it creates the file.
+    pub(super) fn write(
+        &self,
+        id: SegmentId,
+        part: Part,
+        offset: u32,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        let file = match offset {
+            0 => self.file(id, part, OFlags::WRONLY | OFlags::CREATE)?,
+            _ => self.file(id, part, OFlags::WRONLY)?,
+        };
+        let mut offset = u64::from(offset);
+        for piece in bytes.chunks(WRITE_BACK_BYTES as usize) {
+            file.write_all_at(piece, offset)?;
+            let step = offset - offset % WRITE_BACK_BYTES;
+            offset += piece.len() as u64;
+            if offset >= step + WRITE_BACK_BYTES {
+                // On dirty pages, this advice starts the write-back and leaves them in memory. If
+                // it fails, the sync writes them.
+                let _ = fadvise(
+                    &file,
+                    step,
+                    NonZeroU64::new(WRITE_BACK_BYTES),
+                    Advice::DontNeed,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Syncs a file, and compares what was written with its CRC-32C. The file was closed meanwhile,
+    /// so the kernel may have forgotten a failed write-back together with the file's pages.
+    pub(super) fn sync(
+        &self,
+        id: SegmentId,
+        part: Part,
+        extent: Range<u32>,
+        crc: u32,
+    ) -> io::Result<()> {
+        const PIECE_BYTES: usize = 256 << 10;
+        let file = self.file(id, part, OFlags::RDWR)?;
+        file.sync_data()?;
+        let (mut piece, mut found) = (vec![0; extent.len().min(PIECE_BYTES)], 0);
+        for offset in extent.clone().step_by(PIECE_BYTES) {
+            piece.truncate((extent.end - offset) as usize);
+            file.read_exact_at(&mut piece, offset.into())?;
+            found = crc32c::crc32c_append(found, &piece);
+        }
+        match found == crc {
+            true => Ok(()),
+            false => Err(io::Error::other("the disk has lost a write")),
+        }
+    }
+
+    pub(super) fn sync_names(&self) -> io::Result<()> {
+        self.handle.sync_all()
+    }
+
+    /// Cuts a file. At length 0, it removes it.
+    pub(super) fn truncate(&self, id: SegmentId, part: Part, length: u32) -> io::Result<()> {
+        if length > 0 {
+            return self.file(id, part, OFlags::WRONLY)?.set_len(length.into());
+        }
+        self.open_files.remove(&id.number);
+        holdfast_files::remove_if_exists(&self.path_of(id, part))
+    }
+}

@@ -1,0 +1,250 @@
+//! Opens the files as of their last checkpoint. It reads the catalog and the headers, but no values.
+
+use super::{
+    ballast::Ballast,
+    catalog::{Catalog, CatalogView, Kind},
+    checkpoint::{FORMAT_VERSION, set_position},
+    contents::{Contents, FileEngine},
+    directory::{Directory, Part},
+    manifests::check_manifest,
+    read::{Headers, invalid},
+    segment::{Entry, Segment, SegmentId},
+    writer::{Erasure, FileWriter},
+};
+use crate::{
+    backend::{StoreOptions, anchor::Anchor, errors::OpenError},
+    disk::Purpose,
+    types::{LogPosition, TenantId},
+};
+use bit_vec::BitVec;
+use bytes::{Buf, Bytes};
+use holdfast_files::sync_dir;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fs, io,
+    path::Path,
+    sync::Arc,
+};
+
+const CATALOG_DIR: &str = "catalog";
+const SEGMENTS_DIR: &str = "segments";
+const BALLAST_FILE: &str = "ballast";
+
+/// Creates and syncs the files of an empty store.
+pub(in crate::backend) fn create(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path.join(SEGMENTS_DIR))?;
+    let mut catalog = Catalog::open(&path.join(CATALOG_DIR))?;
+    set_position(&mut catalog, LogPosition::default());
+    catalog.flush()?;
+    sync_dir(path)
+}
+
+/// Returns the writer and the applied position. It needs no free space, and changes no segment
+/// unless it has found all of them.
+pub(in crate::backend) fn open(
+    path: &Path,
+    generation: u64,
+    options: &StoreOptions,
+    anchor: &Arc<Anchor>,
+) -> Result<(FileWriter, LogPosition), OpenError> {
+    let (catalog_path, segments_path) = (path.join(CATALOG_DIR), path.join(SEGMENTS_DIR));
+    let in_catalog = |error| OpenError::unreadable(&catalog_path, error);
+    check_manifest(&catalog_path)?;
+    // The last process may have ended before it synced the checkpoint that is visible now.
+    sync_dir(&catalog_path).map_err(in_catalog)?;
+    let mut catalog = Catalog::open(&catalog_path).map_err(in_catalog)?;
+    let view = catalog.view();
+    let applied = read_position(&view)?;
+    let erasure = |mut key: Bytes| {
+        Ok((
+            TenantId(key.try_get_u32()?),
+            Erasure::Removed(catalog.now()),
+        ))
+    };
+    let erasures = view
+        .records(Kind::Erasure, &[])
+        .and_then(|all| all.into_keys().map(erasure).collect());
+    let erasures = erasures.map_err(in_catalog)?;
+    let directory = Directory::open(segments_path.clone());
+    let directory = directory.map_err(|error| OpenError::unreadable(&segments_path, error))?;
+    let segments = read_segments(&view, &directory)?;
+    discard_unsynced(&directory, &segments).map_err(OpenError::io(&segments_path))?;
+    let of_tenants = segments.chunk_by(|a, b| a.id.tenant == b.id.tenant);
+    let contents = Contents {
+        tenants: of_tenants
+            .map(|all| (all[0].id.tenant, Arc::new(all.to_vec())))
+            .collect(),
+        catalog: view,
+    };
+    let mut writer = FileWriter {
+        engine: Arc::new(FileEngine {
+            generation,
+            space: Default::default(),
+            contents: Arc::new(contents).into(),
+            path: path.to_owned(),
+            directory,
+            _anchor: Arc::clone(anchor),
+        }),
+        purpose: Purpose::Reclaim,
+        ballast: Ballast::open(path.join(BALLAST_FILE)),
+        segment_bytes: options.segment_bytes,
+        next_number: segments
+            .iter()
+            .map(|segment| segment.id.number + 1)
+            .max()
+            .unwrap_or(0),
+        total_bytes: segments.iter().map(Segment::bytes).sum(),
+        dropped_bytes: segments
+            .iter()
+            .map(|segment| u64::from(segment.dropped_bytes))
+            .sum(),
+        unsynced: BTreeMap::new(),
+        changed: BTreeSet::new(),
+        obsolete: Vec::new(),
+        unreadable: BTreeSet::new(),
+        erasures,
+        checkpointed: (applied, catalog.now()),
+        catalog,
+        is_full: false,
+        stopped: None,
+    };
+    writer.renew_ballast();
+    writer.publish();
+    Ok((writer, applied))
+}
+
+fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
+    let path = catalog.path();
+    let records = catalog.records(Kind::Checkpoint, &[]);
+    let records = records.map_err(|error| OpenError::unreadable(path, error))?;
+    let mut record = records.into_values().next().unwrap_or_default();
+    match (
+        record.try_get_u32(),
+        record.try_get_u64(),
+        record.try_get_u64(),
+    ) {
+        (Ok(FORMAT_VERSION), Ok(index), Ok(term)) => Ok(LogPosition { index, term }),
+        (Ok(found), ..) if found > FORMAT_VERSION => Err(OpenError::NewerFormat {
+            path: path.to_owned(),
+            found,
+            supported: FORMAT_VERSION,
+        }),
+        _ => Err(OpenError::damaged(path, "has no valid checkpoint")),
+    }
+}
+
+/// All segments, in the order of tenants and revisions.
+fn read_segments(catalog: &CatalogView, directory: &Directory) -> Result<Vec<Segment>, OpenError> {
+    let records = catalog.records(Kind::Segment, &[]);
+    let mut segments = Vec::new();
+    for (key, mut record) in
+        records.map_err(|error| OpenError::unreadable(catalog.path(), error))?
+    {
+        let (Some(id), Ok(header_bytes)) = (SegmentId::of_key(&key), record.try_get_u32()) else {
+            return Err(OpenError::damaged(
+                catalog.path(),
+                "has an invalid record of a segment",
+            ));
+        };
+        let mut segment = Segment {
+            header_bytes,
+            ..Segment::empty(id)
+        };
+        check_length(&directory.path_of(id, Part::Headers), header_bytes)?;
+        read_entries(directory, &mut segment, &BitVec::from_bytes(&record))
+            .map_err(|error| OpenError::unreadable(&directory.path_of(id, Part::Headers), error))?;
+        check_length(&directory.path_of(id, Part::Rows), segment.row_bytes())?;
+        segments.push(segment);
+    }
+    segments.sort_by_key(|segment| (segment.id.tenant, segment.first()));
+    match segments.is_sorted_by(|a, b| (a.id.tenant, a.last()) < (b.id.tenant, b.first())) {
+        true => Ok(segments),
+        false => Err(OpenError::damaged(
+            catalog.path(),
+            "has segments that overlap",
+        )),
+    }
+}
+
+fn check_length(path: &Path, synced: u32) -> Result<(), OpenError> {
+    match path
+        .metadata()
+        .map_err(|error| OpenError::unreadable(path, error))?
+        .len()
+    {
+        found if found >= synced.into() => Ok(()),
+        found => Err(OpenError::damaged(
+            path,
+            format!("ends at offset {found}, but {synced} bytes were synced"),
+        )),
+    }
+}
+
+fn read_entries(directory: &Directory, segment: &mut Segment, dropped: &BitVec) -> io::Result<()> {
+    let (mut headers, mut entries, mut end) =
+        (Headers::read(directory, segment)?, Vec::new(), 0u32);
+    while !headers.is_at_end() {
+        let header = headers.take()?;
+        let is_next = entries.last().map(Entry::revision) < Some(header.revision);
+        end = (end.checked_add(header.block_bytes).filter(|_| is_next))
+            .ok_or_else(|| invalid("rows are out of order, or too long"))?;
+        entries.push(Entry::new(header.revision, end));
+    }
+    entries.shrink_to_fit();
+    segment.entries = Arc::new(entries);
+    for row in (0..segment.entries.len()).filter(|row| dropped.get(*row) == Some(true)) {
+        segment.drop_row(row);
+    }
+    match segment.dropped_bytes < end {
+        true => Ok(()),
+        false => Err(invalid("has no rows")),
+    }
+}
+
+/// Removes what was written after the checkpoint, and the segments that were obsolete at it.
+fn discard_unsynced(directory: &Directory, segments: &[Segment]) -> io::Result<()> {
+    let mut listed = HashMap::new();
+    for segment in segments {
+        for (part, length) in [
+            (Part::Rows, segment.row_bytes()),
+            (Part::Headers, segment.header_bytes),
+        ] {
+            listed.insert(
+                directory.path_of(*segment.id, part),
+                (*segment.id, part, length),
+            );
+        }
+    }
+    for file in fs::read_dir(&directory.path)? {
+        let path = file?.path();
+        match listed.get(&path) {
+            Some(&(id, part, length)) if path.metadata()?.len() > length.into() => {
+                directory.truncate(id, part, length)?
+            }
+            None if Part::BOTH
+                .iter()
+                .any(|part| path.extension() == Some(part.extension().as_ref())) =>
+            {
+                fs::remove_file(path)?
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_format_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut catalog = Catalog::open(dir.path()).unwrap();
+        catalog.set(Kind::Checkpoint, &[], Some(&3u32.to_be_bytes()));
+        assert!(matches!(
+            read_position(&catalog.view()),
+            Err(OpenError::NewerFormat { found: 3, .. })
+        ));
+    }
+}

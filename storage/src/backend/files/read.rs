@@ -1,0 +1,224 @@
+//! Reads rows and headers from segments.
+
+use super::{
+    block::{self, Place},
+    contents::FileEngine,
+    directory::{Directory, Part},
+    segment::{self, Segment, SegmentId},
+};
+use crate::{
+    backend::{anchor::shown, errors::ReadError},
+    types::{Revision, TenantId},
+};
+use bytes::{Buf, Bytes};
+use std::{io, ops::Range, sync::Arc};
+
+/// A scan reads this many bytes of rows at once.
+const SCAN_BYTES: u32 = 64 << 10;
+
+/// An element of a file of headers.
+pub(super) struct Header {
+    pub(super) revision: Revision,
+    pub(super) block_bytes: u32,
+    /// The row's record without its value.
+    pub(super) record: Bytes,
+}
+
+/// All headers of a segment, also those of dropped rows.
+pub(super) struct Headers {
+    id: SegmentId,
+    file_bytes: u32,
+    /// What remains of the file, and of its current block.
+    file: Bytes,
+    block: Bytes,
+}
+
+/// Takes `length u32 LE | bytes`.
+fn take_sized(input: &mut Bytes) -> io::Result<Bytes> {
+    match input.try_get_u32_le()? as usize {
+        length if length <= input.len() => Ok(input.split_to(length)),
+        _ => Err(invalid("a length exceeds the data")),
+    }
+}
+
+pub(super) fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+impl Headers {
+    pub(super) fn read(directory: &Directory, segment: &Segment) -> io::Result<Headers> {
+        Ok(Headers {
+            id: *segment.id,
+            file_bytes: segment.header_bytes,
+            file: directory.read(*segment.id, Part::Headers, 0..segment.header_bytes)?,
+            block: Bytes::new(),
+        })
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.file.is_empty() && self.block.is_empty()
+    }
+
+    /// The next header. It is an error if there is none.
+    pub(super) fn take(&mut self) -> io::Result<Header> {
+        if self.block.is_empty() {
+            let offset = self.file_bytes - self.file.len() as u32;
+            let place = Place::Headers(self.id.tenant, self.id.number, offset);
+            let block = take_sized(&mut self.file)
+                .and_then(|block| block::decode(place, &block).map_err(invalid));
+            self.block = block.map_err(|error| invalid(&format!("at offset {offset}: {error}")))?;
+        }
+        Ok(Header {
+            revision: Revision {
+                main: self.block.try_get_i64_le()?,
+                sub: self.block.try_get_u32_le()?,
+            },
+            block_bytes: self.block.try_get_u32_le()?,
+            record: take_sized(&mut self.block)?,
+        })
+    }
+
+    /// Skips to the header of a row, and returns its record.
+    pub(super) fn take_record(&mut self, revision: Revision) -> io::Result<Bytes> {
+        loop {
+            let header = self.take()?;
+            if header.revision == revision {
+                return Ok(header.record);
+            }
+        }
+    }
+}
+
+fn decode_row(tenant: TenantId, revision: Revision, block: &Bytes) -> Result<Bytes, ReadError> {
+    block::decode(Place::Row(tenant, revision), block).map_err(|reason| ReadError::Corrupt {
+        tenant,
+        revision,
+        reason,
+    })
+}
+
+impl FileEngine {
+    /// The record of a row.
+    pub(in crate::backend) fn get(
+        &self,
+        tenant: TenantId,
+        revision: Revision,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let contents = self.contents.read();
+        let segments = contents.segments(tenant);
+        let Some((at, row)) = segment::find(segments, revision) else {
+            return Ok(None);
+        };
+        let (id, extent) = (Arc::clone(&segments[at].id), segments[at].extent(row));
+        drop(contents);
+        decode_row(tenant, revision, &self.read_rows(*id, extent)?).map(Some)
+    }
+
+    fn read_rows(&self, id: SegmentId, extent: Range<u32>) -> Result<Bytes, ReadError> {
+        let read = self.directory.read(id, Part::Rows, extent);
+        read.map_err(|error| self.unreadable(id, Part::Rows, error))
+    }
+
+    fn unreadable(&self, id: SegmentId, part: Part, source: io::Error) -> ReadError {
+        ReadError::Io {
+            path: shown(&self.directory.path_of(id, part)),
+            source,
+        }
+    }
+}
+
+/// A tenant's rows between two revisions. It keeps only that tenant's files.
+pub(in crate::backend) struct SegmentScan {
+    engine: Arc<FileEngine>,
+    segments: Arc<Vec<Segment>>,
+    /// The next row, as from [`segment::seek`].
+    next: (usize, usize),
+    through: Revision,
+    /// What was read of the current segment: rows with their offset, or its headers.
+    rows: (u32, Bytes),
+    headers: Option<Headers>,
+}
+
+impl SegmentScan {
+    pub(in crate::backend) fn new(
+        engine: &Arc<FileEngine>,
+        contents: &super::Contents,
+        tenant: TenantId,
+        from: Revision,
+        through: Revision,
+    ) -> SegmentScan {
+        let segments = contents.tenants.get(&tenant).cloned().unwrap_or_default();
+        SegmentScan {
+            engine: Arc::clone(engine),
+            next: segment::seek(&segments, from).unwrap_or((segments.len(), 0)),
+            segments,
+            through,
+            rows: Default::default(),
+            headers: None,
+        }
+    }
+
+    /// The segment, entry and revision of the next row that is not dropped.
+    fn advance(&mut self) -> Option<(usize, usize, Revision)> {
+        loop {
+            let (at, row) = self.next;
+            let segment = self.segments.get(at)?;
+            let Some(entry) = segment.entries.get(row) else {
+                (self.next, self.rows, self.headers) = ((at + 1, 0), Default::default(), None);
+                continue;
+            };
+            if entry.revision() > self.through {
+                return None;
+            }
+            self.next.1 += 1;
+            if !segment.is_dropped(row) {
+                return Some((at, row, entry.revision()));
+            }
+        }
+    }
+
+    /// The next row's record.
+    pub(in crate::backend) fn next_row(&mut self) -> Result<Option<(Revision, Bytes)>, ReadError> {
+        let Some((at, row, revision)) = self.advance() else {
+            return Ok(None);
+        };
+        let segment = &self.segments[at];
+        let Range { start, end } = segment.extent(row);
+        if (end - self.rows.0) as usize > self.rows.1.len() {
+            let wanted = segment
+                .entries
+                .partition_point(|entry| entry.revision() <= self.through);
+            let ahead = start
+                .saturating_add(SCAN_BYTES)
+                .clamp(end, segment.extent(wanted - 1).end);
+            self.rows = (start, self.engine.read_rows(*segment.id, start..ahead)?);
+        }
+        let (offset, rows) = &self.rows;
+        let block = rows.slice((start - offset) as usize..(end - offset) as usize);
+        Ok(Some((
+            revision,
+            decode_row(segment.id.tenant, revision, &block)?,
+        )))
+    }
+
+    /// The next row's record without its value.
+    pub(in crate::backend) fn next_header(
+        &mut self,
+    ) -> Result<Option<(Revision, Bytes)>, ReadError> {
+        let Some((at, _, revision)) = self.advance() else {
+            return Ok(None);
+        };
+        let segment = &self.segments[at];
+        let unreadable = |error| self.engine.unreadable(*segment.id, Part::Headers, error);
+        let headers = match &mut self.headers {
+            Some(headers) => headers,
+            none => {
+                none.insert(Headers::read(&self.engine.directory, segment).map_err(unreadable)?)
+            }
+        };
+        Ok(Some((
+            revision,
+            headers.take_record(revision).map_err(unreadable)?,
+        )))
+    }
+}

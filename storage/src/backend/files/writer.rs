@@ -1,0 +1,321 @@
+//! Writes batches: appends their rows, marks dropped ones, and buffers their state records.
+
+use super::{
+    append::Append,
+    ballast::Ballast,
+    catalog::{Catalog, Kind},
+    contents::{FileEngine, StoreSpace},
+    directory::Part,
+    segment::{self, Segment, SegmentId},
+};
+use crate::{
+    backend::{
+        StoreOptions,
+        anchor::shown,
+        batch::{Batch, BatchRow},
+        errors::PersistError,
+    },
+    disk::{DiskSpace, Purpose, is_disk_full, space_at},
+    types::{LogPosition, Revision, TenantId},
+};
+use holdfast_threads::CpuYielder;
+use lsm_tree::SeqNo;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    ops::Range,
+    sync::Arc,
+};
+
+/// Rows that are marked as dropped while readers wait.
+const DROPS_AT_ONCE: usize = 256;
+
+/// A segment that new readers do not see any more.
+pub(super) struct Obsolete {
+    pub(super) id: Arc<SegmentId>,
+    pub(super) bytes: u64,
+    /// [`Catalog::now`] when its record had been removed.
+    pub(super) since: SeqNo,
+}
+
+/// How far the erasure of a tenant is, with [`Catalog::now`] after that step.
+#[derive(Clone, Copy)]
+pub(super) enum Erasure {
+    /// Its segments are obsolete, and its state records removed.
+    Removed(SeqNo),
+    /// The catalog's tables were rewritten without them.
+    Merged(SeqNo),
+    /// The tables from before that merge are removed.
+    Unlinked(SeqNo),
+}
+
+/// The only writer of its engine.
+pub(in crate::backend) struct FileWriter {
+    pub(in crate::backend) engine: Arc<FileEngine>,
+    /// Which reserve of the disk new rows must leave.
+    pub(in crate::backend) purpose: Purpose,
+    pub(super) catalog: Catalog,
+    pub(super) ballast: Ballast,
+    pub(super) segment_bytes: u64,
+    pub(super) next_number: u64,
+    /// The length of all segments in use, and the part of it that is dropped.
+    pub(super) total_bytes: u64,
+    pub(super) dropped_bytes: u64,
+    /// What was written to each file since its last sync, and the CRC-32C of that.
+    pub(super) unsynced: BTreeMap<(SegmentId, Part), (Range<u32>, u32)>,
+    /// Segments whose records in the catalog are out of date.
+    pub(super) changed: BTreeSet<SegmentId>,
+    pub(super) obsolete: Vec<Obsolete>,
+    /// Segments that could not be read for a copy.
+    pub(super) unreadable: BTreeSet<SegmentId>,
+    pub(super) erasures: BTreeMap<TenantId, Erasure>,
+    /// The position of the last checkpoint, and [`Catalog::now`] after it.
+    pub(super) checkpointed: (LogPosition, SeqNo),
+    /// Whether the last append found no room. A quota may end before the disk does.
+    pub(super) is_full: bool,
+    /// The first failure after which the contents of the files are unknown.
+    pub(super) stopped: Option<String>,
+}
+
+impl FileWriter {
+    /// After [`PersistError::NoSpace`], nothing has changed. Readers may see a part of the batch
+    /// early, but its staged changes hide that.
+    pub(in crate::backend) fn write(
+        &mut self,
+        batch: &Batch<'_>,
+        options: &StoreOptions,
+    ) -> Result<(), PersistError> {
+        let mut appends = Vec::new();
+        let mut yielder = CpuYielder::default();
+        for rows in batch.rows.chunk_by(|a, b| a.0 == b.0) {
+            self.encode(rows, &mut appends, &mut yielder)
+                .map_err(|reason| self.stop(reason))?;
+        }
+        if !appends.is_empty() {
+            let written = self.write_appends(&mut appends, options.reserve_bytes);
+            self.is_full = written.is_err();
+            written?;
+        }
+        for append in &appends {
+            self.engine.change(append.id.tenant, |segments| {
+                let last = segments.pop_if(|last| *last.id == append.id);
+                let mut last = last.unwrap_or_else(|| Segment::empty(append.id));
+                append.apply_to(&mut last);
+                segments.push(last);
+            });
+            if append.is_full(self.segment_bytes) {
+                self.sync_segment(append.id)?;
+            }
+        }
+        for of_tenant in batch.drops.chunk_by(|a, b| a.0 == b.0) {
+            of_tenant
+                .chunks(DROPS_AT_ONCE)
+                .for_each(|rows| self.drop_rows(rows));
+        }
+        for (key, value) in &batch.meta {
+            self.catalog.set(Kind::State, key, value.as_deref());
+        }
+        batch.erased.iter().for_each(|tenant| self.erase(*tenant));
+        self.publish();
+        Ok(())
+    }
+
+    /// Encodes some rows of one tenant.
+    fn encode(
+        &mut self,
+        rows: &[BatchRow],
+        appends: &mut Vec<Append>,
+        yielder: &mut CpuYielder,
+    ) -> Result<(), &'static str> {
+        let tenant = rows[0].0;
+        let tail = self.engine.contents.read().segments(tenant).last().cloned();
+        let mut last = tail.as_ref().and_then(Segment::last);
+        let segment_bytes = self.segment_bytes;
+        let mut open = tail
+            .as_ref()
+            .map(Append::to)
+            .filter(|open| !open.is_full(segment_bytes));
+        for (_, revision, record) in rows {
+            if last.replace(*revision) >= Some(*revision) {
+                return Err("a tenant's rows are not in revision order");
+            }
+            let append = open.get_or_insert_with(|| Append::to(&self.new_segment(tenant)));
+            append.push(*revision, record)?;
+            appends.extend(open.take_if(|open| open.is_full(segment_bytes)));
+            yielder.tick();
+        }
+        appends.extend(open);
+        Ok(())
+    }
+
+    pub(super) fn new_segment(&mut self, tenant: TenantId) -> Segment {
+        let number = self.next_number;
+        self.next_number += 1;
+        Segment::empty(SegmentId { tenant, number })
+    }
+
+    /// Writes all or nothing. The caller must then apply them to their segments.
+    pub(super) fn write_appends(
+        &mut self,
+        appends: &mut [Append],
+        reserve_bytes: Option<u64>,
+    ) -> Result<(), PersistError> {
+        appends.iter_mut().for_each(Append::end_block);
+        let bytes: u64 = appends.iter().map(Append::bytes).sum();
+        let writes = || {
+            appends
+                .iter()
+                .flat_map(|append| append.writes().map(|write| (append.id, write)))
+        };
+        self.using_ballast(self.checkpoint_ballast_bytes(), |writer| {
+            let (space, directory) = (writer.disk_space(), &writer.engine.directory);
+            let reserve = reserve_bytes.unwrap_or_else(|| space.reserve(writer.purpose));
+            if space.free < reserve.saturating_add(bytes) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            let written = writes().try_for_each(|(id, (part, offset, bytes))| {
+                directory.write(id, part, offset, bytes)
+            });
+            if written.is_err() {
+                writes()
+                    .try_for_each(|(id, (part, offset, _))| directory.truncate(id, part, offset))?;
+            }
+            written
+        })?;
+        for (id, (part, offset, bytes)) in writes() {
+            let (extent, crc) = self
+                .unsynced
+                .entry((id, part))
+                .or_insert((offset..offset, 0));
+            extent.end += bytes.len() as u32;
+            *crc = crc32c::crc32c_append(*crc, bytes);
+            self.changed.insert(id);
+        }
+        self.total_bytes += bytes;
+        Ok(())
+    }
+
+    /// Syncs a finished segment while its pages are still in memory.
+    pub(super) fn sync_segment(&mut self, id: SegmentId) -> Result<(), PersistError> {
+        for part in Part::BOTH {
+            if let Some((extent, crc)) = self.unsynced.remove(&(id, part)) {
+                let synced = self.engine.directory.sync(id, part, extent, crc);
+                synced.map_err(|error| self.stop(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks some rows of one tenant.
+    fn drop_rows(&mut self, rows: &[(TenantId, Revision)]) {
+        let mut emptied = Vec::new();
+        self.engine.change(rows[0].0, |segments| {
+            for (_, revision) in rows {
+                let Some((at, row)) = segment::find(segments, *revision) else {
+                    continue;
+                };
+                let segment = &mut segments[at];
+                self.dropped_bytes += u64::from(segment.drop_row(row));
+                self.changed.insert(*segment.id);
+                if segment.dropped_bytes == segment.row_bytes() {
+                    emptied.push(segments.remove(at));
+                }
+            }
+        });
+        self.retire(emptied);
+    }
+
+    /// Drops all rows of a tenant, and begins its erasure.
+    fn erase(&mut self, tenant: TenantId) {
+        let segments = self.engine.change(tenant, std::mem::take);
+        self.retire(segments);
+        self.begin_erasure(tenant);
+    }
+
+    pub(in crate::backend) fn begin_erasure(&mut self, tenant: TenantId) {
+        self.catalog
+            .set(Kind::Erasure, &tenant.0.to_be_bytes(), Some(&[]));
+        self.erasures
+            .insert(tenant, Erasure::Removed(self.catalog.now()));
+        self.publish();
+    }
+
+    /// Takes segments that were removed from the contents. Their files go after a checkpoint.
+    pub(super) fn retire(&mut self, segments: Vec<Segment>) {
+        for segment in segments {
+            let (id, bytes) = (*segment.id, segment.bytes());
+            self.total_bytes -= bytes;
+            self.dropped_bytes -= u64::from(segment.dropped_bytes);
+            self.changed.remove(&id);
+            self.unreadable.remove(&id);
+            for part in Part::BOTH {
+                self.unsynced.remove(&(id, part));
+            }
+            self.catalog.set(Kind::Segment, &id.key(), None);
+            self.obsolete.push(Obsolete {
+                id: segment.id,
+                bytes,
+                since: self.catalog.now(),
+            });
+        }
+    }
+
+    /// Shows readers the present catalog and sizes.
+    pub(super) fn publish(&mut self) {
+        let view = self.catalog.view();
+        Arc::make_mut(&mut self.engine.contents.write()).catalog = view;
+        *self.engine.space.lock() = StoreSpace {
+            live_bytes: self.total_bytes - self.dropped_bytes + self.catalog.disk_bytes(),
+            reclaimable_bytes: self.dropped_bytes + self.obsolete_bytes(),
+            erasures: self.erasures.len(),
+        };
+    }
+
+    pub(super) fn obsolete_bytes(&self) -> u64 {
+        self.obsolete.iter().map(|segment| segment.bytes).sum()
+    }
+
+    pub(super) fn disk_space(&self) -> DiskSpace {
+        space_at(&self.engine.path).unwrap_or(DiskSpace::UNLIMITED)
+    }
+
+    /// The part of the ballast that only a checkpoint may use: room for one flush of the catalog.
+    pub(super) fn checkpoint_ballast_bytes(&self) -> u64 {
+        (self.total_bytes / 8 + self.catalog.disk_bytes()).clamp(256 << 10, 4 << 20)
+    }
+
+    /// Runs `work`. If the disk is full, shrinks the ballast to `kept_bytes` and runs it again.
+    pub(super) fn using_ballast(
+        &mut self,
+        kept_bytes: u64,
+        work: impl Fn(&mut FileWriter) -> io::Result<()>,
+    ) -> Result<(), PersistError> {
+        loop {
+            match work(self) {
+                Ok(()) => return Ok(()),
+                Err(error) if !is_disk_full(&error) => return Err(self.stop(error)),
+                Err(_) if self.ballast.shrink_to(kept_bytes) => {}
+                Err(_) => {
+                    return Err(PersistError::NoSpace {
+                        path: shown(&self.engine.path),
+                    });
+                }
+            }
+        }
+    }
+
+    pub(in crate::backend) fn check_running(&mut self) -> Result<(), PersistError> {
+        match self.stopped.clone() {
+            None => Ok(()),
+            Some(reason) => Err(self.stop(reason)),
+        }
+    }
+
+    /// Refuses all further writes.
+    pub(in crate::backend) fn stop(&mut self, reason: impl std::fmt::Display) -> PersistError {
+        PersistError::Stopped {
+            path: shown(&self.engine.path),
+            reason: self.stopped.insert(reason.to_string()).clone(),
+        }
+    }
+}
