@@ -226,16 +226,16 @@ async fn the_verification_of_a_former_leader_does_not_count() {
     );
 }
 
-/// Damages five blocks of each large table. Returns the number of these tables.
-fn damage_tables(path: &Path) -> usize {
+/// Damages five blocks of each large segment. Returns the number of these segments.
+fn damage_segments(path: &Path) -> usize {
     if let Ok(entries) = fs::read_dir(path) {
         return entries
             .flatten()
-            .map(|entry| damage_tables(&entry.path()))
+            .map(|entry| damage_segments(&entry.path()))
             .sum();
     }
     let length = fs::metadata(path).map_or(0, |found| found.len());
-    if !path.parent().unwrap().ends_with("tables") || length < 1 << 20 {
+    if path.extension().is_none_or(|extension| extension != "rows") || length < 1 << 20 {
         return 0;
     }
     let file = fs::File::options().write(true).open(path).unwrap();
@@ -262,7 +262,7 @@ async fn damaged_blocks_of_a_follower_are_reported_and_do_not_stop_the_tenant() 
         raw.put(request).await.unwrap();
     }
     let member = cluster.member(follower);
-    let damaged = async || (damage_tables(member.data_dir()) >= 2).then_some(());
+    let damaged = async || (damage_segments(member.data_dir()) >= 2).then_some(());
     eventually(PATIENCE, "the rows are in tables", damaged).await;
     logged(&cluster, "data corruption").await;
     let expected = format!(

@@ -53,10 +53,9 @@ async fn a_save_fails_if_one_of_its_syncs_does() {
 
 #[tokio::test]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_restore_of_several_tables_is_durable_or_leaves_nothing() {
+async fn a_restore_of_several_batches_is_durable_or_leaves_nothing() {
     let disk = FaultDisk::new();
-    // Two tables, one for each thread that writes them.
-    let (server, folder) = (server_with(70).await, tempfile::tempdir().unwrap());
+    let (server, folder) = (server_with(20).await, tempfile::tempdir().unwrap());
     let file = folder.path().join("backup.db");
     outcome(&mut save(&server, &file)).unwrap();
     let restore = || {
@@ -65,12 +64,18 @@ async fn a_restore_of_several_tables_is_durable_or_leaves_nothing() {
         outcome(restore.arg(disk.data()).envs(disk.environment()))
     };
     for (fault, reason) in [
-        (Fault::failed_sync("tables/0"), "Input/output error"),
-        (Fault::failed_sync("tables/1"), "Input/output error"),
-        (Fault::failed_write("tables/0", Errno::NOSPC), "space"),
-        (Fault::failed_write("tables/1", Errno::NOSPC), "space"),
+        (Fault::failed_sync(".rows"), "Input/output error"),
+        (
+            Fault::failed_sync("generation-1/catalog"),
+            "Input/output error",
+        ),
+        (Fault::failed_write(".rows", Errno::NOSPC), "space"),
+        (
+            Fault::failed_write("generation-1/catalog", Errno::NOSPC),
+            "space",
+        ),
     ] {
-        disk.inject(&fault.clone().times(1));
+        disk.inject(&fault);
         let error = restore().unwrap_err();
         assert!(error.contains(reason), "{fault:?}: {error}");
         assert!(error.contains(disk.data().to_str().unwrap()), "{error}");

@@ -63,14 +63,14 @@ async fn survives_a_failed_sync(path: &str) {
 
 #[tokio::test]
 #[ignore = "slow: waits for checkpoints"]
-async fn a_failed_sync_of_the_stores_journal_loses_nothing_later() {
-    survives_a_failed_sync(".jnl").await;
+async fn a_failed_sync_of_the_stores_rows_loses_nothing_later() {
+    survives_a_failed_sync(".rows").await;
 }
 
 #[tokio::test]
 #[ignore = "slow: waits for checkpoints"]
-async fn a_failed_sync_of_the_stores_mark_loses_nothing_later() {
-    survives_a_failed_sync("store.mark").await;
+async fn a_failed_sync_of_the_stores_catalog_loses_nothing_later() {
+    survives_a_failed_sync("/catalog").await;
 }
 
 #[tokio::test]

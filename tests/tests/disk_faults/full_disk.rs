@@ -28,8 +28,8 @@ const FILLING_LOG_BYTES: u64 = 400 * MIB;
 /// Each round writes 100 MB.
 const FILLING_ROUNDS: usize = 5;
 const WRITERS: usize = 4;
-/// Longer than the interval within which a second store failure counts as a broken disk.
-const UNEXPLAINED: Duration = Duration::from_secs(8);
+/// Long enough for several retries of the store.
+const RETRIES: Duration = Duration::from_secs(8);
 /// The snapshot must be larger than a log segment, so that deleting it frees space for one.
 const BACKUP_VALUES: usize = 150;
 
@@ -151,7 +151,7 @@ async fn a_used_up_quota_is_a_full_disk() {
         server.kill();
         server.restart();
     }
-    assert!(server.wait_exit(UNEXPLAINED).is_none(), "it ended");
+    assert!(server.wait_exit(RETRIES).is_none(), "it ended");
     disk.set_quota(0);
     goes_on(&server, &taken).await;
 }
@@ -235,35 +235,32 @@ async fn a_member_starts_without_any_room_and_takes_deletes() {
     assert_eq!(deleted.unwrap().deleted, 1);
 }
 
-/// An incomplete table remains after the disk was full, and it may be what fills the disk. Or the
-/// disk has space again at once. In both cases, the store must recover without a restart.
+/// The incomplete file must neither stay on the disk, nor be taken for data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_store_that_stopped_in_the_middle_of_a_table_goes_on() {
-    for stays_full in [true, false] {
+async fn a_store_whose_disk_was_full_in_the_middle_of_a_write_goes_on() {
+    for file in [".rows", ".headers", "/catalog/tables/", "/catalog/v"] {
         let disk = FaultDisk::new();
-        let server = Server::start_with(disk.options());
-        let (mut taken, _) = fill(&server, vec![], 40).await;
-        let fault = Fault::failed_write("/tables/", Errno::NOSPC).after(20);
-        let fault = disk.inject(&fault.times(1));
-        while disk.hits(fault) == 0 {
+        let mut server = Server::start_with(disk.options().flag("--snapshot-count=5"));
+        let (mut taken, _) = fill(&server, vec![], 12).await;
+        let fault = disk.inject(&Fault::failed_write(file, Errno::NOSPC).times(2));
+        while disk.hits(fault) < 2 {
             taken = fill(&server, taken, WRITERS).await.0;
         }
-        if stays_full {
-            disk.set_capacity(disk.used() + 10 * MIB);
-        }
-        let said = "reopened the store";
-        let said = server.log().wait_after(0, said, RECOVERY);
-        assert!(said.is_some(), "it did not go on; stays full: {stays_full}");
-        disk.set_capacity(0);
         goes_on(&server, &taken).await;
+        server.terminate();
+        server.kill();
+        disk.power_cut(1);
+        server.restart();
+        goes_on(&server, &taken).await;
+        server.raw().await.hash_kv(0).await.unwrap();
     }
 }
 
-/// The store may need the space of log entries whose rows it has, but had not synced when it stopped.
+/// The store may need the space of log entries whose rows it has, but has not synced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn the_log_is_cut_while_the_store_stops_again_and_again() {
+async fn the_log_is_cut_while_the_store_takes_no_rows() {
     let disk = FaultDisk::new();
     let metrics_port = free_port();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}");
@@ -275,22 +272,13 @@ async fn the_log_is_cut_while_the_store_stops_again_and_again() {
         (sample(page.unwrap().body(), "holdfast_staged_bytes") == Some(0.0)).then_some(())
     })
     .await;
-    // The rows that remain in memory make the reopened store write a table. That fails before the
-    // journal is synced.
-    disk.inject(&Fault::failed_write("/tables/", Errno::NOSPC));
-    disk.inject(&Fault::slow_sync(".jnl", Duration::from_millis(100)));
+    disk.inject(&Fault::failed_write(".rows", Errno::NOSPC));
     let fill_up = async {
-        let has_stopped = async || server.log().contains("store stopped").then_some(());
+        let has_stopped = async || server.log().contains("store's disk is full").then_some(());
         eventually(RECOVERY, "the store stops", has_stopped).await;
         disk.set_capacity(disk.used() + 10 * MIB);
         let oldest = disk.data().join("log/0000000000000001.log");
-        let is_cut = async || {
-            // Counted first, so that it does not matter how late this test looks.
-            let reopenings = server.log().tail(usize::MAX).matches("reopened").count();
-            let exists = oldest.exists();
-            assert!(!exists || reopenings <= 1, "not cut after {reopenings}");
-            (!exists).then_some(())
-        };
+        let is_cut = async || (!oldest.exists()).then_some(());
         eventually(RECOVERY, "the oldest segment is removed", is_cut).await;
     };
     let ((taken, _), ()) = tokio::join!(fill(&server, taken, 80), fill_up);

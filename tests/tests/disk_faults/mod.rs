@@ -2,16 +2,17 @@
 
 mod backups;
 mod cluster;
-mod direct_tables;
 mod failed_sync;
 mod full_disk;
 mod full_members;
+mod heavy_writes;
 mod interrupted_start;
 mod library;
 mod log_growth;
 mod log_search;
 mod other_disk;
 mod random;
+mod reclaiming;
 mod slow_receiver;
 mod small_disks;
 mod thin_volume;

@@ -28,7 +28,7 @@ const ROOM_BYTES_MAX: u64 = 100 << 20;
 
 /// Paths affected by faults, and the maximum number of calls before a fault starts. The store
 /// writes and syncs rarely.
-const PLACES: [(&str, u64); 4] = [("", 30), ("/log/", 30), ("/store/", 6), (".jnl", 2)];
+const PLACES: [(&str, u64); 4] = [("", 30), ("/log/", 30), ("/store/", 6), ("/segments", 2)];
 
 pub(crate) fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()

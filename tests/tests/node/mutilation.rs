@@ -197,6 +197,19 @@ async fn outcome(
         }
     };
     let raw = server.raw().await;
+    // A start reads no values. A read of a damaged one fails, and never returns wrong data.
+    if relative
+        .extension()
+        .is_some_and(|extension| extension == "rows")
+        && raw.hash_kv(0).await.is_err()
+    {
+        let said = server
+            .log()
+            .wait_after(0, "is damaged", holdfast_tests::PATIENCE);
+        return said
+            .map(|_| Outcome::Refused)
+            .ok_or("the log does not name the damage".to_owned());
+    }
     let current = raw.revision().await;
     if current > last {
         return Err(format!("revision {current} of {last}"));
@@ -304,6 +317,10 @@ async fn damages(folder: &str, chosen: fn(&Path) -> bool, exactly: bool, count: 
         let root = original.server.data_dir();
         let mut files = original.in_folder(folder);
         files.retain(|path| chosen(path));
+        if files.is_empty() && !restart {
+            // The kill came before the first rows were written.
+            continue;
+        }
         assert!(!files.is_empty(), "no such file in {folder}/");
         let mut tally = Tally::default();
         for _ in 0..count / 2 {
@@ -317,8 +334,9 @@ async fn damages(folder: &str, chosen: fn(&Path) -> bool, exactly: bool, count: 
     }
 }
 
-fn is_journal(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "jnl")
+fn is_segment(path: &Path) -> bool {
+    path.parent()
+        .is_some_and(|folder| folder.ends_with("segments"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -328,11 +346,11 @@ async fn damaged_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_store_journals() {
+async fn damaged_store_segments() {
     holdfast_only!();
     damages(
         "store",
-        is_journal,
+        is_segment,
         true,
         if full_size() { 300 } else { 16 },
     )
@@ -340,10 +358,10 @@ async fn damaged_store_journals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_store_tables() {
+async fn damaged_store_catalogs() {
     holdfast_only!();
     let count = if full_size() { 300 } else { 16 };
-    damages("store", |path| !is_journal(path), false, count).await;
+    damages("store", |path| !is_segment(path), false, count).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

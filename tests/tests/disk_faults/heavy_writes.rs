@@ -1,4 +1,4 @@
-//! Faults under writes that are so heavy that rows go directly to the store's tables.
+//! Faults under writes that are so heavy that the store makes checkpoints.
 
 use holdfast_tests::{
     PATIENCE, Raw, Server,
@@ -11,7 +11,6 @@ const WRITERS: usize = 8;
 const VALUE_BYTES: usize = 256 << 10;
 /// Far more than it takes to meet a fault.
 const PUTS_MAX: usize = 100;
-const REMOVED: &str = "removed rows that are ahead of the store's position";
 
 /// The acknowledged keys, with their revisions.
 type Acknowledged = Vec<(String, i64)>;
@@ -45,22 +44,20 @@ async fn check(raw: &Raw, acknowledged: &Acknowledged) {
     }
 }
 
-/// Returns whether the restart had to remove rows.
-async fn survives(fault: Fault, power_cut: Option<u64>) -> bool {
+async fn survives(fault: Fault, power_cut: Option<u64>) {
     eprintln!("{fault:?}, power cut: {power_cut:?}");
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
     let injected = disk.inject(&fault);
     let mut acknowledged = flood(&server, "before", PUTS_MAX).await;
-    assert!(disk.hits(injected) > 0);
     assert!(server.wait_exit(PATIENCE).is_some());
+    assert!(disk.hits(injected) > 0);
     disk.heal();
     if let Some(seed) = power_cut {
         disk.power_cut(seed);
     }
 
     server.restart();
-    let has_removed = server.log().contains(REMOVED);
     check(&server.raw().await, &acknowledged).await;
     acknowledged.extend(flood(&server, "after", 4).await);
     server.terminate();
@@ -70,20 +67,15 @@ async fn survives(fault: Fault, power_cut: Option<u64>) -> bool {
 
     server.restart();
     check(&server.raw().await, &acknowledged).await;
-    has_removed
 }
 
 #[tokio::test]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_failure_at_any_step_of_a_table_loses_nothing() {
-    let syncs = (0..6).map(|after| Fault::failed_sync("/keyspaces/").after(after));
-    let writes = (1..4).map(|after| Fault::failed_write(".jnl", Errno::IO).after(after));
-    let mut has_removed = false;
-    for (seed, fault) in (0..).zip(syncs.chain(writes)) {
-        has_removed |= survives(fault, (seed % 3 > 0).then_some(seed)).await;
+async fn a_failure_at_any_step_of_a_checkpoint_loses_nothing() {
+    let syncs = (0..3).map(|after| Fault::failed_sync("/segments").after(after));
+    let catalog = (0..7).map(|after| Fault::failed_sync("/catalog").after(after));
+    let writes = [".rows", ".headers"].map(|file| Fault::failed_write(file, Errno::IO).after(2));
+    for (seed, fault) in (0..).zip(syncs.chain(catalog).chain(writes)) {
+        survives(fault, (seed % 3 > 0).then_some(seed)).await;
     }
-    assert!(
-        has_removed,
-        "no fault came between a table and its position"
-    );
 }
