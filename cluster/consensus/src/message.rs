@@ -12,7 +12,7 @@
 //! kind 3, refused:   incarnation u64 | failure u8 | sequences u32, each u64
 //! kind 4, ask for the committed entry: index u64 | term u64
 //! kind 5, committed: index u64 | term u64
-//! kind 6, condition: disk low u8 | write rate u64
+//! kind 6, condition: tenant bytes max u64 | write rate u64
 //! ```
 //!
 //! The parser of raft's own encoding is not made for untrusted bytes. This one checks every length
@@ -156,7 +156,7 @@ pub(crate) fn encode(message: &PeerMessage) -> Bytes {
         }
         PeerMessage::Condition(condition) => {
             out.put_slice(&[VERSION, CONDITION]);
-            out.put_u8(u8::from(condition.is_disk_low));
+            out.put_u64_le(condition.tenant_bytes_max);
             out.put_u64_le(condition.write_rate);
         }
     }
@@ -278,7 +278,7 @@ pub(crate) fn decode(bytes: Bytes) -> Result<PeerMessage, MessageFault> {
             term: reader.number()?,
         },
         CONDITION => PeerMessage::Condition(Condition {
-            is_disk_low: reader.flag("state of a disk")?,
+            tenant_bytes_max: reader.number()?,
             write_rate: reader.number()?,
         }),
         _ => return Err(MessageFault::Unknown("kind")),
@@ -388,13 +388,23 @@ impl Reader {
 }
 
 /// The condition that a member reports to the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// Its disks have no room for new client data.
-    pub is_disk_low: bool,
+    /// Its disks have room only for tenants below this size. 0 if they are nearly full, and
+    /// `u64::MAX` unless space is short.
+    pub tenant_bytes_max: u64,
     /// From the leader: bytes per second that each member may accept from its clients, so that a
     /// member that is catching up can follow. 0 for no limit.
     pub write_rate: u64,
+}
+
+impl Default for Condition {
+    fn default() -> Condition {
+        Condition {
+            tenant_bytes_max: u64::MAX,
+            write_rate: 0,
+        }
+    }
 }
 
 #[cfg(test)]

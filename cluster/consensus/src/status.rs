@@ -21,10 +21,30 @@ pub struct Status {
     pub(crate) installed: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
     pub(crate) catch_up_log_bytes: AtomicU64,
-    pub(crate) own_disk_low: AtomicBool,
+    pub(crate) own_tenant_bytes_max: SizeLimit,
     pub(crate) own_write_rate: AtomicU64,
-    pub(crate) is_group_low: AtomicBool,
+    pub(crate) tenant_bytes_max: SizeLimit,
     pub(crate) write_rate: AtomicU64,
+}
+
+/// A limit in bytes, by default none.
+#[derive(Debug)]
+pub(crate) struct SizeLimit(AtomicU64);
+
+impl Default for SizeLimit {
+    fn default() -> SizeLimit {
+        SizeLimit(AtomicU64::new(u64::MAX))
+    }
+}
+
+impl SizeLimit {
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set(&self, bytes: u64) {
+        self.0.store(bytes, Ordering::Relaxed);
+    }
 }
 
 impl Status {
@@ -86,20 +106,19 @@ impl Status {
     }
     /// Sets this member's condition, which the next tick reports to the others.
     pub fn set_condition(&self, condition: Condition) {
-        self.own_disk_low
-            .store(condition.is_disk_low, Ordering::Relaxed);
+        self.own_tenant_bytes_max.set(condition.tenant_bytes_max);
         self.own_write_rate
             .store(condition.write_rate, Ordering::Relaxed);
     }
     pub(crate) fn condition(&self) -> Condition {
         Condition {
-            is_disk_low: self.own_disk_low.load(Ordering::Relaxed),
+            tenant_bytes_max: self.own_tenant_bytes_max.get(),
             write_rate: self.own_write_rate.load(Ordering::Relaxed),
         }
     }
-    /// Whether so many voters have low disks that the others are no quorum.
-    pub fn is_group_low(&self) -> bool {
-        self.is_group_low.load(Ordering::Relaxed)
+    /// The largest [`Condition::tenant_bytes_max`] for which a quorum has room.
+    pub fn tenant_bytes_max(&self) -> u64 {
+        self.tenant_bytes_max.get()
     }
     /// The bytes per second that this member may accept from its clients, as set by the leader; 0
     /// for no limit.

@@ -27,7 +27,7 @@ pub enum CheckpointError {
 
 /// Free space on the disks of a replica. Store and log may share a disk.
 pub trait DiskRoom {
-    /// Whether writes of clients are refused to reserve space for operations that free some.
+    /// Whether space is so short that writes of some clients may be refused.
     fn is_low(&self) -> bool;
 
     /// Space on the raft log's disk.

@@ -135,6 +135,10 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "Puts are refused at the quota. Tell the owner, or raise it:",
                 "holdfastctl tenant update NAME --limit bytes=SIZE",
             ),
+            "disk_short" => (
+                "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
+                "holdfastctl tenant usage",
+            ),
             "importing" => (
                 "Writes are refused until it is. The tenant's root sees the progress:",
                 "holdfastctl migrate status --help",

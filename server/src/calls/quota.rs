@@ -98,11 +98,18 @@ impl<'a> Quota<'a> {
         Err(status::refused(&Refusal::TooManyRequests))
     }
 
-    /// Rejects a request that adds data while a disk is nearly full or NOSPACE is raised.
-    pub(crate) fn check_growth(&self) -> Result<(), Status> {
-        if self.node.store.takes_no_growth() {
-            return Err(errors::disk_low(self.node));
+    /// Rejects a request that adds data while the tenant is too large for the free disk space.
+    pub(crate) fn check_disk_space(&self) -> Result<(), Status> {
+        if self.node.store.has_room_for(self.tenant) {
+            return Ok(());
         }
+        self.node.store.log_refusal(self.tenant);
+        Err(errors::disk_low(self.node))
+    }
+
+    /// Like [`Quota::check_disk_space`], and also while NOSPACE is raised.
+    pub(crate) fn check_growth(&self) -> Result<(), Status> {
+        self.check_disk_space()?;
         if self.tenant.is_alarmed(AlarmKind::NoSpace) {
             return Err(status::refused(&Refusal::NoSpace));
         }

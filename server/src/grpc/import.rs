@@ -4,6 +4,7 @@ use super::access::Look;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{refuse, unexpected};
+use crate::calls::quota::Quota;
 use crate::calls::writer::Writer;
 use bytes::Bytes;
 use holdfast_auth::RequiredRole;
@@ -167,10 +168,6 @@ impl<'a> ImportService<'a> {
     pub(crate) async fn import_stage(&self, request: Request<pb::ImportStageRequest>) -> Response {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportStage, request).await;
         self.import(&call, || {
-            // The tenant's own alarm is no obstacle: a rollback may be its remedy.
-            if self.node.store.takes_no_growth() {
-                return Err(Refusal::NoSpace);
-            }
             Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {
                 id: wire.id,
                 number: wire.part,
@@ -227,7 +224,12 @@ impl<'a> ImportService<'a> {
     ) -> Response {
         call.run(async {
             call.check_policy().await?;
-            let command = Command::Import(step().map_err(refuse)?);
+            let step = step().map_err(refuse)?;
+            if matches!(step, ImportStep::Rollback(RollbackStep::Stage(_))) {
+                // The tenant's own alarm is no obstacle: a rollback may be its remedy.
+                Quota::new(self.connection).check_disk_space()?;
+            }
+            let command = Command::Import(step);
             let command = call.authorize(command).await?;
             match self.writer.commit(call, command).await? {
                 Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),

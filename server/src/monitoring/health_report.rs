@@ -65,6 +65,17 @@ fn damage(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
     of_tenants("damaged", &summary, tenants)
 }
 
+/// The tenants that are too large for the free disk space.
+fn disk_short(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
+    let refused = among.iter().filter(|t| !node.store.has_room_for(t));
+    let names = refused.map(|tenant| tenant.name()).collect();
+    of_tenants(
+        "disk_short",
+        "Disk space is short, so puts are refused",
+        names,
+    )
+}
+
 /// The states in which tenants refuse writes because their keys move.
 fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
     let those = |has: fn(&Tenant) -> bool| {
@@ -96,7 +107,9 @@ fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
 /// Why requests of a tenant fail, apart from alarms. It tells nothing about other tenants.
 pub(crate) fn conditions(node: &Node, tenant: &Arc<Tenant>) -> Vec<pb::HealthProblem> {
     let only = std::slice::from_ref(tenant);
-    let all = [damage(node, only)].into_iter().chain(transfers(only));
+    let all = [damage(node, only), disk_short(node, only)]
+        .into_iter()
+        .chain(transfers(only));
     all.filter(|problem| problem.count > 0).collect()
 }
 
@@ -137,6 +150,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             alarmed(AlarmKind::NoSpace),
         ),
         of_tenants("near_quota", "Over 90 % of the quota is used", nearly_full),
+        disk_short(node, &tenants),
         of_tenants(
             "ca_expires",
             "A client CA is valid for less than 30 days",

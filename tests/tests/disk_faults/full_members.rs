@@ -1,13 +1,15 @@
 //! Members with nearly full disks. A single one does not affect the cluster, but with two of three,
-//! writes are refused on all members.
+//! writes are refused on all members. Before that, only the largest tenants are refused.
 
+use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use holdfast_tests::{
     PATIENCE,
-    cluster::{Cluster, ClusterOptions},
+    cluster::{Cluster, ClusterOptions, Tenant},
     eventually,
     fault_disk::FaultDisk,
     wire::{del, put},
 };
+use rand::distr::{Alphanumeric, SampleString};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
@@ -75,6 +77,56 @@ async fn writes_go_on_as_long_as_most_members_have_room() {
         })
         .await;
     }
+}
+
+/// Leaves `bytes` free beyond the reserve for growth, whatever the member's files take now.
+fn leave_spare(disk: &FaultDisk, bytes: u64) {
+    const CAPACITY: u64 = 2 << 30;
+    const RESERVE: u64 = 192 << 20;
+    disk.set_capacity(CAPACITY);
+    disk.set_foreign(CAPACITY - disk.used() - RESERVE - bytes);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+async fn the_largest_tenant_is_refused_first_through_every_member() {
+    let disks = [FaultDisk::new(), FaultDisk::new()];
+    let options = ClusterOptions::new().steady().idle_neighbour();
+    let cluster = Cluster::start(3, options.disk(0, &disks[0]).disk(1, &disks[1]));
+    let value = Alphanumeric.sample_string(&mut rand::rng(), 1 << 20);
+    for _ in 0..8 {
+        cluster.raw(2).put(put("large", &value)).await.unwrap();
+    }
+    // Repeated, because the members free space when it is short.
+    let keep_short = || disks.iter().for_each(|disk| leave_spare(disk, 128 << 10));
+    for member in 0..3 {
+        let large = cluster.raw(member);
+        let small = cluster.client(Tenant::Neighbour, member, "root");
+        let admin = AdminClient::new(cluster.admin(member).carrier);
+        eventually(PATIENCE, "only the large tenant is refused", async || {
+            keep_short();
+            let refusal = large.put(put("k", "v")).await.err()?;
+            small.put(put("k", "v")).await.ok()?;
+            let health = admin.clone().health(HealthRequest {}).await.ok()?;
+            let problems = health.into_inner().platform?.problems;
+            let short = problems.iter().find(|one| one.kind == "disk_short")?;
+            (refusal.code() == Code::ResourceExhausted
+                && refusal.message().contains("for a tenant of this size")
+                && short.tenants == ["inside"]
+                && cluster.member(member).log().contains("disk space is short"))
+            .then_some(())
+        })
+        .await;
+    }
+
+    let large = cluster.raw(2);
+    large.delete(del("large")).await.unwrap();
+    large.compact(large.revision().await).await.unwrap();
+    eventually(PATIENCE, "the tenant is small enough", async || {
+        keep_short();
+        large.put(put("k", "v")).await.ok()
+    })
+    .await;
 }
 
 /// Requests that free space are accepted while the log has room, and so fill the logs of all

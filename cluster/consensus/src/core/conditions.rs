@@ -60,7 +60,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let recent = self
             .now
             .saturating_sub(SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64);
-        let (mut low, mut with_room) = (0, 0);
+        let (mut lowest, mut limits) = (u64::MAX, Vec::new());
         for voter in &members.voters {
             let (condition, heard) = match others.get(voter) {
                 _ if *voter == me => (own, self.now),
@@ -68,16 +68,16 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 // After startup, members without a report count as if they had reported at tick 0.
                 None => (Condition::default(), 0),
             };
-            if condition.is_disk_low {
-                low += 1;
-            } else if heard >= recent {
-                with_room += 1;
-            }
+            lowest = lowest.min(condition.tenant_bytes_max);
             // An unreachable member does not count as having room.
+            if heard >= recent {
+                limits.push(condition.tenant_bytes_max);
+            }
         }
         // Without a quorum that has room, full disks would stop the group, and nobody could delete
         // anything.
-        let is_low = low > 0 && with_room <= members.voters.len() / 2;
+        limits.sort_unstable();
+        let of_quorum = limits.into_iter().nth_back(members.voters.len() / 2);
         let raft = &self.node.raft;
         let leader = others.get(&raft.leader_id);
         let leader = leader.map_or_else(Condition::default, |(condition, _)| *condition);
@@ -86,16 +86,17 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             _ => leader.write_rate,
         };
         let status = &self.status;
-        status.is_group_low.store(is_low, Ordering::Relaxed);
+        // The loss of a quorum alone is no lack of space.
+        status.tenant_bytes_max.set(of_quorum.unwrap_or(lowest));
         status.write_rate.store(write_rate, Ordering::Relaxed);
     }
 
     /// Whether a member's disks were low in its last report.
     pub(super) fn is_disk_low(&self, member: u64) -> bool {
         if member == self.options.member {
-            return self.status.condition().is_disk_low;
+            return self.status.condition().tenant_bytes_max == 0;
         }
         let other = self.conditions.others.get(&member);
-        other.is_some_and(|(other, _)| other.is_disk_low)
+        other.is_some_and(|(other, _)| other.tenant_bytes_max == 0)
     }
 }

@@ -44,6 +44,9 @@ pub fn disk_low(node: &Node) -> Status {
     if node.raft.status.disk_full() {
         return unanswered(node, ProposeError::Failure(Failure::DiskFull));
     }
-    let text = "etcdserver: no space left on the members' disks: only deletes and compactions are accepted";
-    Status::resource_exhausted(text)
+    Status::resource_exhausted(if node.store.takes_no_growth() {
+        "etcdserver: no space left on the members' disks: only deletes and compactions are accepted"
+    } else {
+        "etcdserver: no space left on the members' disks for a tenant of this size: only deletes and compactions are accepted"
+    })
 }

@@ -1,12 +1,16 @@
 //! Behaviour of this member on a nearly full disk. Operations that free space, such as deletes,
 //! compactions and log truncation, continue, while writes that add data are rejected.
 //! [`DiskSpace::reserve`] defines the thresholds.
+//!
+//! Before that, the largest tenants are refused, by a dynamic threshold (Choudhury and Hahne): a
+//! tenant may grow while its size is below a multiple of the space that is left.
 
 use holdfast_replica::DiskRoom;
+use holdfast_storage::backend::Store;
 use holdfast_storage::disk::{DiskSpace, Purpose, space_at};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// The disks of the raft log and of the store, which may be the same.
@@ -14,7 +18,7 @@ use std::time::Instant;
 pub struct Disks {
     log: PathBuf,
     store: PathBuf,
-    is_low: AtomicBool,
+    tenant_bytes_max: AtomicU64,
     begun: Instant,
     /// Time of the last measurement, in milliseconds since `begun`.
     measured_at: AtomicU64,
@@ -23,20 +27,44 @@ pub struct Disks {
 /// Maximum age of a measurement during heavy writes.
 const MEASURE_INTERVAL_MS: u64 = 50;
 
+/// A tenant may have this many bytes for each that is free beyond the reserve for growth. With
+/// half of it, a disk of 1.5 GiB would refuse its only tenant before the log frees spare segments.
+const TENANT_BYTES_PER_SPARE: u64 = 32;
+
+/// The logical size from which a tenant may not grow. The store's files have `live` bytes of all
+/// tenants, and `staged` bytes are not written yet.
+fn threshold(log: DiskSpace, store: DiskSpace, live: u64, staged: u64) -> u64 {
+    // The log does not grow with a tenant's size, so a small disk for it limits no size.
+    if !log.has_room(Purpose::Growth, staged) {
+        return 0;
+    }
+    let spare = store
+        .free
+        .saturating_sub(store.reserve(Purpose::Growth) + staged);
+    let threshold = spare.saturating_mul(TENANT_BYTES_PER_SPARE);
+    // Files are compressed: whatever its logical size, no tenant takes more than the whole store.
+    // Scaling by the compression ratio instead would let one tenant raise the threshold for all.
+    if live + staged < threshold {
+        u64::MAX
+    } else {
+        threshold
+    }
+}
+
 impl Disks {
     /// The disks of these two folders. They are not measured yet.
     pub fn new(log: &Path, store: &Path) -> Disks {
         Disks {
             log: log.to_owned(),
             store: store.to_owned(),
-            is_low: AtomicBool::new(false),
+            tenant_bytes_max: AtomicU64::new(u64::MAX),
             begun: Instant::now(),
             measured_at: AtomicU64::new(0),
         }
     }
 
     /// Calls [`Disks::measure`], unless the last measurement is recent.
-    pub fn measure_if_due(&self, staged: u64) {
+    pub fn measure_if_due(&self, store: &Store) {
         let now = self.begun.elapsed().as_millis() as u64;
         let last = self.measured_at.load(Ordering::Relaxed);
         if now >= last + MEASURE_INTERVAL_MS
@@ -45,14 +73,19 @@ impl Disks {
                 .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
         {
-            self.measure(staged);
+            self.measure(store);
         }
     }
 
     /// Whether writes that add keys or leases are rejected, to keep space for operations that free
     /// some.
     pub fn is_low(&self) -> bool {
-        self.is_low.load(Ordering::Relaxed)
+        self.tenant_bytes_max() == 0
+    }
+
+    /// These disks have room only for tenants below this size.
+    pub(super) fn tenant_bytes_max(&self) -> u64 {
+        self.tenant_bytes_max.load(Ordering::Relaxed)
     }
 
     /// Free space on the store's disk.
@@ -65,14 +98,17 @@ impl Disks {
         space_at(&self.log)
     }
 
-    /// Measures the free space and updates [`Disks::is_low`]. `staged` bytes of rows are not
-    /// written to the store yet.
-    fn measure(&self, staged: u64) {
-        let has_room = |space: io::Result<DiskSpace>| {
-            space.map_or(true, |space| space.has_room(Purpose::Growth, staged))
-        };
-        let is_low = !has_room(self.log_space()) || !has_room(self.store_space());
-        if self.is_low.swap(is_low, Ordering::Relaxed) == is_low {
+    /// Measures the free space and updates [`Disks::tenant_bytes_max`].
+    fn measure(&self, store: &Store) {
+        let bytes_max = threshold(
+            self.log_space().unwrap_or(DiskSpace::UNLIMITED),
+            self.store_space().unwrap_or(DiskSpace::UNLIMITED),
+            store.space().live_bytes,
+            store.staged_bytes() as u64,
+        );
+        let is_low = bytes_max == 0;
+        let was_low = self.tenant_bytes_max.swap(bytes_max, Ordering::Relaxed) == 0;
+        if was_low == is_low {
             return;
         }
         if is_low {
@@ -88,10 +124,54 @@ impl Disks {
 
 impl DiskRoom for Disks {
     fn is_low(&self) -> bool {
-        Disks::is_low(self)
+        // The log must return its space as soon as any tenant may be refused.
+        self.tenant_bytes_max() < u64::MAX
     }
 
     fn log_space(&self) -> io::Result<DiskSpace> {
         Disks::log_space(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const TOTAL: u64 = 1536 * MIB;
+
+    fn disk(free: u64) -> DiskSpace {
+        DiskSpace { total: TOTAL, free }
+    }
+
+    /// Grows a tenant beside `others` until it is refused, and returns its bytes on the disk.
+    fn fill(others: u64, compression: u64) -> u64 {
+        let is_refused = |own: &u64| {
+            let space = disk(TOTAL - others - own);
+            own * compression >= threshold(space, space, others + own, 0)
+        };
+        (0..TOTAL).step_by(MIB as usize).find(is_refused).unwrap()
+    }
+
+    #[test]
+    fn one_tenant_fills_most_of_a_disk_however_well_its_data_compresses() {
+        assert!(fill(0, 1) > TOTAL / 10 * 8);
+        assert_eq!(fill(0, 100), fill(0, 1));
+    }
+
+    #[test]
+    fn a_refused_tenant_leaves_room_for_smaller_ones() {
+        let first = fill(0, 1);
+        let second = fill(first, 1);
+        assert!(second > 32 * MIB);
+        assert!(fill(first + second, 1) > 0);
+    }
+
+    #[test]
+    fn no_tenant_grows_into_the_reserve_of_either_disk() {
+        let (large, small) = (DiskSpace::UNLIMITED, disk(200 * MIB));
+        assert_eq!(threshold(large, small, 0, 9 * MIB), 0);
+        assert_eq!(threshold(small, large, 0, 9 * MIB), 0);
+        assert_eq!(threshold(small, large, 1 << 40, 0), u64::MAX);
     }
 }

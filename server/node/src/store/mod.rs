@@ -11,14 +11,16 @@ use compaction::Compaction;
 use condition::StoreCondition;
 use defragmentation::Defragmentations;
 use disk_space::Disks;
+use holdfast_connections::listen::Throttle;
 use holdfast_consensus::{Condition, Status};
 use holdfast_replica::Checkpointer;
-use holdfast_state::Tenants;
+use holdfast_state::{Tenant, Tenants};
 use holdfast_storage::datadir::DataDir;
 use metrics::StoreMetrics;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 use tokio::sync::Semaphore;
 use write_pace::catch_up_rate;
 
@@ -44,6 +46,7 @@ pub struct Store {
     pub(crate) hashes: Semaphore,
     /// Measures writes and maintenance.
     pub metrics: Arc<StoreMetrics>,
+    refusal_lines: Throttle,
     tenants: Arc<Tenants>,
     status: Arc<Status>,
 }
@@ -66,6 +69,7 @@ impl Store {
             snap_dir: data_dir.snap_dir(),
             hashes: Semaphore::new(1),
             metrics,
+            refusal_lines: Throttle::new(1),
             tenants,
             status,
         }
@@ -79,23 +83,49 @@ impl Store {
 
     /// Checks the free disk space. Cheap enough to be called for each batch of commands.
     pub fn measure_disks(&self) {
-        let staged = self.tenants.store().staged_bytes() as u64;
-        self.disks.measure_if_due(staged);
+        self.disks.measure_if_due(self.tenants.store());
     }
 
     /// Reports this member's condition to the leader.
     pub fn report_condition(&self) {
         self.status.set_condition(Condition {
-            is_disk_low: self.disks.is_low(),
+            tenant_bytes_max: self.disks.tenant_bytes_max(),
             write_rate: catch_up_rate(&self.status, &self.condition),
         });
     }
 
-    /// Whether writes that add data are rejected because of low disk space. This depends on all
+    /// The size from which tenants may not add data, for lack of disk space. This depends on all
     /// members: each write uses space on all disks, and the group needs a quorum.
-    pub fn takes_no_growth(&self) -> bool {
+    fn tenant_bytes_max(&self) -> u64 {
         // A single member uses its own current state, not the one reported at the last tick.
-        self.status.is_group_low() || (self.status.leads_alone() && self.disks.is_low())
+        if self.status.leads_alone() {
+            self.disks.tenant_bytes_max()
+        } else {
+            self.status.tenant_bytes_max()
+        }
+    }
+
+    /// Whether the members' disks are so full that no tenant may add data.
+    pub fn takes_no_growth(&self) -> bool {
+        self.tenant_bytes_max() == 0
+    }
+
+    /// Whether the members' disks have room for more data of this tenant.
+    pub fn has_room_for(&self, tenant: &Tenant) -> bool {
+        tenant.size_bytes() < self.tenant_bytes_max()
+    }
+
+    /// Logs that a write was refused by [`Store::has_room_for`].
+    pub fn log_refusal(&self, tenant: &Tenant) {
+        if let Some(suppressed) = self.refusal_lines.pass(Instant::now()) {
+            tracing::warn!(
+                tenant = &*tenant.name(),
+                size = tenant.size_bytes(),
+                threshold = self.tenant_bytes_max(),
+                suppressed,
+                "disk space is short: rejecting puts and new leases of a tenant above the threshold; delete and compact, or enlarge the disks"
+            );
+        }
     }
 
     /// Whether the store lags too far behind the applied or logged entries. Writes then wait for

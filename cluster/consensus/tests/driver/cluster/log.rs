@@ -273,7 +273,7 @@ fn limited_ticks(cluster: &mut Cluster, leader: u64, ticks: u32) -> u32 {
         cluster.tick();
         limited += u32::from(status.write_rate() > 0);
         status.set_condition(Condition {
-            is_disk_low: false,
+            tenant_bytes_max: u64::MAX,
             write_rate: status.catch_up_log_bytes(),
         });
     }

@@ -178,11 +178,11 @@ fn a_leader_that_is_cut_off_answers_no_reads_and_steps_down() {
 fn members_know_how_the_others_are() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
-    let condition = |is_disk_low, write_rate| Condition {
-        is_disk_low,
+    let condition = |tenant_bytes_max, write_rate| Condition {
+        tenant_bytes_max,
         write_rate,
     };
-    let mut expect = |conditions: [Condition; 3], is_low, rate| {
+    let mut expect = |conditions: [Condition; 3], bytes, rate| {
         for (id, condition) in (1..).zip(conditions) {
             let status = cluster.members[&id].core.status();
             status.set_condition(condition);
@@ -191,15 +191,24 @@ fn members_know_how_the_others_are() {
         cluster.tick();
         for id in 1..=3 {
             let status = cluster.members[&id].core.status();
-            assert_eq!((status.is_group_low(), status.write_rate()), (is_low, rate));
+            assert_eq!(
+                (status.tenant_bytes_max(), status.write_rate()),
+                (bytes, rate)
+            );
         }
     };
     let rate = |id| if id == leader { 70 } else { 5 };
-    let (room, none) = (condition(false, 0), condition(true, 0));
-    expect([1, 2, 3].map(|id| condition(false, rate(id))), false, 70);
-    expect([none, room, room], false, 0);
-    expect([none, room, none], true, 0);
-    expect([room, room, none], false, 0);
+    let (room, none) = (Condition::default(), condition(0, 0));
+    expect(
+        [1, 2, 3].map(|id| condition(u64::MAX, rate(id))),
+        u64::MAX,
+        70,
+    );
+    expect([none, room, room], u64::MAX, 0);
+    expect([none, room, none], 0, 0);
+    expect([30, 10, 20].map(|bytes| condition(bytes, 0)), 20, 0);
+    expect([condition(30, 0), room, none], 30, 0);
+    expect([room, room, none], u64::MAX, 0);
 
     // An unreachable member does not count as having room.
     let silent = if leader == 3 { 2 } else { 3 };
@@ -208,7 +217,7 @@ fn members_know_how_the_others_are() {
     for _ in 0..50 {
         cluster.tick();
     }
-    let low = |cluster: &Cluster, id| cluster.members[&id].core.status().is_group_low();
+    let low = |cluster: &Cluster, id| cluster.members[&id].core.status().tenant_bytes_max() == 0;
     assert!(!low(&cluster, leader));
     cluster.members[&other].core.status().set_condition(none);
     cluster.tick();
