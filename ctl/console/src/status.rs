@@ -28,7 +28,15 @@ pub struct ClusterStatus {
 
 impl ClusterStatus {
     /// The headings of [`ClusterStatus::members`].
-    pub const COLUMNS: [&str; 6] = ["member", "ID", "state", "behind", "store", "disk free"];
+    pub const COLUMNS: [&str; 7] = [
+        "member",
+        "ID",
+        "state",
+        "behind",
+        "store",
+        "reclaimable",
+        "disk free",
+    ];
 
     /// Asks all members once. `settings` must have an endpoint.
     pub async fn read(settings: Settings) -> Self {
@@ -85,11 +93,27 @@ fn summary(sample: &Sample, own: &[Certificate], warnings: &[Warning]) -> Vec<St
             None if is_unknown => "Oldest backup: unknown".to_owned(),
             None => "Oldest backup: no continuous backup runs (--backup-url)".to_owned(),
         });
+        lines.push(format!("Pending erasures: {}", pending_erasures(sample)));
     }
     if let Some((name, end)) = health::first_certificate(sample, own) {
         lines.push(format!("Next expiry: {}, {name}", format::date(end)));
     }
     lines
+}
+
+/// The removed tenants that each member has not erased yet.
+fn pending_erasures(sample: &Sample) -> String {
+    let of_member = |member: &Member| match member.platform().map(|all| all.pending_erasures) {
+        Some(0) => None,
+        Some(count) => Some(format!("{count} on {}", member.name)),
+        None => Some(format!("unknown on {}", member.name)),
+    };
+    let pending = Vec::from_iter(sample.members.iter().filter_map(of_member));
+    if pending.is_empty() {
+        "none".to_owned()
+    } else {
+        pending.join(", ")
+    }
 }
 
 fn row(sample: &Sample, member: &Member) -> Vec<String> {
@@ -104,6 +128,7 @@ fn row(sample: &Sample, member: &Member) -> Vec<String> {
         sample.state_of(member).to_owned(),
         behind.map_or("-".to_owned(), format::number),
         size(member.platform().map(|all| all.store_bytes)),
+        size(member.platform().map(|all| all.reclaimable_bytes)),
         size(member.platform().and_then(|all| all.disk_free_bytes)),
     ]
 }
@@ -115,6 +140,8 @@ fn to_json(sample: &Sample, own: &[Certificate], warnings: &[Warning]) -> Value 
             "id": format!("{:x}", member.id),
             "state": sample.state_of(member),
             "store_bytes": member.platform().map(|all| all.store_bytes),
+            "reclaimable_bytes": member.platform().map(|all| all.reclaimable_bytes),
+            "pending_erasures": member.platform().map(|all| all.pending_erasures),
             "disk_free_bytes": member.platform().and_then(|all| all.disk_free_bytes),
         })
     });

@@ -240,6 +240,7 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
     };
     let backup_age = node.cluster.findings.lock().backup_age;
     let verified_at = node.cluster.findings.lock().completed_at;
+    let space = node.state.tenants.store().space();
     pb::PlatformHealth {
         problems: problems(node)
             .into_iter()
@@ -254,7 +255,9 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
             .iter()
             .map(|tenant| tenant.revision())
             .fold(0, i64::wrapping_add),
-        store_bytes: node.state.tenants.store().disk_bytes(),
+        store_bytes: space.live_bytes + space.reclaimable_bytes,
+        reclaimable_bytes: space.reclaimable_bytes,
+        pending_erasures: node.state.tenants.pending_erasures() as u64,
         disk_free_bytes: node.store.disks.store_space().ok().map(|space| space.free),
         backup_age_seconds: backup_age.map(|age| age.as_secs()),
         certificate,

@@ -90,6 +90,8 @@ async fn the_platform_sees_the_alarms_of_tenants_and_other_users_do_not() {
         "no backup key",
         "verified: not yet",
         "Next expiry: 2",
+        "Pending erasures: none",
+        "RECLAIMABLE",
     ];
     check(platform("status"), 8, &[&alarms[..], &rest].concat());
     check(
