@@ -247,7 +247,7 @@ pub enum ClusterState {
 /// Automatic compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Disabled: only clients compact.
+    /// No retention is set.
     Off,
     /// Keep the history of this duration.
     Periodic(Duration),

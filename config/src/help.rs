@@ -65,7 +65,7 @@ const COMMON: [(&str, &[Summary]); 6] = [
     ]),
     ("Data", &[
         (Key::QuotaBackendBytes, "BYTES", "storage per tenant (default 2 GiB)"),
-        (Key::AutoCompactionRetention, "TIME", "history to keep (default: all)"),
+        (Key::AutoCompactionRetention, "TIME", "history to keep"),
         (Key::BackupUrl, "URL", "continuous backup to file:// or s3://"),
         (Key::BackupKeyFile, "FILE", "key that encrypts the backups"),
     ]),

@@ -307,7 +307,8 @@ rows! {
         "Maximum learners in the cluster.");
     AutoCompactionRetention = Row::new(Clustering, "auto-compaction-retention", Text, "0",
         "History to keep: a duration (a plain number means hours) or a number of revisions, by \
-         --auto-compaction-mode. 0 disables automatic compaction.");
+         --auto-compaction-mode. A tenant's limit auto-compaction-seconds takes precedence. With 0, \
+         only tenants near their quota are compacted, and none in profile etcd.");
     AutoCompactionMode = Row::new(Clustering, "auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic",
         "Meaning of --auto-compaction-retention: time or revisions.");
 

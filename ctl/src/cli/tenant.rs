@@ -159,7 +159,8 @@ pub(crate) struct TenantUpdateArgs {
 pub(crate) struct TenantLimits {
     /// Limit as name=integer: bytes (of all data), keys, value-bytes, request-bytes,
     /// txn-operations, leases, watches, streams, connections, users, roles, requests-per-second,
-    /// units-per-second, weight, user-quota-bytes. Can be repeated.
+    /// units-per-second, weight, user-quota-bytes, auto-compaction-seconds (history to keep; 0
+    /// disables automatic compaction). Can be repeated.
     #[arg(long, value_delimiter = ',')]
     pub(crate) limit: Vec<String>,
 }

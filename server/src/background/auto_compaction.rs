@@ -1,108 +1,354 @@
-//! Auto-compaction by age or by number of revisions (`--auto-compaction-mode`).
+//! Automatic compaction, by a tenant's limit, by `--auto-compaction-*`, or near a tenant's quota.
+//!
+//! Revisions have no timestamps, so each member samples them with its monotonic clock, and the
+//! leader compacts. A restart or a lag makes revisions seem younger, which only keeps more history.
 
+use holdfast_config::{AutoCompaction, Profile};
+use holdfast_node::raft::propose::ProposeError;
+use holdfast_node::raft::worker::Worker;
+use holdfast_state::{Command, Refusal, Tenant, TenantLimit};
+use holdfast_storage::TenantId;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Chooses the revisions at which auto-compaction compacts.
-pub(crate) struct AutoCompaction {
-    mode: holdfast_config::AutoCompaction,
-    samples: std::collections::VecDeque<(Instant, i64)>,
-    /// The newest revision that is older than the retention.
-    aged: i64,
-    last: i64,
-    compacted_at: Option<Instant>,
-}
-
 const HOUR: Duration = Duration::from_secs(3600);
-
 /// Interval of compaction by number of revisions, as in etcd.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// How soon a changed limit takes effect. A scan takes no lock of a tenant whose sample is not due.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many tenants, the worker serves its connections.
+const TENANTS_PER_YIELD: usize = 512;
+/// Below the 90 % at which `holdfastctl status` warns the platform.
+const NEAR_QUOTA_PERCENT: u64 = 80;
+/// The revision of a new tenant, which has no history.
+const FIRST_REVISION: i64 = 1;
 
-impl AutoCompaction {
-    pub(crate) fn new(mode: holdfast_config::AutoCompaction) -> AutoCompaction {
-        AutoCompaction {
-            mode,
-            samples: std::collections::VecDeque::new(),
-            aged: 0,
-            last: 0,
-            compacted_at: None,
+/// When a tenant is compacted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Policy {
+    /// Keeps the history of this duration.
+    Periodic(Duration),
+    /// Keeps this number of revisions.
+    Revision(i64),
+    /// Keeps an hour, but only near the quota, and if no client has compacted for an hour.
+    NearQuota,
+}
+
+impl Policy {
+    /// That of a tenant with this [`TenantLimit::AutoCompactionSeconds`], if any.
+    fn of(seconds: Option<u64>, flags: AutoCompaction, profile: Profile) -> Option<Policy> {
+        match (seconds, flags) {
+            (Some(0), _) => None,
+            (Some(seconds), _) => Some(Policy::Periodic(Duration::from_secs(seconds))),
+            (None, AutoCompaction::Periodic(retention)) => Some(Policy::Periodic(retention)),
+            (None, AutoCompaction::Revision(count)) => Some(Policy::Revision(count)),
+            (None, AutoCompaction::Off) => {
+                (profile == Profile::Strict).then_some(Policy::NearQuota)
+            }
         }
     }
 
-    /// How often to call [`AutoCompaction::due`]; `None` if auto-compaction is off.
-    pub(crate) fn interval(&self) -> Option<Duration> {
-        match self.mode {
-            holdfast_config::AutoCompaction::Off => None,
+    /// The time between two samples.
+    fn interval(self) -> Duration {
+        match self {
             // A tenth of the retention, but at most a tenth of an hour
             // (docs/internals/etcd-behaviour.md §3.6).
-            holdfast_config::AutoCompaction::Periodic(retention) => {
-                let unit = retention.min(HOUR) / 10;
-                Some(unit.max(Duration::from_millis(100)))
+            Policy::Periodic(retention) => {
+                (retention.min(HOUR) / 10).max(Duration::from_millis(100))
             }
-            holdfast_config::AutoCompaction::Revision(_) => Some(REVISION_INTERVAL),
+            Policy::Revision(_) => REVISION_INTERVAL,
+            Policy::NearQuota => HOUR / 10,
         }
+    }
+}
+
+/// The state of a tenant at one moment.
+struct Sample {
+    revision: i64,
+    compacted: i64,
+    is_near_quota: bool,
+    /// Whether it is importing, rolling back or fenced.
+    is_moving: bool,
+    is_suspended: bool,
+    at: Instant,
+}
+
+impl Sample {
+    fn of(tenant: &Tenant) -> Sample {
+        let is_near = |quota| tenant.size_bytes() > quota / 100 * NEAR_QUOTA_PERCENT;
+        Sample {
+            revision: tenant.revision(),
+            compacted: tenant.compacted(),
+            is_near_quota: tenant.quota_bytes().is_some_and(is_near),
+            is_moving: tenant.check_authoritative().is_err(),
+            is_suspended: !tenant.is_writable(),
+            // Read last, so that the revision is at least this old.
+            at: Instant::now(),
+        }
+    }
+}
+
+/// What this member has seen of one tenant.
+#[derive(Default)]
+struct History {
+    /// When each revision was first sampled. An idle tenant has one entry.
+    revisions: VecDeque<(Instant, i64)>,
+    sampled_at: Option<Instant>,
+    compacted: i64,
+    /// When this member last compacted.
+    compacted_at: Option<Instant>,
+    /// Since when clients could have compacted, and have not. Another leader counts as a client.
+    uncompacted_since: Option<Instant>,
+}
+
+impl History {
+    fn wants_sample(&self, policy: Policy, now: Instant) -> bool {
+        self.sampled_at
+            .is_none_or(|at| now - at >= policy.interval())
     }
 
-    /// The revision to compact at now, if any.
-    pub(crate) fn due(&mut self, now: Instant, current: i64) -> Option<i64> {
-        let revision = match self.mode {
-            holdfast_config::AutoCompaction::Off => return None,
-            holdfast_config::AutoCompaction::Revision(keep) => current - keep,
-            holdfast_config::AutoCompaction::Periodic(retention) => {
-                self.samples.push_back((now, current));
-                while let Some((at, revision)) = self.samples.front()
-                    && now.saturating_duration_since(*at) >= retention
-                {
-                    self.aged = *revision;
-                    self.samples.pop_front();
-                }
-                // Compact once per retention period, but at least once per hour, as etcd does.
-                let pause = retention.min(HOUR);
-                if self
-                    .compacted_at
-                    .is_some_and(|at| now.saturating_duration_since(at) < pause)
-                {
-                    return None;
-                }
-                self.aged
-            }
-        };
-        if revision <= self.last || revision <= 0 {
+    /// Records a sample, and returns the revision to compact at now, if any.
+    fn due(&mut self, policy: Policy, sample: &Sample) -> Option<i64> {
+        let now = sample.at;
+        self.sampled_at = Some(now);
+        if sample.compacted != self.compacted || sample.is_moving || sample.is_suspended {
+            self.uncompacted_since = None;
+        }
+        self.compacted = sample.compacted;
+        if sample.is_moving {
+            // An import repeats the compactions of its source, and a migration compares both.
             return None;
         }
-        self.last = revision;
-        self.compacted_at = Some(now);
-        Some(revision)
+        let revision = match policy {
+            Policy::Revision(keep) => sample.revision - keep,
+            Policy::Periodic(retention) => {
+                // Compact once per retention period, but at least once per hour, as etcd does.
+                let is_due = self
+                    .compacted_at
+                    .is_none_or(|at| now - at >= retention.min(HOUR));
+                self.aged(sample, retention).filter(|_| is_due)?
+            }
+            Policy::NearQuota if sample.is_suspended => return None,
+            Policy::NearQuota => {
+                let since = *self.uncompacted_since.get_or_insert(now);
+                let is_due = sample.is_near_quota && now - since >= HOUR;
+                self.aged(sample, HOUR).filter(|_| is_due)?
+            }
+        };
+        (revision > sample.compacted.max(FIRST_REVISION)).then_some(revision)
     }
+
+    /// Records the sample's revision, and returns the newest that is at least `retention` old.
+    fn aged(&mut self, sample: &Sample, retention: Duration) -> Option<i64> {
+        let revisions = &mut self.revisions;
+        if revisions
+            .back()
+            .is_none_or(|(_, last)| *last != sample.revision)
+        {
+            revisions.push_back((sample.at, sample.revision));
+        }
+        let aged = revisions.partition_point(|(at, _)| sample.at - *at >= retention);
+        revisions.drain(..aged.checked_sub(1)?);
+        revisions.front().map(|(_, revision)| *revision)
+    }
+
+    /// This member has compacted at the result of the last [`History::due`].
+    fn record_compaction(&mut self, revision: i64) {
+        (self.compacted, self.compacted_at) = (revision, self.sampled_at);
+    }
+}
+
+/// Compacts each tenant by its policy. Runs as one task and never returns.
+pub(crate) async fn run(worker: Arc<Worker>) {
+    let node = &worker.node;
+    let policy_of =
+        |seconds| Policy::of(seconds, node.config.auto_compaction, node.identity.profile);
+    let pause = policy_of(None).map_or(SCAN_INTERVAL, |flags| flags.interval().min(SCAN_INTERVAL));
+    let mut histories: HashMap<TenantId, History> = HashMap::new();
+    loop {
+        let (tenants, now) = (node.state.tenants.all(), Instant::now());
+        if histories.len() > tenants.len() {
+            histories.retain(|id, _| node.state.tenants.get(*id).is_some());
+        }
+        for (count, tenant) in (1_usize..).zip(tenants) {
+            if count.is_multiple_of(TENANTS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+            let Some(policy) = policy_of(tenant.limit(TenantLimit::AutoCompactionSeconds)) else {
+                continue;
+            };
+            let history = histories.entry(tenant.id).or_default();
+            // Followers take samples, too, so that a new leader knows the age of revisions.
+            if history.wants_sample(policy, now)
+                && let Some(revision) = history.due(policy, &Sample::of(&tenant))
+                && node.raft.status.leads()
+                && compact(&worker, &tenant, policy, revision).await
+            {
+                history.record_compaction(revision);
+            }
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Returns whether it has compacted.
+async fn compact(worker: &Worker, tenant: &Tenant, policy: Policy, revision: i64) -> bool {
+    let (name, command) = (tenant.name(), Command::Compact { revision });
+    let result = worker.propose_internal(tenant, &command).await;
+    match &result {
+        Ok(_) if policy == Policy::NearQuota => tracing::warn!(
+            tenant = %name, revision,
+            "compacted automatically near the quota, keeping the last hour; the tenant's limit auto-compaction-seconds changes or disables this"
+        ),
+        Ok(_) => tracing::info!(tenant = %name, revision, "compacted automatically"),
+        Err(ProposeError::Refused(Refusal::Compacted)) => {}
+        Err(error) => {
+            tracing::warn!(tenant = %name, revision, %error, "cannot compact automatically");
+        }
+    }
+    result.is_ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_config::AutoCompaction as Mode;
+    use std::ops::RangeInclusive;
+
+    /// A leader with a simulated clock. Its tenant is near its quota, at revision 100 + minute.
+    struct Leader {
+        history: History,
+        begun: Instant,
+        compacted: i64,
+    }
+
+    impl Leader {
+        fn new() -> Leader {
+            Leader {
+                history: History::default(),
+                begun: Instant::now(),
+                compacted: -1,
+            }
+        }
+
+        /// Returns the minute and the revision of each compaction.
+        fn run(
+            &mut self,
+            policy: Policy,
+            minutes: RangeInclusive<u64>,
+            change: fn(&mut Sample),
+        ) -> Vec<(u64, i64)> {
+            let mut compactions = Vec::new();
+            for minute in minutes {
+                let mut sample = Sample {
+                    revision: 100 + minute as i64,
+                    compacted: self.compacted,
+                    is_near_quota: true,
+                    is_moving: false,
+                    is_suspended: false,
+                    at: self.begun + Duration::from_secs(60 * minute),
+                };
+                change(&mut sample);
+                if self.history.wants_sample(policy, sample.at)
+                    && let Some(revision) = self.history.due(policy, &sample)
+                {
+                    self.history.record_compaction(revision);
+                    self.compacted = revision;
+                    compactions.push((minute, revision));
+                }
+            }
+            compactions
+        }
+    }
+
+    const HOURLY: Policy = Policy::Periodic(HOUR);
+
+    #[test]
+    fn the_limit_precedes_the_flags_and_only_profile_strict_has_a_default() {
+        let (off, flags) = (AutoCompaction::Off, AutoCompaction::Revision(5));
+        for profile in [Profile::Strict, Profile::Etcd] {
+            assert_eq!(Policy::of(Some(3600), flags, profile), Some(HOURLY));
+            assert_eq!(Policy::of(Some(0), flags, profile), None);
+            assert_eq!(Policy::of(Some(0), off, profile), None);
+            assert_eq!(Policy::of(None, flags, profile), Some(Policy::Revision(5)));
+        }
+        assert_eq!(
+            Policy::of(None, off, Profile::Strict),
+            Some(Policy::NearQuota)
+        );
+        assert_eq!(Policy::of(None, off, Profile::Etcd), None);
+    }
 
     #[test]
     fn periodic_compaction_keeps_the_retention() {
-        let mut auto = AutoCompaction::new(Mode::Periodic(Duration::from_secs(3600)));
-        assert_eq!(auto.interval(), Some(Duration::from_secs(360)));
-        let begun = Instant::now();
-        for step in 0..10 {
-            let now = begun + Duration::from_secs(360 * step);
-            assert_eq!(auto.due(now, 100 + step as i64), None, "step {step}");
-        }
-        assert_eq!(auto.due(begun + Duration::from_secs(3600), 110), Some(100));
-        for step in 11..20 {
-            let now = begun + Duration::from_secs(360 * step);
-            assert_eq!(auto.due(now, 110), None, "step {step}");
-        }
-        assert_eq!(auto.due(begun + Duration::from_secs(7200), 120), Some(110));
+        assert_eq!(HOURLY.interval(), Duration::from_secs(360));
+        assert_eq!(
+            Leader::new().run(HOURLY, 0..=120, |_| ()),
+            [(60, 100), (120, 160)]
+        );
     }
 
     #[test]
     fn revision_compaction_keeps_the_count() {
-        let mut auto = AutoCompaction::new(Mode::Revision(10));
-        let now = Instant::now();
-        assert_eq!(auto.due(now, 10), None);
-        assert_eq!(auto.due(now, 15), Some(5));
-        assert_eq!(auto.due(now, 15), None);
+        let (mut leader, policy) = (Leader::new(), Policy::Revision(10));
+        assert_eq!(leader.run(policy, 0..=4, |s| s.revision = 10), []);
+        assert_eq!(leader.run(policy, 5..=20, |s| s.revision = 15), [(5, 5)]);
+    }
+
+    #[test]
+    fn a_longer_retention_holds_at_once() {
+        let (mut leader, longer) = (Leader::new(), Policy::Periodic(2 * HOUR));
+        assert_eq!(leader.run(HOURLY, 0..=90, |_| ()), [(60, 100)]);
+        assert_eq!(leader.run(longer, 91..=150, |_| ()), [(150, 130)]);
+    }
+
+    #[test]
+    fn only_a_tenant_near_its_quota_is_compacted_and_keeps_an_hour() {
+        let (mut leader, policy) = (Leader::new(), Policy::NearQuota);
+        assert_eq!(leader.run(policy, 0..=179, |s| s.is_near_quota = false), []);
+        assert_eq!(
+            leader.run(policy, 180..=186, |_| ()),
+            [(180, 220), (186, 226)]
+        );
+    }
+
+    #[test]
+    fn the_hour_begins_again_after_a_clients_compaction_and_after_a_restart() {
+        let (mut leader, policy) = (Leader::new(), Policy::NearQuota);
+        assert_eq!(leader.run(policy, 0..=59, |_| ()), []);
+        leader.compacted = 2;
+        assert_eq!(leader.run(policy, 60..=120, |_| ()), [(120, 160)]);
+        leader.history = History::default();
+        assert_eq!(leader.run(policy, 130..=190, |_| ()), [(190, 230)]);
+    }
+
+    #[test]
+    fn the_hour_does_not_pass_while_clients_cannot_compact() {
+        let states: [fn(&mut Sample); 2] = [|s| s.is_moving = true, |s| s.is_suspended = true];
+        for state in states {
+            let (mut leader, policy) = (Leader::new(), Policy::NearQuota);
+            assert_eq!(leader.run(policy, 0..=29, |_| ()), []);
+            assert_eq!(leader.run(policy, 30..=119, state), []);
+            assert_eq!(leader.run(policy, 120..=180, |_| ()), [(180, 220)]);
+        }
+    }
+
+    #[test]
+    fn no_setting_compacts_during_an_import() {
+        for policy in [HOURLY, Policy::Revision(10)] {
+            assert_eq!(
+                Leader::new().run(policy, 0..=180, |s| s.is_moving = true),
+                []
+            );
+        }
+    }
+
+    #[test]
+    fn an_idle_tenant_costs_one_sample_and_at_most_one_compaction() {
+        let mut leader = Leader::new();
+        assert_eq!(leader.run(HOURLY, 0..=600, |s| s.revision = 7), [(60, 7)]);
+        assert_eq!(leader.history.revisions.len(), 1);
+        leader.history = History::default();
+        assert_eq!(leader.run(HOURLY, 601..=900, |s| s.revision = 7), []);
     }
 }

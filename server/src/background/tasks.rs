@@ -1,7 +1,6 @@
-//! Background tasks of the node: lease expiry, lease checkpoints, auto-compaction, rollbacks and the
-//! removal of deleted tenants.
+//! Background tasks of the node: lease expiry, lease checkpoints, rollbacks and the removal of
+//! deleted tenants.
 
-use super::auto_compaction::AutoCompaction;
 use holdfast_consensus::Failure;
 use holdfast_login::unix_now;
 use holdfast_node::Node;
@@ -9,7 +8,7 @@ use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_replica::Expiry;
 use holdfast_state::{
-    Answer, Command, ImportStep, Refusal, RollbackPhase, RollbackStep, Tenant, TenantChange,
+    Answer, Command, ImportStep, Refusal, RollbackPhase, RollbackStep, TenantChange,
 };
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
@@ -81,47 +80,6 @@ async fn propose_for_leases(
         }
     }
     Ok(())
-}
-
-/// Compacts by age or number of revisions. Runs as one task; returns only if auto-compaction is
-/// off.
-pub(crate) async fn auto_compaction(worker: Arc<Worker>) {
-    let node = worker.node.clone();
-    let new = || AutoCompaction::new(node.config.auto_compaction);
-    let Some(every) = new().interval() else {
-        return;
-    };
-    let mut interval = tokio::time::interval(every);
-    let mut by_tenant: HashMap<TenantId, AutoCompaction> = HashMap::new();
-    loop {
-        interval.tick().await;
-        let tenants = node.state.tenants.all();
-        by_tenant.retain(|id, _| node.state.tenants.get(*id).is_some());
-        for tenant in tenants {
-            let auto = by_tenant.entry(tenant.id).or_insert_with(new);
-            // Followers record revisions, too, so that a new leader knows their age.
-            let Some(revision) = auto.due(Instant::now(), tenant.revision()) else {
-                continue;
-            };
-            if node.raft.status.leads() {
-                compact(&worker, &tenant, revision).await;
-            }
-        }
-    }
-}
-
-async fn compact(worker: &Worker, tenant: &Tenant, revision: i64) {
-    let name = tenant.name();
-    let command = Command::Compact { revision };
-    match worker.propose_internal(tenant, &command).await {
-        Ok(_) => {
-            tracing::info!(tenant = %name, revision, "compacted automatically");
-        }
-        Err(ProposeError::Refused(Refusal::Compacted)) => {}
-        Err(error) => {
-            tracing::warn!(tenant = %name, revision, %error, "cannot compact automatically");
-        }
-    }
 }
 
 /// How often deleted tenants are checked for the end of their grace period.

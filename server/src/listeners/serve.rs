@@ -3,7 +3,7 @@
 
 use super::protocols;
 use super::router::{Router, Surfaces};
-use crate::background::tasks;
+use crate::background::{auto_compaction, tasks};
 use crate::calls::connection::Connection;
 use crate::calls::payer::Payer;
 use crate::gateway::Upgraded;
@@ -108,7 +108,7 @@ async fn work(
     tokio::spawn(scheduler.clone().run());
     if index == 0 {
         tokio::spawn(tasks::leases(worker.clone()));
-        tokio::spawn(tasks::auto_compaction(worker.clone()));
+        tokio::spawn(auto_compaction::run(worker.clone()));
         tokio::spawn(tasks::rollbacks(worker.clone()));
         tokio::spawn(tasks::purge_tenants(worker.clone()));
         tokio::spawn(crate::grpc::correct_rotations(worker.clone()));

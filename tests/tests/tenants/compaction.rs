@@ -1,12 +1,15 @@
-//! Tenants take turns when compacted rows are removed.
+//! Tenants take turns when compacted rows are removed, and each has its own automatic compaction.
 
-use super::{create, tenants};
-use holdfast_proto::{admin::TenantDeleteRequest, etcdserverpb::CompactionRequest};
+use super::{create, limits::limit, look, tenants};
+use holdfast_proto::{
+    admin::TenantDeleteRequest,
+    etcdserverpb::{CompactionRequest, RangeRequest},
+};
 use holdfast_tests::{
-    PATIENCE, Raw,
+    PATIENCE, Raw, eventually,
     security::Site,
     soon,
-    wire::{IntoOp, always, put},
+    wire::{IntoOp, always, get, put},
 };
 
 async fn compact_physically(raw: &Raw) {
@@ -67,4 +70,33 @@ async fn a_batch_of_large_rows_ends_early() {
         line.contains(r#""rows":11"#) && line.contains(r#""batches":2"#),
         "{line}"
     );
+}
+
+#[tokio::test]
+async fn a_tenants_own_retention_precedes_the_default_and_the_flags() {
+    const LIMIT: &str = "auto-compaction-seconds";
+    let site = Site::new();
+    let server = site.strict(&["--auto-compaction-retention=1s"]);
+    let admin = server.root().await;
+    limit(&admin, "default-limits", &[(LIMIT, 0)])
+        .await
+        .unwrap();
+    let never = create(&admin, "never").await.raw(&server, "root").await;
+    let short = create(&admin, "short").await.raw(&server, "root").await;
+    limit(&admin, "short", &[(LIMIT, 2)]).await.unwrap();
+    assert_eq!(look(&admin, "short").await.unwrap().limits[LIMIT], 2);
+    for raw in [&never, &short, &admin] {
+        raw.put(put("k", "old")).await.unwrap();
+        raw.put(put("k", "new")).await.unwrap();
+    }
+    let old = || RangeRequest {
+        revision: 2,
+        ..get("k")
+    };
+    for raw in [&short, &admin] {
+        let refused = async || raw.range(old()).await.err();
+        let refusal = eventually(PATIENCE, "the tenant is compacted", refused).await;
+        assert!(refusal.message().contains("compacted"), "{refusal}");
+    }
+    never.range(old()).await.unwrap();
 }

@@ -466,7 +466,7 @@ impl Machine {
     fn compact(&mut self, tenant: &Tenant, revision: i64) -> Outcome {
         use holdfast_storage::mvcc::CompactError;
         if revision <= tenant.compacted() {
-            // Auto-compaction repeats this for idle tenants, whose index may not be loaded.
+            // Checked first, because the index of an idle tenant may not be loaded.
             return Err(Refusal::Compacted);
         }
         let compacted = match self.copies.get_mut(&tenant.id) {

@@ -43,6 +43,8 @@ pub enum TenantLimit {
     UnitsPerSecond,
     /// The quota of each user who is not an administrator and has no other quota.
     UserQuotaBytes,
+    /// Seconds of history that automatic compaction keeps; 0 disables it.
+    AutoCompactionSeconds,
 }
 
 impl TenantLimit {
@@ -63,6 +65,7 @@ impl TenantLimit {
         TenantLimit::Weight,
         TenantLimit::UnitsPerSecond,
         TenantLimit::UserQuotaBytes,
+        TenantLimit::AutoCompactionSeconds,
     ];
 
     /// Its name for operators.
@@ -83,6 +86,7 @@ impl TenantLimit {
             TenantLimit::Weight => "weight",
             TenantLimit::UnitsPerSecond => "units-per-second",
             TenantLimit::UserQuotaBytes => "user-quota-bytes",
+            TenantLimit::AutoCompactionSeconds => "auto-compaction-seconds",
         }
     }
 
