@@ -9,9 +9,6 @@ use holdfast_tests::{
 use serde_json::Value;
 use std::process::Command;
 
-/// The load of two tenants, for longer than the interval of their compactions.
-const TENANTS: [&str; 4] = ["tenants", "--tenants=2", "--rounds=1", "--seconds=6"];
-
 fn bench() -> Command {
     Command::new(server_binary().with_file_name("holdfast-bench"))
 }
@@ -31,18 +28,23 @@ fn check(bench: &mut Command) {
 
 #[test]
 #[ignore = "slow: runs a benchmark"]
-fn tenants_of_a_holdfast_cluster() {
+fn control_planes_get_no_errors_while_a_member_is_replaced() {
     holdfast_only!();
-    check(bench().args(TENANTS));
+    check(
+        bench()
+            .args(["platform", "--tenants=2", "--data-gb=0.01", "--rate=50"])
+            .args(["--seconds=6", "--compaction-interval=5", "--replace"]),
+    );
 }
 
 #[test]
 #[ignore = "needs etcd"]
-fn one_etcd_for_each_tenant() {
+fn a_comparison_with_etcd_gets_no_errors() {
     holdfast_only!();
     check(
         bench()
-            .args(TENANTS)
+            .args(["compare", "update-4k", "watch-prefix", "--rounds=1"])
+            .args(["--warmup=0", "--seconds=0.3", "--restart"])
             .args(["--members=1", "--etcd"])
             .arg(reference_etcd()),
     );

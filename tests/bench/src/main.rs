@@ -9,6 +9,7 @@
 
 mod arguments;
 mod client;
+mod disk;
 mod hostile;
 mod load;
 mod process;
@@ -17,7 +18,7 @@ mod scenarios;
 mod servers;
 
 use clap::Parser;
-use scenarios::{compare, endpoints, neighbours, tenants};
+use scenarios::{compare, endpoints, neighbours, platform};
 use std::process::ExitCode;
 
 /// The client's CPU cost affects the results. The system allocator would add a tenth to it.
@@ -35,8 +36,8 @@ enum Command {
     Compare(compare::Arguments),
     /// Measure a busy client alone, and beside a quiet one that puts 20 small keys a second
     Neighbours(neighbours::Arguments),
-    /// Measure Kubernetes control planes as tenants of one Holdfast, and with an etcd for each
-    Tenants(tenants::Arguments),
+    /// Measure disk space, memory and recovery with many Kubernetes control planes as tenants
+    Platform(platform::Arguments),
     /// Measure what a well-behaved client B and root notice while a client A attacks the server
     Hostile(hostile::Arguments),
     /// Run a scenario of `compare` against running servers; its keys are not removed
@@ -48,7 +49,7 @@ fn main() -> ExitCode {
     let passed = match Command::parse() {
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Neighbours(arguments) => neighbours::run(&arguments),
-        Command::Tenants(arguments) => tenants::run(&arguments),
+        Command::Platform(arguments) => platform::run(&arguments),
         Command::Hostile(arguments) => hostile::run(&arguments),
         Command::Load(arguments) => endpoints::run(&arguments),
     };
@@ -73,7 +74,7 @@ mod tests {
         for line in [
             "compare put get",
             "neighbours",
-            "tenants",
+            "platform",
             "hostile weights",
             "load put",
         ] {
@@ -90,7 +91,8 @@ mod tests {
             "load put --rate=0",
             "load put --rate=1 --in-flight=1",
             "load put --pid=1,x",
-            "tenants --members=0",
+            "platform --members=0",
+            "platform --connections=6",
         ] {
             assert!(!parses(line), "{line}");
         }

@@ -28,6 +28,11 @@ impl Usage {
     }
 }
 
+/// The bytes that a process has read from devices, and not from the page cache.
+pub(crate) fn read_bytes(pid: u32) -> Option<u64> {
+    field(pid, "io", "read_bytes:")
+}
+
 /// The number in a line such as `Pss:  12 kB`.
 fn field(pid: u32, file: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;

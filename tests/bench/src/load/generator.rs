@@ -62,7 +62,7 @@ impl Generator {
             connections.push(Connection::open(dialer).await?);
         }
         Ok(Self {
-            sender: with_timeout(Sender::new(&job, &mut connections[0])).await?,
+            sender: Sender::new(&job, &mut connections[0]).await?,
             watchers: Watchers::start(&job, &mut connections, record.clone()).await?,
             job,
             connections,
@@ -121,7 +121,9 @@ impl Generator {
         match with_timeout(self.sender.send(connection)).await {
             Ok(()) => {
                 let time = begin..Instant::now();
-                self.record.borrow_mut().succeed(self.sender.class(), time);
+                let mut record = self.record.borrow_mut();
+                record.count_put_bytes(self.job.workload.put_bytes(), time.end);
+                record.succeed(self.sender.class(), time);
             }
             Err(error) => {
                 self.record.borrow_mut().fail(&self.job.prefix, &error);

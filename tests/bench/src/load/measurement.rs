@@ -9,6 +9,7 @@ use crate::{arguments::seconds, client::thread::ClientThread, process::Usage};
 use anyhow::Result;
 use holdfast_tests::cpu_time;
 use std::{
+    ops::Range,
     process,
     thread::sleep,
     time::{Duration, Instant},
@@ -16,6 +17,9 @@ use std::{
 
 /// A client thread that uses this share of a core may limit the throughput.
 const SATURATED_CORE_SHARE: f64 = 0.9;
+
+/// The length of a period whose end is not known.
+const OPEN_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Timing {
@@ -40,6 +44,16 @@ pub(crate) struct Measurement {
 
 /// Runs each client's jobs on a thread of its own. Without `pids`, the server's figures are NaN.
 pub(crate) fn measure(clients: Vec<Vec<Job>>, pids: &[u32], timing: Timing) -> Result<Measurement> {
+    Ok(measure_while(clients, pids, timing, |_| ())?.0)
+}
+
+/// Like [`measure`], and calls `observe` with the period when it begins.
+pub(crate) fn measure_while<T>(
+    clients: Vec<Vec<Job>>,
+    pids: &[u32],
+    timing: Timing,
+    observe: impl FnOnce(Range<Instant>) -> T,
+) -> Result<(Measurement, T)> {
     let period = Period::default();
     let start = |jobs| generator::start(jobs, period.clone());
     let threads: Vec<_> = clients.into_iter().map(start).collect::<Result<_>>()?;
@@ -48,6 +62,7 @@ pub(crate) fn measure(clients: Vec<Vec<Job>>, pids: &[u32], timing: Timing) -> R
     let begin = Instant::now();
     let end = period.get_or_init(|| begin..begin + timing.seconds).end;
     let (client_before, before) = (cpu_time(process::id()), Usage::of(pids)?);
+    let observed = observe(begin..end);
     sleep(end.saturating_duration_since(Instant::now()));
     let elapsed = begin.elapsed();
     let (client_after, after) = (cpu_time(process::id()), Usage::of(pids)?);
@@ -63,13 +78,22 @@ pub(crate) fn measure(clients: Vec<Vec<Job>>, pids: &[u32], timing: Timing) -> R
         eprintln!("WARNING: the client's threads are saturated, and may limit the throughput.");
     }
     let if_known = |figure| if pids.is_empty() { f64::NAN } else { figure };
-    Ok(Measurement {
+    let measurement = Measurement {
         clients,
         total,
         server_cores: if_known((after.cpu - before.cpu).div_duration_f64(elapsed)),
         client_cores,
         server_memory_mib: if_known(after.memory_bytes as f64 / f64::from(1 << 20)),
-    })
+    };
+    Ok((measurement, observed))
+}
+
+/// Runs jobs until `action` returns. The record has latencies and errors, but no valid rates.
+pub(crate) fn run_while<T>(jobs: Vec<Job>, action: impl FnOnce() -> T) -> Result<(Record, T)> {
+    let begin = Instant::now();
+    let client = generator::start(jobs, Period::new((begin..begin + OPEN_PERIOD).into()))?;
+    let result = action();
+    Ok((client.stop()?, result))
 }
 
 impl Measurement {

@@ -8,6 +8,6 @@ mod sender;
 mod watchers;
 mod workload;
 
-pub(crate) use measurement::{Measurement, Timing, measure};
-pub(crate) use record::Class;
+pub(crate) use measurement::{Measurement, Timing, measure, measure_while, run_while};
+pub(crate) use record::{Class, Record};
 pub(crate) use workload::{Job, Operation, Pace, Watches, Workload};

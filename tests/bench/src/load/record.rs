@@ -34,8 +34,10 @@ pub(crate) struct Record {
     period: Period,
     latencies_micros: [Histogram<u64>; Class::COUNT],
     completed: [u64; Class::COUNT],
+    /// The bytes of the values that were put in the period.
+    pub(crate) put_bytes: u64,
     /// Includes the errors outside of the period.
-    errors: u64,
+    pub(crate) errors: u64,
     first_error: Option<String>,
 }
 
@@ -46,6 +48,7 @@ impl Record {
             period,
             latencies_micros: std::array::from_fn(|_| empty.clone()),
             completed: [0; Class::COUNT],
+            put_bytes: 0,
             errors: 0,
             first_error: None,
         })
@@ -63,6 +66,16 @@ impl Record {
         }
     }
 
+    pub(super) fn count_put_bytes(&mut self, bytes: usize, time: Instant) {
+        if self
+            .period
+            .get()
+            .is_some_and(|period| period.contains(&time))
+        {
+            self.put_bytes += bytes as u64;
+        }
+    }
+
     pub(super) fn fail(&mut self, prefix: &str, error: &Error) {
         self.errors += 1;
         self.first_error
@@ -74,6 +87,7 @@ impl Record {
             self.latencies_micros[class] += &other.latencies_micros[class];
             self.completed[class] += other.completed[class];
         }
+        self.put_bytes += other.put_bytes;
         self.errors += other.errors;
         self.first_error = self.first_error.take().or(other.first_error.clone());
     }
@@ -95,7 +109,7 @@ impl Record {
         all.value_at_percentile(percent) as f64 / 1e3
     }
 
-    pub(super) fn error_summary(&self) -> Option<String> {
+    pub(crate) fn error_summary(&self) -> Option<String> {
         let first = self.first_error.as_ref()?;
         Some(format!("{first} (errors: {})", self.errors))
     }

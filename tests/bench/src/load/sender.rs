@@ -40,9 +40,14 @@ const LONG_TTL_SECONDS: i64 = 3_600;
 const EXPIRING_TTL_SECONDS: i64 = 60;
 const LEASE_REUSE: Duration = Duration::from_secs(3);
 
+/// The keys whose revisions are read in one request.
+const REVISIONS_PER_READ: usize = 2_000;
+
 pub(super) struct Sender {
     workload: Workload,
     prefix: String,
+    /// Part of the names of created keys, so that a job can run again.
+    first_revision: i64,
     sequence: Cell<usize>,
     /// Successful puts. Each causes one event.
     pub(super) puts: Cell<usize>,
@@ -59,15 +64,17 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) async fn new(job: &Job, connection: &mut Connection) -> Result<Self> {
         LazyLock::force(&RANDOM);
+        let first_revision = with_timeout(current_revision(connection, &job.prefix)).await?;
         let sender = Self {
             workload: job.workload,
             prefix: job.prefix.clone(),
+            first_revision,
             sequence: Cell::new(0),
             puts: Cell::new(0),
             idle_keys: RefCell::default(),
             idle_streams: RefCell::default(),
             lease: Cell::new(None),
-            next_compaction: Mutex::new(current_revision(connection, &job.prefix).await?),
+            next_compaction: Mutex::new(first_revision),
         };
         if job.workload.operation == Operation::Update {
             sender.read_revisions(connection).await?;
@@ -76,15 +83,17 @@ impl Sender {
     }
 
     async fn read_revisions(&self, connection: &mut Connection) -> Result<()> {
-        let request = pb::RangeRequest {
-            keys_only: true,
-            limit: 10_000,
-            ..self.all_keys()
-        };
         let mut revisions = HashMap::new();
-        for row in read_pages(connection, request).await? {
-            let row = KeyValue::decode(row)?;
-            revisions.insert(row.key, row.mod_revision);
+        for first in (0..self.workload.keys).step_by(REVISIONS_PER_READ) {
+            let end = self.workload.keys.min(first + REVISIONS_PER_READ);
+            let request = pb::RangeRequest {
+                keys_only: true,
+                ..wire::range(&numbered(&self.prefix, first), &numbered(&self.prefix, end))
+            };
+            for row in with_timeout(read_pages(connection, request)).await? {
+                let row = KeyValue::decode(row)?;
+                revisions.insert(row.key, row.mod_revision);
+            }
         }
         for key in (0..self.workload.keys).map(|number| self.key(number)) {
             let revision = revisions.get(key.as_bytes()).copied().unwrap_or(0);
@@ -106,7 +115,7 @@ impl Sender {
     pub(super) async fn send(&self, connection: &mut Connection) -> Result<()> {
         let number = self.sequence.replace(self.sequence.get() + 1);
         let keys = self.workload.keys;
-        let new_key = || numbered(&self.prefix, keys + number);
+        let new_key = || format!("{}new-{}-{number:07}", self.prefix, self.first_revision);
         match self.workload.operation {
             Operation::Put => {
                 let request = put(&self.key(number), &self.value());

@@ -72,6 +72,15 @@ impl Workload {
         }
     }
 
+    /// The bytes of values that one request puts.
+    pub(super) fn put_bytes(&self) -> usize {
+        use Operation::*;
+        match self.operation {
+            Put | Update | CreateAndDelete | CreateExpiring | GuardedPut => self.value_bytes,
+            Get | List(_) | Count | LeaseGrant | LeaseKeepAlive | Compact => 0,
+        }
+    }
+
     pub(crate) const fn keys(self, keys: usize) -> Self {
         Self { keys, ..self }
     }

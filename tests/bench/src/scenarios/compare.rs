@@ -97,7 +97,7 @@ pub(crate) struct Arguments {
     comparison: ComparisonArguments,
     #[command(flatten)]
     timing: Timing,
-    /// After the load, restart a member and measure the time until it is ready
+    /// After the load, restart a member with a cold page cache and measure the time until it is ready
     #[arg(long)]
     restart: bool,
     #[command(flatten)]
@@ -127,8 +127,8 @@ fn run_once(arguments: &Arguments, program: &Program, workload: Workload) -> Res
     let measurement = measure(clients, &deployment.pids(), arguments.timing)?;
     let mut run = figures(workload, &measurement);
     if arguments.restart {
-        let seconds = deployment.restart_member().as_secs_f64();
-        run.figures.push(("restart s", seconds));
+        let (until_ready, _) = deployment.restart_last_member()?;
+        run.figures.push(("restart s", until_ready.as_secs_f64()));
     }
     Ok(run)
 }

@@ -2,7 +2,8 @@
 
 pub(crate) mod compare;
 mod comparison;
+mod control_plane;
 pub(crate) mod endpoints;
 pub(crate) mod neighbours;
+pub(crate) mod platform;
 mod scenario;
-pub(crate) mod tenants;

@@ -24,11 +24,7 @@ use holdfast_tests::{
     security::Dial,
     wire,
 };
-use std::{
-    path::Path,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{path::Path, process::Command};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -68,10 +64,10 @@ pub(crate) struct Tenant {
 pub(crate) struct Deployment {
     /// For the setup and for root's requests.
     pub(crate) runtime: Runtime,
-    program: Program,
-    cluster: Cluster,
+    pub(super) program: Program,
+    pub(super) cluster: Cluster,
     /// The index of the member that won the first election.
-    leader: usize,
+    pub(super) leader: usize,
     client_certificates: TempDir,
 }
 
@@ -114,13 +110,22 @@ impl Deployment {
         self.cluster.member(self.leader).data_dir()
     }
 
-    /// Stops a follower, or the only member. Returns the time from its start until it is ready.
-    pub(crate) fn restart_member(&mut self) -> Duration {
-        let member = (self.leader + 1) % self.program.members;
-        self.cluster.terminate(member);
-        let begin = Instant::now();
-        self.cluster.restart(member);
-        begin.elapsed()
+    /// The sum of all series of a metric with labels; `None` if the leader reports none.
+    pub(crate) fn metric_sum(&self, name: &str) -> Option<f64> {
+        let page = async {
+            self.cluster
+                .page(self.leader, "/metrics")
+                .await
+                .map_err(anyhow::Error::msg)
+        };
+        let page = self.runtime.block_on(with_timeout(page)).ok()?.text;
+        let value = |line: &str| {
+            let labelled = line.strip_prefix(name)?.strip_prefix('{')?;
+            labelled.rsplit(' ').next()?.parse::<f64>().ok()
+        };
+        page.lines()
+            .filter_map(value)
+            .reduce(|sum, value| sum + value)
     }
 
     /// The tenant `default`, whose root administers the platform.

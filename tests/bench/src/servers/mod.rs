@@ -2,6 +2,7 @@
 
 mod deployment;
 mod program;
+mod recovery;
 mod scratch;
 
 pub(crate) use deployment::{Deployment, Identity};

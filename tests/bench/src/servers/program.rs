@@ -33,8 +33,6 @@ pub(crate) struct Program {
     pub(crate) members: usize,
     pub(super) path: PathBuf,
     pub(super) flags: Vec<String>,
-    /// A line of the output of `--version`.
-    version: String,
 }
 
 impl ServerArguments {
@@ -61,7 +59,7 @@ impl ServerArguments {
         let text = String::from_utf8_lossy(&output.stdout);
         // Holdfast's first line has the version of etcd with which it is compatible.
         let own = text.lines().find(|line| line.starts_with("Holdfast"));
-        let version = own.or(text.lines().next()).unwrap_or("unknown").to_owned();
+        let version = own.or(text.lines().next()).unwrap_or("unknown");
         println!("{name}: {} ({version})", path.display());
         let flags = self.server_flags.as_deref().unwrap_or_default();
         Ok(Program {
@@ -70,16 +68,6 @@ impl ServerArguments {
             members: self.members,
             path,
             flags: flags.split_whitespace().map(str::to_owned).collect(),
-            version,
         })
-    }
-}
-
-impl Program {
-    /// Whether this is an etcd from before the release `(major, minor)`.
-    pub(crate) fn is_etcd_before(&self, release: (u32, u32)) -> bool {
-        let number = self.version.rsplit(' ').next().unwrap_or_default();
-        let mut parts = number.split('.').map_while(|part| part.parse::<u32>().ok());
-        self.is_etcd && parts.next().zip(parts.next()) < Some(release)
     }
 }
