@@ -42,6 +42,11 @@ pub(crate) async fn unfence(
     args: &MigrateArgs,
     target_is_abandoned: bool,
 ) -> Result<(), Failure> {
+    if !args.from.is_empty() {
+        return Err(failed(
+            "`migrate unfence` takes no --from: name the source with --endpoints and the credentials of its root",
+        ));
+    }
     let source = Side::connect("source", globals, &args.retry).await?;
     let target = source
         .status_if_holdfast()
