@@ -5,7 +5,6 @@
 //! raft, no rustls, no lsm-tree.
 
 mod background;
-mod backup;
 mod boot;
 mod calls;
 mod commands;

@@ -1,8 +1,8 @@
 //! The commands of `holdfast` that start no server: their help, and suggestions for unknown ones.
 
+mod backup;
 pub(crate) mod recover;
 
-use crate::backup;
 use holdfast_config::Help;
 use holdfast_terminal::{nearest, wrap};
 use std::path::Path;
