@@ -64,7 +64,9 @@ pub fn main() -> ExitCode {
 
 fn run() -> Result<(), Failure> {
     let arguments = std::env::args_os().skip(1);
-    let invocation = match cli::parse(arguments, |name| std::env::var(name).ok())? {
+    // A variable that is not UTF-8 must not count as unset: it may name another user.
+    let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+    let invocation = match cli::parse(arguments, variable)? {
         cli::Parsed::Help(text) => return output::write_stdout(text.as_bytes()),
         cli::Parsed::Run(invocation) => invocation,
     };

@@ -474,3 +474,10 @@ fn completion_offers_the_subcommands_and_flags_of_the_command() {
         }
     }
 }
+
+#[test]
+fn an_argument_that_begins_like_the_help_flag_fails() {
+    for arguments in [&["put", "key", "-hello"][..], &["del", "-host"]] {
+        assert_eq!(run(arguments).status.code(), Some(1), "{arguments:?}");
+    }
+}

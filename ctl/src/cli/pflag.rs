@@ -69,7 +69,24 @@ impl<'a> Line<'a> {
             let text = "bad number of arguments (found separator --, but no commands)";
             return Err(Error::raw(ErrorKind::MissingRequiredArgument, text));
         }
-        with_pflag_syntax(self.root.clone()).try_get_matches_from(self.words())
+        let matches = with_pflag_syntax(self.root.clone()).try_get_matches_from(self.words());
+        // clap stops at the `h` of `put key -hello`, so the command would succeed without running.
+        let has_cluster = self
+            .rest
+            .iter()
+            .any(|word| matches!(word.as_encoded_bytes(), [b'-', first, _, ..] if *first != b'-'));
+        let asks = self.rest.iter().any(|word| {
+            ["-h", "--help", "--help-all"]
+                .iter()
+                .any(|flag| word == flag)
+        });
+        match matches {
+            Err(error) if error.kind() == ErrorKind::DisplayHelp && has_cluster && !asks => {
+                let text = "unknown shorthand flag; put -- before arguments that begin with a dash";
+                Err(Error::raw(ErrorKind::InvalidValue, text))
+            }
+            other => other,
+        }
     }
 
     /// Adds etcdctl's exit code: 128 for wrong arguments, and 1 for a wrong flag or command.
