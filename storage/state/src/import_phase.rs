@@ -1,7 +1,7 @@
 //! Whether a tenant is importing, fenced or rolling back, which decides what its clients may do.
 
 use crate::import::{HeldRows, Import, ImportError, ImportProgress};
-use crate::rollback::Rollback;
+use crate::rollback::{Rollback, RollbackPhase};
 use crate::state::Tenant;
 use std::sync::atomic::Ordering;
 
@@ -82,6 +82,18 @@ impl Tenant {
             .as_ref()
             .map(|import| import.held)
             .unwrap_or_default()
+    }
+
+    /// The logical size of the parts of a rollback that is not committed.
+    pub fn staged_rollback_bytes(&self) -> u64 {
+        match self.rollback() {
+            Rollback {
+                phase: RollbackPhase::Staging,
+                bytes,
+                ..
+            } => bytes,
+            _ => 0,
+        }
     }
 
     /// The state of the latest rollback.

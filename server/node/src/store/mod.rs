@@ -112,7 +112,9 @@ impl Store {
 
     /// Whether the members' disks have room for more data of this tenant.
     pub fn has_room_for(&self, tenant: &Tenant) -> bool {
-        tenant.size_bytes() < self.tenant_bytes_max()
+        let bytes_max = self.tenant_bytes_max();
+        // The parts of a rollback are on the disk before they count for the tenant's size.
+        bytes_max == u64::MAX || tenant.size_bytes() + tenant.staged_rollback_bytes() < bytes_max
     }
 
     /// Logs that a write was refused by [`Store::has_room_for`].
