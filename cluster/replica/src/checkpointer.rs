@@ -154,8 +154,10 @@ impl Checkpointer {
         if !matches!(error, PersistError::NoSpace { .. }) {
             return Err(error.into());
         }
-        self.full.get_or_insert(error);
-        self.retry_at = now.plus(RETRY_INTERVAL);
+        // Failing checkpoints must not postpone the next batch, which may free space.
+        if self.full.is_none() {
+            (self.full, self.retry_at) = (Some(error), now.plus(RETRY_INTERVAL));
+        }
         Ok(())
     }
 

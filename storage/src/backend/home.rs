@@ -85,7 +85,8 @@ impl Home {
                 created.map_err(OpenError::io(shown(&path)))?;
                 let (mut writer, _) =
                     files::open(&path, generation, options, anchor).map_err(OpenError::shown)?;
-                writer.purpose = Purpose::Optional;
+                // Clients may fill the disk beyond the reserve for optional work.
+                writer.purpose = Purpose::Accepted;
                 Ok(Writer::Files(Box::new(writer)))
             }
             Place::Memory { store, holder } => {

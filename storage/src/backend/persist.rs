@@ -12,7 +12,6 @@ use super::{
 };
 use crate::planted::{Defect, is_planted};
 use crate::types::{LogPosition, Revision};
-use holdfast_threads::CpuYielder;
 use std::sync::Arc;
 
 /// The rows of a larger batch would only replace the contents of the small cache.
@@ -53,15 +52,6 @@ impl<'a> Batch<'a> {
             position: persisted,
             ..Batch::default()
         };
-        let mut runs: Vec<_> = group.iter().flat_map(|chunk| &chunk.rows).collect();
-        runs.sort_by_key(|(tenant, _)| **tenant);
-        let mut yielder = CpuYielder::default();
-        for (&tenant, run) in runs {
-            let rows = run.rows.iter().inspect(|_| yielder.tick());
-            batch
-                .rows
-                .extend(rows.map(|row| (tenant, row.revision, record::encode(row))));
-        }
         for chunk in group {
             batch.drops.extend(&chunk.drops);
             batch.meta.extend(&chunk.meta);
@@ -71,6 +61,16 @@ impl<'a> Batch<'a> {
             }
         }
         batch.drops.sort_unstable();
+        let mut runs: Vec<_> = group.iter().flat_map(|chunk| &chunk.rows).collect();
+        runs.retain(|(tenant, _)| !batch.erased.contains(tenant));
+        runs.sort_by_key(|(tenant, _)| **tenant);
+        for (&tenant, run) in runs {
+            let kept = run
+                .rows
+                .iter()
+                .filter(|row| batch.drops.binary_search(&(tenant, row.revision)).is_err());
+            batch.rows.extend(kept.map(|row| (tenant, row)));
+        }
         batch.position.index += u64::from(is_planted(Defect::AppliedAhead));
         batch
     }
@@ -113,6 +113,7 @@ impl Writer {
     }
 
     fn write(&mut self, batch: &Batch<'_>, options: &StoreOptions) -> Result<(), PersistError> {
+        batch.check()?;
         match self {
             Writer::Files(writer) => writer.write(batch, options),
             Writer::Memory(engine) => write_to_memory(engine, batch),
@@ -142,11 +143,10 @@ fn write_to_memory(engine: &MemoryEngine, batch: &Batch<'_>) -> Result<(), Persi
     let mut rows: Vec<_> = batch
         .rows
         .iter()
-        .map(|(tenant, revision, record)| ((*tenant, *revision), Some(record.clone())))
+        .map(|(tenant, row)| ((*tenant, row.revision), Some(record::encode(row))))
         .collect();
     rows.extend(batch.drops.iter().map(|key| (*key, None)));
     for &tenant in &batch.erased {
-        rows.retain(|(key, _)| key.0 != tenant);
         let contents = engine.contents();
         let keys = contents
             .rows
@@ -206,10 +206,22 @@ impl Persister {
             bytes += chunk.bytes;
             bytes <= options.max_batch_bytes
         });
-        let count = fitting.count().max(1);
-        let batch = Batch::new(&chunks[..count], self.persisted);
-        batch.check()?;
-        self.writer.write(&batch, options)?;
+        let mut count = fitting.count().max(1);
+        let mut batch = Batch::new(&chunks[..count], self.persisted);
+        let mut written = self.writer.write(&batch, options);
+        // Drops must not wait behind rows that do not fit. Those are often the tombstones of the same
+        // keys, which a batch that includes their drops need not write.
+        if let Err(PersistError::NoSpace { .. }) = written
+            && let Some(last) = chunks.iter().rposition(|chunk| chunk.has_drops())
+        {
+            count = last + 1;
+            batch = Batch {
+                is_rescue: true,
+                ..Batch::new(&chunks[..count], self.persisted)
+            };
+            written = self.writer.write(&batch, options);
+        }
+        written?;
         self.persisted = batch.position;
         settle_cache(&batch, cache, self.writer.engine().generation());
         Ok((count, batch.rows.len() + batch.drops.len()))
@@ -227,10 +239,14 @@ fn settle_cache(batch: &Batch<'_>, cache: &RowCache, generation: u64) {
     if !cache.enabled() {
         return;
     }
-    let bytes: usize = batch.rows.iter().map(|(.., record)| record.len()).sum();
+    let bytes: usize = batch
+        .rows
+        .iter()
+        .map(|(_, row)| row.key.len() + row.value.len())
+        .sum();
     if bytes <= CACHED_BATCH_BYTES_MAX || cache.is_grown() {
-        for (tenant, revision, record) in &batch.rows {
-            cache.insert(generation, *tenant, *revision, record.clone());
+        for (tenant, row) in &batch.rows {
+            cache.insert(generation, *tenant, row.revision, record::encode(row));
         }
     }
     for &(tenant, revision) in &batch.drops {

@@ -22,13 +22,13 @@ pub struct DiskSpace {
 /// The purpose of a write. As a disk fills up, the first purpose is refused first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
-    /// Work that can wait or be repeated: backups, received snapshots, spare log segments.
+    /// Work that can wait or be repeated: backups, spare log segments.
     Optional,
     /// What clients add: keys and leases.
     Growth,
     /// Audit records.
     Records,
-    /// Log entries that were already accepted.
+    /// Log entries that were already accepted, and received snapshots, which replace such entries.
     Accepted,
     /// Writes that free space or keep this member in its group: log cuts, votes, deletions, and
     /// rows on their way to the store, after which the log can be cut.

@@ -9,8 +9,8 @@ use rustix::io::Errno;
 
 const WRITERS: usize = 8;
 const VALUE_BYTES: usize = 256 << 10;
-/// Far more than it takes to meet a fault.
-const PUTS_MAX: usize = 100;
+/// Enough entries for an early checkpoint.
+const PUTS_MAX: usize = 30;
 
 /// The acknowledged keys, with their revisions.
 type Acknowledged = Vec<(String, i64)>;
@@ -47,7 +47,7 @@ async fn check(raw: &Raw, acknowledged: &Acknowledged) {
 async fn survives(fault: Fault, power_cut: Option<u64>) {
     eprintln!("{fault:?}, power cut: {power_cut:?}");
     let disk = FaultDisk::new();
-    let mut server = Server::start_with(disk.options());
+    let mut server = Server::start_with(disk.options().flag("--snapshot-count=50"));
     let injected = disk.inject(&fault);
     let mut acknowledged = flood(&server, "before", PUTS_MAX).await;
     assert!(server.wait_exit(PATIENCE).is_some());

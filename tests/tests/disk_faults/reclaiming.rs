@@ -10,7 +10,7 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually,
     fault_disk::{Fault, FaultDisk},
-    wire::{del, del_range, get, put, revision},
+    wire::{IntoOp, always, del, del_range, get, put, revision},
 };
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::{fs, path::Path, sync::LazyLock, time::Duration};
@@ -105,7 +105,7 @@ async fn deleting_and_compacting_brings_writes_back_on_a_full_disk() {
         let (raw, capacity) = (server.raw().await, (DISK_MIB << 20) / VALUE_BYTES);
         let mut rows = fill(&raw, capacity).await;
         // A refusal is final only when the log has given its space back.
-        while rows * 100 < capacity * 75 {
+        while rows * 100 < capacity * 74 {
             eventually(PATIENCE, "the disk takes more", async || {
                 write(&raw, rows).await.ok()
             })
@@ -202,4 +202,68 @@ async fn defragment_and_the_removal_of_a_tenant_erase_its_data_on_each_member() 
         assert_eq!(stored(member), [false; 4]);
     }
     cluster.same_hash_in(Tenant::Default).await;
+}
+
+async fn writes_come_back(raw: &Raw) {
+    eventually(RECOVERY, "writes are back", async || {
+        write(raw, 0).await.ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn tombstones_that_do_not_fit_on_the_disk_block_no_compaction() {
+    let disk = SmallDisk::mount("400m");
+    let server = Server::start_with(ServerOptions::new().idle_neighbour().data(disk.data()));
+    let (raw, mut random) = (server.raw().await, SmallRng::seed_from_u64(0));
+    let mut long_key = |number| {
+        let mut name = [0; 1_000];
+        random.fill_bytes(&mut name);
+        pb::PutRequest {
+            key: [key(number).as_bytes(), &name].concat().into(),
+            ..put("", "")
+        }
+        .op()
+    };
+    while raw
+        .txn(always((0..128).map(&mut long_key).collect()))
+        .await
+        .is_ok()
+    {}
+    disk.fill();
+    for group in (1..GROUPS).rev() {
+        // Beyond the limit of rows in memory, the deletions go on after a compaction.
+        let delete = async || {
+            let deleted = raw.delete(del_range(&format!("{group:02}"), "99")).await;
+            if deleted.is_err() {
+                let _ = raw.compact(raw.revision().await).await;
+            }
+            deleted.ok()
+        };
+        eventually(RECOVERY, "the deletion is accepted", delete).await;
+    }
+    keep(&raw, 0).await;
+    writes_come_back(&raw).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_member_on_a_disk_that_clients_have_filled_takes_a_small_snapshot() {
+    let disk = SmallDisk::mount("400m");
+    let options = ClusterOptions::new().idle_neighbour().data(1, disk.data());
+    let mut cluster = Cluster::start(1, options);
+    // The reserve for optional work is 100 MiB.
+    let free = disk.data().with_file_name("free");
+    fs::write(&free, vec![0; 95 << 20]).unwrap();
+    disk.fill();
+    fs::remove_file(free).unwrap();
+    write(&cluster.raw(0), 0).await.unwrap();
+    cluster.add(true).await;
+    assert!(
+        cluster
+            .member(1)
+            .log()
+            .contains("store replaced by a snapshot")
+    );
 }

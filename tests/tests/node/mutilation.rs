@@ -207,6 +207,7 @@ async fn outcome(
             .log()
             .wait_after(0, "is damaged", holdfast_tests::PATIENCE);
         return said
+            .filter(|line| names(line, relative, exactly))
             .map(|_| Outcome::Refused)
             .ok_or("the log does not name the damage".to_owned());
     }

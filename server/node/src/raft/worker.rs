@@ -11,7 +11,7 @@ use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Done, Failure, Submission, Ticket};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{Answer, Command, Refusal, Tenant, TenantError, WriteCost};
+use holdfast_state::{Answer, Command, Refusal, Tenant, TenantChange, TenantError, WriteCost};
 use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -317,6 +317,15 @@ impl Worker {
         begun: Instant,
     ) -> Result<Expected, ProposeError> {
         self.node.state.tenants.check_readable(command)?;
+        // These add no rows, and are the way out of a full store.
+        let frees_space = matches!(
+            command,
+            Command::Compact { .. }
+                | Command::Tenant(TenantChange::Delete { .. } | TenantChange::Purge { .. })
+        );
+        if !frees_space && self.node.store.takes_no_more() {
+            return Err(ProposeError::Failure(Failure::DiskFull));
+        }
         let expected = {
             let mut gathered = self.gathered.lock();
             if gathered.bytes > GATHERED_BYTES_MAX {
@@ -398,13 +407,7 @@ impl Worker {
                 submission.is_late = true;
             }
             let tickets: Vec<_> = submissions.iter().flat_map(|s| s.tickets.clone()).collect();
-            // The store may lag again by now, but only a full one rejects commands.
-            let submitted = if self.node.store.takes_no_more() {
-                Err(Failure::DiskFull)
-            } else {
-                self.node.raft.group.submit_all(submissions)
-            };
-            if let Err(failure) = submitted {
+            if let Err(failure) = self.node.raft.group.submit_all(submissions) {
                 self.complete(tickets, failure);
             }
         }

@@ -9,7 +9,10 @@ use super::{
     directory::Part,
     segment::{Entry, ROWS_MAX, Segment, SegmentId},
 };
-use crate::{backend::record, types::Revision};
+use crate::{
+    backend::record,
+    types::{Revision, Row},
+};
 use bytes::BufMut;
 use std::sync::Arc;
 
@@ -54,8 +57,9 @@ impl Append {
         (self.rows.len() + self.headers.len()) as u64
     }
 
-    /// Adds a row. Fails if `record` is invalid.
-    pub(super) fn push(&mut self, revision: Revision, record: &[u8]) -> Result<(), &'static str> {
+    /// Adds a row. Fails if it could not be read again.
+    pub(super) fn push(&mut self, row: &Row) -> Result<(), &'static str> {
+        let (revision, record) = (row.revision, &record::encode(row));
         let (header, start) = (record::without_value(record)?, self.rows.len());
         block::encode(Place::Row(self.id.tenant, revision), record, &mut self.rows);
         self.push_header(revision, header, self.rows.len() - start);

@@ -4,6 +4,9 @@
 use rustix::fs::{FallocateFlags, fallocate};
 use std::{fs::File, io, path::PathBuf};
 
+/// Some blocks of a file system: what the few files of a small write take.
+pub(super) const STEP_BYTES_MIN: u64 = 32 << 10;
+
 pub(super) struct Ballast {
     path: PathBuf,
     bytes: u64,
@@ -25,16 +28,23 @@ impl Ballast {
             .open(&self.path)
     }
 
-    /// Does nothing if the disk is full, or cannot allocate in advance.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Grows as far as the disk has room. Does nothing if it cannot allocate in advance.
     pub(super) fn grow_to(&mut self, bytes: u64) {
-        if bytes > self.bytes
+        let mut step = bytes.saturating_sub(self.bytes);
+        while step >= STEP_BYTES_MIN
+            && self.bytes < bytes
             && let Ok(file) = self.file()
         {
-            match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-                Ok(()) => self.bytes = bytes,
+            match fallocate(&file, FallocateFlags::empty(), self.bytes, step) {
+                Ok(()) => self.bytes += step,
                 // A part may have been allocated.
                 Err(_) => drop(file.set_len(self.bytes)),
             }
+            step /= 2;
         }
     }
 

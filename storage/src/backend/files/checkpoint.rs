@@ -21,6 +21,8 @@ const SYNCS_PER_THREAD_MIN: usize = 16;
 /// Changes of the catalog in memory, and obsolete segments, for which a checkpoint comes early.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 pub(super) const OBSOLETE_BYTES_MAX: u64 = 96 << 20;
+/// A compaction keeps the tombstones of its own revision: by default, of up to 25,000 keys of 1 KiB.
+const TOMBSTONE_BYTES_MAX: u64 = 56 << 20;
 
 type Unsynced = ((SegmentId, Part), (Range<u32>, u32));
 
@@ -72,7 +74,7 @@ impl FileWriter {
         set_position(&mut self.catalog, position);
         self.publish();
         let oldest_view = self.catalog.oldest_view();
-        self.using_ballast(0, |writer| writer.catalog.flush())?;
+        self.using_ballast(0, 0, |writer| writer.catalog.flush())?;
         self.checkpointed = (position, self.catalog.now());
         self.remove_obsolete()?;
         self.renew_ballast();
@@ -157,13 +159,26 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Allocates room for a checkpoint, and if the disk is not nearly full, for two segments.
+    /// Allocates room for a checkpoint and a step of reclaiming. Unless the log may need the space, it
+    /// adds room for tombstones, which have their key in both files.
     pub(super) fn renew_ballast(&mut self) {
-        let for_checkpoint = self.checkpoint_ballast_bytes();
-        self.ballast.grow_to(for_checkpoint);
-        let bytes = for_checkpoint + self.total_bytes.min(2 * self.segment_bytes);
-        self.ballast.shrink_to(2 * bytes);
-        if self.disk_space().has_room(Purpose::Growth, bytes) {
+        let for_segment = self.total_bytes.min(self.segment_bytes);
+        let least = self.checkpoint_ballast_bytes() + for_segment;
+        self.ballast.grow_to(least);
+        let contents = Arc::clone(&self.engine.contents.read());
+        let segments = contents
+            .tenants
+            .values()
+            .flat_map(|segments| segments.iter());
+        let header_bytes: u64 = segments
+            .map(|segment| u64::from(segment.header_bytes))
+            .sum();
+        let bytes = least + for_segment + (2 * header_bytes).min(TOMBSTONE_BYTES_MAX);
+        self.ballast.shrink_to(bytes + for_segment);
+        if self
+            .disk_space()
+            .has_room(Purpose::Records, bytes.saturating_sub(self.ballast.bytes()))
+        {
             self.ballast.grow_to(bytes);
         }
     }

@@ -10,7 +10,11 @@ use crate::{
 };
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+};
 
 /// How a store uses its disk. Lengths are those in the files, after compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +63,8 @@ pub(in crate::backend) struct FileEngine {
     pub(in crate::backend) generation: u64,
     pub(in crate::backend) space: Mutex<StoreSpace>,
     pub(in crate::backend) contents: RwLock<Arc<Contents>>,
+    /// The numbers of the segments whose damage is in the log.
+    pub(super) reported: Mutex<BTreeSet<u64>>,
     pub(super) path: PathBuf,
     pub(super) directory: Directory,
     /// Held for as long as anything can read the files.

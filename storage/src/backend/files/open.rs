@@ -80,6 +80,7 @@ pub(in crate::backend) fn open(
         engine: Arc::new(FileEngine {
             generation,
             space: Default::default(),
+            reported: Default::default(),
             contents: Arc::new(contents).into(),
             path: path.to_owned(),
             directory,
@@ -101,7 +102,7 @@ pub(in crate::backend) fn open(
         unsynced: BTreeMap::new(),
         changed: BTreeSet::new(),
         obsolete: Vec::new(),
-        unreadable: BTreeSet::new(),
+        unreadable: BTreeMap::new(),
         erasures,
         checkpointed: (applied, catalog.now()),
         catalog,

@@ -89,14 +89,6 @@ impl Headers {
     }
 }
 
-fn decode_row(tenant: TenantId, revision: Revision, block: &Bytes) -> Result<Bytes, ReadError> {
-    block::decode(Place::Row(tenant, revision), block).map_err(|reason| ReadError::Corrupt {
-        tenant,
-        revision,
-        reason,
-    })
-}
-
 impl FileEngine {
     /// The record of a row.
     pub(in crate::backend) fn get(
@@ -111,7 +103,25 @@ impl FileEngine {
         };
         let (id, extent) = (Arc::clone(&segments[at].id), segments[at].extent(row));
         drop(contents);
-        decode_row(tenant, revision, &self.read_rows(*id, extent)?).map(Some)
+        self.decode_row(*id, extent.start, revision, &self.read_rows(*id, extent)?)
+            .map(Some)
+    }
+
+    fn decode_row(
+        &self,
+        id: SegmentId,
+        offset: u32,
+        revision: Revision,
+        block: &Bytes,
+    ) -> Result<Bytes, ReadError> {
+        let tenant = id.tenant;
+        block::decode(Place::Row(tenant, revision), block).map_err(|reason| {
+if self.reported.lock().insert(id.number) {
+let path = shown(&self.directory.path_of(id, Part::Rows));
+tracing::error!(path = %path.display(), offset, reason, "a row in the store is damaged; replace the member");
+}
+ReadError::Corrupt { tenant, revision, reason }
+})
     }
 
     fn read_rows(&self, id: SegmentId, extent: Range<u32>) -> Result<Bytes, ReadError> {
@@ -197,7 +207,8 @@ impl SegmentScan {
         let block = rows.slice((start - offset) as usize..(end - offset) as usize);
         Ok(Some((
             revision,
-            decode_row(segment.id.tenant, revision, &block)?,
+            self.engine
+                .decode_row(*segment.id, start, revision, &block)?,
         )))
     }
 

@@ -17,7 +17,11 @@ use crate::{
     types::TenantId,
 };
 use holdfast_threads::CpuYielder;
-use std::{io, ops::Range};
+use std::{
+    io,
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 /// Dropped rows may take one byte for this many live ones. So some segment frees a byte for at most
 /// as many copied.
@@ -28,6 +32,8 @@ const SPARE_PER_DROPPED: u64 = 4;
 const COPIED_PER_FREED_MAX: u64 = 32;
 /// Creating and syncing files takes about as long as copying this part of a whole segment.
 const STEPS_PER_SEGMENT: u64 = 32;
+/// An error of a read may be transient.
+const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The result of one step of reclaiming.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +72,8 @@ impl FileWriter {
     pub(in crate::backend) fn reclaim(&mut self) -> Result<Reclaimed, PersistError> {
         self.check_running()?;
         self.remove_obsolete()?;
+        self.unreadable
+            .retain(|_, at| at.elapsed() < UNREADABLE_RETRY_DELAY);
         let tolerated =
             (self.total_bytes - self.dropped_bytes) / LIVE_PER_DROPPED + 2 * self.segment_bytes;
         if self.dropped_bytes <= tolerated.min(self.spare_bytes() / SPARE_PER_DROPPED) {
@@ -81,7 +89,7 @@ impl FileWriter {
             .values()
             .flat_map(|segments| segments.iter());
         let useful =
-            all.filter(|segment| gain(segment) > 0 && !self.unreadable.contains(&segment.id));
+            all.filter(|segment| gain(segment) > 0 && !self.unreadable.contains_key(&segment.id));
         let best = useful.max_by_key(gain).map(|segment| *segment.id);
         drop(contents);
         best.map_or(Ok(Reclaimed::Done), |id| self.rewrite(id))
@@ -93,6 +101,9 @@ impl FileWriter {
     ) -> Result<Reclaimed, PersistError> {
         self.check_running()?;
         self.remove_obsolete()?;
+        if job.newer.is_none() {
+            self.unreadable.retain(|id, _| id.tenant != job.tenant);
+        }
         let newer = *job.newer.get_or_insert(self.next_number);
         let is_due = |id: &SegmentId| id.tenant == job.tenant && id.number < newer;
         let contents = self.engine.contents.read();
@@ -105,7 +116,7 @@ impl FileWriter {
             .filter(is_due)
             .collect();
         drop(contents);
-        match due.iter().find(|id| !self.unreadable.contains(id)) {
+        match due.iter().find(|id| !self.unreadable.contains_key(id)) {
             Some(id) => self.rewrite(*id),
             None if self.obsolete.iter().any(|segment| is_due(&segment.id)) => {
                 Ok(Reclaimed::Waiting)
@@ -139,12 +150,12 @@ impl FileWriter {
                         .path_of(*segment.id, Part::Rows)
                         .with_extension("*"),
                 );
-                tracing::error!(path = %path.display(), %error, "cannot read a segment of the store to free its space; replace the member");
-                self.unreadable.insert(*segment.id);
+                tracing::error!(path = %path.display(), %error, "cannot read a segment of the store to free its space; if this recurs, replace the member");
+                self.unreadable.insert(*segment.id, Instant::now());
                 return Ok(Reclaimed::Step);
             }
         }
-        match self.write_appends(std::slice::from_mut(&mut append), None) {
+        match self.write_appends(std::slice::from_mut(&mut append), None, true) {
             Err(PersistError::NoSpace { .. }) => return Ok(Reclaimed::Waiting),
             written => written?,
         }
@@ -168,7 +179,7 @@ impl FileWriter {
                 && live + other.live_bytes() <= self.segment_bytes
                 && rows + other.live_rows() <= ROWS_MAX
                 && read + other.bytes() <= 4 * self.segment_bytes
-                && !self.unreadable.contains(&other.id);
+                && !self.unreadable.contains_key(&other.id);
             if fits {
                 live += other.live_bytes();
                 rows += other.live_rows();

@@ -2,21 +2,16 @@
 
 use super::{
     append::Append,
-    ballast::Ballast,
+    ballast::{Ballast, STEP_BYTES_MIN},
     catalog::{Catalog, Kind},
     contents::{FileEngine, StoreSpace},
     directory::Part,
     segment::{self, Segment, SegmentId},
 };
 use crate::{
-    backend::{
-        StoreOptions,
-        anchor::shown,
-        batch::{Batch, BatchRow},
-        errors::PersistError,
-    },
+    backend::{StoreOptions, anchor::shown, batch::Batch, errors::PersistError},
     disk::{DiskSpace, Purpose, is_disk_full, space_at},
-    types::{LogPosition, Revision, TenantId},
+    types::{LogPosition, Revision, Row, TenantId},
 };
 use holdfast_threads::CpuYielder;
 use lsm_tree::SeqNo;
@@ -25,6 +20,7 @@ use std::{
     io,
     ops::Range,
     sync::Arc,
+    time::Instant,
 };
 
 /// Rows that are marked as dropped while readers wait.
@@ -66,8 +62,8 @@ pub(in crate::backend) struct FileWriter {
     /// Segments whose records in the catalog are out of date.
     pub(super) changed: BTreeSet<SegmentId>,
     pub(super) obsolete: Vec<Obsolete>,
-    /// Segments that could not be read for a copy.
-    pub(super) unreadable: BTreeSet<SegmentId>,
+    /// Segments that could not be read for a copy, and when.
+    pub(super) unreadable: BTreeMap<SegmentId, Instant>,
     pub(super) erasures: BTreeMap<TenantId, Erasure>,
     /// The position of the last checkpoint, and [`Catalog::now`] after it.
     pub(super) checkpointed: (LogPosition, SeqNo),
@@ -92,7 +88,7 @@ impl FileWriter {
                 .map_err(|reason| self.stop(reason))?;
         }
         if !appends.is_empty() {
-            let written = self.write_appends(&mut appends, options.reserve_bytes);
+            let written = self.write_appends(&mut appends, options.reserve_bytes, batch.is_rescue);
             self.is_full = written.is_err();
             written?;
         }
@@ -123,7 +119,7 @@ impl FileWriter {
     /// Encodes some rows of one tenant.
     fn encode(
         &mut self,
-        rows: &[BatchRow],
+        rows: &[(TenantId, &Row)],
         appends: &mut Vec<Append>,
         yielder: &mut CpuYielder,
     ) -> Result<(), &'static str> {
@@ -135,12 +131,12 @@ impl FileWriter {
             .as_ref()
             .map(Append::to)
             .filter(|open| !open.is_full(segment_bytes));
-        for (_, revision, record) in rows {
-            if last.replace(*revision) >= Some(*revision) {
+        for (_, row) in rows {
+            if last.replace(row.revision) >= Some(row.revision) {
                 return Err("a tenant's rows are not in revision order");
             }
             let append = open.get_or_insert_with(|| Append::to(&self.new_segment(tenant)));
-            append.push(*revision, record)?;
+            append.push(row)?;
             appends.extend(open.take_if(|open| open.is_full(segment_bytes)));
             yielder.tick();
         }
@@ -159,6 +155,7 @@ impl FileWriter {
         &mut self,
         appends: &mut [Append],
         reserve_bytes: Option<u64>,
+        frees_space: bool,
     ) -> Result<(), PersistError> {
         appends.iter_mut().for_each(Append::end_block);
         let bytes: u64 = appends.iter().map(Append::bytes).sum();
@@ -167,10 +164,16 @@ impl FileWriter {
                 .iter()
                 .flat_map(|append| append.writes().map(|write| (append.id, write)))
         };
-        self.using_ballast(self.checkpoint_ballast_bytes(), |writer| {
+        let kept = if frees_space {
+            self.checkpoint_ballast_bytes()
+        } else {
+            u64::MAX
+        };
+        self.using_ballast(bytes, kept, |writer| {
             let (space, directory) = (writer.disk_space(), &writer.engine.directory);
             let reserve = reserve_bytes.unwrap_or_else(|| space.reserve(writer.purpose));
-            if space.free < reserve.saturating_add(bytes) {
+            // Without a reserve, it tries: a disk that is short of inodes counts as full, but is not.
+            if reserve > 0 && space.free < reserve.saturating_add(bytes) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             let written = writes().try_for_each(|(id, (part, offset, bytes))| {
@@ -284,24 +287,32 @@ impl FileWriter {
         (self.total_bytes / 8 + self.catalog.disk_bytes()).clamp(256 << 10, 4 << 20)
     }
 
-    /// Runs `work`. If the disk is full, shrinks the ballast to `kept_bytes` and runs it again.
+    /// Runs `work`, which writes about `bytes`. While the disk is full, it frees that much of the
+    /// ballast above `kept_bytes` and tries again. Another program may take whatever more it freed.
     pub(super) fn using_ballast(
         &mut self,
+        bytes: u64,
         kept_bytes: u64,
         work: impl Fn(&mut FileWriter) -> io::Result<()>,
     ) -> Result<(), PersistError> {
-        loop {
+        let (before, mut step) = (self.ballast.bytes(), bytes + STEP_BYTES_MIN);
+        let can_help =
+            before.saturating_sub(kept_bytes) >= bytes.saturating_sub(self.disk_space().free);
+        let result = loop {
+            let smaller = before.saturating_sub(step).max(kept_bytes);
             match work(self) {
-                Ok(()) => return Ok(()),
+                Ok(()) => break Ok(()),
                 Err(error) if !is_disk_full(&error) => return Err(self.stop(error)),
-                Err(_) if self.ballast.shrink_to(kept_bytes) => {}
+                Err(_) if can_help && self.ballast.shrink_to(smaller) => step *= 2,
                 Err(_) => {
-                    return Err(PersistError::NoSpace {
+                    break Err(PersistError::NoSpace {
                         path: shown(&self.engine.path),
                     });
                 }
             }
-        }
+        };
+        self.ballast.grow_to(before);
+        result
     }
 
     pub(in crate::backend) fn check_running(&mut self) -> Result<(), PersistError> {

@@ -204,6 +204,9 @@ fn unreadable_headers_fail_only_their_own_defragmentation() {
     );
     assert_eq!(defragment(&store, T1), Reclaimed::Unreadable);
     assert_eq!(defragment(&store, T2), Reclaimed::Done);
+    // The error was transient.
+    flip(&segment_file(dir.path(), "1-0.headers"), 30);
+    assert_eq!(defragment(&store, T1), Reclaimed::Done);
 }
 
 #[test]

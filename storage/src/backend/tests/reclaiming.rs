@@ -132,6 +132,26 @@ fn an_erasure_is_reported_when_no_file_has_the_tenants_rows_or_records() {
     }
 }
 
+#[test]
+fn drops_do_not_wait_behind_their_own_rows_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut store, _) = Store::open(dir.path(), small()).unwrap();
+    stage(&store, 2..=100);
+    sync(&store);
+    store.options.reserve_bytes = Some(u64::MAX);
+    stage(&store, 101..=400);
+    store.stage(at(401), vec![Change::EraseTenant(T2)]);
+    assert!(matches!(store.persist(), Err(PersistError::NoSpace { .. })));
+    store.stage(
+        at(402),
+        (2..=400)
+            .map(|main| Change::DropRow(T1, rev(main)))
+            .collect(),
+    );
+    assert_eq!(settle(&store), [T2]);
+    assert_eq!(segment_bytes(dir.path()), 0);
+}
+
 /// Rows and state records.
 type Model = (BTreeMap<(TenantId, i64), Row>, BTreeMap<Bytes, Bytes>);
 
