@@ -50,8 +50,8 @@ pub(super) fn check_manifest(catalog: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The numbers of the tables in a list. The directory may have others that are incomplete; fjall
-/// removes them.
+/// The numbers of the tables in a list. The directory may have others that are incomplete;
+/// lsm-tree removes them.
 fn tables(manifest: &[u8]) -> Option<Vec<u64>> {
     let sections = sfa::Reader::from_reader(&mut io::Cursor::new(manifest)).ok()?;
     let section = sections.toc().section(b"tables")?;
