@@ -101,6 +101,8 @@ impl FileWriter {
             });
             if append.is_full(self.segment_bytes) {
                 self.sync_segment(append.id)?;
+                // A burst can fill the disk before the next checkpoint.
+                self.renew_ballast();
             }
         }
         for of_tenant in batch.drops.chunk_by(|a, b| a.0 == b.0) {

@@ -152,6 +152,17 @@ fn drops_do_not_wait_behind_their_own_rows_on_a_full_disk() {
     assert_eq!(segment_bytes(dir.path()), 0);
 }
 
+#[test]
+fn the_ballast_grows_with_the_rows_before_any_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = Store::open(dir.path(), small()).unwrap();
+    let ballast = dir.path().join("generation-0/ballast");
+    let before = ballast.metadata().unwrap().len();
+    stage(&store, 2..=1500);
+    store.persist().unwrap();
+    assert!(ballast.metadata().unwrap().len() > before);
+}
+
 /// Rows and state records.
 type Model = (BTreeMap<(TenantId, i64), Row>, BTreeMap<Bytes, Bytes>);
 
