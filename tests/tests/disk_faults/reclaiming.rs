@@ -232,7 +232,7 @@ async fn tombstones_that_do_not_fit_on_the_disk_block_no_compaction() {
         .is_ok()
     {}
     disk.fill();
-    for group in (1..GROUPS).rev() {
+    for group in (0..GROUPS).rev() {
         // Beyond the limit of rows in memory, the deletions go on after a compaction.
         let delete = async || {
             let deleted = raw.delete(del_range(&format!("{group:02}"), "99")).await;
@@ -243,7 +243,7 @@ async fn tombstones_that_do_not_fit_on_the_disk_block_no_compaction() {
         };
         eventually(RECOVERY, "the deletion is accepted", delete).await;
     }
-    keep(&raw, 0).await;
+    raw.compact(raw.revision().await).await.unwrap();
     writes_come_back(&raw).await;
 }
 
