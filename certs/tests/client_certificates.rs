@@ -219,9 +219,19 @@ async fn the_shortest_openssl_recipes_are_refused_with_their_reason() {
         &dir,
         &format!("req {curve} -keyout old.key -out old.csr -subj /CN=old"),
     );
+    // From OpenSSL 3.2 on, version 1 needs an option that earlier releases lack.
+    let help = std::process::Command::new("openssl")
+        .args(["req", "-help"])
+        .output()
+        .unwrap();
+    let sign =
+        match String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains("-x509v1") {
+            true => "req -x509v1 -config /dev/null",
+            false => "x509 -req",
+        };
     openssl(
         &dir,
-        "x509 -req -in old.csr -CA ca.crt -CAkey ca.key -set_serial 7 -out old.crt -days 2",
+        &format!("{sign} -in old.csr -CA ca.crt -CAkey ca.key -set_serial 7 -out old.crt -days 2"),
     );
     // As the error advises.
     pki.write("usage", "extendedKeyUsage=clientAuth");
@@ -241,7 +251,10 @@ async fn the_shortest_openssl_recipes_are_refused_with_their_reason() {
         for (name, refused) in [("self", Invalid::CaAsLeaf), ("old", Invalid::OldVersion)] {
             let files = format!("-cert {name}.crt -key {name}.key {version}");
             let answer = openssl_client(&tls, &dir, &files).await;
-            assert!(matches!(answer, Err(HandshakeError::Certificate(why)) if why == refused));
+            assert!(
+                matches!(answer, Err(HandshakeError::Certificate(why)) if why == refused),
+                "{files}"
+            );
         }
         let files = format!("-cert new.crt -key old.key {version}");
         openssl_client(&tls, &dir, &files).await.unwrap();
