@@ -77,7 +77,7 @@ rows! {
     MaxConnections = Row::new(Holdfast, "max-connections", Int(1, 10_000_000), "10000",
         "Maximum open client connections. Further ones are closed at once.");
     MaxConnectionsPerSource = Row::new(Holdfast, "max-connections-per-source", Int(0, 10_000_000), "0",
-        "Maximum open client connections from one IP address. Further ones are closed at once. 0 means no limit.")
+        "Maximum open client connections from one IP address that no certificate, password or token has authenticated. Further ones are closed at once. 0 means no limit.")
         .strict("1024");
     MaxPendingHandshakes = Row::new(Holdfast, "max-pending-handshakes", Int(1, 1_000_000), "1024",
         "Maximum concurrent TLS handshakes.");

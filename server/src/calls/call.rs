@@ -338,6 +338,9 @@ impl<'a> Call<'a> {
         if !self.connection.is_of_tenant {
             self.connection.count_for_tenant()?;
         }
+        if self.has_token {
+            self.connection.leave_source()?;
+        }
         let (traffic, tenant) = (&self.connection.traffic, &self.connection.tenant);
         let streams = match self.rpc.kind() {
             RpcKind::Unary => Ok(()),

@@ -5,9 +5,10 @@ use super::payer::Payer;
 use crate::metrics::Metrics;
 use crate::security::tenant_domain;
 use crate::security::tls::ListenerTls;
-use holdfast_auth::{Caller, Denied};
+use holdfast_auth::{Caller, Denied, User};
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retry_after};
+use holdfast_connections::listen::Permit;
 use holdfast_connections::long_answers::Share;
 use holdfast_connections::scheduler::Tasks;
 use holdfast_grpc_api::status;
@@ -20,12 +21,12 @@ use holdfast_node::raft::errors;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_shares::{Account, Charge, OverRate, Resource};
+use holdfast_shares::{Account, Charge, Class, OverRate, Resource};
 use holdfast_state::{Refusal, Tenant};
 use holdfast_traces::{Phase, Timeline, during, enter};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
@@ -57,6 +58,8 @@ pub(crate) struct Connection {
     pub(crate) memory: Arc<ConnectionMemory>,
     pub(crate) tasks: Tasks,
     pub(crate) payer: Mutex<Arc<Payer>>,
+    /// Weak, because the slot is free when the socket closes, even if a call still runs.
+    pub(crate) permit: Weak<Mutex<Permit>>,
 }
 
 impl Connection {
@@ -135,6 +138,50 @@ impl Connection {
         Ok(())
     }
 
+    /// The connection's permit, while it counts for `--max-connections-per-source`.
+    fn permit_of_source(&self) -> Option<Arc<Mutex<Permit>>> {
+        let permit = self.permit.upgrade()?;
+        let counts = permit.lock().counts_for_source();
+        counts.then_some(permit)
+    }
+
+    /// Counts the connection for its user, if it has one, instead of its address. Many clients may
+    /// share an address. Count it for the tenant first, so that it cannot evade both limits.
+    ///
+    /// # Errors
+    /// The user has its share of connections. This one still counts for its address.
+    pub(crate) fn leave_source(&self) -> Result<(), Status> {
+        let Some(permit) = self.permit_of_source() else {
+            return Ok(());
+        };
+        let payer = self.payer.lock();
+        if payer.account.class() == Class::User {
+            let charge = payer.account.try_take(Resource::Connections, 1);
+            *payer.connection.lock() = Some(charge.map_err(over_share)?);
+            permit.lock().leave_source();
+        }
+        Ok(())
+    }
+
+    /// The same after a correct password. An HTTP client may keep the connection of its login, and
+    /// use the token only on others.
+    pub(crate) fn logged_in(&self, user: &User) {
+        if self.permit_of_source().is_none() {
+            return;
+        }
+        let caller = Caller::User {
+            id: user.id,
+            token: None,
+        };
+        let accounts = &self.node().admission.accounts;
+        let account = accounts.of_user(&self.tenant, user.name.clone(), &caller);
+        let changed = self.change_payer(&mut self.payer.lock(), None, account);
+        // Beyond a limit the login succeeds, and the connection still counts for its address.
+        let _ = changed
+            .and_then(|()| self.count_for_tenant())
+            .and_then(|()| self.leave_source());
+    }
+
     /// Converts a proposal error to the status that the client gets.
     pub(crate) fn unanswered(&self, error: ProposeError) -> Status {
         errors::unanswered(self.node(), error)
@@ -159,6 +206,17 @@ impl Connection {
         };
         let accounts = &self.node().admission.accounts;
         let account = accounts.of_user(&self.tenant, name.clone(), &who.caller);
+        self.change_payer(&mut payer, Some(who.clone()), account)?;
+        Ok(payer.clone())
+    }
+
+    /// Moves all that the connection holds to `account`, or nothing.
+    fn change_payer(
+        &self,
+        payer: &mut Arc<Payer>,
+        who: Option<Arc<Identified>>,
+        account: Arc<Account>,
+    ) -> Result<(), Status> {
         if !Arc::ptr_eq(&account, &payer.account) {
             let move_connection = || {
                 if let Some(charge) = &mut *payer.connection.lock() {
@@ -175,13 +233,12 @@ impl Connection {
             self.tasks.move_to(&account);
         }
         let connection = payer.connection.lock().take().into();
-        let who = Some(who.clone());
         *payer = Arc::new(Payer {
             who,
             account,
             connection,
         });
-        Ok(payer.clone())
+        Ok(())
     }
 
     /// Checks the limits of units per second of an account and its tenant.

@@ -27,7 +27,7 @@ use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{mpsc, watch};
@@ -43,6 +43,15 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
+    /// The permit, if a login frees it from the limit of its address. Listeners for metrics have
+    /// fewer connections than one account's share, so their limit stays.
+    fn movable(&self, permit: &Arc<Mutex<Permit>>) -> Weak<Mutex<Permit>> {
+        match self.surfaces.purpose == Purpose::Clients {
+            true => Arc::downgrade(permit),
+            false => Weak::new(),
+        }
+    }
+
     fn tls_mode(&self) -> TlsMode<'_> {
         match &self.tls {
             None => TlsMode::Plaintext,
@@ -186,21 +195,13 @@ async fn connection(
     let (payer, open) = match count(&shared, &client, client_address, &mut permit, &traffic) {
         Ok(counted) => counted,
         Err(excess) => {
-            if let Some(held_back) = shared.refusals.pass(Instant::now()) {
-                tracing::warn!(
-                    "remote-addr" = client_address.map(tracing::field::display),
-                    identity = excess.identity,
-                    reason = excess.reason,
-                    setting = excess.setting,
-                    held_back,
-                    "refused connection"
-                );
-            }
+            excess.log(&shared.refusals, client_address);
             return;
         }
     };
     let memory = ConnectionMemory::new(payer.account.clone());
     tasks.move_to(&payer.account);
+    let permit = Arc::new(Mutex::new(permit));
     let connection = Arc::new(Connection {
         tenant: client.tenant.clone(),
         tenant_name: client.tenant_name.clone(),
@@ -217,6 +218,7 @@ async fn connection(
         memory: memory.clone(),
         tasks,
         payer: Mutex::new(payer),
+        permit: listener.movable(&permit),
     });
     let router = Router {
         connection,
@@ -258,6 +260,21 @@ struct Excess {
     reason: &'static str,
     /// What sets the limit.
     setting: &'static str,
+}
+
+impl Excess {
+    fn log(&self, refusals: &Throttle, client_address: Option<SocketAddr>) {
+        if let Some(held_back) = refusals.pass(Instant::now()) {
+            tracing::warn!(
+                "remote-addr" = client_address.map(tracing::field::display),
+                identity = self.identity,
+                reason = self.reason,
+                setting = self.setting,
+                held_back,
+                "refused connection"
+            );
+        }
+    }
 }
 
 /// Counts a connection for its account and its tenant, or refuses it. Whoever only knows a tenant's

@@ -20,6 +20,7 @@ mod random_requests;
 mod records;
 mod requests;
 mod retention;
+mod shared_address;
 mod streams;
 mod tenants;
 mod waiters;

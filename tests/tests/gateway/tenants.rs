@@ -24,16 +24,16 @@ const TOO_MANY: &str = "etcdserver: too many requests";
 const PASSWORD: &str = "a long password";
 
 /// A tenant with its own CA, and clients of its `root`.
-struct Tenant {
+pub(super) struct Tenant {
     name: &'static str,
     ca: TestCa,
     service: TenantsClient<Carrier>,
-    raw: Raw,
+    pub(super) raw: Raw,
     client: Client,
 }
 
 impl Tenant {
-    async fn create(site: &Site, server: &Secured<'_>, name: &'static str) -> Self {
+    pub(super) async fn create(site: &Site, server: &Secured<'_>, name: &'static str) -> Self {
         let ca = TestCa::new("client CA").unwrap();
         let mut service = TenantsClient::new(server.root().await.carrier);
         let request = pb::TenantCreateRequest {

@@ -146,7 +146,12 @@ impl Permit {
         self.worker
     }
 
-    /// Records that the client has a valid certificate. The connection then counts for its account
+    /// Whether the connection counts for the limit of its address.
+    pub fn counts_for_source(&self) -> bool {
+        self.source.is_some()
+    }
+
+    /// Records that the client is authenticated. The connection then counts for its account
     /// instead of its address: a Kubernetes API server needs thousands. Returns whether connections
     /// are limited by source.
     pub fn leave_source(&mut self) -> bool {

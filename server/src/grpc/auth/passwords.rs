@@ -135,6 +135,7 @@ impl<'a> Passwords<'a> {
         // The user may have changed while the password was verified, so check again.
         match find()? {
             Some((epochs, now)) if now.id == user.id && now.credential == user.credential => {
+                self.connection.logged_in(&now);
                 let claims = Claims {
                     user: now.name.to_string(),
                     user_id: now.id.0,

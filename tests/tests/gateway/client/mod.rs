@@ -50,9 +50,13 @@ impl Client {
     }
 
     pub(crate) fn tls(site: &Site, port: u16, shown: &Issued) -> Self {
+        Self::tls_with(site, port, Some(shown))
+    }
+
+    pub(crate) fn tls_with(site: &Site, port: u16, shown: Option<&Issued>) -> Self {
         Self {
-            http1: Dial::tls(port, site.tls(Some(shown), "http/1.1")),
-            http2: Dial::tls(port, site.tls(Some(shown), "h2")),
+            http1: Dial::tls(port, site.tls(shown, "http/1.1")),
+            http2: Dial::tls(port, site.tls(shown, "h2")),
             is_tls: true,
             ..Self::plain(port)
         }
