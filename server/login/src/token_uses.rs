@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Maximum lifetime of a token in seconds since the login. It limits the use of a stolen one.
 pub(crate) const LIFE_SECONDS_MAX: u64 = 30 * 24 * 3600;
 /// Maximum tokens tracked per user. Those with the oldest use are dropped, and then expire as if
-/// they had never been used.
-const TOKENS_PER_USER: usize = 1_000;
+/// they had never been used. Each of the default `--max-connections` may have its own token.
+const TOKENS_PER_USER: usize = 10_000;
 
 /// The uses of one token.
 #[derive(Debug)]
@@ -159,11 +159,22 @@ mod tests {
     }
 
     #[test]
+    fn uses_extend_the_tokens_of_1200_clients_of_one_user() {
+        let uses = TokenUses::new(300);
+        for now in [NOW + 200, NOW + 400] {
+            for number in 0..1_200 {
+                let used = uses.take(&number.to_string(), &holder(1), NOW, now);
+                assert!(used.is_some(), "{number}");
+            }
+        }
+    }
+
+    #[test]
     fn a_user_fills_only_its_own_room() {
         let uses = TokenUses::new(300);
         let other = uses.take("other", &holder(2), NOW, NOW).expect("it lives");
-        for number in 0..3_000 {
-            let now = NOW + number / 20;
+        for number in 0..30_000 {
+            let now = NOW + number / 200;
             assert!(
                 uses.take(&number.to_string(), &holder(1), now, now)
                     .is_some()
