@@ -3,7 +3,7 @@
 use super::errors::BootError;
 use holdfast_bootstrap as bootstrap;
 use holdfast_bootstrap::Identity;
-use holdfast_config::{Config, Profile};
+use holdfast_config::{ClusterState, Config, Profile};
 use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};
 use holdfast_storage::disk::RealDisk;
@@ -34,7 +34,11 @@ pub(super) fn open_directory(config: &Config) -> Result<Directory, BootError> {
         // Validate the configuration before creating any file.
         config.check_founding(config.profile)?;
     }
-    let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
+    let wal_dir = config.wal_dir.as_deref();
+    let data_dir = match config.initial_cluster_state {
+        ClusterState::New => DataDir::open(&config.data_dir, wal_dir)?,
+        ClusterState::Existing => DataDir::open_for_joining(&config.data_dir, wal_dir)?,
+    };
     for warning in data_dir.warnings() {
         tracing::warn!("{warning}");
     }

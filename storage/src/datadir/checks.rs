@@ -20,6 +20,18 @@ const HARMLESS: [&str; 9] = [
     "snap",
 ];
 
+/// Files that a member reads. Without `FORMAT`, they are the remains of another member.
+const OF_A_MEMBER: [&str; 8] = [
+    super::IDENTITY_FILE,
+    super::LOG_DIR_FILE,
+    super::FORCED_FILE,
+    super::RESTORING_FILE,
+    "member-key",
+    "token-key",
+    "audit-key",
+    "open-root-socket",
+];
+
 pub(super) fn refuse_etcd(root: &Path) -> Result<(), DataDirError> {
     for sub in ["wal", "snap"] {
         let path = root.join("member").join(sub);
@@ -62,13 +74,16 @@ pub(super) fn owner(path: &Path) -> Result<Option<String>, DataDirError> {
     })
 }
 
-/// Refuses a directory with foreign content, before its permissions are changed.
-pub(super) fn refuse_foreign(root: &Path) -> Result<(), DataDirError> {
+/// Refuses a directory with foreign content, before its permissions are changed. Unknown folders
+/// are always refused: they suggest a wrong path, such as `/var/lib` or etcd's `member`.
+pub(super) fn refuse_foreign(root: &Path, accepts_files: bool) -> Result<(), DataDirError> {
     refuse_shared(root)?;
     for entry in std::fs::read_dir(root).map_err(io_error(root))? {
         let name = entry.map_err(io_error(root))?.file_name();
+        let is_file = root.join(&name).is_file();
         let name = name.to_string_lossy();
-        if !name.starts_with('.') && !HARMLESS.contains(&name.as_ref()) {
+        let is_accepted = accepts_files && is_file && !OF_A_MEMBER.contains(&name.as_ref());
+        if !is_accepted && !name.starts_with('.') && !HARMLESS.contains(&name.as_ref()) {
             return Err(DataDirError::Foreign {
                 path: root.to_owned(),
                 found: name.into_owned(),

@@ -116,13 +116,30 @@ impl DataDir {
     /// # Errors
     /// See [`DataDirError`]. A directory that is not a data directory is then unchanged.
     pub fn open(path: &Path, wal_dir: Option<&Path>) -> Result<DataDir, DataDirError> {
+        Self::open_with(path, wal_dir, false)
+    }
+
+    /// Like [`DataDir::open`], but a new directory may have unrelated files. Scripts such as
+    /// Bitnami's save the output of `member add` there.
+    ///
+    /// # Errors
+    /// Those of [`DataDir::open`].
+    pub fn open_for_joining(path: &Path, wal_dir: Option<&Path>) -> Result<DataDir, DataDirError> {
+        Self::open_with(path, wal_dir, true)
+    }
+
+    fn open_with(
+        path: &Path,
+        wal_dir: Option<&Path>,
+        accepts_files: bool,
+    ) -> Result<DataDir, DataDirError> {
         let mut warnings = Vec::new();
         make(path)?;
         checks::refuse_etcd(path)?;
         warnings.extend(checks::owner(path)?);
         let formatted = exists(&path.join(FORMAT_FILE))?;
         if !formatted {
-            checks::refuse_foreign(path)?;
+            checks::refuse_foreign(path, accepts_files)?;
         }
         let found = read_format(path)?;
         warnings.extend(checks::repair_mode(path)?);

@@ -231,6 +231,35 @@ fn what_is_not_ours_is_refused_untouched() {
 }
 
 #[test]
+fn a_joining_member_keeps_unrelated_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("new_member_envs");
+    fs::write(&file, "x").unwrap();
+    drop(DataDir::open_for_joining(dir.path(), None).unwrap());
+    assert_eq!(fs::read_to_string(file).unwrap(), "x");
+}
+
+#[test]
+fn a_joining_member_refuses_the_data_of_etcd_and_of_other_members() {
+    for name in [
+        "member/wal/0.wal",
+        "wal/0.wal",
+        "FORMAT",
+        "identity",
+        "member-key",
+        "log/0.log",
+        "store/current",
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "holdfast-data 2\n").unwrap();
+        let opened = DataDir::open_for_joining(dir.path(), None);
+        assert!(opened.is_err(), "{name}");
+    }
+}
+
+#[test]
 fn another_owner_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("d");

@@ -673,3 +673,16 @@ async fn a_second_member_votes_when_it_has_caught_up() {
     let alone = tokio::time::timeout(Duration::from_secs(1), own.put(put("a", "6"))).await;
     assert!(!matches!(alone, Ok(Ok(_))), "one of two voters commits");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_joins_with_an_unrelated_file_in_its_data_directory() {
+    let mut cluster = Cluster::start(1, ClusterOptions::new());
+    let (index, id) = cluster.add_unstarted(true).await;
+    let folder = cluster.member(index).data_dir().to_owned();
+    std::fs::create_dir_all(&folder).unwrap();
+    let file = folder.join("new_member_envs");
+    std::fs::write(&file, "x").unwrap();
+    cluster.restart(index);
+    cluster.promote(id).await;
+    assert_eq!(std::fs::read_to_string(file).unwrap(), "x");
+}
