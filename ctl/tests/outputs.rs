@@ -1,7 +1,7 @@
 //! Compares every response in every output format with the golden files in `tests/golden`.
 //!
-//! The formats are those of etcdctl 3.7.1 for the same responses. `UPDATE_GOLDEN=1 cargo test`
-//! rewrites the files.
+//! The formats are those of etcdctl 3.7.1 for the same responses, with `leader_id` in JSON.
+//! `UPDATE_GOLDEN=1 cargo test` rewrites the files.
 
 use std::{fmt::Write, fs, path::Path};
 
@@ -24,6 +24,7 @@ fn header() -> Option<ResponseHeader> {
         member_id: 13668033151171901709,
         revision: 10,
         raft_term: 2,
+        leader_id: 171,
     })
 }
 

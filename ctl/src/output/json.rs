@@ -153,6 +153,7 @@ fn header(header: Option<&ResponseHeader>, o: &mut Object<'_>) {
         o.number_unless_zero("member_id", header.member_id);
         o.number_unless_zero("revision", header.revision);
         o.number_unless_zero("raft_term", header.raft_term);
+        o.number_unless_zero("leader_id", header.leader_id);
     }
 }
 
@@ -285,6 +286,9 @@ fn members_in_hex(
         o.text("member_id", &format!("{:x}", header.member_id));
         o.number_unless_zero("revision", header.revision);
         o.number_unless_zero("raft_term", header.raft_term);
+        if header.leader_id != 0 {
+            o.text("leader_id", &format!("{:x}", header.leader_id));
+        }
     });
     if let Some(added) = added {
         o.object("member", |o| with_id(added, o));

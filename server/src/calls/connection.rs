@@ -92,6 +92,7 @@ impl Connection {
             member_id: node.identity.member,
             revision,
             raft_term: node.raft.status.term(),
+            leader_id: node.raft.status.leader(),
         }
     }
 

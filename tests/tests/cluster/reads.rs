@@ -4,7 +4,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, bad_token,
     cluster::{Cluster, ClusterOptions},
-    event_text, eventually, refused, watch_prefix,
+    event_text, eventually, holdfast_only, refused, watch_prefix,
     wire::{
         Against, IntoOp, always, cmp, del, del_range, get, keys, put, range, revision, txn, values,
         was_put,
@@ -323,4 +323,31 @@ async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate
     assert_eq!(values(&chunks.unwrap()[0]), ["v"]);
     let text = "etcdserver: permission denied";
     refused(other, Code::PermissionDenied, text);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn headers_name_the_leader_or_0_without_one() {
+    holdfast_only!();
+    let (mut cluster, members) = three();
+    let named_by = async |member: &Raw| {
+        let request = pb::RangeRequest {
+            serializable: true,
+            ..get("k")
+        };
+        Some(member.range(request).await.ok()?.header?.leader_id)
+    };
+    for member in &members {
+        eventually(PATIENCE, "the leader's id", async || {
+            let leader = cluster.id(cluster.leader().await).await;
+            named_by(member).await.filter(|id| *id == leader)
+        })
+        .await;
+    }
+    cluster.kill(1);
+    cluster.kill(2);
+    eventually(PATIENCE, "no leader", async || {
+        named_by(&members[0]).await.filter(|id| *id == 0)
+    })
+    .await;
 }

@@ -359,6 +359,7 @@ fn text<T: Debug>(answer: Result<T, Status>, plain: impl FnOnce(&mut T)) -> Stri
 fn plain(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        header.leader_id = 0;
     }
 }
 

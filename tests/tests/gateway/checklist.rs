@@ -56,8 +56,14 @@ fn expand(row: &str, header: &Value) -> String {
         assert!(header[name].is_string(), "{header}");
         format!(r#""{name}":{}"#, header[name])
     });
+    // etcd has this field from 3.8.
+    let leader = header
+        .get("leader_id")
+        .map(|id| format!(r#","leader_id":{id}"#))
+        .unwrap_or_default();
     for revision in 2..=7 {
-        let header = format!(r#""header":{{{cluster},{member},"revision":"{revision}",{term}}}"#);
+        let header =
+            format!(r#""header":{{{cluster},{member},"revision":"{revision}",{term}{leader}}}"#);
         row = row.replace(&format!("<H{revision}>"), &header);
     }
     row

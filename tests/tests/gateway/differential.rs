@@ -29,6 +29,8 @@ fn normalize(value: &mut Value) {
     if members.get("error") == members.get("message") {
         members.remove("error");
     }
+    // etcd has this field from 3.8.
+    members.remove("leader_id");
     let counts_down = members.contains_key("grantedTTL");
     for (name, member) in members {
         match &**name {

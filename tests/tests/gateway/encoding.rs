@@ -1,7 +1,7 @@
 //! How JSON spells each type of field, in requests and in answers.
 
 use super::{b64, client::Client, key, pair, start, start_with};
-use holdfast_tests::ServerOptions;
+use holdfast_tests::{ServerOptions, is_reference};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -201,7 +201,12 @@ async fn answers_have_the_names_and_types_of_the_proto_files() {
     let (server, client) = start_with(ServerOptions::platform(), &[]);
     let members = client.ok("cluster/member/list", "").await;
     let header = &members["header"];
-    assert_eq!(names(header), ["cluster_id", "member_id", "raft_term"]);
+    let mut expected = vec!["cluster_id", "member_id", "raft_term"];
+    if !is_reference() {
+        expected.insert(1, "leader_id");
+        assert_eq!(header["leader_id"], header["member_id"]);
+    }
+    assert_eq!(names(header), expected);
     let member = &members["members"][0];
     assert_eq!(names(member), ["ID", "clientURLs", "name", "peerURLs"]);
     assert_eq!(member["clientURLs"], json!([server.endpoint()]));
