@@ -16,7 +16,7 @@ use holdfast_proto::{
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually,
     history::History,
-    refused, soon, watch_prefix,
+    is_reference, refused, soon, watch_prefix,
     wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
 };
 use sha2::{Digest, Sha256};
@@ -138,7 +138,7 @@ async fn health_serves_the_empty_service_only() {
 }
 
 #[tokio::test]
-async fn defragment_and_move_leader_answer_without_a_header() {
+async fn defragment_answers_with_a_header_and_move_leader_without() {
     let server = Server::platform();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -148,8 +148,10 @@ async fn defragment_and_move_leader_answer_without_a_header() {
         .await
         .unwrap()
         .into_inner();
-    assert!(answer.header.is_none());
-    let me = raw.status().await.unwrap().leader;
+    let status = raw.status().await.unwrap();
+    // etcd has this header from 3.8.
+    assert_eq!(answer.header, status.header.filter(|_| !is_reference()));
+    let me = status.leader;
     let answer = maintenance
         .move_leader(pb::MoveLeaderRequest { target_id: me })
         .await

@@ -197,8 +197,10 @@ impl<'a> MaintenanceService<'a> {
                 None => return Err(Status::unavailable("etcdserver: server stopped")),
             }
             self.node.store.metrics.defragmented(begun.elapsed());
-            // Defragment responses carry no header (docs/internals/etcd-behaviour.md §1.3).
-            Ok(pb::DefragmentResponse { header: None })
+            // As in etcd 3.8 (docs/internals/etcd-behaviour.md §1.3).
+            Ok(pb::DefragmentResponse {
+                header: Some(self.connection.header()),
+            })
         })
         .await
         .map(Reply::new)
