@@ -428,6 +428,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             let mut ticks = 0;
             let now = Instant::now();
             let mut done = Vec::new();
+            core.report_tick_delay(now.saturating_duration_since(next_tick), self.options.tick);
             while next_tick <= now && ticks < 16 {
                 core.tick(&mut done);
                 next_tick += self.options.tick;

@@ -152,6 +152,10 @@ pub trait Observer: Send + Sync + 'static {
     fn synced(&self, duration: Duration);
     /// This many bytes were appended.
     fn appended(&self, bytes: usize);
+    /// A write of the log took this long, without its sync.
+    fn written(&self, _duration: Duration) {}
+    /// The leader's heartbeats to this many members are late.
+    fn heartbeats_late(&self, _members: usize) {}
 }
 
 /// The result of a submitted command or read.

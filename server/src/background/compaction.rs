@@ -163,6 +163,7 @@ fn remove_revisions(
     let generation = node.raft.status.installed();
     let mark = tenant.compacted();
     let most = node.config.compaction_batch_limit.max(1);
+    let (metrics, begun) = (&node.store.metrics, Instant::now());
     let pruned = holdfast_replica::prune(&node.state.tenants, &tenant, most, |rows, bytes| {
         if let Some(uploader) = uploader {
             uploader.before_drop(&tenant, &rows);
@@ -172,6 +173,9 @@ fn remove_revisions(
             .with_machine(|applier| applier.machine().drop_rows(&tenant, rows, bytes));
     });
     job.rows += pruned.rows;
+    if pruned.rows > 0 {
+        metrics.compacted_batch(pruned.rows, begun.elapsed());
+    }
     if let Err(error) = pruned.unsized_rows {
         tracing::warn!(%error, "cannot read the size of compacted rows");
     }
@@ -184,6 +188,7 @@ fn remove_revisions(
             == generation;
     if is_last {
         if job.rows > 0 {
+            metrics.compacted(job.begun.elapsed());
             tracing::info!(
                 tenant = &*tenant.name(),
                 compact_revision = mark,

@@ -21,6 +21,7 @@ use holdfast_state::{ImportError, IndexPin, TenantError};
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 use tonic::metadata::MetadataMap;
@@ -71,6 +72,8 @@ pub(crate) struct Call<'a> {
     /// Whether the caller's token was valid until its user or the membership changed.
     is_outdated: bool,
     has_token: bool,
+    /// Whether the request is a transaction without writes.
+    is_read_only: AtomicBool,
     wants_leader: bool,
     /// See [`MIGRATION_HEADER`].
     is_of_migration: bool,
@@ -172,6 +175,7 @@ impl<'a> Call<'a> {
             who,
             certified: OnceLock::new(),
             has_token: token_of(metadata.as_ref()) != Ok(None),
+            is_read_only: AtomicBool::new(false),
             failed,
             is_outdated,
             wants_leader: metadata
@@ -521,6 +525,20 @@ impl<'a> Call<'a> {
             .map_err(|denied| self.deny(denied))
     }
 
+    /// Marks a transaction without writes, which has its own type in the metrics.
+    pub(crate) fn mark_read_only(&self) {
+        self.is_read_only.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts a unary call that has ended.
+    fn handled(&self, code: Code, took: Duration) {
+        let counts = self.counts_for_tenant();
+        self.connection.handled(self.rpc, code, took, counts);
+        let is_read_only = self.is_read_only.load(Ordering::Relaxed);
+        let durations = &self.connection.metrics.request_durations;
+        durations.record(self.rpc, is_read_only, code, took);
+    }
+
     /// Executes a unary call and records it in the audit log and the metrics.
     ///
     /// # Errors
@@ -537,8 +555,7 @@ impl<'a> Call<'a> {
         unfinished.done();
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         let took = self.begun.elapsed();
-        let counts = self.counts_for_tenant();
-        self.connection.handled(self.rpc, code, took, counts);
+        self.handled(code, took);
         if code == Code::Ok {
             self.connection.metrics.calls.messages_sent(self.rpc, 1);
         }
@@ -625,8 +642,7 @@ impl Drop for Unfinished<'_, '_> {
             Status::cancelled("the client canceled the request, which may have been carried out");
         let took = call.begun.elapsed();
         if call.rpc.kind() == RpcKind::Unary {
-            let (code, counts) = (status.code(), call.counts_for_tenant());
-            call.connection.handled(call.rpc, code, took, counts);
+            call.handled(status.code(), took);
             call.report(Some(&status), took);
         }
         call.record(Some(&status), took);

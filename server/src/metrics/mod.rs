@@ -5,6 +5,7 @@ pub(crate) mod certificates;
 mod clients;
 pub(crate) mod health_checks;
 pub(crate) mod problems;
+mod request_durations;
 pub(crate) mod tenants;
 
 use calls::CallMetrics;
@@ -21,6 +22,7 @@ use holdfast_node::store::metrics::StoreMetrics;
 use holdfast_peer::PeerMetrics;
 use parking_lot::Mutex;
 use problems::ProblemGauges;
+use request_durations::RequestDurations;
 use std::sync::Arc;
 use tenants::{ClientCaExpiry, OtherTenants, TenantGauges};
 
@@ -29,6 +31,7 @@ use tenants::{ClientCaExpiry, OtherTenants, TenantGauges};
 pub(crate) struct Metrics {
     pub(crate) registry: Registry,
     pub(crate) calls: CallMetrics,
+    pub(crate) request_durations: RequestDurations,
     pub(crate) certificates: CertificateMetrics,
     pub(crate) health_checks: HealthCheckMetrics,
     pub(crate) connections: Arc<ConnectionMetrics>,
@@ -66,6 +69,7 @@ impl Metrics {
         let registry = Registry::default();
         Arc::new(Metrics {
             calls: CallMetrics::new(&registry, extensive),
+            request_durations: RequestDurations::new(&registry),
             certificates: CertificateMetrics::new(&registry),
             health_checks: HealthCheckMetrics::new(&registry),
             connections: Arc::new(ConnectionMetrics::new(&registry)),

@@ -297,3 +297,35 @@ async fn a_listener_of_its_own_for_metrics() {
     assert_eq!(http_get(server.port(), "/health").await.status, 200);
     assert_eq!(http_get(port, "/nothing").await.status, 404);
 }
+
+#[tokio::test]
+async fn requests_log_writes_hashes_and_compactions_are_measured() {
+    holdfast_tests::holdfast_only!();
+    let server = Server::platform();
+    let raw = server.raw().await;
+    for value in ["1", "2"] {
+        raw.put(put("a", value)).await.unwrap();
+    }
+    raw.range(get("")).await.unwrap_err();
+    raw.txn(pb::TxnRequest::default()).await.unwrap();
+    let mut maintenance = raw.maintenance.clone();
+    maintenance.hash(pb::HashRequest {}).await.unwrap();
+    raw.compact(raw.revision().await).await.unwrap();
+    for name in [
+        r#"etcd_server_request_duration_seconds_count{success="true",type="Put"}"#,
+        r#"etcd_server_request_duration_seconds_count{success="false",type="Range"}"#,
+        r#"etcd_server_request_duration_seconds_count{success="true",type="ReadonlyTxn"}"#,
+        "etcd_disk_wal_write_duration_seconds_count",
+        "etcd_mvcc_hash_duration_seconds_count",
+        "etcd_debugging_mvcc_db_compaction_keys_total",
+        "etcd_debugging_mvcc_db_compaction_last",
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_count",
+        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count",
+    ] {
+        eventually(PATIENCE, name, async || {
+            let found = samples(&http_get(server.port(), "/metrics").await.body);
+            found.get(name).copied().filter(|value| *value > 0.0)
+        })
+        .await;
+    }
+}

@@ -11,7 +11,9 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
-    copy_folder, eventually, holdfast_only, is_reference, refused, watch_key,
+    copy_folder, eventually, holdfast_only, is_reference, refused,
+    security::sample,
+    watch_key,
     wire::{del, get, put, revision, values},
 };
 use std::{
@@ -685,4 +687,24 @@ async fn a_member_joins_with_an_unrelated_file_in_its_data_directory() {
     cluster.restart(index);
     cluster.promote(id).await;
     assert_eq!(std::fs::read_to_string(file).unwrap(), "x");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for an election"]
+async fn a_leader_that_was_paused_counts_late_heartbeats() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::platform());
+    // The member may learn of its successor before its next tick, and then counts nothing.
+    for attempt in 0.. {
+        assert!(attempt < 20, "no leader has counted a late heartbeat");
+        let old = cluster.leader().await;
+        cluster.pause(old);
+        assert_ne!(cluster.leader().await, old);
+        cluster.resume(old);
+        cluster.wait_healthy().await;
+        let page = cluster.page(old, "/metrics").await.unwrap();
+        if sample(page.body(), "etcd_server_heartbeat_send_failures_total").unwrap() > 0.0 {
+            return;
+        }
+    }
 }

@@ -256,6 +256,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             ..state
         });
         let log = &mut self.node.mut_store().log;
+        let begun = Instant::now();
         let appended = log.append(LogBatch {
             entries,
             hard_state,
@@ -279,6 +280,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             }
             Err(error) => return Err(error.into()),
         }
+        self.observer.written(begun.elapsed());
         self.observer
             .appended(entries.iter().map(|entry| entry.data.len()).sum());
         if must_sync && !is_planted(Defect::AckBeforeSync) {

@@ -40,6 +40,7 @@ use start::{check_reach, record_installed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The options of a member.
 #[derive(Clone, Debug)]
@@ -306,6 +307,16 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .collect();
         all.sort_by_key(|progress| progress.id);
         all
+    }
+
+    /// Reports that ticks of length `tick` are overdue by `delay`. Like etcd, a leader counts its
+    /// heartbeats as late after two intervals.
+    pub(crate) fn report_tick_delay(&self, delay: Duration, tick: Duration) {
+        let interval = tick * self.options.heartbeat_ticks as u32;
+        if delay > interval * 2 && self.node.raft.state == StateRole::Leader {
+            let others = self.members.len().saturating_sub(1);
+            self.observer.heartbeats_late(others);
+        }
     }
 
     /// Advances the time by one tick.

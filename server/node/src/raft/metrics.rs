@@ -9,6 +9,8 @@ const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 /// Counts writes of the log, proposals, reads and promotions.
 pub struct RaftMetrics {
     wal_fsync: Histogram,
+    wal_write: Histogram,
+    late_heartbeats: IntCounter,
     wal_written_bytes: IntGauge,
     proposals_failed: IntCounter,
     read_indexes_failed: IntCounter,
@@ -25,6 +27,15 @@ impl RaftMetrics {
                 "etcd_disk_wal_fsync_duration_seconds",
                 "Time to sync the Raft log to disk.",
                 doubling(0.001, 14),
+            ),
+            wal_write: r.histogram(
+                "etcd_disk_wal_write_duration_seconds",
+                "Time to write to the Raft log, without the sync.",
+                doubling(0.001, 14),
+            ),
+            late_heartbeats: r.counter(
+                "etcd_server_heartbeat_send_failures_total",
+                "Heartbeats that the leader sent over two intervals late, usually because of a slow disk.",
             ),
             wal_written_bytes: r.gauge(
                 "etcd_disk_wal_write_bytes_total",
@@ -57,6 +68,16 @@ impl RaftMetrics {
     /// Records the time to sync the log.
     pub fn synced(&self, duration: Duration) {
         self.wal_fsync.observe(duration.as_secs_f64());
+    }
+
+    /// Records the time to write to the log.
+    pub fn written(&self, duration: Duration) {
+        self.wal_write.observe(duration.as_secs_f64());
+    }
+
+    /// Counts a late heartbeat to each of these members.
+    pub fn heartbeats_late(&self, members: usize) {
+        self.late_heartbeats.inc_by(members as u64);
     }
 
     /// Counts bytes appended to the log.

@@ -26,6 +26,14 @@ impl Observer for LogObserver {
         self.metrics.synced(duration);
     }
 
+    fn written(&self, duration: Duration) {
+        self.metrics.written(duration);
+    }
+
+    fn heartbeats_late(&self, members: usize) {
+        self.metrics.heartbeats_late(members);
+    }
+
     fn appended(&self, bytes: usize) {
         self.metrics.appended(bytes);
     }

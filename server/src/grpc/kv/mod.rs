@@ -158,6 +158,7 @@ impl<'a> KvService<'a> {
             }
         };
         if txn.is_read_only() {
+            call.mark_read_only();
             let mut txn = call.authorize(txn).await?;
             let checked = self.tenant.check_operations(txn.request());
             checked.map_err(refuse)?;

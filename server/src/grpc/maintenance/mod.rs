@@ -213,7 +213,9 @@ impl<'a> MaintenanceService<'a> {
         let (call, _) = Call::begin(self.connection, Rpc::Hash, request).await;
         call.run(async {
             call.authorize(Whole).await?;
+            let begun = Instant::now();
             let hash = self.hash_of(call.who()?, 0).await?;
+            self.node.store.metrics.hashed_all(begun.elapsed());
             Ok(pb::HashResponse {
                 header: Some(self.connection.header_at(hash.revision)),
                 hash: hash.hash,
