@@ -1,8 +1,9 @@
 //! Looks up SRV records with hickory-resolver. The system's resolver looks up only addresses.
 
-use futures::future::select_ok;
+use futures::stream::{FuturesUnordered, StreamExt};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::rr::RData;
@@ -14,6 +15,10 @@ mod tests;
 
 /// As in glibc, `options timeout:0` means one second.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Longest wait for a server before the next one is asked too. With a longer one, discovery could
+/// time out before the third server has answered.
+const FALLBACK_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// The part of an SRV record that discovery uses.
 #[derive(Debug, PartialEq)]
@@ -59,17 +64,12 @@ impl Resolver {
         resolvers.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Asks all servers at once, also for the search domains, and returns the first records that
-    /// arrive. Has no total timeout.
+    /// Looks up the name, also in the search domains. Has no total timeout.
     ///
     /// # Errors
-    /// The last error, if no server has records.
+    /// A server answers that there are no records, or all servers fail.
     pub(super) async fn srv(&self, name: &str) -> Result<Vec<Srv>, NetError> {
-        let lookups = self
-            .0
-            .iter()
-            .map(|server| Box::pin(server.srv_lookup(name)));
-        let (lookup, _) = select_ok(lookups).await?;
+        let lookup = self.ask_in_order(name).await?;
         let mut found = Vec::new();
         for record in lookup.answers() {
             if let RData::SRV(srv) = &record.data {
@@ -81,6 +81,32 @@ impl Resolver {
             }
         }
         Ok(found)
+    }
+
+    /// As in glibc, a server is asked only if those before it fail or are silent. A fallback is
+    /// often a public server, whose records must not add members to those of an internal zone.
+    async fn ask_in_order(&self, name: &str) -> Result<Lookup, NetError> {
+        let mut servers = self.0.iter();
+        let mut pending = FuturesUnordered::new();
+        let mut last_error = NetError::NoConnections;
+        loop {
+            let ended = match servers.next() {
+                Some(server) => {
+                    pending.push(server.srv_lookup(name));
+                    let delay = server.options().timeout.min(FALLBACK_DELAY_MAX);
+                    let Ok(ended) = tokio::time::timeout(delay, pending.next()).await else {
+                        continue;
+                    };
+                    ended
+                }
+                None => pending.next().await,
+            };
+            match ended {
+                Some(Err(error)) if !error.is_no_records_found() => last_error = error,
+                Some(answer) => return answer,
+                None => return Err(last_error),
+            }
+        }
     }
 }
 

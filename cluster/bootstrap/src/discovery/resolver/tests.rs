@@ -66,8 +66,21 @@ async fn the_next_server_answers_if_one_fails() {
         silent.address,
         good.address,
     ];
-    let found = resolver(&servers, "").srv(SERVICE).await;
+    let found = resolver(&servers, "options timeout:1").srv(SERVICE).await;
     assert_eq!(found.expect("found"), [srv("a.example", 2380)]);
+}
+
+#[tokio::test]
+async fn a_fallback_server_is_not_asked_while_the_first_one_answers() {
+    const TLS_SERVICE: &str = "_etcd-server-ssl._tcp.example";
+    let first = Responder::start(zone()).await;
+    let fallback = Responder::start(zone().srv(TLS_SERVICE, &[("foreign.example", 1)])).await;
+    let resolver = resolver(&[first.address, fallback.address], "");
+    let found = resolver.srv(SERVICE).await;
+    assert_eq!(found.expect("found"), [srv("a.example", 2380)]);
+    let found = resolver.srv(TLS_SERVICE).await;
+    assert!(found.is_err_and(|error| error.is_nx_domain()));
+    assert!(fallback.asked().is_empty());
 }
 
 #[tokio::test]
