@@ -766,6 +766,27 @@ tests:
                 differs, and replace it.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastalarm
 
+  - name: disk space stays short for one tenant, and is short only briefly for another
+    interval: 1m
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="disk_short", tenant="acme"}'
+        values: '1x10'
+      - series: 'holdfast_health_problems{job="holdfast", kind="disk_short", tenant="brief"}'
+        values: '_x4 1 1 stale'
+      - series: 'holdfast_health_problems{job="holdfast", kind="disk_short"}'
+        values: '0x10'
+    alert_rule_test:
+      - alertname: HoldfastDiskShort
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast, tenant: acme}
+            exp_annotations:
+              summary: The disks of holdfast have no room for tenant acme.
+              description: >-
+                Its puts are refused, and smaller tenants follow. Enlarge the disks, or delete keys
+                and compact.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdiskshort
+
   - name: a tenant has used up its quota
     interval: 1m
     input_series:

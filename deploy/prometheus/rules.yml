@@ -377,6 +377,17 @@ groups:
             it.{{ end }}
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastalarm
       # The names of tenants need a scrape of --listen-metrics-urls: see prometheus.yml.
+      - alert: HoldfastDiskShort
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="disk_short"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The disks of {{ $labels.job }} have no room for tenant {{ or $labels.tenant "(other)" }}.
+          description: >-
+            Its puts are refused, and smaller tenants follow. Enlarge the disks, or delete keys and
+            compact.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdiskshort
       - alert: HoldfastTenantQuotaUsed
         expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="no_space"}) > 0
         for: 5m
