@@ -2,6 +2,7 @@
 //! first, and other programs do not respect this member's reserves.
 
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use std::{fs::File, io, path::PathBuf};
 
 /// Some blocks of a file system: what the few files of a small write take.
@@ -10,6 +11,8 @@ pub(super) const STEP_BYTES_MIN: u64 = 32 << 10;
 pub(super) struct Ballast {
     path: PathBuf,
     bytes: u64,
+    /// False once the file system has turned out to lack `fallocate`.
+    is_supported: bool,
 }
 
 impl Ballast {
@@ -17,6 +20,7 @@ impl Ballast {
         Ballast {
             bytes: path.metadata().map_or(0, |file| file.len()),
             path,
+            is_supported: true,
         }
     }
 
@@ -34,13 +38,31 @@ impl Ballast {
 
     /// Grows as far as the disk has room. Does nothing if it cannot allocate in advance.
     pub(super) fn grow_to(&mut self, bytes: u64) {
+        self.grow_with(bytes, |file, offset, length| {
+            fallocate(file, FallocateFlags::empty(), offset, length)
+        });
+    }
+
+    fn grow_with(
+        &mut self,
+        bytes: u64,
+        mut allocate: impl FnMut(&File, u64, u64) -> Result<(), Errno>,
+    ) {
         let mut step = bytes.saturating_sub(self.bytes);
-        while step >= STEP_BYTES_MIN
+        while self.is_supported
+            && step >= STEP_BYTES_MIN
             && self.bytes < bytes
             && let Ok(file) = self.file()
         {
-            match fallocate(&file, FallocateFlags::empty(), self.bytes, step) {
+            match allocate(&file, self.bytes, step) {
                 Ok(()) => self.bytes += step,
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+                    self.is_supported = false;
+                    tracing::warn!(
+                        path = %self.path.display(),
+                        "cannot allocate the ballast, because the file system does not support fallocate: if the disk fills up, the store may be unable to free space; use ext4 or XFS"
+                    );
+                }
                 // A part may have been allocated.
                 Err(_) => drop(file.set_len(self.bytes)),
             }
@@ -55,5 +77,26 @@ impl Ballast {
         let has_shrunk = bytes < self.bytes && self.file().and_then(shrink).is_ok();
         self.bytes = self.bytes.min(bytes);
         has_shrunk
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_system_without_fallocate_is_not_tried_again() {
+        for (error, expected) in [(Errno::OPNOTSUPP, 1), (Errno::NOSPC, 3)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut ballast = Ballast::open(dir.path().join("ballast"));
+            let mut attempts = 0;
+            for _ in 0..3 {
+                ballast.grow_with(STEP_BYTES_MIN, |_, _, _| {
+                    attempts += 1;
+                    Err(error)
+                });
+            }
+            assert_eq!((attempts, ballast.bytes()), (expected, 0));
+        }
     }
 }
