@@ -275,6 +275,16 @@ mod tests {
     }
 
     #[test]
+    fn a_surplus_argument_after_two_dashes_is_not_shown() {
+        for password in ["-s1cret", "--s1cret"] {
+            let line = ["user", "passwd", "bob", "--", password];
+            let failure = run(&line, &[]).err().unwrap();
+            assert_eq!(failure.exit(), Exit::BadArguments);
+            assert!(!failure.to_string().contains("s1cret"), "{failure}");
+        }
+    }
+
+    #[test]
     fn repeated_lists_are_joined() {
         let line = ["--endpoints", "a:1,b:2", "get", "k", "--endpoints=c:3"];
         let globals = run(&line, &[]).unwrap().globals;

@@ -91,8 +91,11 @@ impl<'a> Line<'a> {
 
     /// Adds etcdctl's exit code: 128 for wrong arguments, and 1 for a wrong flag or command.
     pub(super) fn failure(&self, mut error: Error) -> Failure {
-        let culprit = error.get(ContextKind::InvalidArg);
-        let is_flag = culprit.is_some_and(|culprit| culprit.to_string().starts_with('-'));
+        let culprit = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+        let mut after_dashes = self.rest.iter().skip_while(|word| *word != "--");
+        let is_flag = culprit.is_some_and(|culprit| {
+            culprit.starts_with('-') && !after_dashes.any(|word| word.to_string_lossy() == culprit)
+        });
         let exit = match error.kind() {
             // clap would print the argument, which may be a password: `user add NAME PASSWORD`.
             ErrorKind::UnknownArgument if !is_flag => {
