@@ -6,6 +6,7 @@ use crate::{
     bounds,
 };
 use std::cell::OnceCell;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// Why a request is refused. The messages are etcd's, so that clients recognise them.
@@ -265,6 +266,18 @@ impl Access<'_> {
                             .allows(verb, keys))
             }
         }
+    }
+
+    /// The end of the granted range that contains `key`; `None` if `verb` is not granted on it.
+    pub fn granted_until(&self, verb: Verb, key: &[u8]) -> Option<Bound<&[u8]>> {
+        let grants: &Grants = match &self.by {
+            By::Everything => return Some(Bound::Unbounded),
+            By::User(user) => user.grants(),
+            By::External { roles, together } => {
+                together.get_or_init(|| Grants::union(roles.iter().map(|(_, role)| role.grants())))
+            }
+        };
+        grants.granted_until(verb, key)
     }
 
     /// Checks the policy, the required role and the required access.

@@ -9,6 +9,7 @@
 use crate::permission::{Permission, PermissionKind};
 use crate::{KeyRange, Verb};
 use bytes::Bytes;
+use std::ops::Bound;
 
 /// The smallest key. The empty string is not a valid key.
 const LEAST_KEY: &[u8] = &[0];
@@ -160,6 +161,18 @@ impl Grants {
                 Verb::Read => self.read.cover(keys),
                 Verb::Write => self.write.cover(keys),
             }
+    }
+
+    pub(crate) fn granted_until(&self, verb: Verb, key: &[u8]) -> Option<Bound<&[u8]>> {
+        let ranges = match verb {
+            _ if self.root => return Some(Bound::Unbounded),
+            Verb::Read => &self.read,
+            Verb::Write => &self.write,
+        };
+        match ranges.last_from(key)?.upper.as_deref() {
+            Some(upper) => (key < upper).then_some(Bound::Excluded(upper)),
+            None => Some(Bound::Unbounded),
+        }
     }
 
     /// Whether these are the grants of the role `root`.

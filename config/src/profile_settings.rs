@@ -26,8 +26,6 @@ pub struct ProfileSettings {
     /// Maximum keys deleted by one request, and maximum keys attached to one lease; absent for no
     /// limit.
     pub max_deleted_keys: Option<NonZeroU64>,
-    /// Maximum length of new keys in bytes; absent for no limit except the request size.
-    pub max_key_bytes: Option<NonZeroUsize>,
     /// Destinations of audit records, without duplicates; empty for none.
     pub audit_sinks: Vec<AuditSink>,
     /// Permitted CORS origins of browsers. By default, profile `strict` permits none.
@@ -65,7 +63,6 @@ pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfi
             listen_peer_urls: settings.urls(Key::ListenPeerUrls)?,
             min_password_length: settings.number(Key::MinPasswordLength)?,
             max_deleted_keys: NonZeroU64::new(settings.number(Key::MaxDeletedKeys)?),
-            max_key_bytes: NonZeroUsize::new(settings.number(Key::MaxKeyBytes)?),
             audit_sinks: audit::sinks(settings)?,
             corrupt_check_time: settings.time_or_never(Key::CorruptCheckTime)?,
         })

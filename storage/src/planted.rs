@@ -50,8 +50,12 @@ pub enum Defect {
     EventWithoutRoomLost,
     /// A change of users and roles cancels no watch.
     RevocationForgotten,
-    /// Entries count as applied while another thread is still applying them.
-    LongApplyCountsAsDone,
+    /// Queued commands are not stored, so the log is cut past a lagging tenant.
+    LogCutPastBacklog,
+    /// A queued command stays in the store after it was applied, and a start applies it again.
+    QueuedCommandReplayed,
+    /// A linearizable read does not wait for its tenant's backlog.
+    ReadBeforeBacklog,
     /// An entry that replaces another one does not remove the entries behind it.
     TailNotReplaced,
     /// After a failed sync of the store, readable data is assumed to be on disk.
@@ -69,7 +73,7 @@ pub enum Defect {
 }
 
 /// All of them.
-pub const DEFECTS: [Defect; 30] = [
+pub const DEFECTS: [Defect; 32] = [
     Defect::AckBeforeSync,
     Defect::VoteNotKept,
     Defect::TermNotKept,
@@ -92,7 +96,9 @@ pub const DEFECTS: [Defect; 30] = [
     Defect::RemovedVotes,
     Defect::EventWithoutRoomLost,
     Defect::RevocationForgotten,
-    Defect::LongApplyCountsAsDone,
+    Defect::LogCutPastBacklog,
+    Defect::QueuedCommandReplayed,
+    Defect::ReadBeforeBacklog,
     Defect::TailNotReplaced,
     Defect::LostSyncBelieved,
     Defect::LeadershipNotTold,

@@ -5,11 +5,8 @@
 //! which one sync makes durable; later commands form the next batch. If little is waiting and no
 //! thread drives the core, the submitting thread drives it itself: a single client then waits for
 //! no other thread.
-//!
-//! Entries that take long to apply are passed, with the state machine, to a second thread. Ticks,
-//! heartbeats, votes and the log go on meanwhile.
 
-use crate::core::{Core, Io, LogAllowance, LongApply};
+use crate::core::{Core, Io, LogAllowance};
 use crate::failure::{CoreError, Failure};
 use crate::machine::{Completed, Done, MemberChange, Members, Outgoing, Progress, StateMachine};
 use crate::message::MessageFault;
@@ -19,7 +16,7 @@ use crate::submission::{Submission, Ticket, pack};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::SparePool;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -67,20 +64,9 @@ const LONE_TICKS: u32 = 10;
 /// Minimum time between two log lines about refused messages.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Work for the applying thread.
-struct Long<M: StateMachine> {
-    work: Option<LongApply<M>>,
-    ended: bool,
-}
-
 /// A raft group that several threads submit to and one drives.
 pub struct Group<M: StateMachine, D: Disk> {
     core: Mutex<Core<M, D>>,
-    /// Used with `core`: the state machine is back in it.
-    returned: Condvar,
-    long: Mutex<Long<M>>,
-    /// Used with `long`.
-    long_arrived: Condvar,
     queue: Mutex<Queue>,
     arrived: Condvar,
     status: Arc<Status>,
@@ -109,12 +95,6 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         Group {
             status: core.status().clone(),
             core: Mutex::new(core),
-            returned: Condvar::new(),
-            long: Mutex::new(Long {
-                work: None,
-                ended: false,
-            }),
-            long_arrived: Condvar::new(),
             queue: Mutex::default(),
             arrived: Condvar::new(),
             completions,
@@ -258,7 +238,6 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     }
 
     /// Accepts a completely received snapshot and installs it; see [`Core::receive_snapshot`].
-    /// Waits for entries that are being applied.
     ///
     /// # Errors
     /// See [`Core::receive_snapshot`].
@@ -269,9 +248,6 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         incoming: M::Incoming,
     ) -> Result<bool, MessageFault> {
         let mut core = self.core.lock();
-        while core.is_machine_out() {
-            self.returned.wait(&mut core);
-        }
         if self.failed.load(Ordering::Relaxed) {
             return Ok(false);
         }
@@ -361,51 +337,12 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.core.lock().progress()
     }
 
-    /// Drives the group until it is stopped. Needs its own thread, beside the one for
-    /// [`Group::run_long_applies`].
+    /// Drives the group until it is stopped. Needs its own thread.
     ///
     /// # Errors
     /// The [`CoreError`] that stopped the member, on whichever thread it occurred, except for errors
     /// that [`Group::cut_log`] has returned.
     pub fn run(&self) -> Result<(), CoreError> {
-        let result = self.run_core();
-        self.long.lock().ended = true;
-        self.long_arrived.notify_one();
-        result
-    }
-
-    /// Applies entries that take long, until [`Group::run`] has ended. Needs its own thread:
-    /// without it such entries are never applied.
-    pub fn run_long_applies(&self) {
-        loop {
-            let mut work = {
-                let mut long = self.long.lock();
-                loop {
-                    if let Some(work) = long.work.take() {
-                        break work;
-                    }
-                    if long.ended {
-                        return;
-                    }
-                    self.long_arrived.wait(&mut long);
-                }
-            };
-            work.run();
-            let mut core = self.core.lock();
-            let mut done = Vec::new();
-            let finished = core.finish_long_apply(work, &mut done);
-            self.hand_over(&mut done);
-            // Threads that wait for the state machine get it now, before the next entries take it
-            // out again.
-            self.returned.notify_all();
-            MutexGuard::bump(&mut core);
-            if let Err(error) = finished.and_then(|()| self.drive(&mut core)) {
-                self.fail(&mut core, error);
-            }
-        }
-    }
-
-    fn run_core(&self) -> Result<(), CoreError> {
         let mut next_tick = Instant::now() + self.options.tick;
         loop {
             let wake_at = match self.status.leads_alone() {
@@ -445,9 +382,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 self.give_up(&mut core);
                 return Err(error);
             }
-            if stopped && core.is_applying_late() && !self.status.disk_full() {
+            if stopped && core.has_entries_to_apply() {
                 // Before the end, committed entries are applied and answered.
-                self.returned.wait_until(&mut core, next_tick);
                 continue;
             }
             if stopped {
@@ -464,14 +400,15 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.arrived.notify_one();
     }
 
-    /// Accesses the state machine between entries. Waits for those that are being applied.
+    /// Accesses the state machine between entries.
     pub fn with_machine<R>(&self, work: impl FnOnce(&mut M) -> R) -> R {
-        let mut core = self.core.lock();
-        loop {
-            if let Some(machine) = core.machine() {
-                return work(machine);
-            }
-            self.returned.wait(&mut core);
+        work(self.core.lock().machine())
+    }
+
+    /// The state machine may now take an entry that it could not take before.
+    pub fn retry_apply(&self) {
+        if self.status.applied() < self.status.committed() {
+            self.task(Task::Apply);
         }
     }
 
@@ -573,7 +510,10 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 core.propose(entry.data, entry.tickets, &mut done);
             }
         }
-        let result = advance(core, &mut done).and_then(|()| self.pass_on_long_apply(core));
+        let result = advance(core, &mut done);
+        if core.has_entries_to_apply() {
+            self.task(Task::Apply);
+        }
         // Also after a failure: what was applied before is durable.
         self.hand_over(&mut done);
         if took_any {
@@ -585,22 +525,6 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         result
     }
 
-    /// Passes entries that take too long here to the applying thread.
-    fn pass_on_long_apply(&self, core: &mut Core<M, D>) -> Result<(), CoreError> {
-        if !core.is_applying_late() || core.is_machine_out() {
-            return Ok(());
-        }
-        let mut long = self.long.lock();
-        if !long.ended
-            && let Some(work) = core.take_long_apply()?
-        {
-            // There is only one state machine, so this cannot replace earlier work.
-            long.work = Some(work);
-            self.long_arrived.notify_one();
-        }
-        Ok(())
-    }
-
     fn work(&self, core: &mut Core<M, D>, task: Task, done: &mut Completed<M>) {
         let (from, taken) = match task {
             Task::Message(from, message, is_late) => {
@@ -608,6 +532,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             }
             Task::SnapshotSent(to, installed) => return core.snapshot_sent(to, installed),
             Task::Unreachable(member) => return core.unreachable(member),
+            Task::Apply => return,
             Task::Gone(member) => return core.gone(member),
             Task::Change(change, before, data, ticket) => {
                 return core.propose_change(change, &before, &data, ticket, done);

@@ -24,12 +24,12 @@ mod submission;
 mod validate;
 mod waiters;
 
-pub use crate::core::{Core, CoreOptions, Io, LogAllowance, LongApply, Outbox, founding_voters};
+pub use crate::core::{Core, CoreOptions, Io, LogAllowance, Outbox, founding_voters};
 pub use failure::{CoreError, Failure};
 pub use group::{Completions, Group, GroupOptions, Peers};
 pub use machine::{
-    APPLY_COST_MAX, Admission, Completed, Done, LONG_ENTRY_COST, MemberChange, Members, Observer,
-    Outgoing, Progress, StateMachine,
+    APPLY_COST_MAX, Admission, Completed, Done, MemberChange, Members, Observer, Outgoing,
+    Progress, StateMachine,
 };
 pub use message::{Condition, MessageFault};
 pub use status::Status;

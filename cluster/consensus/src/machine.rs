@@ -6,13 +6,9 @@ use bytes::Bytes;
 use holdfast_storage::LogPosition;
 use std::time::Duration;
 
-/// Maximum [`StateMachine::cost`] of entries that are applied at once on the thread that drives
-/// raft: some 0.1 s, a heartbeat interval.
+/// The cost of entries after which raft handles its ticks and messages: up to 0.1 s, a heartbeat
+/// interval.
 pub const APPLY_COST_MAX: u64 = 100_000;
-
-/// A single entry of this cost, some 10 ms, is never applied on the thread that drives raft. That
-/// may be a worker, whose clients' reads would wait.
-pub const LONG_ENTRY_COST: u64 = 10_000;
 
 /// The members of a group, by id, ascending.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,8 +30,7 @@ impl Members {
     }
 }
 
-/// Decides what may enter the log. Also called while another thread applies entries with the state
-/// machine.
+/// Decides what may enter the log.
 pub trait Admission: Send + 'static {
     /// Whether an entry that another member, `from`, proposed may enter the log. One that cannot be
     /// applied would stop every member. An entry that changes voters or learners must be proposed
@@ -64,8 +59,7 @@ pub trait StateMachine: Send + 'static {
     /// See [`Admission`].
     type Admission: Admission;
 
-    /// The admission check, which also works while entries are being applied. Called once, at
-    /// startup.
+    /// The admission check. Called once, at startup.
     fn admission(&self) -> Self::Admission;
 
     /// The position of a received snapshot, and the members in it.
@@ -73,6 +67,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Applies one entry and appends the outcome of each command in it, in order. Unless
     /// `is_awaited`, no client of this member waits for them, and they should take no memory.
+    /// Raft waits meanwhile. Returns the cost, in the unit of [`APPLY_COST_MAX`].
     ///
     /// # Errors
     /// A text if the entry cannot be applied; the member stops.
@@ -82,7 +77,7 @@ pub trait StateMachine: Send + 'static {
         data: Bytes,
         is_awaited: bool,
         outcomes: &mut Vec<Self::Outcome>,
-    ) -> Result<(), String>;
+    ) -> Result<u64, String>;
 
     /// The length of each command in an entry, in order; together they are the entry. Without this,
     /// commands whose client no longer waits cannot be left out.
@@ -91,27 +86,20 @@ pub trait StateMachine: Send + 'static {
         Vec::new()
     }
 
-    /// Estimates the cost of applying an entry: about the number of keys that are written, deleted
-    /// or read. Raft waits while entries of up to [`APPLY_COST_MAX`] in total are applied. Those
-    /// that cost more, or [`LONG_ENTRY_COST`] alone, are applied on another thread.
-    fn cost(&self, data: &Bytes) -> u64 {
-        let _ = data;
-        0
+    /// Whether the next entry can be applied now. If not, it waits in the log, and raft goes on.
+    fn can_apply(&self, _data: &Bytes) -> bool {
+        true
     }
 
-    /// Like [`StateMachine::apply`], for entries that take long and are applied outside raft's
-    /// thread. Readers of the state must not have to wait until all is applied.
-    ///
-    /// # Errors
-    /// See [`StateMachine::apply`].
-    fn apply_long(
-        &mut self,
-        position: LogPosition,
-        data: Bytes,
-        is_awaited: bool,
-        outcomes: &mut Vec<Self::Outcome>,
-    ) -> Result<(), String> {
-        self.apply(position, data, is_awaited, outcomes)
+    /// The first applied entry of which the state has work left. A snapshot carries such work, and only
+    /// a member that has not reached this entry can use it.
+    fn unfinished_index(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether a received snapshot is newer than this state in all its parts.
+    fn can_install(&self, _incoming: &Self::Incoming) -> bool {
+        true
     }
 
     /// The members at the last applied entry. Empty in a new member that waits for its first

@@ -19,6 +19,8 @@ pub(crate) enum Task {
     SnapshotSent(u64, bool),
     Unreachable(u64),
     Gone(u64),
+    /// Postponed entries may be ready to be applied.
+    Apply,
     Change(MemberChange, Members, Vec<u8>, Ticket),
     InTerm(u64, Vec<u8>, Vec<Ticket>),
 }

@@ -68,7 +68,7 @@ impl Admission for LogAdmission {
     }
 
     fn is_behind(&self) -> bool {
-        self.tenants.store().staged_bytes() > self.staged_bytes_max
+        self.tenants.store().staged_entry_bytes() > self.staged_bytes_max
     }
 }
 
@@ -148,7 +148,7 @@ pub fn security_change(command: &Command) -> Option<String> {
         Command::Import(ImportStep::Rollback(RollbackStep::Commit { .. })) => {
             "roll the tenant back".to_owned()
         }
-        Command::SetClientCas(_) => "replace the client CAs of the tenant".to_owned(),
+        Command::SetClientCas(..) => "replace the client CAs of the tenant".to_owned(),
         _ => return None,
     };
     Some(change)

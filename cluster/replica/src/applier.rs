@@ -2,9 +2,9 @@
 
 use crate::admission::LogAdmission;
 use bytes::Bytes;
-use holdfast_consensus::{LONG_ENTRY_COST, Members, StateMachine};
+use holdfast_consensus::{Members, StateMachine};
 use holdfast_state::{
-    APPLIED_ROWS_MAX, ApplyError, Command, IncomingState, Machine, Membership, Outcome,
+    APPLIED_ROWS_MAX, Command, Dispatched, INLINE_COST_MAX, IncomingState, Machine, Membership,
 };
 use holdfast_storage::LogPosition;
 use holdfast_storage::backend::StoreView;
@@ -34,7 +34,7 @@ pub trait Observer: Send + 'static {
         machine: &Machine,
         position: LogPosition,
         data: &Bytes,
-        outcomes: &[Outcome],
+        outcomes: &[Dispatched],
     );
 
     /// Called before a snapshot replaces the state.
@@ -50,19 +50,10 @@ pub trait Observer: Send + 'static {
         let _ = machine;
     }
 
-    /// Cost of applying an entry: see [`StateMachine::cost`].
-    fn cost(&self, machine: &Machine, data: &Bytes) -> u64 {
-        machine.cost(data)
+    /// The argument of [`Machine::queue_after`] for an entry.
+    fn inline_cost_max(&self, _: LogPosition) -> u64 {
+        INLINE_COST_MAX
     }
-}
-
-/// The result of an applied command.
-#[derive(Debug)]
-pub struct Applied {
-    /// The response or the refusal.
-    pub outcome: Outcome,
-    /// What it has cost this member: see [`Machine::costs`].
-    pub cost: u64,
 }
 
 /// Connects the tenants' state machine to the raft driver.
@@ -102,30 +93,10 @@ impl<O: Observer> Applier<O> {
     pub fn observe(&self, look: impl FnOnce(&O, &Machine)) {
         look(&self.observer, &self.machine);
     }
-
-    fn apply_by(
-        &mut self,
-        position: LogPosition,
-        data: &Bytes,
-        is_awaited: bool,
-        outcomes: &mut Vec<Applied>,
-        apply: impl FnOnce(&mut Machine, Millis, &mut Vec<Outcome>) -> Result<(), ApplyError>,
-    ) -> Result<(), String> {
-        self.observer.applying(&self.machine, position);
-        let (now, mut new) = (self.observer.now(), Vec::new());
-        self.machine
-            .keep_answers(is_awaited || self.observer.needs_answers());
-        let result = apply(&mut self.machine, now, &mut new);
-        result.map_err(|error| error.to_string())?;
-        self.observer.applied(&self.machine, position, data, &new);
-        let applied = new.into_iter().zip(self.machine.costs());
-        outcomes.extend(applied.map(|(outcome, &cost)| Applied { outcome, cost }));
-        Ok(())
-    }
 }
 
 impl<O: Observer> StateMachine for Applier<O> {
-    type Outcome = Applied;
+    type Outcome = Dispatched;
     type View = StoreView;
     type Incoming = IncomingState;
     type Admission = LogAdmission;
@@ -138,8 +109,16 @@ impl<O: Observer> StateMachine for Applier<O> {
         Command::lengths(data)
     }
 
-    fn cost(&self, data: &Bytes) -> u64 {
-        self.observer.cost(&self.machine, data)
+    fn can_apply(&self, data: &Bytes) -> bool {
+        self.machine.can_dispatch(data)
+    }
+
+    fn unfinished_index(&self) -> Option<u64> {
+        self.machine.backlogs().oldest_index()
+    }
+
+    fn can_install(&self, incoming: &IncomingState) -> bool {
+        incoming.oldest_index() > self.machine.position().index
     }
 
     fn apply(
@@ -147,35 +126,25 @@ impl<O: Observer> StateMachine for Applier<O> {
         position: LogPosition,
         data: Bytes,
         is_awaited: bool,
-        outcomes: &mut Vec<Applied>,
-    ) -> Result<(), String> {
-        self.apply_by(
-            position,
-            &data,
-            is_awaited,
-            outcomes,
-            |machine, now, outcomes| machine.apply(position, data.clone(), now, outcomes),
-        )
-    }
-
-    fn apply_long(
-        &mut self,
-        position: LogPosition,
-        data: Bytes,
-        is_awaited: bool,
-        outcomes: &mut Vec<Applied>,
-    ) -> Result<(), String> {
-        if self.cost(&data) < LONG_ENTRY_COST {
-            // A cheap entry that was queued behind an expensive one.
-            return self.apply(position, data, is_awaited, outcomes);
-        }
-        self.apply_by(
-            position,
-            &data,
-            is_awaited,
-            outcomes,
-            |machine, now, outcomes| machine.apply_to_copy(position, data.clone(), now, outcomes),
-        )
+        outcomes: &mut Vec<Dispatched>,
+    ) -> Result<u64, String> {
+        let (
+            Applier {
+                machine, observer, ..
+            },
+            before,
+        ) = (self, outcomes.len());
+        observer.applying(machine, position);
+        machine.keep_answers(is_awaited || observer.needs_answers());
+        machine.queue_after(observer.inline_cost_max(position));
+        let dispatched = machine.dispatch(position, &data, observer.now(), outcomes);
+        dispatched.map_err(|error| error.to_string())?;
+        let new = &outcomes[before..];
+        observer.applied(machine, position, &data, new);
+        Ok(new
+            .iter()
+            .map(|one| 1 + one.applied().map_or(0, |applied| applied.cost))
+            .sum())
     }
 
     fn describe(incoming: &IncomingState) -> (LogPosition, Members) {
@@ -196,7 +165,7 @@ impl<O: Observer> StateMachine for Applier<O> {
             return Err("the snapshot's index or term differs from its message".to_owned());
         }
         self.observer.installing(&self.machine);
-        let installed = self.machine.install_state(incoming);
+        let installed = self.machine.install_state(incoming, self.observer.now());
         self.observer
             .installed(&self.machine, position, installed.is_ok());
         installed.map_err(|error| error.to_string())

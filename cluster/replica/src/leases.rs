@@ -13,10 +13,6 @@ use std::collections::HashSet;
 /// while it is applied, for less than a millisecond. The keys of one lease cannot be split.
 const ENTRY_COST: usize = 256;
 
-/// Owners whose leases one entry may revoke. A member may have to load the index of each one's
-/// tenant.
-const ENTRY_OWNERS: usize = 8;
-
 /// The owners whose leases the leader of one term must revoke or checkpoint. It serves tenants in
 /// turn, and the owners in each.
 #[derive(Default)]
@@ -70,15 +66,10 @@ impl Expiry {
     pub fn next_entry(&mut self, tenants: &Tenants, now: Millis) -> Vec<(TenantId, Command)> {
         let mut commands = Vec::new();
         let mut cost_left = ENTRY_COST;
-        let mut owners_left = ENTRY_OWNERS;
         while cost_left > 0
-            && owners_left > 0
             && let Some((flow, (id, owner))) = self.queue.pop()
         {
             let tenant = tenants.get(id);
-            let is_unloaded = tenant
-                .as_ref()
-                .is_some_and(|tenant| !tenant.is_index_loaded());
             let due =
                 tenant.map(|tenant| tenant.take_due_leases(owner, expiry_time(now), cost_left));
             let due = due.unwrap_or_default();
@@ -90,9 +81,6 @@ impl Expiry {
                 self.queued.remove(&(id, owner));
             }
             self.queue.charge(flow, cost as u64);
-            if !due.expired.is_empty() {
-                owners_left = if is_unloaded { 0 } else { owners_left - 1 };
-            }
             let expired = due.expired.into_iter();
             commands.extend(expired.map(|lease| (id, Command::LeaseRevoke { id: lease })));
             if !due.checkpoints.is_empty() {
@@ -121,7 +109,7 @@ pub enum RenewalError {
 }
 
 /// A renewal of leases. A ReadIndex round is required before [`Renewal::begin`] and before
-/// [`Renewal::finish`]. The first one ensures that all committed entries, and thus all lease
+/// [`Renewal::finish`]. The first one ensures that the tenant's committed commands, and thus all lease
 /// grants, are applied. The second one ensures that no other leader took over before the renewal.
 #[derive(Debug)]
 pub struct Renewal {

@@ -15,7 +15,7 @@ mod publication;
 mod replica;
 
 pub use admission::{LogAdmission, NoteForwarded, security_change};
-pub use applier::{Applied, Applier, Observer, of_raft};
+pub use applier::{Applier, Observer, of_raft};
 pub use checkpointer::{CheckpointError, CheckpointOptions, Checkpointer, DiskRoom, LogCut};
 pub use leases::{Expiry, Renewal, RenewalError};
 pub use member_changes::{ChangeValidator, member_change};

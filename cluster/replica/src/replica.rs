@@ -5,7 +5,7 @@ use crate::applier::{Applier, Observer};
 use crate::checkpointer::{CheckpointOptions, Checkpointer};
 use holdfast_consensus::{Core, CoreError, CoreOptions};
 use holdfast_state::watch::{EncodeEvent, Hub, HubLimits, Wake};
-use holdfast_state::{Machine, Tenants};
+use holdfast_state::{Backlogs, Machine, Tenants};
 use holdfast_storage::backend::Opened;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::lease::Millis;
@@ -49,6 +49,8 @@ pub struct Replica<O: Observer, D: Disk> {
     pub core: Core<Applier<O>, D>,
     /// The state, for reads.
     pub tenants: Arc<Tenants>,
+    /// The commands that the core has queued.
+    pub backlogs: Arc<Backlogs>,
     /// Serves watches.
     pub hub: Hub,
     /// Writes applied rows to the store, and truncates the log.
@@ -70,6 +72,7 @@ impl<O: Observer, D: Disk> Replica<O, D> {
         hooks: ReplicaHooks,
     ) -> Result<Replica<O, D>, CoreError> {
         let tenants = machine.tenants().clone();
+        let backlogs = machine.backlogs().clone();
         let now = observer.now();
         let admission = LogAdmission::new(
             tenants.clone(),
@@ -96,6 +99,7 @@ impl<O: Observer, D: Disk> Replica<O, D> {
             checkpointer: Checkpointer::new(options.checkpoints, core.status(), now),
             core,
             tenants,
+            backlogs,
             hub,
         })
     }

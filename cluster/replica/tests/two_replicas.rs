@@ -10,7 +10,7 @@ use holdfast_state::request::{Order, Put, Range, RevisionFilter};
 use holdfast_state::watch::{
     Delivery, DeliveryKind, HubLimits, Message, StreamId, Wake, WatchRequest, WatchSink,
 };
-use holdfast_state::{Command, Machine, MachineOptions, Member, Outcome};
+use holdfast_state::{Command, Dispatched, Machine, MachineOptions, Member};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::disk::{DiskSpace, RealDisk};
 use holdfast_storage::lease::Millis;
@@ -28,7 +28,7 @@ impl Observer for Quiet {
         Millis(0)
     }
 
-    fn applied(&mut self, _: &Machine, _: LogPosition, _: &Bytes, _: &[Outcome]) {}
+    fn applied(&mut self, _: &Machine, _: LogPosition, _: &Bytes, _: &[Dispatched]) {}
 
     fn installed(&mut self, _: &Machine, _: LogPosition, _: bool) {}
 }

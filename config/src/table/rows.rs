@@ -89,12 +89,8 @@ rows! {
         "Storage quota of each user without the role root, unless the user, its roles or its tenant set another. \
          Exceeding it raises no alarm. 0 means no quota.").unit("bytes");
     MaxDeletedKeys = Row::new(Holdfast, "max-deleted-keys", Int(0, MAX), "0",
-        "Maximum keys that one request may delete, and that one lease may have, since other writes wait for the \
-         deletion. A key counts as 6 if its previous value is requested. With a limit, a transaction that writes may compare \
-         or sort the values of 2,000 keys. 0 means no limit.").strict("25000");
-    MaxKeyBytes = Row::new(Holdfast, "max-key-bytes", Int(0, MAX), "0",
-        "Maximum length of a new key. All keys are in memory, and a deletion writes them again. 0 means no limit \
-         except --max-request-bytes.").strict("1024").unit("bytes");
+        "Maximum keys that one request may delete, and that one lease may have, also in an import. Each takes about 300 \
+         bytes of memory until its deletion is stored. 0 means no limit.").strict("4000000");
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
         "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share.")
         .unit("bytes");

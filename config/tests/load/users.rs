@@ -30,8 +30,7 @@ fn each_profile_has_its_defaults() {
                 max_connections_per_source: NonZeroUsize::new(1024),
                 listen_peer_urls: Vec::new(),
                 min_password_length: 12,
-                max_deleted_keys: NonZeroU64::new(25_000),
-                max_key_bytes: NonZeroUsize::new(1024),
+                max_deleted_keys: NonZeroU64::new(4_000_000),
                 audit_sinks: vec![AuditSink::File("/var/lib/h/audit/audit.log".into())],
                 cors: Allowed::Only(Vec::new()),
                 only_own_hosts: true,
@@ -48,7 +47,6 @@ fn each_profile_has_its_defaults() {
                 ],
                 min_password_length: 0,
                 max_deleted_keys: None,
-                max_key_bytes: None,
                 audit_sinks: Vec::new(),
                 cors: Allowed::Any,
                 only_own_hosts: false,
@@ -87,7 +85,7 @@ fn each_profile_has_its_defaults() {
 #[test]
 fn what_is_given_counts_in_every_profile() {
     let config = args(
-        "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --max-key-bytes=8 --cors=* --host-whitelist=* --audit-log=none \
+        "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --cors=* --host-whitelist=* --audit-log=none \
          --corrupt-check-time=0 --listen-peer-urls=http://[::1]:7",
     );
     for profile in [Profile::Strict, Profile::Etcd] {
@@ -99,7 +97,6 @@ fn what_is_given_counts_in_every_profile() {
                 listen_peer_urls: vec![ListenUrl::parse_peer("http://[::1]:7").expect("valid")],
                 min_password_length: 8,
                 max_deleted_keys: NonZeroU64::new(7),
-                max_key_bytes: NonZeroUsize::new(8),
                 audit_sinks: Vec::new(),
                 cors: Allowed::Any,
                 only_own_hosts: false,

@@ -157,7 +157,8 @@ pub(crate) struct TenantUpdateArgs {
 
 #[derive(Args)]
 pub(crate) struct TenantLimits {
-    /// Limit as name=integer: bytes (of all data), keys, value-bytes, request-bytes,
+    /// Limit as name=integer: bytes (of all data), keys, key-bytes, deleted-keys,
+    /// value-bytes, request-bytes,
     /// txn-operations, leases, watches, streams, connections, users, roles, requests-per-second,
     /// units-per-second, weight, user-quota-bytes, auto-compaction-seconds (history to keep; 0
     /// disables automatic compaction). Can be repeated.

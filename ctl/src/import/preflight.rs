@@ -27,9 +27,6 @@ impl Needs {
 
     /// Counts a row, and returns its size.
     pub(super) fn add_row(&mut self, key_bytes: usize, value_bytes: usize) -> u64 {
-        self.at_least("--max-key-bytes", key_bytes);
-        self.at_least("value-bytes", value_bytes);
-        self.at_least("request-bytes", key_bytes + value_bytes);
         self.at_least("--max-request-bytes", key_bytes + value_bytes);
         let bytes = (key_bytes + value_bytes) as u64 + ROW_OVERHEAD_BYTES;
         // The size must stay below the quota.

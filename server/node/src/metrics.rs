@@ -193,6 +193,16 @@ fn add_store(sampler: &mut Sampler<Node>) {
         |node| node.state.tenants.store().staged_bytes(),
     );
     sampler.gauge(
+        "holdfast_apply_backlog_bytes",
+        "Memory of committed commands that wait for earlier work of their tenant.",
+        |node| node.state.backlogs.bytes(),
+    );
+    sampler.gauge(
+        "holdfast_apply_backlog_tenants",
+        "Tenants that are applying long commands or loading their index.",
+        |node| node.state.backlogs.tenant_count(),
+    );
+    sampler.gauge(
         "holdfast_index_bytes",
         "Estimated memory of the loaded indexes of all tenants.",
         |node| node.state.tenants.index_bytes(),

@@ -195,7 +195,7 @@ pub(crate) async fn run(worker: Arc<Worker>) {
 /// Returns whether it has compacted.
 async fn compact(worker: &Worker, tenant: &Tenant, policy: Policy, revision: i64) -> bool {
     let (name, command) = (tenant.name(), Command::Compact { revision });
-    let result = worker.propose_internal(tenant, &command).await;
+    let result = worker.dispatch_internal(tenant, &command).await;
     match &result {
         Ok(_) if policy == Policy::NearQuota => tracing::warn!(
             tenant = %name, revision,

@@ -156,7 +156,8 @@ fn remove_revisions(
         node.store.compaction.removed(id, i64::MAX);
         return Batch::NOTHING;
     };
-    if job.batches == 0 && node.store.compaction.is_done(&tenant) {
+    // The end of the load requests it again.
+    if tenant.is_loading() || (job.batches == 0 && node.store.compaction.is_done(&tenant)) {
         return Batch::NOTHING;
     }
     job.expire_pins(&tenant);
@@ -202,7 +203,7 @@ fn remove_revisions(
     }
     let by_rows = BATCH_COST * pruned.rows as u64 / most as u64;
     let cost = match pruned.rows == 0 && !pruned.is_done {
-        // Only pinned rows are left. This cost makes the thread pause.
+        // Rows are pinned, or a long command runs. This cost makes the thread pause.
         true => BATCH_COST,
         false => by_rows.max(BATCH_COST * pruned.bytes / PRUNE_BATCH_BYTES),
     };

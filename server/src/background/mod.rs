@@ -1,6 +1,7 @@
 //! Tasks and threads that run without a request: expiry, compaction, and writes to the store.
 
 pub(crate) mod auto_compaction;
+pub(crate) mod backlogs;
 pub(crate) mod compaction;
 pub(crate) mod continuous_backup;
 pub(crate) mod idle_tenants;

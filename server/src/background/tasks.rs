@@ -7,9 +7,7 @@ use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_replica::Expiry;
-use holdfast_state::{
-    Answer, Command, ImportStep, Refusal, RollbackPhase, RollbackStep, TenantChange,
-};
+use holdfast_state::{Command, ImportStep, Refusal, RollbackPhase, RollbackStep, TenantChange};
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -71,11 +69,14 @@ async fn propose_for_leases(
     if commands.is_empty() {
         return Ok(());
     }
-    for result in node.raft.propose_all_in_term(term, commands).await? {
+    let results = node.raft.propose_all_in_term(term, commands).await?;
+    for (result, (_, command)) in results.into_iter().zip(commands) {
         match result {
-            Ok(Answer::LeaseRevoked { .. }) => node.state.metrics.lease_expired(),
+            Ok(_) | Err(ProposeError::Queued) if matches!(command, Command::LeaseRevoke { .. }) => {
+                node.state.metrics.lease_expired()
+            }
             // Meanwhile a client has revoked the lease, or its tenant was removed or got an alarm.
-            Ok(_) | Err(ProposeError::Refused(_)) => {}
+            Ok(_) | Err(ProposeError::Refused(_) | ProposeError::Queued) => {}
             Err(error) => return Err(error),
         }
     }
@@ -126,12 +127,17 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
     let node = &worker.node;
     let (mut changes, mut staging) = (node.state.tenant_changes.clone(), HashMap::new());
     loop {
-        let (before, mut has_advanced) = (std::mem::take(&mut staging), false);
+        let (before, mut is_running) = (std::mem::take(&mut staging), false);
         let tenants = node.raft.status.leads().then(|| node.state.tenants.all());
         for tenant in tenants.unwrap_or_default() {
             let state = tenant.rollback();
             let step = match state.phase {
                 RollbackPhase::None | RollbackPhase::Done => continue,
+                // Its last step may be queued.
+                _ if state.is_running() && tenant.lag.has_backlog() => {
+                    is_running = true;
+                    continue;
+                }
                 RollbackPhase::Deleting | RollbackPhase::Writing => {
                     RollbackStep::Continue(tenant.revision())
                 }
@@ -146,15 +152,15 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
                 }
             };
             let command = Command::Import(ImportStep::Rollback(step));
-            match worker.propose_internal(&tenant, &command).await {
-                Ok(_) => has_advanced = true,
+            match worker.dispatch_internal(&tenant, &command).await {
+                Ok(()) => is_running = true,
                 Err(error) => {
                     tracing::warn!(tenant = %tenant.name(), %error, "cannot continue a rollback")
                 }
             }
         }
         tokio::time::sleep(ENTRY_PAUSE).await;
-        if !has_advanced {
+        if !is_running {
             // Changes of tenants must not cause a search each.
             tokio::time::sleep(ROLLBACK_INTERVAL / 10).await;
             let _ = tokio::time::timeout(ROLLBACK_INTERVAL, changes.changed()).await;

@@ -113,7 +113,7 @@ pub(crate) fn boot(
     let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
     let compaction = Arc::new(Compaction::default());
     let observer = observer(&config, &tenants, metrics, clock, &compaction);
-    let state = State::new(tenants.clone(), &observer).ok_or(BootError::NoDefaultTenant)?;
+    let state = State::new(&machine, &observer).ok_or(BootError::NoDefaultTenant)?;
     let member_changes = observer.member_changes.subscribe();
     let mailboxes = Arc::new(Mailboxes::new(workers));
     let peer_audit = Arc::new(PeerAudit::new(&auditor));

@@ -11,12 +11,11 @@ use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::long_answers::Share;
 use holdfast_node::admission::Admission;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
-use holdfast_node::state::State;
 use holdfast_shares::{Account, Resource};
 use holdfast_state::{
     Command, GrantReservation, ImportStep, KeyReservation, LEASE_QUOTA_BYTES, LeaseReservation,
-    ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, check_key_lengths, put_quota_bytes,
-    txn_quota_bytes, validate_put, validate_txn,
+    ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, put_quota_bytes, txn_quota_bytes,
+    validate_put, validate_txn,
 };
 use holdfast_traces::{Phase, during};
 use std::sync::Arc;
@@ -65,7 +64,6 @@ pub(crate) struct WriteAdmission<'a> {
     tenant: &'a Arc<Tenant>,
     memory: &'a Arc<ConnectionMemory>,
     traffic: &'a Arc<TenantTraffic>,
-    state: &'a State,
     admission: &'a Admission,
     config: &'a Config,
     settings: &'a ProfileSettings,
@@ -78,7 +76,6 @@ impl<'a> WriteAdmission<'a> {
             tenant: &connection.tenant,
             memory: &connection.memory,
             traffic: &connection.traffic,
-            state: &connection.node().state,
             admission: &connection.node().admission,
             config: &connection.node().config,
             settings: connection.node().settings(),
@@ -106,12 +103,10 @@ impl<'a> WriteAdmission<'a> {
         };
         // A lease needs free space, as in etcd, but does not add to the size.
         let space = space.filter(|_| !matches!(command, Command::LeaseGrant { .. }));
-        self.validate(caller, command).map_err(refuse)?;
+        self.validate(command).map_err(refuse)?;
         let keys = tenant.check_request_limits(command).map_err(refuse)?;
-        let lease_keys = match self.settings.max_deleted_keys {
-            Some(limit) => tenant
-                .reserve_lease_keys(command, limit.get())
-                .map_err(refuse)?,
+        let lease_keys = match tenant.deleted_keys_max(self.settings.max_deleted_keys) {
+            Some(limit) => tenant.reserve_lease_keys(command, limit).map_err(refuse)?,
             None => None,
         };
         let leases = self.reserve_leases(caller, command).map_err(refuse)?;
@@ -154,9 +149,8 @@ impl<'a> WriteAdmission<'a> {
         }
     }
 
-    /// Rejects invalid commands, and those that would stop all other writes for long.
-    fn validate(&self, caller: &Caller, command: &Command) -> Result<(), Refusal> {
-        let (tenants, settings) = (&self.state.tenants, self.settings);
+    /// Rejects invalid commands, and those that would take too much time or memory.
+    fn validate(&self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::Put(put) => validate_put(put)?,
             Command::Txn(txn) => validate_txn(txn)?,
@@ -165,10 +159,8 @@ impl<'a> WriteAdmission<'a> {
             }
             _ => {}
         }
-        tenants.check_apply_limits(self.tenant, caller, command, settings.max_deleted_keys)?;
-        settings
-            .max_key_bytes
-            .map_or(Ok(()), |limit| check_key_lengths(command, limit.get()))
+        self.tenant
+            .check_apply_limits(command, self.settings.max_deleted_keys)
     }
 
     /// Reserves the leases that a command creates.

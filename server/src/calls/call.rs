@@ -142,13 +142,18 @@ impl<'a> Call<'a> {
         let begun = Instant::now();
         enter(Phase::Other, begun);
         let is_public = policy_of(rpc) == Some(Policy::Public);
-        let mut who = Call::identify_for(connection, rpc, metadata);
         let mut failed = None;
+        // The leader decides about renewals, and its clock does not wait for this member.
+        if rpc != Rpc::LeaseKeepAlive && connection.node().state.is_starting(&connection.tenant) {
+            let started = connection.node().until_applied(&connection.tenant).await;
+            failed = started.err().map(|error| connection.unanswered(error));
+        }
+        let mut who = Call::identify_for(connection, rpc, metadata);
         let may_be_outdated = matches!(
             who,
             Err(Denied::InvalidToken | Denied::NotPermitted | Denied::NeedsCertificate)
         );
-        if may_be_outdated && !is_public && connection.may_lag() {
+        if may_be_outdated && failed.is_none() && !is_public && connection.may_lag() {
             // Another member may have just created the user, changed the password, or enabled
             // authentication.
             failed = connection.catch_up(rpc).await.err();

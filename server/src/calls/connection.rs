@@ -114,7 +114,7 @@ impl Connection {
 
     /// Waits until a read of local state is linearizable.
     pub(crate) async fn linearizable(&self) -> Result<(), Status> {
-        let readable = self.worker.linearizable().await;
+        let readable = self.worker.linearizable(&self.tenant).await;
         readable.map_err(|error| self.unanswered(error))
     }
 

@@ -122,6 +122,11 @@ impl<'a> Reader<'a> {
         Ok(reply.with_share(share))
     }
 
+    /// The largest response exceeds its reservation by a third, but there is only one at a time.
+    pub(crate) fn long_read_bytes_max(&self) -> u64 {
+        self.memory.account().ceiling(Resource::LongReads) * 2 / 3
+    }
+
     /// Reads off the runtime, with memory reserved for the response. The index does not know the
     /// size of rows, so the read counts them, and starts again with more memory if it must.
     pub(crate) async fn read_long<T, F>(
@@ -139,8 +144,7 @@ impl<'a> Reader<'a> {
         let of_keys = work.keys.saturating_mul(READ_KEY_BYTES).min(ceiling / 4);
         // The response is in memory twice: as it was read, and as it is sent.
         let fitting = |memory: u64| memory.saturating_sub(of_keys) / 2;
-        // The largest one exceeds its reservation by a third, but there is only one at a time.
-        let limit = ceiling * 2 / 3;
+        let limit = self.long_read_bytes_max();
         let (mut too_few, mut bytes) = (0, work.bytes.max(LONG_RANGE_BYTES));
         loop {
             // Do not wait for other accounts because of an estimate. Their holdings may still grow.

@@ -4,9 +4,9 @@ use super::admission::{ResponsePermit, RowsShare, WriteAdmission};
 use super::call::Call;
 use super::connection::Connection;
 use super::errors::refuse;
-use super::reader::{Reader, SHORT_ANSWER_BYTES};
+use super::reader::{Reader, SHORT_ANSWER_BYTES, Unread};
 use super::report::encoded;
-use super::work::{Estimator, LONG_RANGE_BYTES};
+use super::work::{Estimator, LONG_RANGE_BYTES, Work};
 use holdfast_auth::Authorized;
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::ConnectionMemory;
@@ -149,15 +149,44 @@ impl<'a> Writer<'a> {
         share: RowsShare,
     ) -> Result<(Answer, RowsShare), Status> {
         self.memory.spend(deferred.missing_rows());
-        let connection = self.connection.clone();
-        // A cancelled call does not stop the read, so the read owns the reservation.
-        let read = move || {
-            enter(Phase::Store, Instant::now());
-            let tenants = &connection.node().state.tenants;
-            (tenants.complete(&connection.tenant, deferred), share)
+        let deferred = Arc::new(deferred);
+        let read = |connection: Arc<Connection>, most| {
+            let deferred = deferred.clone();
+            move || {
+                enter(Phase::Store, Instant::now());
+                let tenants = &connection.node().state.tenants;
+                tenants
+                    .complete(&connection.tenant, &deferred, most)
+                    .map_err(Unread::from)
+            }
         };
-        let (answer, share) = self.connection.in_turn(Resource::ReadThreads, read).await?;
-        Ok((answer.map_err(refuse)?, share))
+        let first = read(self.connection.clone(), ANSWER_BYTES_MAX);
+        // A cancelled call does not stop the read, so the read owns the reservation.
+        let (answer, share) = self
+            .connection
+            .in_turn(Resource::ReadThreads, move || (first(), share))
+            .await?;
+        match answer {
+            Ok(answer) => return Ok((answer, share)),
+            Err(Unread::Failed(status)) => return Err(status),
+            Err(Unread::TooLong) => drop(share),
+        }
+        let work = Work {
+            keys: deferred.missing_rows(),
+            bytes: 2 * ANSWER_BYTES_MAX,
+        };
+        let reader = Reader::new(self.connection);
+        let limit = reader.long_read_bytes_max();
+        match reader.read_long(work, read).await {
+            Ok((answer, share)) => Ok((answer, RowsShare::UntilRead(share))),
+            // Each error must say that the command was executed.
+            Err(status) if status.message() == (Refusal::AnswerTooLarge { limit }).to_string() => {
+                Err(refuse(Refusal::AnswerLeftOut {
+                    limit: limit.max(ANSWER_BYTES_MAX),
+                }))
+            }
+            Err(_) => Err(refuse(Refusal::AnswerLost)),
+        }
     }
 
     /// Encodes a response that may have reserved memory; large ones are encoded off the runtime.

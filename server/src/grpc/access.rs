@@ -4,7 +4,6 @@ use crate::calls::connection::Connection;
 use holdfast_auth::{Denied, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_grpc_api::status;
 use holdfast_login::Identified;
-use holdfast_state::Refusal;
 use tonic::Status;
 
 /// A read of users or roles, which needs no permission on keys.
@@ -51,12 +50,10 @@ pub(crate) fn check_admin(connection: &Connection, who: &Identified) -> Result<(
     }
 }
 
-/// Refuses to watch keys that cannot exist: the keys of all watches share a memory limit.
+/// Refuses to watch keys that are too long to be written.
 pub(crate) fn check_watched_key(connection: &Connection, length: usize) -> Result<(), Status> {
-    match connection.node().settings().max_key_bytes {
-        Some(limit) if length > limit.get() => {
-            Err(status::refused(&Refusal::KeyTooLong { limit: limit.get() }))
-        }
-        _ => Ok(()),
-    }
+    connection
+        .tenant
+        .check_key_length(length)
+        .map_err(|refusal| status::refused(&refusal))
 }

@@ -27,6 +27,7 @@ use holdfast_connections::request_body::{
 use holdfast_node::cluster::waits_for;
 use holdfast_proto::encoded::WatchResponse;
 use holdfast_proto::{Rpc, RpcKind};
+use holdfast_state::TenantLimit;
 use holdfast_traces::{Phase, Timeline, count, during};
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -59,9 +60,11 @@ fn with_request<T: 'static>(answers: AnswerStream<T>, request: CountedRequest) -
 /// Messages on streams are decoded on the runtime, so they may only be as long as they need.
 pub(crate) fn message_bytes_max(connection: &Connection, rpc: Rpc) -> usize {
     let most = connection.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
-    match (rpc, connection.node().settings().max_key_bytes) {
+    match (rpc, connection.tenant.limit(TenantLimit::KeyBytes)) {
         (Rpc::LeaseKeepAlive, _) => SMALL_MESSAGE_BYTES,
-        (Rpc::Watch, Some(key)) => most.min(2 * key.get().min(most) + SMALL_MESSAGE_BYTES),
+        (Rpc::Watch, Some(key)) => {
+            most.min(2 * key.min(most as u64) as usize + SMALL_MESSAGE_BYTES)
+        }
         _ => most,
     }
 }

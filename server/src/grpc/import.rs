@@ -80,7 +80,7 @@ impl<'a> ImportService<'a> {
                 compacted: tenant.compacted().max(0),
                 keys: tenant.keys() as u64,
                 bytes: tenant.size_bytes(),
-                request_bytes_max: self.node.request_bytes_max(tenant) as u64,
+                request_bytes_max: self.node.config.max_request_bytes as u64,
             })
         })
         .await
@@ -197,10 +197,8 @@ impl<'a> ImportService<'a> {
 
     fn import_limits(&self) -> impl Iterator<Item = (String, u64)> {
         let (node, all) = (self.node, TenantLimit::ALL.iter());
-        let key_bytes = node.settings().max_key_bytes;
         all.map(|limit| (limit.name(), self.tenant.limit(*limit)))
             .chain([
-                ("--max-key-bytes", key_bytes.map(|most| most.get() as u64)),
                 (
                     "--max-request-bytes",
                     Some(node.config.max_request_bytes as u64),
@@ -216,7 +214,7 @@ impl<'a> ImportService<'a> {
         limit.map_or(u64::MAX, |limit| limit.get())
     }
 
-    /// Commits a step, within the same limits as other writes.
+    /// Commits a step, within the tenant's quotas. Its limits of single requests do not apply.
     async fn import(
         &self,
         call: &Call<'_>,

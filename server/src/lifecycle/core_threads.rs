@@ -1,11 +1,11 @@
 //! The essential threads of a node; if one fails, the process stops. Their names are `hf-raft`,
-//! `hf-apply`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
+//! `hf-apply-<n>`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
 
 use super::{AnyError, chain};
 use crate::background::compaction::remove_compacted;
 use crate::background::idle_tenants::unload_indexes;
 use crate::background::persister::Persister;
-use crate::background::spare_segments;
+use crate::background::{backlogs, spare_segments};
 use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::Checkpointer;
@@ -40,16 +40,12 @@ impl CoreThreads {
         uploader: Option<Arc<Uploader>>,
         failed: &UnboundedSender<String>,
     ) -> Result<CoreThreads, AnyError> {
-        let (raft, applying) = (node.raft.group.clone(), node.raft.group.clone());
+        let raft = node.raft.group.clone();
         let (spares, compacting, persisting) = (node.clone(), node.clone(), node.clone());
         let slow_lane = hub.slow_lane();
         let (unloading, (stop_unloading, stop)) = (node.clone(), mpsc::channel());
-        let threads = vec![
+        let mut threads = vec![
             spawn("raft", failed, move || Ok(raft.run()?))?,
-            spawn("apply", failed, move || {
-                applying.run_long_applies();
-                Ok(())
-            })?,
             spawn("spares", failed, move || {
                 Ok(spare_segments::keep_ready(&spares)?)
             })?,
@@ -71,6 +67,10 @@ impl CoreThreads {
                 Ok(())
             })?,
         ];
+        for name in backlogs::THREAD_NAMES {
+            let node = node.clone();
+            threads.push(spawn(name, failed, move || Ok(backlogs::run(&node)?))?);
+        }
         let persister = Arc::new(Persister::new());
         let persist = persister.clone();
         let persisting = spawn("persist", failed, move || {
@@ -89,6 +89,7 @@ impl CoreThreads {
     pub(super) fn stop(self, node: &Node, outcome: Result<(), AnyError>) -> Result<(), AnyError> {
         drop(self.stop_unloading);
         node.raft.group.stop();
+        node.state.backlogs.stop();
         node.store.compaction.stop();
         node.raft.group.spares().end_waiting();
         node.state.tenants.inbox().push(Message::Stop);

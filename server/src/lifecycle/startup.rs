@@ -6,6 +6,7 @@ use holdfast_config::Feature;
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, waits_for, wants_vote};
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
@@ -30,6 +31,9 @@ pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
         () = readable(node) => {}
         never = tell(node) => match never {}
     }
+    node.state
+        .replayed_index
+        .store(node.raft.status.applied(), Ordering::Relaxed);
     // The replayed log may have published the version of an earlier start, with a higher level.
     cluster::publish(node).await?;
     if node
@@ -58,7 +62,7 @@ async fn readable(node: &Node) {
         // As a learner, this member would reject most calls.
         tokio::time::sleep(ASK_AGAIN / 10).await;
     }
-    while node.raft.linearizable().await.is_err() {
+    while node.linearizable(&node.state.default_tenant).await.is_err() {
         // Usually this call has waited for a leader until its timeout. But if raft has failed or
         // the log is full, the error comes at once.
         tokio::time::sleep(ASK_AGAIN).await;

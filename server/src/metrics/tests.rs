@@ -236,8 +236,11 @@ fn applied_commands_are_counted_by_kind() {
         }),
         Err(Refusal::NoSpace),
     ];
-    metrics.state.applied(Duration::from_millis(5), &outcomes);
-    metrics.state.applied(Duration::from_millis(5), &[]);
+    let applied = outcomes.map(|outcome| holdfast_state::Applied { outcome, cost: 0 });
+    metrics
+        .state
+        .applied(Duration::from_millis(5), applied.iter());
+    metrics.state.applied(Duration::from_millis(5), [].iter());
     let found = series(&metrics.registry.text());
     for (name, value) in [
         ("etcd_mvcc_put_total", 4.0),

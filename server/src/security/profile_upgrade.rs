@@ -64,7 +64,7 @@ pub(crate) fn changes(node: &Node) -> Vec<String> {
     }
     let texts = [
         "client certificates need the usage clientAuth, and fresh revocation lists where there are any",
-        "one request deletes 25,000 keys at most, and the names of new keys have 1,024 bytes at most (--max-deleted-keys, --max-key-bytes)",
+        "one request deletes 4,000,000 keys at most (--max-deleted-keys)",
         "a token is accepted on a connection with a client certificate only if both name the same user",
         "/metrics on the client port needs authentication; new passwords need at least 12 bytes; an audit log is written",
     ];

@@ -193,15 +193,32 @@ impl Store {
     /// these calls, in log order. A crash keeps all of a call's changes or none, so spread a
     /// large compaction over many calls (dropping rows late is harmless).
     pub fn stage(&self, position: LogPosition, changes: Vec<Change>) {
+        self.uncache_dropped(&changes);
+        self.staged.stage(Some(position), changes);
+    }
+
+    fn uncache_dropped(&self, changes: &[Change]) {
         if self.cache.enabled() {
             let generation = self.staged.generation();
-            for change in &changes {
+            for change in changes {
                 if let Change::DropRow(tenant, revision) = change {
                     self.cache.remove(generation, *tenant, *revision);
                 }
             }
         }
-        self.staged.stage(position, changes);
+    }
+
+    /// Like [`Store::stage`], for a command of an earlier entry. Any thread may call it, but only one
+    /// for each tenant.
+    pub fn stage_between_entries(&self, changes: Vec<Change>) {
+        self.uncache_dropped(&changes);
+        self.staged.stage(None, changes);
+    }
+
+    /// [`Store::staged_bytes`] without the large calls of [`Store::stage_between_entries`]. Only the
+    /// threads that make those calls should wait for them.
+    pub fn staged_entry_bytes(&self) -> usize {
+        self.staged.entry_bytes()
     }
 
     /// Bytes of memory that staged changes hold (an estimate that includes overhead).

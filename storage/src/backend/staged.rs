@@ -40,6 +40,8 @@ pub(super) struct Chunk {
     /// `None` removes the record.
     pub(super) meta: BTreeMap<Bytes, Option<Bytes>>,
     pub(super) bytes: usize,
+    /// Whether it has only the changes of one large command between entries.
+    is_bulk: bool,
 }
 
 /// One tenant's rows of a chunk, in revision order.
@@ -240,6 +242,8 @@ pub(super) struct Staged {
     /// The engine's generation, for lookups in the cache.
     generation: AtomicU64,
     bytes: AtomicUsize,
+    /// The part of `bytes` in bulk chunks.
+    bulk_bytes: AtomicUsize,
     seal_at_bytes: usize,
     lowered_lock: Mutex<()>,
     lowered: Condvar,
@@ -265,13 +269,14 @@ impl Staged {
                 },
             }),
             bytes: AtomicUsize::new(0),
+            bulk_bytes: AtomicUsize::new(0),
             seal_at_bytes,
             lowered_lock: Mutex::new(()),
             lowered: Condvar::new(),
         }
     }
 
-    pub(super) fn stage(&self, position: LogPosition, changes: Vec<Change>) {
+    pub(super) fn stage(&self, position: Option<LogPosition>, changes: Vec<Change>) {
         let has_many_rows = |change: &Change| matches!(change, Change::PutRows(..));
         if changes.len() > CHANGES_UNDER_LOCK_MAX || changes.iter().any(has_many_rows) {
             return self.stage_many(position, changes);
@@ -279,7 +284,7 @@ impl Staged {
         let mut state = self.state.write();
         let active = &mut state.active;
         let added = active.take(changes);
-        active.position = active.position.max(position);
+        active.position = active.position.max(position.unwrap_or_default());
         // Counted under the lock: the persister may unpin a sealed chunk as soon as the lock is
         // free.
         self.bytes.fetch_add(added, Ordering::Relaxed);
@@ -289,23 +294,31 @@ impl Staged {
     }
 
     /// Stages many changes as a separate chunk, which is filled while readers go on.
-    fn stage_many(&self, position: LogPosition, changes: Vec<Change>) {
+    fn stage_many(&self, position: Option<LogPosition>, changes: Vec<Change>) {
         let mut chunk = Chunk {
-            position,
+            is_bulk: position.is_none(),
             ..Chunk::default()
         };
         let added = chunk.take(changes);
         let mut state = self.state.write();
         state.seal();
-        chunk.position = position.max(state.active.position);
+        chunk.position = position.unwrap_or_default().max(state.active.position);
         state.active.position = chunk.position;
         state.sealed.push(Arc::new(chunk));
         // Under the lock, as above.
+        if position.is_none() {
+            self.bulk_bytes.fetch_add(added, Ordering::Relaxed);
+        }
         self.bytes.fetch_add(added, Ordering::Relaxed);
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn entry_bytes(&self) -> usize {
+        self.bytes()
+            .saturating_sub(self.bulk_bytes.load(Ordering::Relaxed))
     }
 
     pub(super) fn erasures(&self) -> usize {
@@ -372,6 +385,7 @@ impl Staged {
             self.generation
                 .store(engine.generation(), Ordering::Release);
             self.bytes.store(0, Ordering::Relaxed);
+            self.bulk_bytes.store(0, Ordering::Relaxed);
             at_that_moment();
             std::mem::replace(
                 &mut *state,
@@ -456,6 +470,9 @@ impl Staged {
             }
             let bytes = gone.iter().map(|s| s.bytes).sum();
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+            let bulk = gone.iter().filter(|chunk| chunk.is_bulk);
+            self.bulk_bytes
+                .fetch_sub(bulk.map(|chunk| chunk.bytes).sum(), Ordering::Relaxed);
             gone
         };
         drop(self.lowered_lock.lock());

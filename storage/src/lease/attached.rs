@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 
 /// Ordered, because a revocation deletes the keys in that order. Most leases have no key or one
 /// key, and need no set.
@@ -11,11 +11,14 @@ pub(super) enum Attached {
     #[default]
     None,
     One(Box<[u8]>),
-    #[expect(
-        clippy::box_collection,
-        reason = "keeps a lease small, of which there are a million without keys"
-    )]
-    Many(Box<BTreeSet<Box<[u8]>>>),
+    /// Boxed to keep a lease small, of which there are a million without keys.
+    Many(Box<KeySet>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct KeySet {
+    keys: BTreeSet<Box<[u8]>>,
+    bytes: usize,
 }
 
 impl Attached {
@@ -24,11 +27,14 @@ impl Attached {
             Attached::None => *self = Attached::One(key.into()),
             Attached::One(one) if **one == *key => {}
             Attached::One(one) => {
-                let set = BTreeSet::from([std::mem::take(one), key.into()]);
-                *self = Attached::Many(Box::new(set));
+                let bytes = one.len() + key.len();
+                let keys = BTreeSet::from([std::mem::take(one), key.into()]);
+                *self = Attached::Many(Box::new(KeySet { keys, bytes }));
             }
             Attached::Many(set) => {
-                set.insert(key.into());
+                if set.keys.insert(key.into()) {
+                    set.bytes += key.len();
+                }
             }
         }
     }
@@ -42,8 +48,10 @@ impl Attached {
                 }
             }
             Attached::Many(set) => {
-                set.remove(key);
-                if set.is_empty() {
+                if set.keys.remove(key) {
+                    set.bytes -= key.len();
+                }
+                if set.keys.is_empty() {
                     *self = Attached::None;
                 }
             }
@@ -54,7 +62,7 @@ impl Attached {
         match self {
             Attached::None => 0,
             Attached::One(_) => 1,
-            Attached::Many(set) => set.len(),
+            Attached::Many(set) => set.keys.len(),
         }
     }
 
@@ -62,31 +70,44 @@ impl Attached {
         match self {
             Attached::None => false,
             Attached::One(one) => **one == *key,
-            Attached::Many(set) => set.contains(key),
+            Attached::Many(set) => set.keys.contains(key),
         }
     }
 
-    /// The keys greater than `last`; all without it.
-    pub(super) fn after(&self, last: Option<&[u8]>) -> impl DoubleEndedIterator<Item = &[u8]> {
-        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Attached::None => 0,
+            Attached::One(one) => one.len(),
+            Attached::Many(set) => set.bytes,
+        }
+    }
+
+    pub(super) fn starting_at(
+        &self,
+        start: Bound<&[u8]>,
+    ) -> impl DoubleEndedIterator<Item = &[u8]> {
         let (one, many) = match self {
             Attached::None => (None, None),
             Attached::One(one) => {
-                let is_after = last.is_none_or(|last| **one > *last);
+                let is_after = RangeBounds::<[u8]>::contains(&(start, Bound::Unbounded), &**one);
                 (is_after.then_some(one), None)
             }
-            Attached::Many(set) => (None, Some(set.range::<[u8], _>((start, Bound::Unbounded)))),
+            Attached::Many(set) => (
+                None,
+                Some(set.keys.range::<[u8], _>((start, Bound::Unbounded))),
+            ),
         };
         one.into_iter()
             .chain(many.into_iter().flatten())
             .map(|key| &**key)
     }
 
-    pub(super) fn into_sorted(self) -> Vec<Bytes> {
-        match self {
-            Attached::None => Vec::new(),
-            Attached::One(one) => vec![Bytes::from(one)],
-            Attached::Many(set) => set.into_iter().map(Bytes::from).collect(),
-        }
+    pub(super) fn into_sorted(self) -> impl Iterator<Item = Bytes> {
+        let (one, many) = match self {
+            Attached::None => (None, BTreeSet::new()),
+            Attached::One(one) => (Some(one), BTreeSet::new()),
+            Attached::Many(set) => (None, set.keys),
+        };
+        one.into_iter().chain(many).map(Bytes::from)
     }
 }

@@ -9,6 +9,7 @@
 //! what [`LeaseTable::take_due`] returns.
 
 mod attached;
+mod expiry_delay;
 mod imported;
 mod owners;
 mod queue;

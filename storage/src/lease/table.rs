@@ -2,6 +2,7 @@
 
 use super::Millis;
 use super::attached::Attached;
+use super::expiry_delay::ExpiryDelay;
 use super::imported::Imported;
 use super::owners::{OwnerId, Owners};
 use super::queue::{NEVER, Queue};
@@ -34,6 +35,7 @@ pub struct LeaseTable {
     checkpoint_every: Millis,
     /// Whether this member is the leader, which counts the time. Otherwise all queues are empty.
     primary: bool,
+    delay: ExpiryDelay,
 }
 
 struct Lease {
@@ -121,6 +123,7 @@ impl LeaseTable {
             checkpoints: Queue::default(),
             checkpoint_every: checkpoint_every.max(Millis(1)),
             primary: false,
+            delay: ExpiryDelay::default(),
         }
     }
 
@@ -180,7 +183,7 @@ impl LeaseTable {
 
     /// Removes a lease and returns its keys in order, for the caller to delete; `None` if there is
     /// no such lease.
-    pub fn revoke(&mut self, id: i64) -> Option<Vec<Bytes>> {
+    pub fn revoke(&mut self, id: i64) -> Option<impl Iterator<Item = Bytes> + use<>> {
         let mut lease = self.leases.remove(&id)?;
         let owner = lease.owner;
         if self.primary {
@@ -246,10 +249,11 @@ impl LeaseTable {
         if !self.primary {
             return Err(NotPrimary);
         }
-        let lease = self
-            .leases
-            .get_mut(&id)
-            .filter(|lease| lease.deadline > now && !self.deleted_owners.contains(&lease.owner));
+        let lease = self.leases.get_mut(&id).filter(|lease| {
+            lease.deadline > self.delay.horizon(now)
+                && lease.expiry_at <= lease.deadline
+                && !self.deleted_owners.contains(&lease.owner)
+        });
         let Some(lease) = lease else {
             return Ok(None);
         };
@@ -302,8 +306,22 @@ impl LeaseTable {
         id: i64,
         last: Option<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.keys_from(id, last.map_or(Bound::Unbounded, Bound::Excluded))
+    }
+
+    /// The keys of a lease from `start` on, in order.
+    pub fn keys_from(
+        &self,
+        id: i64,
+        start: Bound<&[u8]>,
+    ) -> impl DoubleEndedIterator<Item = &[u8]> {
         let lease = self.leases.get(&id).into_iter();
-        lease.flat_map(move |lease| lease.keys.after(last))
+        lease.flat_map(move |lease| lease.keys.starting_at(start))
+    }
+
+    /// The total length of a lease's keys.
+    pub fn key_bytes(&self, id: i64) -> usize {
+        self.leases.get(&id).map_or(0, |lease| lease.keys.bytes())
     }
 
     /// Whether a key is attached to a lease.
@@ -389,8 +407,12 @@ impl LeaseTable {
     /// The owners for which [`LeaseTable::take_due`] has work: at most `max` each for expiry, for
     /// checkpoints and for their deletion. None unless this member is primary.
     pub fn due_owners(&self, now: Millis, max: usize) -> impl Iterator<Item = OwnerId> {
-        (self.expiry.due_owners(now).take(max))
-            .chain(self.checkpoints.due_owners(now).take(max))
+        (self.expiry.due_owners(self.delay.horizon(now)).take(max))
+            .chain(
+                self.checkpoints
+                    .due_owners(self.delay.horizon(now))
+                    .take(max),
+            )
             .chain(self.deleted_owners.iter().copied().take(max))
     }
 
@@ -406,6 +428,9 @@ impl LeaseTable {
     ) -> DueLeases {
         let mut due = DueLeases::default();
         if may_revoke && self.deleted_owners.contains(&owner) {
+            // The last ones may still be queued, so the caller must not ask again at once.
+            let is_delayed = self.delay.horizon(now) < now;
+            let cost_max = if is_delayed { cost_max / 2 } else { cost_max };
             let mut leases = self.owners.leases_after(owner, None);
             while due.cost < cost_max
                 && let Some(id) = leases.next()
@@ -430,7 +455,7 @@ impl LeaseTable {
 
     /// Examines an owner's first lease in the expiry queue, if it is due.
     fn examine_expiry(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
-        let first = self.expiry.first_due(owner, now);
+        let first = self.expiry.first_due(owner, self.delay.horizon(now));
         let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
             return;
         };
@@ -448,7 +473,7 @@ impl LeaseTable {
 
     /// Examines an owner's first lease in the checkpoint queue, if it is due.
     fn examine_checkpoint(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
-        let first = self.checkpoints.first_due(owner, now);
+        let first = self.checkpoints.first_due(owner, self.delay.horizon(now));
         let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
             return;
         };
@@ -542,6 +567,16 @@ impl LeaseTable {
         self.deleted_owners.clear();
         self.expiry = Queue::default();
         self.checkpoints = Queue::default();
+    }
+
+    /// From `now` on, renewals wait for a backlog. No further lease expires until that advances.
+    pub fn begin_backlog(&mut self, now: Millis) {
+        self.delay.begin(now);
+    }
+
+    /// A part of the backlog is done, `waited` after it was queued.
+    pub fn advance_backlog(&mut self, now: Millis, waited: Millis, is_last: bool) {
+        self.delay.advance(now, waited, is_last);
     }
 
     /// Whether this member counts the time.

@@ -144,7 +144,7 @@ impl Run {
                     .model
                     .remove(&id)
                     .map(|lease| lease.keys.into_iter().map(Bytes::from).collect());
-                assert_eq!(self.table.revoke(id), keys);
+                assert_eq!(self.table.revoke(id).map(Vec::from_iter), keys);
                 self.log.retain(|(other, _)| *other != id);
             }
             Step::Attach(id, key) => {
@@ -404,7 +404,7 @@ fn granting_and_revoking_for_ever_takes_no_memory() {
     let mut table = leading();
     for _ in 0..50_000 {
         table.grant(1, 9_000_000_000, None, Millis(0)).unwrap();
-        table.revoke(1).unwrap();
+        assert!(table.revoke(1).is_some());
         assert_eq!((table.queued(), table.owner_count()), (0, 0));
     }
 }
@@ -535,7 +535,7 @@ fn leases_that_end_together_after_a_promotion_are_spread() {
     for half in 0..100 {
         let expired = table.expired(Millis(100_000 + half * 500), 500);
         expired.iter().for_each(|id| {
-            table.revoke(*id).unwrap();
+            assert!(table.revoke(*id).is_some());
         });
         ended += expired.len();
     }
@@ -580,7 +580,7 @@ fn how_long_a_hundred_thousand_leases_take() {
         longest = longest.max(begun.elapsed());
         looks += 1;
         for id in &expired {
-            table.revoke(*id).unwrap();
+            assert!(table.revoke(*id).is_some());
         }
         if table.is_empty() {
             break;
@@ -607,4 +607,17 @@ fn imported_keys_find_their_leases_in_any_order() {
     assert!(!table.has_more_imported_keys(2));
     table.end_import();
     assert_eq!(table.keys(7).collect::<Vec<_>>(), [b"b", b"c"]);
+}
+
+#[test]
+fn a_lease_expires_during_an_endless_backlog_that_advances() {
+    let mut table = LeaseTable::new(Millis(10_000));
+    table.promote(Millis(0), Millis(0));
+    table.grant(1, 3, None, Millis(0)).unwrap();
+    table.begin_backlog(Millis(0));
+    let expired_at = (1..100).map(|step| Millis(step * 500)).find(|now| {
+        table.advance_backlog(*now, Millis(500), false);
+        table.due_owners(*now, 1).next().is_some()
+    });
+    assert_eq!(expired_at, Some(Millis(5_000)));
 }

@@ -1,6 +1,6 @@
 //! The answers to requests, in domain terms.
 
-use crate::bounds::{PREVIOUS_VALUE_COST, row_bytes};
+use crate::bounds::row_bytes;
 use crate::import::ImportError;
 use crate::membership::Membership;
 use crate::registry::{TenantError, TenantRecord};
@@ -208,7 +208,7 @@ pub enum Refusal {
     #[error("etcdserver: too many requests")]
     TooManyRequests,
     /// The reads and compares of a transaction that also writes are too expensive: all members must
-    /// do them, and all writes wait meanwhile.
+    /// do them, and cannot cancel them.
     #[error(
         "etcdserver: a transaction that writes may read {limit} keys, and this one would read about {found}"
     )]
@@ -218,20 +218,6 @@ pub enum Refusal {
         /// The approximate number of keys that it would read.
         found: u64,
     },
-    /// A transaction that writes would compare or sort too many values: all writes wait meanwhile.
-    #[error(
-        "etcdserver: a transaction that writes may compare or sort the values of {limit} keys, and this one has {found}"
-    )]
-    TooManyValues {
-        /// The limit.
-        limit: u64,
-        /// The number of keys in these ranges.
-        found: u64,
-    },
-    /// The commands before it in the entry keep too many bytes of values. Another member has
-    /// submitted them together.
-    #[error("etcdserver: too many requests")]
-    EntryKeepsTooMuch,
     /// A transaction compares or keeps values of too many bytes. Reading them takes as long as
     /// returning them.
     #[error("etcdserver: the values that the transaction compares or keeps exceed {limit} bytes")]
@@ -239,10 +225,9 @@ pub enum Refusal {
         /// The limit.
         limit: u64,
     },
-    /// A request would delete too many keys: all writes wait meanwhile.
+    /// A request would delete too many keys, all of which are in memory at once.
     #[error(
-        "etcdserver: one request may delete {limit} keys, and this one would delete {found}, where a previous value counts as \
-         {PREVIOUS_VALUE_COST}: delete fewer at a time"
+        "etcdserver: one request may delete {limit} keys, and this one would delete {found}: split the range, or raise the limit"
     )]
     TooManyDeletes {
         /// The limit.
@@ -250,7 +235,7 @@ pub enum Refusal {
         /// What it would delete.
         found: u64,
     },
-    /// The key is too long: it stays in memory, and its deletion writes it again.
+    /// The key exceeds the tenant's limit.
     #[error("etcdserver: the key is longer than {limit} bytes")]
     KeyTooLong {
         /// The limit.

@@ -9,21 +9,15 @@ pub(crate) fn row_bytes(row: &Row) -> u64 {
     ROW_OVERHEAD_BYTES + row.key.len() as u64 + row.value.len() as u64
 }
 
-/// Maximum bytes of rows in the answer to a command.
+/// Maximum bytes of rows that a command reads or copies for its answer, without deferred ones.
 pub const ANSWER_BYTES_MAX: u64 = 64 << 20;
 
-/// Maximum bytes of values that a transaction which writes may compare and keep. All writes wait
-/// while they are read.
-pub(crate) const VALUES_BYTES_MAX: u64 = 16 << 20;
+/// Maximum bytes of values that a transaction which writes may compare: half of the default quota.
+pub(crate) const VALUES_BYTES_MAX: u64 = 1 << 30;
 
 /// Maximum bytes of values that a transaction may keep: they are written again, as if the request
 /// had them.
-pub(crate) const KEPT_BYTES_MAX: u64 = 2 << 20;
-
-/// Maximum bytes of the values that the commands of an entry keep, except for the last one. A put
-/// that keeps a value writes it again, so that an entry of some kilobytes could write gigabytes.
-/// Members distribute such puts to several entries.
-pub(crate) const ENTRY_KEPT_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const KEPT_BYTES_MAX: u64 = 16 << 20;
 
 /// The rows that a server's command reads for its answer while it is applied.
 pub const APPLIED_ROWS_MAX: u64 = 32;
@@ -34,5 +28,5 @@ pub(crate) const APPLIED_BYTES_MAX: u64 = 256 << 10;
 /// The cost of reading a row from the store. Changing a key in the index costs 1, some 0.5 µs.
 pub(crate) const ROW_COST: u64 = 5;
 
-/// In the limit of deleted keys, a key whose value is returned counts as this many.
-pub(crate) const PREVIOUS_VALUE_COST: u64 = 1 + ROW_COST;
+/// Maximum deferred rows of an answer. Their revisions take [`ANSWER_BYTES_MAX`].
+pub(crate) const DEFERRED_ROWS_MAX: u64 = 4 << 20;

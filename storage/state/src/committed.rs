@@ -35,8 +35,8 @@ impl Rows for CommittedRows<'_> {
         Ok(rows)
     }
 
-    fn count(&self, rows: &[Row]) -> Result<(), Refusal> {
-        self.limit.take_bytes(rows)
+    fn count(&self, bytes: u64) -> Result<(), Refusal> {
+        self.limit.take_bytes(bytes)
     }
 }
 

@@ -1,11 +1,10 @@
 //! Rows of an answer that are read after their command was applied.
 //!
-//! All writes wait while a command is applied, and reading a row takes a hundred times as long as
+//! A tenant's writes wait while a command is applied, and reading a row takes a hundred times as long as
 //! finding its revision in the index. So a command reads only its first rows itself. The others are
 //! read by whoever has the client, and are not pruned until then.
 
 use crate::answer::{Answer, DeferredAnswer, Refusal, StepAnswer};
-use crate::bounds::ANSWER_BYTES_MAX;
 use crate::read::Rows;
 use crate::state::Tenant;
 use crate::tenants::Tenants;
@@ -28,17 +27,20 @@ impl Tenants {
     /// Reads the rows that an answer of this tenant lacks. It may take long, and has yield points.
     ///
     /// # Errors
-    /// [`Refusal::AnswerLeftOut`], [`Refusal::AnswerLost`]. The command was executed.
-    pub fn complete(&self, tenant: &Tenant, deferred: DeferredAnswer) -> Result<Answer, Refusal> {
-        let most = ANSWER_BYTES_MAX.saturating_sub(deferred.bytes);
+    /// [`Refusal::AnswerTooLarge`] beyond `most` bytes, or [`Refusal::AnswerLost`].
+    pub fn complete(
+        &self,
+        tenant: &Tenant,
+        deferred: &DeferredAnswer,
+        most: u64,
+    ) -> Result<Answer, Refusal> {
+        let most = most.saturating_sub(deferred.bytes);
         let source = self.committed_within(tenant.id, most);
-        let mut answer = deferred.answer;
+        let mut answer = deferred.answer.clone();
         let mut places = Place::all_of(&mut answer);
-        for rows in deferred.rows {
+        for rows in &deferred.rows {
             let read = source.fetch(&rows.revisions).map_err(|error| match error {
-                Refusal::AnswerTooLarge { .. } => Refusal::AnswerLeftOut {
-                    limit: ANSWER_BYTES_MAX,
-                },
+                Refusal::AnswerTooLarge { .. } => error,
                 _ => Refusal::AnswerLost,
             })?;
             match places.get_mut(rows.step).ok_or(Refusal::AnswerLost)? {
@@ -46,7 +48,6 @@ impl Tenants {
                 Place::Many(rows) => rows.extend(read),
             }
         }
-        drop(deferred.pin);
         // In a received state, the same revisions may belong to other keys. Its store is installed
         // before the count changes.
         let _settled = self.applying.read();

@@ -3,7 +3,7 @@
 use crate::answer::{
     DeferredRows, DeleteAnswer, PutAnswer, RangeAnswer, Refusal, StepAnswer, TxnAnswer,
 };
-use crate::bounds::{ANSWER_BYTES_MAX, APPLIED_BYTES_MAX, ROW_OVERHEAD_BYTES};
+use crate::bounds::{ANSWER_BYTES_MAX, APPLIED_BYTES_MAX, DEFERRED_ROWS_MAX};
 use crate::read::{self, AnswerLimit};
 use crate::request::{DeleteRange, Op, Put, Range, Txn};
 use crate::txn::{PendingRows, Verdict, revision_of};
@@ -110,8 +110,7 @@ impl Execution<'_, '_> {
         if rows.len() < revisions.len() {
             revisions.drain(..rows.len());
             self.deferred_rows += revisions.len() as u64;
-            // Even empty rows would exceed the limit. This bounds the memory of the revisions.
-            if self.deferred_rows > ANSWER_BYTES_MAX / ROW_OVERHEAD_BYTES {
+            if self.deferred_rows > DEFERRED_ROWS_MAX {
                 let limit = ANSWER_BYTES_MAX;
                 return Err(Refusal::AnswerTooLarge { limit });
             }

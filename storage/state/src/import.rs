@@ -18,7 +18,7 @@ pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
 /// Maximum rows or leases of one step: some milliseconds of work.
 pub const IMPORT_ITEMS_MAX: usize = 4_096;
 /// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
-pub const HELD_BYTES_MAX: u64 = 64 << 20;
+pub const HELD_BYTES_MAX: u64 = 256 << 20;
 
 /// One step of an import. Each but `Finish` can be repeated without a further effect.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,14 +12,14 @@ use crate::state::Tenant;
 use crate::tenants::Tenants;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::{RowHeaders, Store};
-use holdfast_storage::lease::Millis;
-use holdfast_storage::mvcc::{Mvcc, RowHeader, Snapshot};
-use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use holdfast_storage::lease::{LeaseTable, Millis};
+use holdfast_storage::mvcc::{KeySpan, Mvcc, RowHeader, Snapshot};
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// An index stays loaded if loading it is estimated to take longer. If an entry needs it, the
-/// entries of all tenants wait for that long.
+/// An index stays loaded if loading it is estimated to take longer. The tenant's next request
+/// would wait for that long.
 const LOAD_MICROS_MAX: u64 = 100_000;
 /// Loading takes about a microsecond for each row, and one for so many bytes of rows.
 const LOADED_BYTES_PER_MICRO: u64 = 512;
@@ -41,6 +41,8 @@ pub(crate) struct IndexSummary {
     pub(crate) compacted: i64,
     pub(crate) keys: usize,
     pub(crate) versions: usize,
+    /// Whether the index was never loaded. The numbers of keys and versions are then 0.
+    pub(crate) is_unread: bool,
 }
 
 impl IndexSummary {
@@ -50,11 +52,22 @@ impl IndexSummary {
             compacted: mvcc.compacted(),
             keys: mvcc.keys(),
             versions: mvcc.versions(),
+            is_unread: false,
         }
     }
 }
 
 impl Index {
+    pub(crate) fn unread(revision: i64, compacted: i64) -> Index {
+        Index::Unloaded(Arc::new(IndexSummary {
+            revision,
+            compacted,
+            keys: 0,
+            versions: 0,
+            is_unread: true,
+        }))
+    }
+
     pub(crate) fn loaded(&self) -> Option<&Mvcc> {
         match self {
             Index::Loaded(mvcc) => Some(mvcc),
@@ -62,7 +75,7 @@ impl Index {
         }
     }
 
-    /// The index for a change. [`crate::Machine`] loads it before it applies an entry.
+    /// The index for a change. [`crate::Machine`] loads it before it executes a command.
     pub(crate) fn loaded_mut(&mut self) -> Result<&mut Mvcc, Refusal> {
         match self {
             Index::Loaded(mvcc) => Ok(mvcc),
@@ -117,6 +130,7 @@ pub(crate) fn build_index(
         let header = header?;
         let size = ROW_OVERHEAD_BYTES + header.key.len() as u64 + header.value_bytes;
         bytes.add(header.writer, size);
+        bytes.longest_key = bytes.longest_key.max(header.key.len());
         restore
             .row(RowHeader {
                 revision: header.revision,
@@ -129,6 +143,20 @@ pub(crate) fn build_index(
             .map_err(rows_fault)?;
     }
     Ok((restore.finish().map_err(rows_fault)?, bytes))
+}
+
+/// Tells leases their keys, which only the rows record.
+pub(crate) fn attach_keys(mvcc: &Mvcc, leases: &Mutex<LeaseTable>, is_importing: bool) {
+    if leases.lock().is_empty() && !is_importing {
+        return;
+    }
+    let keys = mvcc.view().range_at(KeySpan::ALL, mvcc.revision());
+    for (key, version) in keys.filter(|(_, version)| version.lease != 0) {
+        match is_importing {
+            true => leases.lock().import_key(key, 0, version.lease),
+            false => drop(leases.lock().attach(version.lease, key)),
+        }
+    }
 }
 
 /// What the indexes of all tenants share.
@@ -160,6 +188,8 @@ pub(crate) struct IndexUse {
     /// The time of the last such call that found it used.
     used_at: AtomicU64,
     pins: AtomicUsize,
+    /// Held while the index is built.
+    loading: Mutex<()>,
     /// Whether the store still has rows that were pruned from the index.
     pub(crate) has_pruned_rows: AtomicBool,
 }
@@ -186,6 +216,32 @@ impl Tenant {
     /// Whether the index is in memory. If not, the next read blocks its thread to load it.
     pub fn is_index_loaded(&self) -> bool {
         self.mvcc.read().loaded().is_some()
+    }
+
+    /// Whether the index was not loaded since the start. Until then, the tenant's size and its number
+    /// of keys are 0, its leases have no keys, and it has a backlog.
+    pub fn is_loading(&self) -> bool {
+        self.mvcc.read().summary().is_unread
+    }
+
+    /// Loads the index for the first time. It stays if all take at most `bytes_max`.
+    pub(crate) fn preload_index(&self, bytes_max: u64) -> Result<(), Refusal> {
+        let bytes = self.index()?.memory_bytes() as u64;
+        let is_over = self.indexes.bytes.load(Ordering::Relaxed) + bytes > bytes_max;
+        if !is_over || self.lag.oldest_index().is_some() || self.unload_index().is_none() {
+            self.indexes.bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// No entry may be applying commands of this tenant.
+    pub(crate) fn unload_index(&self) -> Option<Mvcc> {
+        // Checked under the lock: whoever pins the index looks afterwards whether it is loaded.
+        let mut index = self.mvcc.write();
+        if self.is_index_needed() {
+            return None;
+        }
+        index.unload(self.size_bytes())
     }
 
     /// Keeps the index from being unloaded, but does not load it.
@@ -239,14 +295,14 @@ impl Tenant {
     }
 
     /// Builds an unloaded index, and passes it to `take`. Returns `None` if the index was loaded or
-    /// replaced meanwhile. No lock is held for long, so applying never waits for another loader,
-    /// whose thread may have a low priority.
+    /// replaced meanwhile, or is loaded now for the first time.
     #[cold]
     fn rebuild_index<T>(
         &self,
         take: impl FnOnce(&mut Index, Mvcc) -> T,
     ) -> Result<Option<T>, Refusal> {
         let failed = |reason: &str| Refusal::Storage(format!("cannot load the index: {reason}"));
+        let _alone = self.index_use.loading.lock();
         let summary = match &*self.mvcc.read() {
             Index::Loaded(_) => return Ok(None),
             Index::Unloaded(summary) => summary.clone(),
@@ -256,12 +312,19 @@ impl Tenant {
         let headers = store.row_headers(self.id);
         let built = build_index(self.id, summary.revision, summary.compacted, headers);
         // The rows may be of a received store, whose index is about to replace this one.
-        drop(self.indexes.installing.read());
-        let mut index = self.mvcc.write();
-        if !matches!(&*index, Index::Unloaded(current) if Arc::ptr_eq(current, &summary)) {
+        let _settled = self.indexes.installing.read();
+        if !matches!(&*self.mvcc.read(), Index::Unloaded(current) if Arc::ptr_eq(current, &summary))
+        {
             return Ok(None);
         }
-        let (mvcc, _) = built.map_err(|error| failed(&error.to_string()))?;
+        let (mvcc, mut bytes) = built.map_err(|error| failed(&error.to_string()))?;
+        if summary.is_unread {
+            attach_keys(&mvcc, &self.leases, self.is_importing());
+            self.bytes.store(bytes.total, Ordering::Relaxed);
+            self.space.swap(&mut bytes);
+            *self.mvcc.write() = Index::Loaded(mvcc);
+            return Ok(None);
+        }
         if IndexSummary::of(&mvcc) != *summary {
             return Err(failed(&format!(
                 "the store has {} rows and {} keys instead of {} and {}",
@@ -271,7 +334,7 @@ impl Tenant {
                 summary.keys
             )));
         }
-        Ok(Some(take(&mut index, mvcc)))
+        Ok(Some(take(&mut self.mvcc.write(), mvcc)))
     }
 
     /// Whether requests, watches or pruning need the index now.

@@ -44,7 +44,7 @@ impl Tenant {
     /// An owner's next leases to revoke and to checkpoint. More may be due if their cost has
     /// reached `cost_max`.
     pub fn take_due_leases(&self, owner: OwnerId, now: Millis, cost_max: usize) -> DueLeases {
-        if self.is_frozen() || self.check_authoritative().is_err() {
+        if self.is_frozen() || self.check_authoritative().is_err() || self.lag.is_full() {
             return DueLeases::default();
         }
         // While data is known to be corrupt, revocations would be refused: it is unclear which

@@ -9,9 +9,10 @@
 //! may create leases can try any id.
 
 use crate::state::Tenant;
-use bytes::Bytes;
 use holdfast_auth::{Access, Caller, Denied, KeyRange, Verb};
 use holdfast_storage::lease::{LeaseTable, Millis, TimeToLive};
+use parking_lot::MutexGuard;
+use std::ops::Bound;
 
 /// How a lease is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,10 +36,11 @@ pub type LeaseLife = (TimeToLive, Vec<Vec<u8>>);
 /// Leases that are checked each time their lock is taken, so that listing them does not delay the
 /// application of entries.
 const LEASES_AT_ONCE: usize = 256;
-/// Attached keys that are copied each time the lock is taken: some 100 µs.
-const KEYS_COPIED_AT_ONCE: usize = 2_048;
-/// Attached keys whose range is checked first, before each of them is checked.
-const KEYS_AT_ONCE: usize = 256;
+/// The memory of attached keys that are copied each time the lock is taken: some 100 µs.
+const BYTES_COPIED_AT_ONCE: usize = 128 << 10;
+/// A caller whose permissions cover a lease's keys only with more separate ranges is denied. The
+/// lease table is locked during the check, some 5 ms.
+const COVERING_RANGES_MAX: u64 = 10_000;
 
 impl Tenant {
     /// Whether a caller with this access may use a lease.
@@ -74,16 +76,11 @@ impl Tenant {
         let leases = self.leases.lock();
         let mut checked = 0;
         for (count, &id) in (1..).zip(ids) {
-            let mut keys = leases.keys(id);
-            // The same shortcuts as in `may_use` and `covers`.
-            if let (Some(first), Some(last)) = (keys.next(), keys.next_back())
-                && !owns(&leases, owner.as_deref(), id)
-                && !access.allows(Verb::Write, &through(first, last))
-                && [first, last]
-                    .iter()
-                    .all(|key| access.allows(Verb::Write, &point(key)))
-            {
-                checked += leases.key_count(id) as u64;
+            if !owns(&leases, owner.as_deref(), id) {
+                // The cost of each request includes its first key.
+                checked += check_keys(&access, Verb::Write, &leases, id)
+                    .1
+                    .saturating_sub(1);
             }
             if checked > keys_max {
                 return (count, checked);
@@ -109,12 +106,12 @@ impl Tenant {
         };
         let permitted = if self.has_owned_leases() {
             if owns(leases, caller.owner().as_deref(), id) {
-                !names_keys || covers(access, verb, leases.keys(id))
+                !names_keys || covers(access, verb, leases, id)
             } else {
-                leases.keys(id).next().is_some() && covers(access, verb, leases.keys(id))
+                leases.keys(id).next().is_some() && covers(access, verb, leases, id)
             }
         } else {
-            (verb == Verb::Read && !names_keys) || covers(access, verb, leases.keys(id))
+            (verb == Verb::Read && !names_keys) || covers(access, verb, leases, id)
         };
         if permitted {
             Ok(())
@@ -148,29 +145,34 @@ impl Tenant {
         if !keys {
             return Ok(Some((time, Vec::new())));
         }
-        let keys = leases.keys(id).take(KEYS_COPIED_AT_ONCE);
-        let mut found: Vec<Vec<u8>> = keys.map(<[u8]>::to_vec).collect();
         drop(leases);
-        let mut is_last = found.len() < KEYS_COPIED_AT_ONCE;
-        while !is_last {
-            let last = found.last().cloned();
+        let mut found: Vec<Vec<u8>> = Vec::new();
+        loop {
             let leases = self.leases.lock();
             if !leases.contains(id) {
                 return Ok(None);
             }
-            let keys = leases.keys_after(id, last.as_deref());
-            let keys = keys.take(KEYS_COPIED_AT_ONCE);
-            let next: Vec<Vec<u8>> = keys.map(<[u8]>::to_vec).collect();
-            drop(leases);
+            let (mut next, mut bytes) = (Vec::new(), 0);
+            for key in leases.keys_after(id, found.last().map(Vec::as_slice)) {
+                next.push(key.to_vec());
+                bytes += size_of::<Vec<u8>>() + key.len();
+                if bytes >= BYTES_COPIED_AT_ONCE {
+                    break;
+                }
+            }
+            MutexGuard::unlock_fair(leases);
             // Some of them may be new.
-            let names = next.iter().map(Vec::as_slice);
-            if !access.is_admin() && !covers(access, Verb::Read, names) {
+            if next
+                .iter()
+                .any(|key| access.granted_until(Verb::Read, key).is_none())
+            {
                 return Err(Denied::NotPermitted);
             }
-            is_last = next.len() < KEYS_COPIED_AT_ONCE;
             found.extend(next);
+            if bytes < BYTES_COPIED_AT_ONCE {
+                return Ok(Some((time, found)));
+            }
         }
-        Ok(Some((time, found)))
     }
 
     /// How many leases [`Tenant::visible_leases`] visits.
@@ -202,7 +204,7 @@ impl Tenant {
         }
         for some in all.chunks(LEASES_AT_ONCE) {
             let leases = self.leases.lock();
-            let is_readable = |id: &i64| covers(access, Verb::Read, leases.keys(*id));
+            let is_readable = |id: &i64| covers(access, Verb::Read, &leases, *id);
             if !some.iter().all(is_readable) {
                 return Err(Denied::NotPermitted);
             }
@@ -216,48 +218,22 @@ fn owns(leases: &LeaseTable, owner: Option<&[u8]>, id: i64) -> bool {
     owner.is_some() && owner == leases.owner(id)
 }
 
-/// Whether `verb` is granted on each of `keys`, which are in order. Most leases have their keys
-/// below one prefix, so the range from the first to the last is checked before the single keys.
-fn covers<'k>(
-    access: &Access<'_>,
-    verb: Verb,
-    mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
-) -> bool {
-    let Some(first) = keys.next() else {
-        return true;
-    };
-    let Some(last) = keys.next_back() else {
-        return access.allows(verb, &point(first));
-    };
-    if access.allows(verb, &through(first, last)) {
-        return true;
-    }
-    if !access.allows(verb, &point(first)) || !access.allows(verb, &point(last)) {
-        return false;
-    }
-    let mut some: Vec<&[u8]> = Vec::with_capacity(KEYS_AT_ONCE);
-    loop {
-        some.clear();
-        some.extend(keys.by_ref().take(KEYS_AT_ONCE));
-        let [first, .., last] = some[..] else {
-            return some.iter().all(|key| access.allows(verb, &point(key)));
+/// Whether `verb` is granted on each key of a lease.
+fn covers(access: &Access<'_>, verb: Verb, leases: &LeaseTable, id: i64) -> bool {
+    check_keys(access, verb, leases, id).0
+}
+
+/// The same, and the number of keys that it has looked at: one of each granted range.
+fn check_keys(access: &Access<'_>, verb: Verb, leases: &LeaseTable, id: i64) -> (bool, u64) {
+    let mut from: &[u8] = &[];
+    for checked in 0..=COVERING_RANGES_MAX {
+        let Some(key) = leases.keys_from(id, Bound::Included(from)).next() else {
+            return (true, checked);
         };
-        if !access.allows(verb, &through(first, last))
-            && !some.iter().all(|key| access.allows(verb, &point(key)))
-        {
-            return false;
+        match access.granted_until(verb, key) {
+            Some(Bound::Excluded(end)) => from = end,
+            end => return (end.is_some(), checked + 1),
         }
     }
-}
-
-fn point(key: &[u8]) -> KeyRange {
-    KeyRange::Point(Bytes::copy_from_slice(key))
-}
-
-/// The range from `first` through `last`.
-fn through(first: &[u8], last: &[u8]) -> KeyRange {
-    KeyRange::Span {
-        start: Bytes::copy_from_slice(first),
-        end: [last, &[0]].concat().into(),
-    }
+    (false, COVERING_RANGES_MAX)
 }

@@ -8,7 +8,6 @@
 //! which thread applies it, never its result. An entry that cannot be decoded stops the member.
 
 mod answer;
-mod applied_reads;
 mod bounds;
 mod command;
 mod committed;
@@ -18,6 +17,7 @@ mod hash;
 mod import;
 mod import_phase;
 mod index;
+mod lag;
 mod lease_expiry;
 mod lease_reservation;
 mod lease_rules;
@@ -62,12 +62,13 @@ pub use import::{
     ImportProgress, ImportStep,
 };
 pub use index::IndexPin;
+pub use lag::Lag;
 pub use lease_reservation::LeaseReservation;
 pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
-    ALARMS_MAX, ApplyError, IncomingState, InstallFault, Machine, Outcome, WriteCost,
-    check_stored_level, found_anew,
+    ALARMS_MAX, Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX,
+    IncomingState, InstallFault, Machine, Outcome, WriteCost, check_stored_level, found_anew,
 };
 pub use membership::{
     LevelError, MEMBER_IDS_MAX, MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX,
@@ -92,5 +93,5 @@ pub use tenant_records::{TenantRecords, stored_revision};
 pub use tenants::Tenants;
 pub use timeline::Timeline;
 pub use token_key::{KID_BYTES_MAX, TokenKeyRecord};
-pub use validate::{check_key_lengths, validate_put, validate_txn};
+pub use validate::{validate_put, validate_txn};
 pub use verification::{TenantHashes, Verification};

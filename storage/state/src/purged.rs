@@ -1,7 +1,8 @@
 //! Finds the data that removed tenants have left in the store.
 
-use crate::records::{OF_TENANT, ROLLBACK, record_key};
+use crate::records::{OF_TENANT, OF_TENANT_IN_CLUSTER, record_key};
 use crate::registry::Registry;
+use crate::rollback::staging_id;
 use crate::state::Tenant;
 use crate::tenants::Tenants;
 use holdfast_storage::backend::ReadError;
@@ -45,26 +46,39 @@ impl Tenants {
         self.purged.lock().ids.len() + self.store.pending_erasures()
     }
 
-    /// Finds the state records of a removed tenant, for
+    /// Finds the data of a removed tenant whose backlog is applied, for
     /// [`crate::Machine::drop_purged`]. `None` if there are no more.
     ///
     /// # Errors
     /// [`ReadError`] if the store cannot be read.
     pub fn find_purged(&self) -> Result<Option<PurgedData>, ReadError> {
-        let memory = std::mem::take(&mut self.purged.lock().memory);
+        let (tenant, installs, memory) = {
+            // The entry that has removed a tenant may also have queued commands of it.
+            let _settled = self.applying.read();
+            let purged = &mut *self.purged.lock();
+            let idle = purged
+                .memory
+                .extract_if(.., |tenant| !tenant.lag.has_backlog());
+            let memory: Vec<_> = idle.collect();
+            let is_idle = |id: &TenantId| purged.memory.iter().all(|busy| busy.id != *id);
+            (
+                purged.ids.iter().copied().find(is_idle),
+                purged.installs,
+                memory,
+            )
+        };
         drop(memory);
-        let (tenant, installs) = {
-            let purged = self.purged.lock();
-            let Some(tenant) = purged.ids.first() else {
-                return Ok(None);
-            };
-            (*tenant, purged.installs)
+        let Some(tenant) = tenant else {
+            return Ok(None);
         };
         let view = self.store.view();
         let mut changes = Vec::new();
-        for kind in OF_TENANT.into_iter().chain([ROLLBACK]) {
+        for kind in OF_TENANT.into_iter().chain(OF_TENANT_IN_CLUSTER) {
             let records = view.meta(&record_key(kind, tenant, &[]))?.into_iter();
             changes.extend(records.map(|(key, _)| Change::DropMeta(key)));
+        }
+        for part in view.row_headers(staging_id(tenant)) {
+            changes.push(Change::DropRow(staging_id(tenant), part?.revision));
         }
         changes.push(Change::EraseTenant(tenant));
         Ok(Some(PurgedData {

@@ -2,7 +2,7 @@
 //! the state inside a transaction.
 
 use crate::answer::{RangeAnswer, Refusal};
-use crate::bounds::row_bytes;
+use crate::bounds::{ROW_OVERHEAD_BYTES, row_bytes};
 use crate::request::{Order, Range, SortTarget};
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
@@ -16,11 +16,8 @@ pub(crate) trait Rows {
     /// The rows at these revisions, in this order. All of them exist.
     fn fetch(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal>;
 
-    /// Counts rows of the answer that were made from the index alone.
-    fn count(&self, rows: &[Row]) -> Result<(), Refusal> {
-        let _ = rows;
-        Ok(())
-    }
+    /// Counts rows of the answer that will be made from the index alone.
+    fn count(&self, bytes: u64) -> Result<(), Refusal>;
 }
 
 /// Limits the bytes of rows in an answer.
@@ -46,14 +43,13 @@ impl AnswerLimit {
 
     /// Counts rows of the store.
     pub(crate) fn take(&self, rows: &[Row]) -> Result<(), Refusal> {
-        self.take_bytes(rows)?;
+        self.take_bytes(rows.iter().map(row_bytes).sum())?;
         self.rows.update(|count| count + rows.len() as u64);
         Ok(())
     }
 
     /// Counts rows that were made from the index alone.
-    pub(crate) fn take_bytes(&self, rows: &[Row]) -> Result<(), Refusal> {
-        let bytes = rows.iter().map(row_bytes).fold(0, u64::saturating_add);
+    pub(crate) fn take_bytes(&self, bytes: u64) -> Result<(), Refusal> {
         let left = self.left.get().checked_sub(bytes);
         self.left
             .set(left.ok_or(Refusal::AnswerTooLarge { limit: self.limit })?);
@@ -116,10 +112,7 @@ impl Selection {
     /// Reads the rows.
     pub(crate) fn fetch(self, rows: &dyn Rows, keys_only: bool) -> Result<RangeAnswer, Refusal> {
         let mut answer = match self.found {
-            Found::Bare(bare) => {
-                rows.count(&bare)?;
-                bare
-            }
+            Found::Bare(bare) => bare,
             Found::Rows(revisions) if revisions.is_empty() => Vec::new(),
             Found::Rows(revisions) => rows.fetch(&revisions)?,
             Found::Sorted(rows) => rows,
@@ -221,6 +214,9 @@ fn select_page(
     }
     if let KeyRange::Point(key) = &range.keys {
         point(view, range, key, at, &mut selection);
+        if let Found::Bare(bare) = &selection.found {
+            rows.count(bare.iter().map(row_bytes).sum())?;
+        }
         return Ok(selection);
     }
     let limit = match range.limit {
@@ -267,12 +263,21 @@ fn select_page(
             values.truncate(limit);
             Found::Sorted(values)
         }
-        None if range.keys_only => Found::Bare(
-            found
-                .iter()
-                .map(|(key, version)| bare(key, version))
-                .collect(),
-        ),
+        None if range.keys_only => {
+            // Counted before they are copied: a key can be as long as a request.
+            rows.count(
+                found
+                    .iter()
+                    .map(|(key, _)| ROW_OVERHEAD_BYTES + key.len() as u64)
+                    .sum(),
+            )?;
+            Found::Bare(
+                found
+                    .iter()
+                    .map(|(key, version)| bare(key, version))
+                    .collect(),
+            )
+        }
         None => Found::Rows(found.iter().map(|(_, version)| version.modified).collect()),
     };
     Ok(selection)

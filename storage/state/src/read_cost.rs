@@ -1,150 +1,90 @@
-//! What a transaction that writes reads and compares, estimated from the index. The unit of cost is
-//! that of [`crate::machine::cost`].
+//! Counts the keys that a transaction visits, and bounds them if it writes.
+//!
+//! A committed command cannot be canceled, and a start may execute it again. So its work must not
+//! exceed a few passes over its tenant's keys.
 
 use crate::answer::Refusal;
-use crate::applied_reads::check_applied_reads;
-use crate::bounds::{APPLIED_ROWS_MAX, ROW_COST};
 use crate::own_puts::OwnPuts;
 use crate::read;
-use crate::request::{Compare, Op, Operand, Order, Range, Txn};
+use crate::request::{Op, Operand, Order, Range, Txn};
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::View;
 
-/// The number of keys that can be visited at an old revision at a cost of 1. Such a visit takes
-/// some 0.1 µs, whether or not the key existed then.
-const OLD_KEYS_PER_COST: u64 = 5;
+/// Keys that can be compared, sorted or selected in the time in which one is changed.
+pub(crate) const VISITS_PER_COST: u64 = 4;
 
-/// The number of keys that can be filtered and sorted in the index, or copied from it, at a cost
-/// of 1.
-const SORTED_KEYS_PER_COST: u64 = 2;
+/// A transaction may visit this many keys, and all keys of its tenant [`PASSES_MAX`] times. Both
+/// decide at apply, so they and the way of counting change only with a format level.
+const VISITS_MAX: u64 = 1 << 20;
+const PASSES_MAX: u64 = 8;
 
-/// The number of keys whose revision, version or lease can be compared at a cost of 1.
-const COMPARED_KEYS_PER_COST: u64 = 20;
-
-/// The number of rows that can be selected for a [deferred](crate::deferred) read at a cost of 1.
-const DEFERRED_ROWS_PER_COST: u64 = 10;
-
-/// Maximum cost of the reads and compares of a transaction that writes, as if none were deferred.
-pub(crate) const READ_COST_MAX: u64 = 20_000 * ROW_COST;
-
-/// Maximum values that such a transaction may compare or sort by, if commands are kept short. They
-/// cannot be deferred, and take up to 10 ms.
-const EXAMINED_VALUES_MAX: u64 = 2_000;
-
-/// Maximum ranges of old revisions in such a transaction. Commands that precede it in the log can
-/// fill them with deleted keys, which no check sees.
-const OLD_RANGES_MAX: u64 = 128;
+/// Which keys count for a read of an old revision.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Counted {
+    /// Those that exist, which are the same on all members.
+    Live,
+    /// Also the deleted ones that this member has not pruned.
+    Stored,
+}
 
 /// The reads and compares at every level and in both arms: which one runs is known only after the
 /// compares.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(crate) struct Reads {
-    /// Their cost with all rows of the answer.
-    total_cost: u64,
-    /// The cost of what is done while the transaction is applied.
-    pub(crate) applied_cost: u64,
+    pub(crate) visits: u64,
     /// Values that are compared or sorted.
-    pub(crate) examined_values: u64,
+    pub(crate) values: u64,
 }
 
 impl Reads {
-    pub(crate) fn of_txn(view: View<'_>, txn: &Txn) -> Reads {
-        Reads::of_level(view, txn, &OwnPuts::of(txn))
+    pub(crate) fn of(view: View<'_>, txn: &Txn, counted: Counted) -> Reads {
+        let mut reads = Reads::default();
+        reads.add_txn(view, txn, &OwnPuts::of(txn), counted);
+        reads
     }
 
-    fn of_level(view: View<'_>, txn: &Txn, puts: &OwnPuts<'_>) -> Reads {
-        let compares = txn.compares.iter();
-        let compares = compares.map(|compare| Reads::of_compare(view, compare));
-        let reads = txn.arms().filter_map(|op| match op {
-            Op::Range(range) => Some(Reads::of_range(view, range, puts)),
-            Op::Txn(inner) => Some(Reads::of_level(view, inner, puts)),
-            // Each key is changed at most once.
-            Op::Put(_) | Op::DeleteRange(_) => None,
-        });
-        compares.chain(reads).fold(Reads::default(), |a, b| Reads {
-            total_cost: a.total_cost.saturating_add(b.total_cost),
-            applied_cost: a.applied_cost.saturating_add(b.applied_cost),
-            examined_values: a.examined_values.saturating_add(b.examined_values),
-        })
+    fn add(&mut self, keys: u64, reads_values: bool) {
+        self.visits = self.visits.saturating_add(keys);
+        self.values = self.values.saturating_add(keys * u64::from(reads_values));
     }
 
-    fn applied(cost: u64, examined_values: u64) -> Reads {
-        Reads {
-            total_cost: cost,
-            applied_cost: cost,
-            examined_values,
+    fn add_txn(&mut self, view: View<'_>, txn: &Txn, puts: &OwnPuts<'_>, counted: Counted) {
+        for compare in &txn.compares {
+            self.add(
+                keys(view, &compare.keys),
+                matches!(compare.operand, Operand::Value(_)),
+            );
+        }
+        for op in txn.arms() {
+            match op {
+                Op::Range(range) => {
+                    self.add(visits(view, range, puts, counted), read::needs_rows(range))
+                }
+                Op::Txn(inner) => self.add_txn(view, inner, puts, counted),
+                // Each key is changed at most once.
+                Op::Put(_) | Op::DeleteRange(_) => {}
+            }
         }
     }
+}
 
-    fn of_compare(view: View<'_>, compare: &Compare) -> Reads {
-        let keys = keys(view, &compare.keys);
-        match compare.operand {
-            Operand::Value(_) => Reads::applied(keys * ROW_COST, keys),
-            _ => Reads {
-                total_cost: keys,
-                applied_cost: keys.div_ceil(COMPARED_KEYS_PER_COST),
-                examined_values: 0,
-            },
-        }
+fn visits(view: View<'_>, range: &Range, puts: &OwnPuts<'_>, counted: Counted) -> u64 {
+    // Only the current revision can be counted without a visit of each key.
+    let is_old = range.revision > 0;
+    if matches!(range.keys, KeyRange::Point(_)) || (range.count_only && !is_old) {
+        return 1;
     }
-
-    fn of_range(view: View<'_>, range: &Range, puts: &OwnPuts<'_>) -> Reads {
-        let added = puts.count(&range.keys);
-        let (all, visits) = if is_old(range) {
-            // Both the search for the first keys and the count may visit every key.
-            let stored = view.stored_keys(read::span(&range.keys)).max(1) + added;
-            let visited = if range.count_only { stored } else { 2 * stored };
-            (stored, visited.div_ceil(OLD_KEYS_PER_COST))
-        } else {
-            (keys(view, &range.keys) + added, 0)
+    let all = puts.count(&range.keys)
+        + match is_old && counted == Counted::Stored {
+            true => view.stored_keys(read::span(&range.keys)),
+            false => keys(view, &range.keys),
         };
-        if range.count_only {
-            return Reads::applied(visits.max(1), 0);
-        }
-        if read::needs_rows(range) {
-            return Reads::applied(all * ROW_COST + visits, all);
-        }
-        let returned = match range.limit {
-            0 => all,
-            limit => all.min(limit),
-        };
-        // A lock's waiters do this: they sort all keys of the lock, and read the first.
-        let is_sorted = range.order != Order::Natural || range.filter.is_set();
-        let sorting = |keys: u64| u64::from(is_sorted) * keys.div_ceil(SORTED_KEYS_PER_COST);
-        let answering = match range.keys_only {
-            true => returned.div_ceil(SORTED_KEYS_PER_COST),
-            false => of_returned_rows(returned),
-        };
-        Reads {
-            total_cost: returned * ROW_COST + sorting(all - returned) + visits,
-            applied_cost: answering + sorting(all) + visits,
-            examined_values: 0,
-        }
+    let stops_early = range.order == Order::Natural && !range.filter.is_set() && range.limit > 0;
+    if stops_early && !is_old {
+        all.min(range.limit)
+    } else {
+        all
     }
-}
-
-/// Whether the index has to visit each key of the range, deleted ones included.
-fn is_old(range: &Range) -> bool {
-    range.revision > 0 && !matches!(range.keys, KeyRange::Point(_))
-}
-
-fn old_ranges(txn: &Txn) -> u64 {
-    let counts = txn.arms().map(|op| match op {
-        Op::Range(range) => u64::from(is_old(range)),
-        Op::Txn(inner) => old_ranges(inner),
-        Op::Put(_) | Op::DeleteRange(_) => 0,
-    });
-    counts.sum()
-}
-
-/// What it has cost to select the rows of an answer that were not read from the store.
-pub(crate) fn of_unread_rows(deferred: u64, bare: u64) -> u64 {
-    deferred / DEFERRED_ROWS_PER_COST + bare / SORTED_KEYS_PER_COST
-}
-
-/// What the rows of an answer cost while their command is applied.
-pub(crate) fn of_returned_rows(rows: u64) -> u64 {
-    rows.min(APPLIED_ROWS_MAX) * ROW_COST + rows / DEFERRED_ROWS_PER_COST
 }
 
 /// Keys in a range, at least 1.
@@ -155,34 +95,20 @@ pub(crate) fn keys(view: View<'_>, range: &KeyRange) -> u64 {
     }
 }
 
-/// Checks how much a client's transaction that writes would read, before it enters the log.
-pub(crate) fn check_admitted_reads(
-    view: View<'_>,
-    txn: &Txn,
-    limits_values: bool,
-) -> Result<(), Refusal> {
-    // Refuse here what would be refused when it is applied.
-    check_applied_reads(view, txn)?;
-    let reads = Reads::of_txn(view, txn);
-    check_read_cost(reads.total_cost)?;
-    if old_ranges(txn) > OLD_RANGES_MAX {
-        return Err(Refusal::TooManyOps);
+/// Checks a transaction that writes, on the state before it.
+pub(crate) fn check_visits(view: View<'_>, txn: &Txn, counted: Counted) -> Result<(), Refusal> {
+    let found = Reads::of(view, txn, counted).visits;
+    if found <= VISITS_MAX {
+        return Ok(());
     }
-    if limits_values && reads.examined_values > EXAMINED_VALUES_MAX {
-        return Err(Refusal::TooManyValues {
-            limit: EXAMINED_VALUES_MAX,
-            found: reads.examined_values,
-        });
+    let limit = VISITS_MAX
+        + PASSES_MAX
+            * match counted {
+                Counted::Live => keys(view, &KeyRange::All),
+                Counted::Stored => view.stored_keys(read::span(&KeyRange::All)),
+            };
+    match found > limit {
+        true => Err(Refusal::TooManyReads { limit, found }),
+        false => Ok(()),
     }
-    Ok(())
-}
-
-pub(crate) fn check_read_cost(cost: u64) -> Result<(), Refusal> {
-    if cost > READ_COST_MAX {
-        return Err(Refusal::TooManyReads {
-            limit: READ_COST_MAX / ROW_COST,
-            found: cost / ROW_COST,
-        });
-    }
-    Ok(())
 }

@@ -18,9 +18,12 @@ pub(crate) const OWNED_LEASES: u8 = b'o';
 pub(crate) const IMPORT: u8 = b'x';
 /// The fence of a tenant, with its target.
 pub(crate) const FENCE: u8 = b'y';
-/// The latest rollback of a tenant. It is not in [`OF_TENANT`], which backups copy: it is valid
-/// only with its staged parts.
+/// The latest rollback of a tenant.
 pub(crate) const ROLLBACK: u8 = b'z';
+/// A command in a tenant's backlog, with its place in the log.
+pub(crate) const QUEUED: u8 = b'b';
+/// The log index of the last command by which an administrator changed users or roles.
+pub(crate) const ACCESS_CHANGED: u8 = b'w';
 /// A token key, with its id. It belongs to the whole group, so there is no tenant in it.
 pub(crate) const TOKEN_KEY: u8 = b'k';
 /// A member, with its id. Like the removed ones, it belongs to the whole group.
@@ -46,6 +49,9 @@ pub(crate) const OF_TENANT: [u8; 8] = [
     IMPORT,
     FENCE,
 ];
+
+/// Further kinds of one tenant. Backups omit them: they need this cluster's log or staged parts.
+pub(crate) const OF_TENANT_IN_CLUSTER: [u8; 3] = [ROLLBACK, QUEUED, ACCESS_CHANGED];
 
 pub(crate) fn record_key(kind: u8, tenant: TenantId, rest: &[u8]) -> Bytes {
     let mut key = BytesMut::with_capacity(5 + rest.len());

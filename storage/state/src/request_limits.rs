@@ -5,7 +5,6 @@ use crate::command::Command;
 use crate::import::ImportStep;
 use crate::registry::TenantLimit;
 use crate::request::{Op, Put, Txn};
-use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use bytes::Bytes;
 use std::collections::HashSet;
@@ -15,24 +14,24 @@ use std::sync::atomic::Ordering;
 impl Tenant {
     /// Checks the limits of keys, values and operations. Reserves new keys until the command is
     /// applied. Each member does this for its own clients, so with n members there can be n times as
-    /// many keys.
+    /// many keys. Imported history counts only for the number of keys.
     ///
     /// # Errors
-    /// [`Refusal::NoSpace`], [`Refusal::RequestTooLarge`], [`Refusal::TooManyOps`]
+    /// [`Refusal::NoSpace`], [`Refusal::KeyTooLong`], [`Refusal::RequestTooLarge`], [`Refusal::TooManyOps`]
     pub fn check_request_limits(
         self: &Arc<Self>,
         command: &Command,
     ) -> Result<Option<KeyReservation>, Refusal> {
         match command {
             Command::Put(put) => {
-                self.check_value(&put.value)?;
+                self.check_put(put)?;
                 self.reserve_keys(0, |new| {
                     new.insert(&put.key);
                 })
             }
             Command::Txn(txn) => {
                 self.check_operations(txn)?;
-                visit_puts(txn, &mut |put| self.check_value(&put.value))?;
+                visit_puts(txn, &mut |put| self.check_put(put))?;
                 self.reserve_keys(0, |new| {
                     // The visitor returns no error.
                     let _ = visit_puts(txn, &mut |put| {
@@ -42,8 +41,6 @@ impl Tenant {
                 })
             }
             Command::Import(ImportStep::Rows { rows, through, .. }) => {
-                rows.iter()
-                    .try_for_each(|row| self.check_value(&row.value))?;
                 // Held puts count as new keys, and deletions make no room: they may be skipped.
                 let held = if *through == 0 {
                     0
@@ -53,11 +50,6 @@ impl Tenant {
                 let puts = rows.iter().filter(|row| !row.tombstone);
                 self.reserve_keys(held, |new| new.extend(puts.map(|row| &row.key)))
             }
-            Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => part
-                .rows
-                .iter()
-                .try_for_each(|row| self.check_value(&row.value))
-                .map(|()| None),
             _ => Ok(None),
         }
     }
@@ -73,9 +65,23 @@ impl Tenant {
         }
     }
 
-    fn check_value(&self, value: &[u8]) -> Result<(), Refusal> {
+    /// Checks the length of a key that is written or watched.
+    ///
+    /// # Errors
+    /// [`Refusal::KeyTooLong`]
+    pub fn check_key_length(&self, length: usize) -> Result<(), Refusal> {
+        match self.limit(TenantLimit::KeyBytes) {
+            Some(limit) if length as u64 > limit => Err(Refusal::KeyTooLong {
+                limit: limit as usize,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_put(&self, put: &Put) -> Result<(), Refusal> {
+        self.check_key_length(put.key.len())?;
         match self.limit(TenantLimit::ValueBytes) {
-            Some(limit) if value.len() as u64 > limit => Err(Refusal::RequestTooLarge),
+            Some(limit) if put.value.len() as u64 > limit => Err(Refusal::RequestTooLarge),
             _ => Ok(()),
         }
     }

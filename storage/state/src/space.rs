@@ -14,11 +14,14 @@ use holdfast_storage::Row;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// A member does not see the commands in flight of the other members. Together, these may take one
 /// part in this many of the free space.
 const UNSEEN_PARTS: u64 = 8;
+
+/// No value is longer with the default `--max-request-bytes`.
+const VALUE_BYTES_ASSUMED: u64 = 2 << 20;
 
 /// Bytes by [`Caller::writer`]. No entry is 0, so each stands for at least one row or command.
 #[derive(Debug, Default)]
@@ -48,6 +51,7 @@ impl ByWriter {
 pub struct RowBytes {
     /// Bytes of all rows.
     pub total: u64,
+    pub(crate) longest_key: usize,
     by_writer: ByWriter,
 }
 
@@ -80,6 +84,8 @@ pub(crate) struct Space {
     stored: Mutex<ByWriter>,
     /// All commands in flight of this member.
     reserved: AtomicU64,
+    /// No key of the tenant is longer.
+    pub(crate) longest_key: AtomicUsize,
     /// Those of them that came near a quota, or from a user with one. Locked before `stored`.
     reserved_by_writer: Mutex<ByWriter>,
 }
@@ -89,15 +95,21 @@ impl Space {
         Space {
             stored: Mutex::new(stored.by_writer),
             reserved: AtomicU64::new(0),
+            longest_key: AtomicUsize::new(stored.longest_key),
             reserved_by_writer: Mutex::default(),
         }
     }
 
     pub(crate) fn swap(&self, stored: &mut RowBytes) {
+        self.longest_key
+            .store(stored.longest_key, Ordering::Relaxed);
         std::mem::swap(&mut *self.stored.lock(), &mut stored.by_writer);
     }
 
     pub(crate) fn add(&self, rows: &[Row]) {
+        let longest = rows.iter().map(|row| row.key.len()).max();
+        self.longest_key
+            .fetch_max(longest.unwrap_or(0), Ordering::Relaxed);
         let mut stored = self.stored.lock();
         for row in rows.iter().filter(|row| row.writer != 0) {
             stored.add(row.writer, row_bytes(row));
@@ -191,9 +203,11 @@ impl Tenants {
         let others = self.members.read().len().saturating_sub(1) as u64;
         let window = |free: u64| free / (UNSEEN_PARTS * others).max(2);
         // A command in flight may replace a value that this one keeps by a much longer one.
-        let growth = match command.kept_keys().is_empty() {
-            true => 0,
-            false => KEPT_BYTES_MAX.min(window(tenant.free_bytes())),
+        let growth = match command.kept_keys().len() as u64 {
+            0 => 0,
+            keys => (keys * VALUE_BYTES_ASSUMED)
+                .min(KEPT_BYTES_MAX)
+                .min(window(tenant.free_bytes())),
         };
         let space = &tenant.space;
         let bytes = cost + growth;

@@ -4,6 +4,7 @@ use crate::answer::{Alarm, AlarmKind};
 use crate::import::Import;
 use crate::import_phase::phase_of;
 use crate::index::{Index, IndexUse, Indexes};
+use crate::lag::Lag;
 use crate::lease_reservation::Reserved;
 use crate::lease_rules::LeaseLife;
 use crate::lease_shares::LeaseShare;
@@ -35,6 +36,10 @@ const LEASES_LISTED_AT_ONCE: usize = 512;
 pub struct Tenant {
     /// Its number.
     pub id: TenantId,
+    /// How far it is behind the log.
+    pub lag: Lag,
+    /// See [`crate::records::ACCESS_CHANGED`].
+    pub(crate) access_changed_at: AtomicU64,
     name: RwLock<Arc<str>>,
     access: AtomicU8,
     /// Read through [`Tenant::index`].
@@ -46,7 +51,7 @@ pub struct Tenant {
     /// Locked after `leases`.
     pub(crate) reserved: Mutex<Reserved>,
     /// Held while the index is changed outside the thread that applies ([`Tenant::prune`]), and
-    /// while an entry is applied to a copy of it. Otherwise versions removed meanwhile would come
+    /// while a command is applied to a copy of it. Otherwise versions removed meanwhile would come
     /// back with the copy.
     pub(crate) pruning: Mutex<()>,
     /// No other lock is taken while this one is held.
@@ -100,6 +105,7 @@ pub(crate) struct TenantState {
     pub(crate) import: Option<Import>,
     pub(crate) fence: Option<String>,
     pub(crate) rollback: Rollback,
+    pub(crate) access_changed_at: u64,
 }
 
 impl TenantState {
@@ -115,6 +121,7 @@ impl TenantState {
             import: None,
             fence: None,
             rollback: Rollback::default(),
+            access_changed_at: 0,
         }
     }
 }
@@ -159,6 +166,8 @@ impl Tenant {
     ) -> Tenant {
         Tenant {
             id,
+            lag: Lag::default(),
+            access_changed_at: AtomicU64::new(state.access_changed_at),
             name: RwLock::new(record.name.as_str().into()),
             access: AtomicU8::new(served(record) as u8),
             published: AtomicI64::new(state.mvcc.revision()),
@@ -239,6 +248,8 @@ impl Tenant {
         std::mem::swap(&mut *self.import.lock(), &mut state.import);
         self.set_fence(state.fence.take());
         *self.rollback.lock() = state.rollback;
+        self.access_changed_at
+            .store(state.access_changed_at, Ordering::Relaxed);
         state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
         self.space.swap(&mut state.bytes);
         self.lease_share.lock().set_leases(leases.len());
@@ -424,6 +435,19 @@ impl Tenant {
         self.leases.lock().is_primary()
     }
 
+    /// On the leader, restarts the time of all leases, whose holders could not renew them.
+    pub(crate) fn restart_leases(&self, now: Millis) {
+        let mut leases = self.leases.lock();
+        if leases.is_primary() {
+            leases.promote(now, Millis(0));
+        }
+    }
+
+    /// The total length of a lease's keys.
+    pub fn lease_key_bytes(&self, id: i64) -> u64 {
+        self.leases.lock().key_bytes(id) as u64
+    }
+
     /// The number of keys of a lease, 0 if there is no such lease.
     pub fn lease_key_count(&self, id: i64) -> usize {
         self.leases.lock().key_count(id)
@@ -434,7 +458,10 @@ impl Tenant {
     /// Their rows must be dropped ([`crate::Machine::drop_rows`]) before the next call. Only one
     /// thread may do this.
     pub fn prune(&self, max: usize) -> (Vec<Revision>, bool) {
-        let _alone = self.pruning.lock();
+        // The other tenants must not wait for a long command of this one.
+        let Some(_alone) = self.pruning.try_lock() else {
+            return (Vec::new(), false);
+        };
         let mut index = self.mvcc.write();
         self.pruned_after
             .store(self.replaced.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -454,9 +481,10 @@ impl Tenant {
     }
 
     /// Continues a call of [`Tenant::prune`] whose rows are not dropped yet. `None` if a snapshot
-    /// has replaced the index since: rows of two indexes must not be dropped together.
+    /// has replaced the index since: rows of two indexes must not be dropped together. Also `None`
+    /// while a queued command runs.
     pub fn prune_more(&self, max: usize) -> Option<(Vec<Revision>, bool)> {
-        let _alone = self.pruning.lock();
+        let _alone = self.pruning.try_lock()?;
         let mut mvcc = self.mvcc.write();
         if self.pruned_after.load(Ordering::Relaxed) != self.replaced.load(Ordering::Relaxed) {
             return None;

@@ -92,19 +92,35 @@ impl Tenants {
 
     /// Notes whose records the entry at `index` changes.
     pub(crate) fn note_changed_records(&self, changes: &[Change], index: u64) {
-        for change in changes {
-            let (Change::PutMeta(key, _) | Change::DropMeta(key)) = change else {
-                continue;
-            };
-            let id = match key[..] {
-                [kind, ..] if OF_REGISTRY.contains(&kind) => REGISTRY_ID,
-                [kind, a, b, c, d, ..] if is_backed_up(&kind) => {
-                    TenantId(u32::from_be_bytes([a, b, c, d]))
-                }
-                _ => continue,
-            };
-            let mut indexes = self.change_indexes.lock();
-            indexes.records.insert(id, index);
+        for id in changes.iter().filter_map(backed_up_for) {
+            self.change_indexes.lock().records.insert(id, index);
         }
+    }
+
+    /// Stages the changes of a tenant's queued command. Views of the present position may lack them.
+    pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
+        let changes_records = changes.iter().any(|change| backed_up_for(change).is_some());
+        let note = |index| {
+            if changes_records {
+                self.change_indexes.lock().records.insert(id, index);
+            }
+        };
+        note(u64::MAX);
+        self.store.stage_between_entries(changes);
+        note(self.store.staged_position().index + 1);
+    }
+}
+
+/// The tenant among whose [`StoredTenant::records`] a change is.
+fn backed_up_for(change: &Change) -> Option<TenantId> {
+    let (Change::PutMeta(key, _) | Change::DropMeta(key)) = change else {
+        return None;
+    };
+    match key[..] {
+        [kind, ..] if OF_REGISTRY.contains(&kind) => Some(REGISTRY_ID),
+        [kind, a, b, c, d, ..] if is_backed_up(&kind) => {
+            Some(TenantId(u32::from_be_bytes([a, b, c, d])))
+        }
+        _ => None,
     }
 }

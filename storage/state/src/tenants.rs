@@ -1,7 +1,7 @@
 //! All tenants of a raft group, and the reads of their contents.
 
 use crate::answer::{RangeAnswer, Refusal, TxnAnswer};
-use crate::bounds::ENTRY_KEPT_BYTES_MAX;
+use crate::bounds::KEPT_BYTES_MAX;
 use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::index::Indexes;
@@ -9,7 +9,6 @@ use crate::lease_shares::LeaseTotals;
 use crate::membership::{FIRST_LEVEL, Membership};
 use crate::purged::PurgedTenants;
 use crate::read::{self, AnswerLimit, Rows};
-use crate::read_cost::check_admitted_reads;
 use crate::registry::Registry;
 use crate::request::{Order, Range, Txn};
 use crate::state::Tenant;
@@ -256,22 +255,6 @@ impl Tenants {
         }
     }
 
-    /// Refuses a client's transaction that writes if its reads would delay other writes for long.
-    /// It uses what this member knows. A coarser check, with the same result on all members, follows
-    /// when the transaction is applied. `limits_values` adds a lower limit for values that are
-    /// compared or sorted.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyReads`], [`Refusal::TooManyValues`], [`Refusal::TooManyOps`]
-    pub fn check_admitted_reads(
-        &self,
-        tenant: &Tenant,
-        txn: &Txn,
-        limits_values: bool,
-    ) -> Result<(), Refusal> {
-        check_admitted_reads(tenant.index()?.view(), txn, limits_values)
-    }
-
     /// The bytes of the values that a command writes again, because its puts keep them. They are
     /// read, which such a put does as well.
     pub fn kept_bytes(&self, tenant: &Tenant, command: &Command) -> u64 {
@@ -281,18 +264,18 @@ impl Tenants {
         }
         let revisions: Vec<Revision> = {
             let Ok(mvcc) = tenant.index() else {
-                return ENTRY_KEPT_BYTES_MAX;
+                return KEPT_BYTES_MAX;
             };
             let found = keys.iter().filter_map(|key| mvcc.view().get(key));
             found.map(|version| version.modified).collect()
         };
         match self
-            .committed_within(tenant.id, ENTRY_KEPT_BYTES_MAX)
+            .committed_within(tenant.id, KEPT_BYTES_MAX)
             .fetch(&revisions)
         {
             Ok(rows) => rows.iter().map(|row| row.value.len() as u64).sum(),
             // More than a command may keep, or overwritten and compacted meanwhile.
-            Err(_) => ENTRY_KEPT_BYTES_MAX,
+            Err(_) => KEPT_BYTES_MAX,
         }
     }
 

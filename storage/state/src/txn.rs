@@ -250,8 +250,8 @@ impl Rows for PendingRows<'_> {
         Ok(rows)
     }
 
-    fn count(&self, rows: &[Row]) -> Result<(), Refusal> {
-        self.limit.map_or(Ok(()), |limit| limit.take_bytes(rows))
+    fn count(&self, bytes: u64) -> Result<(), Refusal> {
+        self.limit.map_or(Ok(()), |limit| limit.take_bytes(bytes))
     }
 }
 

@@ -1,10 +1,7 @@
 //! Checks of requests that do not depend on any state.
 
 use crate::answer::Refusal;
-use crate::command::Command;
-use crate::import::ImportStep;
 use crate::request::{Op, Put, Txn};
-use crate::rollback::RollbackStep;
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,36 +22,6 @@ pub fn validate_put(put: &Put) -> Result<(), Refusal> {
         return Err(Refusal::LeaseProvided);
     }
     Ok(())
-}
-
-/// Checks the length of the keys that a command writes.
-///
-/// # Errors
-/// [`Refusal::KeyTooLong`].
-pub fn check_key_lengths(command: &Command, limit: usize) -> Result<(), Refusal> {
-    fn is_short(txn: &Txn, limit: usize) -> bool {
-        txn.arms().all(|op| match op {
-            Op::Put(put) => put.key.len() <= limit,
-            Op::Txn(txn) => is_short(txn, limit),
-            Op::Range(_) | Op::DeleteRange(_) => true,
-        })
-    }
-    let fits = match command {
-        Command::Put(put) => put.key.len() <= limit,
-        Command::Txn(txn) => is_short(txn, limit),
-        Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => {
-            part.rows.iter().all(|row| row.key.len() <= limit)
-        }
-        Command::Import(ImportStep::Rows { rows, .. }) => {
-            rows.iter().all(|row| row.key.len() <= limit)
-        }
-        _ => true,
-    };
-    if fits {
-        Ok(())
-    } else {
-        Err(Refusal::KeyTooLong { limit })
-    }
 }
 
 /// Checks that no path of a transaction changes a key twice. Single steps were checked when the

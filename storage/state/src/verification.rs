@@ -6,15 +6,15 @@
 use crate::hash::encode_as_etcd;
 use crate::index::build_index;
 use crate::restore_error::RestoreError;
-use crate::state::hash_of_auth;
+use crate::state::{Tenant, hash_of_auth};
 use crate::tenant_records::TenantRecords;
 use crate::tenants::Tenants;
+use futures::channel::oneshot;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::mvcc::{Mvcc, Snapshot};
 use holdfast_storage::{Revision, TenantId, crc32c};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// What a row or lease counts for in a step besides its bytes, so that steps take similar times.
@@ -34,14 +34,16 @@ pub struct Verification {
 }
 
 struct Progress {
-    /// Released after the last step, because it keeps old files of the store.
-    view: Option<StoreView>,
+    /// The scans of tenants that have not reached the entry yet.
+    later: Vec<oneshot::Receiver<TenantScan>>,
     pending: Vec<TenantScan>,
     hashes: TenantHashes,
 }
 
-struct TenantScan {
+pub(crate) struct TenantScan {
     id: TenantId,
+    /// It keeps old files of the store.
+    view: Arc<StoreView>,
     /// `None` if the index was not loaded, until the scan begins.
     index: Option<Snapshot>,
     /// The next row; `None` until the records are hashed.
@@ -53,16 +55,19 @@ impl Verification {
     /// Reads about `bytes` more. Returns the hashes when all tenants are read.
     pub fn step(&self, mut bytes: u64) -> Option<TenantHashes> {
         let progress = &mut *self.progress.lock();
-        while let (Some(view), Some(scan)) = (&progress.view, progress.pending.last_mut()) {
+        progress.later.retain_mut(|later| {
+            let scan = later.try_recv().ok().flatten();
+            scan.map(|scan| progress.pending.push(scan)).is_none()
+        });
+        while let Some(scan) = progress.pending.last_mut() {
             if bytes == 0 {
                 return None;
             }
-            let hash = scan.advance(view, &mut bytes).transpose()?;
+            let hash = scan.advance(&scan.view.clone(), &mut bytes).transpose()?;
             progress.hashes.insert(scan.id, hash.map_err(describe));
             progress.pending.pop();
         }
-        progress.view = None;
-        Some(progress.hashes.clone())
+        progress.later.is_empty().then(|| progress.hashes.clone())
     }
 }
 
@@ -75,6 +80,17 @@ fn describe(error: RestoreError) -> String {
 }
 
 impl TenantScan {
+    /// The index and the view must have the same commands.
+    pub(crate) fn of(tenant: &Tenant, view: Arc<StoreView>) -> TenantScan {
+        TenantScan {
+            id: tenant.id,
+            view,
+            index: tenant.mvcc.read().loaded().map(Mvcc::snapshot),
+            next: None,
+            hash: 0,
+        }
+    }
+
     fn begin(&mut self, view: &StoreView, budget: &mut u64) -> Result<Revision, RestoreError> {
         let records = TenantRecords::read(view, self.id)?;
         let compacted = records.compacted.unwrap_or(-1);
@@ -91,7 +107,6 @@ impl TenantScan {
         let cost = TENANT_COST_BYTES + ROW_COST_BYTES * records.leases.len() as u64;
         *budget = budget.saturating_sub(cost);
         if self.index.is_none() {
-            // Only small indexes are unloaded.
             let headers = view.row_headers(self.id);
             let (mvcc, _) = build_index(self.id, records.revision, compacted, headers)?;
             self.index = Some(mvcc.snapshot());
@@ -134,22 +149,15 @@ impl TenantScan {
 }
 
 impl Tenants {
-    /// Keeps the state of these tenants for a verification. Their indexes and the store must have
-    /// the whole entry at `index`.
-    pub(crate) fn begin_verification(&self, ids: RangeInclusive<TenantId>, index: u64) {
-        let all = self.by_id.read();
-        let chosen = all.values().filter(|tenant| ids.contains(&tenant.id));
-        let chosen: Vec<_> = chosen.cloned().collect();
-        drop(all);
-        let scans = chosen.iter().map(|tenant| TenantScan {
-            id: tenant.id,
-            index: tenant.mvcc.read().loaded().map(Mvcc::snapshot),
-            next: None,
-            hash: 0,
-        });
+    pub(crate) fn begin_verification(
+        &self,
+        index: u64,
+        pending: Vec<TenantScan>,
+        later: Vec<oneshot::Receiver<TenantScan>>,
+    ) {
         let progress = Mutex::new(Progress {
-            view: Some(self.store.view()),
-            pending: scans.collect(),
+            later,
+            pending,
             hashes: TenantHashes::new(),
         });
         *self.verification.lock() = Some(Arc::new(Verification { index, progress }));

@@ -1,10 +1,11 @@
 //! An entry of some kilobytes must not write or return gigabytes.
 
+use crate::backlogs::dispatch;
 use crate::group::{Group, founder};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::request::{DeleteRange, Put};
-use holdfast_state::{Answer, Command, Outcome, Refusal};
+use holdfast_state::{Answer, Command, Dispatched, Outcome};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
 
@@ -48,15 +49,11 @@ fn apply_together(group: &mut Group, commands: &[Command]) -> Vec<Outcome> {
 }
 
 #[test]
-fn the_puts_of_an_entry_keep_few_bytes() {
+fn the_puts_of_an_entry_keep_few_bytes_before_the_others_are_queued() {
     let many = vec![put(Vec::new(), true); 100];
     let mut group = group();
-    for _ in 0..2 {
-        let outcomes = apply_together(&mut group, &many);
-        let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-        assert_eq!(done, 17);
-        assert_eq!(outcomes.last(), Some(&Err(Refusal::EntryKeepsTooMuch)));
-    }
+    let results = dispatch(group.machine(), TenantId::DEFAULT, &Caller::Server, &many);
+    assert_eq!(results.iter().filter_map(Dispatched::applied).count(), 20);
     let put = Command::Put(Put {
         key: "other".into(),
         value: "v".into(),

@@ -430,7 +430,7 @@ fn how_long_a_million_rows_take() {
             });
             thread::sleep(Duration::from_millis(50));
             let begun = Instant::now();
-            machine.install_state(state).unwrap();
+            machine.install_state(state, Millis(0)).unwrap();
             println!(
                 "{round}: putting it in place, freeing included, took {:?}",
                 begun.elapsed()
@@ -468,10 +468,12 @@ fn the_rows_of_a_deferred_answer_are_pruned_only_after_it() {
     assert_eq!(tenant.prune(usize::MAX), (Vec::new(), false));
     assert_eq!(tenant.prune_more(usize::MAX), Some((Vec::new(), false)));
 
-    let Ok(Answer::Delete(answer)) = machine.tenants().complete(&tenant, deferred) else {
+    let Ok(Answer::Delete(answer)) = machine.tenants().complete(&tenant, &deferred, u64::MAX)
+    else {
         panic!("no answer");
     };
     assert_eq!(answer.previous[0].value, "1");
+    drop(deferred);
     assert!(!tenant.has_pinned_rows());
     assert_eq!(tenant.prune(usize::MAX).0.len(), 2);
 }
@@ -483,7 +485,7 @@ fn a_deferred_answer_is_lost_if_its_rows_are_unpinned_and_pruned() {
     let tenant = tenant(&machine);
     tenant.unpin_rows(4);
     prune(&mut machine);
-    let answer = machine.tenants().complete(&tenant, deferred);
+    let answer = machine.tenants().complete(&tenant, &deferred, u64::MAX);
     assert_eq!(answer, Err(Refusal::AnswerLost));
 }
 
@@ -495,7 +497,9 @@ fn a_deferred_answer_takes_no_rows_from_a_received_state() {
     apply(&mut ahead, &[put("c", "3", 0)]);
     let incoming = received(machine.tenants().store(), ahead.tenants().store());
     machine.install(incoming, Millis(0)).unwrap();
-    let answer = machine.tenants().complete(&tenant(&machine), deferred);
+    let answer = machine
+        .tenants()
+        .complete(&tenant(&machine), &deferred, u64::MAX);
     assert_eq!(answer, Err(Refusal::AnswerLost));
 }
 

@@ -334,43 +334,21 @@ fn a_transaction_that_writes_may_not_count_many_old_keys_many_times() {
             };
             change_many(&mut node, delete);
         }
-        let check = |node: &mut Node, txn: &Txn| {
-            let tenants = node.machine().tenants().clone();
-            tenants.check_admitted_reads(&tenant, txn, false)
-        };
+        let check = |txn: &Txn| tenant.check_apply_limits(&Command::Txn(txn.clone()), None);
         let few = many_reads(2, &old);
-        assert_eq!(check(&mut node, &few), Ok(()), "{is_deleted}");
-        assert_eq!(check(&mut node, &many_reads(20, &present)), Ok(()));
-        let many = many_reads(20, &old);
-        for txn in [&many, &many_reads(20, &counted)] {
+        assert_eq!(check(&few), Ok(()), "{is_deleted}");
+        assert_eq!(check(&many_reads(60, &present)), Ok(()));
+        let many = many_reads(60, &old);
+        for txn in [&many, &many_reads(60, &counted)] {
             assert!(
-                matches!(check(&mut node, txn), Err(Refusal::TooManyReads { .. })),
+                matches!(check(txn), Err(Refusal::TooManyReads { .. })),
                 "{is_deleted}"
             );
         }
-        // A member with an earlier state may have admitted it. Every member must then apply it.
+        // Members differ in their deleted keys, so only the others count when it is applied.
         let outcomes = node.apply(&[(TenantId::DEFAULT, Command::Txn(many))]);
-        assert!(matches!(outcomes[..], [Ok(Answer::Txn(_))]), "{outcomes:?}");
+        assert_eq!(outcomes[0].is_ok(), is_deleted);
     }
-}
-
-#[test]
-fn ranges_of_old_revisions_are_limited_also_while_they_are_empty() {
-    let mut node = Node::new();
-    let old = Range {
-        keys: KeyRange::From("x".into()),
-        limit: 0,
-        revision: 1,
-        order: Order::Natural,
-        keys_only: false,
-        count_only: true,
-        filter: RevisionFilter::default(),
-    };
-    let tenant = node.tenant(TenantId::DEFAULT);
-    let tenants = node.machine().tenants();
-    let check = |count| tenants.check_admitted_reads(&tenant, &many_reads(count, &old), false);
-    assert_eq!(check(128), Ok(()));
-    assert_eq!(check(129), Err(Refusal::TooManyOps));
 }
 
 #[test]
@@ -402,15 +380,14 @@ fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
         txn.success.insert(0, Op::Txn(puts));
         txn
     };
-    let tenants = node.machine().tenants().clone();
-    let check = |txn: Txn| tenants.check_admitted_reads(&tenant, &txn, false);
-    assert_eq!(check(puts_and_reads(19, "k2", "l")), Ok(()));
+    let check = |txn| tenant.check_apply_limits(&Command::Txn(txn), None);
+    assert_eq!(check(puts_and_reads(1_040, "k2", "l")), Ok(()));
     assert_eq!(check(puts_and_reads(600, "a", "k")), Ok(()));
     assert_eq!(check(puts_and_reads(600, "k2", "k1")), Ok(()));
-    let refusal = check(puts_and_reads(21, "k2", "l")).unwrap_err();
+    let refusal = check(puts_and_reads(1_050, "k2", "l")).unwrap_err();
     assert!(matches!(refusal, Refusal::TooManyReads { .. }));
 
-    // A faulty member may admit it. Its revisions must not pile up.
+    // A faulty member may admit it.
     let mut entry = Vec::new();
     let txn = Command::Txn(puts_and_reads(600, "k", "l"));
     txn.encode(TenantId::DEFAULT, &Caller::Server, &mut entry);
@@ -419,9 +396,8 @@ fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
     machine.defer_rows_after(0);
     let applied = machine.apply(position(0), entry.into(), NOW, &mut outcomes);
     applied.unwrap();
-    assert!(matches!(outcomes[..], [Err(Refusal::AnswerLeftOut { .. })]));
-    assert_eq!(tenant.keys(), 2_001);
-    assert!(machine.costs()[0] > 50_000);
+    assert!(matches!(outcomes[..], [Err(Refusal::TooManyReads { .. })]));
+    assert_eq!(tenant.keys(), 0);
 }
 
 #[test]

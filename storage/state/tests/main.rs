@@ -6,6 +6,7 @@
 )]
 
 mod alarms;
+mod backlogs;
 mod concurrent;
 mod entry_limits;
 mod grants;

@@ -113,11 +113,13 @@ fn staged_parts_keep_to_the_limits_and_leave_nothing_behind() {
     apply(node, stage(2, 0, 0..1)).unwrap();
     let delete = TenantChange::Delete {
         name: "other".to_owned(),
-        force: true,
         purged_at: 1,
     };
     let changes = [delete, TenantChange::Purge { id: ID, now: 2 }];
     node.apply(&changes.map(|change| (TenantId::DEFAULT, Command::Tenant(change))));
+    node.restart();
+    let found = node.machine().tenants().find_purged().unwrap().unwrap();
+    node.machine().drop_purged(found);
     assert_eq!(has_rows(node), []);
 }
 

@@ -12,7 +12,7 @@ use holdfast_state::{
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 
-fn create(name: &str) -> Command {
+pub(crate) fn create(name: &str) -> Command {
     Command::Tenant(TenantChange::Create {
         name: name.to_owned(),
         limits: TenantLimits::new(),
@@ -25,7 +25,7 @@ fn create(name: &str) -> Command {
     })
 }
 
-fn put(key: &str, lease: i64) -> Command {
+pub(crate) fn put(key: &str, lease: i64) -> Command {
     Command::Put(Put {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::from_static(b"value"),
@@ -36,7 +36,7 @@ fn put(key: &str, lease: i64) -> Command {
     })
 }
 
-fn made(group: &mut Group, name: &str) -> TenantId {
+pub(crate) fn made(group: &mut Group, name: &str) -> TenantId {
     match group.apply(&create(name)) {
         Ok(Answer::Tenant(id, record)) => {
             assert_eq!(record.name, name);
@@ -46,7 +46,7 @@ fn made(group: &mut Group, name: &str) -> TenantId {
     }
 }
 
-fn root(group: &mut Group, id: TenantId) -> Caller {
+pub(crate) fn root(group: &mut Group, id: TenantId) -> Caller {
     let tenant = group.machine().tenants().get(id).unwrap();
     let auth = tenant.auth();
     Caller::User {
@@ -146,18 +146,11 @@ fn the_data_of_a_removed_tenant_vanishes() {
             group.apply_by(id, &caller, &put(key, 7)).unwrap();
         }
     }
-    let delete = |force| {
-        Command::Tenant(TenantChange::Delete {
-            name: "a".to_owned(),
-            force,
-            purged_at: 5,
-        })
+    let delete = TenantChange::Delete {
+        name: "a".to_owned(),
+        purged_at: 5,
     };
-    assert_eq!(
-        group.apply(&delete(false)),
-        Err(TenantError::NotEmpty.into())
-    );
-    group.apply(&delete(true)).unwrap();
+    group.apply(&Command::Tenant(delete)).unwrap();
     let caller = root(&mut group, a);
     let refused = group.apply_by(a, &caller, &put("6", 0));
     assert_eq!(refused, Err(TenantError::Suspended.into()));
@@ -214,32 +207,36 @@ fn each_tenant_has_its_own_quota() {
     assert!(tenants.get(a).unwrap().has_space(2_000));
 }
 
-/// The administrators of the platform must not be able to act as a tenant's users.
+/// Otherwise an administrator could register a CA after losing that role.
 #[test]
-fn only_a_tenants_root_replaces_its_client_cas() {
+fn client_cas_are_not_replaced_if_users_have_changed_since_the_authorization() {
     let mut group = Group::found(&[founder(1)]);
     let a = made(&mut group, "a");
-    let command = Command::SetClientCas(Registration {
-        generation: 1,
-        client_cas: Vec::new(),
-        accepts_platform_ca: true,
-    });
+    let authorized_now = |group: &mut Group| {
+        let registration = Registration {
+            generation: 1,
+            client_cas: Vec::new(),
+            accepts_platform_ca: true,
+        };
+        Command::SetClientCas(registration, group.machine().position().index)
+    };
+    let (command, root) = (authorized_now(&mut group), root(&mut group, a));
     let refused = group.apply_by(TenantId::DEFAULT, &Caller::Server, &command);
     assert_eq!(refused, Err(Refusal::Tenant(TenantError::Default)));
-    let root = root(&mut group, a);
-    assert!(group.apply_by(a, &root, &command).is_ok());
     let add = AuthChange::UserAdd {
         name: "u".to_owned(),
         password: None,
     };
     group.apply_by(a, &root, &Command::Auth(add)).unwrap();
-    let user = {
-        let tenant = group.machine().tenants().get(a).unwrap();
-        let id = tenant.auth().user("u").unwrap().id;
-        Caller::User { id, token: None }
-    };
-    let refused = group.apply_by(a, &user, &command);
-    assert_eq!(refused, Err(Denied::NotPermitted.into()));
+    for _ in 0..2 {
+        assert_eq!(
+            group.apply_by(a, &root, &command),
+            Err(TenantError::StaleRegistration.into())
+        );
+        group.restart(&[]);
+    }
+    let command = authorized_now(&mut group);
+    assert!(group.apply_by(a, &root, &command).is_ok());
 }
 
 /// The rule for leases is one of the whole group. It must not depend on when a member was restarted

@@ -9,9 +9,9 @@ use crate::world::{Event, World};
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, TokenEpochs};
 use holdfast_consensus::{Done, Failure};
-use holdfast_replica::Applied;
+
 use holdfast_state::request::{Order, Range, RevisionFilter};
-use holdfast_state::{Command, Outcome, Refusal};
+use holdfast_state::{Applied, Command, Outcome, Refusal};
 use holdfast_storage::TenantId;
 use std::collections::VecDeque;
 
@@ -295,7 +295,8 @@ impl World {
         let mut truth = self.truth.lock();
         let place = truth.places(hash).iter().copied().find(|(index, at)| {
             let fixed = truth.entry(*index);
-            *index > floor && fixed.is_some_and(|f| f.outcomes.get(*at as usize) == Some(outcome))
+            *index > floor
+                && fixed.is_some_and(|f| f.outcomes[*at as usize].1.as_ref() == Some(outcome))
         });
         let Some((index, _)) = place else {
             let places = format!("{:?}", truth.places(hash));
@@ -326,7 +327,17 @@ impl World {
         let Some(fixed) = truth.entry(applied.max(1)) else {
             return;
         };
-        let (revision, compacted) = (fixed.revision, fixed.compacted);
+        // The first queued command may be in the middle of its entry.
+        let partial = process
+            .tenant
+            .lag
+            .oldest_index()
+            .and_then(|index| truth.entry(index));
+        let revision = process
+            .tenant
+            .revision()
+            .clamp(fixed.revision, partial.unwrap_or(fixed).revision);
+        let compacted = fixed.compacted;
         let rights = &truth.auth_at(applied).auth;
         let expected = match rights.rights(caller, false) {
             Err(denied) => Err(Refusal::Denied(denied)),

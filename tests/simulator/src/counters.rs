@@ -33,8 +33,14 @@ counters! {
     entries,
     /// Applied entries of all members.
     applied,
-    /// Entries applied in the background.
-    long_applies,
+    /// Commands applied from a backlog.
+    queued_commands,
+    /// Starts with a stored backlog.
+    backlogs_restored,
+    /// Installed snapshots with a backlog.
+    backlogs_received,
+    /// Queued commands whose tenant was removed meanwhile.
+    queued_of_removed,
     /// Indexes that were unloaded.
     indexes_unloaded,
     /// Proposals on a follower.

@@ -155,11 +155,7 @@ impl World {
                 accepts_platform_ca: true,
                 now: 1,
             },
-            5 | 6 => TenantChange::Delete {
-                name,
-                force: true,
-                purged_at: 1,
-            },
+            5 | 6 => TenantChange::Delete { name, purged_at: 1 },
             7 => TenantChange::Undelete { name },
             8 => TenantChange::Purge { id: newest, now: 1 },
             _ => TenantChange::SetMode {

@@ -6,14 +6,17 @@ use crate::truth::Truth;
 use crate::upkeep::sorted;
 use crate::watch::encode;
 use bytes::Bytes;
+use futures::channel::oneshot;
 use holdfast_consensus::{
-    Completed, CoreOptions, Io, LongApply, MemberChange, Members, Observer, Outgoing, Ticket,
+    Completed, CoreOptions, Io, MemberChange, Members, Observer, Outgoing, Ticket,
 };
 use holdfast_replica::{
     Applier, DiskRoom, Expiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, of_raft,
 };
 use holdfast_state::watch::{HubLimits, Wake};
-use holdfast_state::{Machine, MachineOptions, Member, Outcome, Tenant};
+use holdfast_state::{
+    Applied, Dispatched, INLINE_COST_MAX, Machine, MachineOptions, Member, Tenant,
+};
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions, StoreView};
 use holdfast_storage::disk::{DiskSpace, MemDisk};
 use holdfast_storage::lease::Millis;
@@ -21,7 +24,7 @@ use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::snapshot::SnapshotReader;
 use holdfast_storage::{LogPosition, TenantId, crc32c};
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,9 +38,10 @@ pub(crate) struct Witness {
     /// Time of the member's clock in milliseconds.
     clock: Arc<AtomicU64>,
     truth: Arc<Mutex<Truth>>,
-    /// Percentage of entries that are slow to apply.
+    /// Percentage of entries whose commands are queued.
     long_apply_percent: u64,
-    /// Index of the last applied entry, readable while the state machine is in use.
+    before_install: u64,
+    /// Index of the last dispatched entry.
     applied: Arc<AtomicU64>,
 }
 
@@ -48,7 +52,7 @@ pub(crate) type Replicated = Applier<Witness>;
 const HASH_EVERY: u64 = 24;
 
 impl Witness {
-    /// Compares the hash of the whole state with that of other members at the same entry.
+    /// Compares the hash of each tenant without a backlog with that of other members at the same entry.
     pub(crate) fn compare(&self, machine: &Machine) {
         let index = machine.position().index;
         if index <= 1 {
@@ -56,25 +60,23 @@ impl Witness {
         }
         let mut truth = self.truth.lock();
         let tenants = machine.tenants();
-        // Over the users of all tenants, and the keys of all but the default one.
-        let mut others = 0;
-        let mut of_default = None;
-        for tenant in sorted(tenants) {
+        for tenant in sorted(tenants)
+            .into_iter()
+            .filter(|tenant| !tenant.lag.has_backlog())
+        {
             let hash = match tenants.hash_kv(&tenant, 0) {
                 Ok(hash) => hash,
                 Err(error) => {
                     return truth.violated(|| format!("member {}: hash: {error}", self.member));
                 }
             };
-            others = crc32c(others, &tenant.auth_hash().to_le_bytes());
-            if tenant.id == TenantId::DEFAULT {
-                of_default = Some(hash);
-            } else {
-                others = crc32c(others, format!("{}: {hash:?}", tenant.id).as_bytes());
-            }
-        }
-        if let Some(hash) = of_default {
-            truth.hashed(self.member, index, (hash, others));
+            let alarms = format!("{:?}", tenant.alarms());
+            truth.hashed(
+                self.member,
+                index,
+                tenant.id,
+                (hash, crc32c(tenant.auth_hash(), alarms.as_bytes())),
+            );
         }
     }
 }
@@ -105,7 +107,7 @@ impl holdfast_replica::Observer for Witness {
         machine: &Machine,
         position: LogPosition,
         data: &Bytes,
-        outcomes: &[Outcome],
+        outcomes: &[Dispatched],
     ) {
         self.applied.store(position.index, Ordering::Relaxed);
         self.truth
@@ -116,15 +118,24 @@ impl holdfast_replica::Observer for Witness {
         }
     }
 
+    fn installing(&mut self, machine: &Machine) {
+        self.before_install = applied_by_default(machine);
+    }
+
     fn installed(&mut self, machine: &Machine, position: LogPosition, is_done: bool) {
         if !is_done {
             return;
         }
-        let before = self.applied.swap(position.index, Ordering::Relaxed);
+        self.applied.store(position.index, Ordering::Relaxed);
         let applied = machine.position().index;
         let mut truth = self.truth.lock();
         truth.counters.snapshots_installed += 1;
-        truth.jumps.push((self.member, before, position.index));
+        truth.counters.backlogs_received += u64::from(machine.backlogs().bytes() > 0);
+        truth.jumps.push((
+            self.member,
+            self.before_install,
+            applied_by_default(machine),
+        ));
         if applied != position.index {
             truth.violated(|| format!("a snapshot of {} left {applied} applied", position.index));
         }
@@ -136,13 +147,29 @@ impl holdfast_replica::Observer for Witness {
         self.compare(machine);
     }
 
-    fn cost(&self, machine: &Machine, data: &Bytes) -> u64 {
-        // Deterministic for an entry, but different on each member.
-        let mixed = crc32c(self.member as u32, data) ^ machine.position().index as u32;
+    fn inline_cost_max(&self, position: LogPosition) -> u64 {
+        // Different on each member, and when an entry is replayed.
+        let mixed = crc32c(
+            self.member as u32,
+            &(position.index ^ (self.now().0 << 16)).to_le_bytes(),
+        );
         let is_long =
             u64::from(mixed.wrapping_mul(0x9e37_79b1) >> 16) % 100 < self.long_apply_percent;
-        if is_long { u64::MAX } else { 0 }
+        if is_long {
+            u64::from(mixed.is_multiple_of(4)) * 2
+        } else {
+            INLINE_COST_MAX
+        }
     }
+}
+
+/// See [`Process::applied`].
+fn applied_by_default(machine: &Machine) -> u64 {
+    let oldest = machine
+        .tenants()
+        .get(TenantId::DEFAULT)
+        .and_then(|tenant| tenant.lag.oldest_index());
+    oldest.map_or(machine.position().index, |oldest| oldest - 1)
 }
 
 struct Silent;
@@ -229,16 +256,18 @@ pub(crate) struct Process {
     pub(crate) renewals: HashMap<u32, Renewing>,
     /// The owners of leases that must be revoked or checkpointed.
     pub(crate) expiry: Expiry,
-    /// An entry that is applied in the background, with the state machine.
-    pub(crate) long: Option<Long>,
+    /// The tenants for whose backlog an event is scheduled.
+    pub(crate) scheduled_backlogs: BTreeSet<TenantId>,
+    /// Commands and reads that wait for a backlog.
+    pub(crate) delayed: Vec<(Ticket, Delayed)>,
     applied: Arc<AtomicU64>,
     pub(crate) machine_options: MachineOptions,
 }
 
-/// The work of the background apply thread.
-pub(crate) struct Long {
-    pub(crate) work: LongApply<Replicated>,
-    pub(crate) has_run: bool,
+/// What a ticket waits for after the core has completed it.
+pub(crate) enum Delayed {
+    Command(oneshot::Receiver<Applied>),
+    Read(oneshot::Receiver<()>),
 }
 
 /// What a ticket belongs to.
@@ -282,9 +311,17 @@ impl Process {
         self.waiting.remove(&ticket.slot);
     }
 
-    /// Index of the last applied entry. It may be ahead of the core's status.
-    pub(crate) fn applied(&self) -> u64 {
+    /// Index of the last entry whose commands are applied or queued.
+    pub(crate) fn dispatched(&self) -> u64 {
         self.applied.load(Ordering::Relaxed)
+    }
+
+    /// Index of the last entry that the clients' tenant has applied completely.
+    pub(crate) fn applied(&self) -> u64 {
+        self.tenant
+            .lag
+            .oldest_index()
+            .map_or(self.dispatched(), |oldest| oldest - 1)
     }
 
     pub(crate) fn members(&self) -> Members {
@@ -331,15 +368,7 @@ impl Process {
         if let Some(error) = failed {
             return Err(error);
         }
-        result.map_err(|error| error.to_string())?;
-        let long = self.replica.core.take_long_apply();
-        if let Some(work) = long.map_err(|error| error.to_string())? {
-            self.long = Some(Long {
-                work,
-                has_run: false,
-            });
-        }
-        Ok(())
+        result.map_err(|error| error.to_string())
     }
 }
 
@@ -466,6 +495,7 @@ impl Node {
         let applied = Arc::new(AtomicU64::new(machine.position().index));
         let witness = Witness {
             long_apply_percent: plan.long_apply_percent,
+            before_install: 0,
             applied: applied.clone(),
             member: self.id,
             clock: clock.clone(),
@@ -474,6 +504,7 @@ impl Node {
         if opened.applied.index > 1 {
             witness.compare(&machine);
         }
+        truth.lock().counters.backlogs_restored += u64::from(machine.backlogs().bytes() > 0);
         let epoch = Instant::now();
         let replica = Replica::start(
             log,
@@ -500,7 +531,8 @@ impl Node {
             hub_epoch: epoch,
             renewals: HashMap::new(),
             expiry: Expiry::default(),
-            long: None,
+            scheduled_backlogs: BTreeSet::new(),
+            delayed: Vec::new(),
             applied,
             machine_options,
         });

@@ -58,7 +58,7 @@ pub(crate) struct Plan {
     pub(crate) long_value_bytes: u64,
     /// Bytes of rows waiting for the store at which a member rejects proposals of others.
     pub(crate) staged_bytes_max: usize,
-    /// Percentage of entries that are applied in the background.
+    /// Percentage of entries that have queued commands.
     pub(crate) long_apply_percent: u64,
     pub(crate) checkpoints: CheckpointOptions,
 }
@@ -101,7 +101,7 @@ impl Plan {
             skew_permille: *random.pick(&[0, 0, 10, 100, 300]),
             long_value_bytes: *random.pick(&[0, 0, 100, 3_000]),
             staged_bytes_max: *random.pick(&[usize::MAX, usize::MAX, 4_000, 400]),
-            long_apply_percent: *random.pick(&[0, 0, 3, 30]),
+            long_apply_percent: *random.pick(&[0, 3, 10, 30]),
             checkpoints: CheckpointOptions {
                 entries: *random.pick(&[10, 1_000]),
                 interval: Millis(looks * upkeep_every / MILLISECOND),

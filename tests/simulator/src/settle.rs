@@ -116,7 +116,10 @@ impl World {
             let process = place.and_then(|place| self.nodes[place].process.as_ref());
             process.is_some_and(|process| {
                 let status = process.replica.core.status();
-                status.applied() == applied && applied == last && status.leader() != 0
+                status.applied() == applied
+                    && applied == last
+                    && status.leader() != 0
+                    && process.replica.backlogs.tenant_count() == 0
             })
         }) && self.requests.is_empty()
             && self.clients.iter().all(|client| client.waiting.is_none())
@@ -160,10 +163,8 @@ impl World {
     /// Checks that all members have the same state.
     fn compare(&mut self) {
         for node in &mut self.nodes {
-            if let Some(process) = &mut node.process
-                && let Some(applier) = process.replica.core.machine()
-            {
-                applier.observe(Witness::compare);
+            if let Some(process) = &mut node.process {
+                process.replica.core.machine().observe(Witness::compare);
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::neighbours::Neighbours;
 use crate::plan::Micros;
 use bytes::Bytes;
 use holdfast_auth::Caller;
-use holdfast_state::{Command, KvHash, Outcome, Refusal};
+use holdfast_state::{Command, Dispatched, KvHash, Outcome, Refusal};
 use holdfast_storage::{LogPosition, TenantId};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher};
@@ -19,12 +19,13 @@ use std::sync::Arc;
 /// An entry, as the first member applied it.
 pub(crate) struct Fixed {
     pub(crate) term: u64,
-    data: u64,
-    pub(crate) outcomes: Vec<Outcome>,
+    data: Bytes,
+    /// The outcome of each command in the model, and on the first member that has applied it.
+    pub(crate) outcomes: Vec<(Expected, Option<Outcome>)>,
     /// Revision after the entry.
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    hashes: Option<(KvHash, u32)>,
+    hashes: BTreeMap<TenantId, (KvHash, u32)>,
 }
 
 /// Users and roles after a change.
@@ -81,11 +82,11 @@ impl Truth {
     pub(crate) fn new(founders: Vec<u64>, skew_permille: u64) -> Truth {
         let founding = Fixed {
             term: 1,
-            data: 0,
+            data: Bytes::new(),
             outcomes: Vec::new(),
             revision: 1,
             compacted: -1,
-            hashes: None,
+            hashes: BTreeMap::new(),
         };
         let model = Model::new(founders);
         Truth {
@@ -143,46 +144,33 @@ impl Truth {
         &self.auth_log[after - 1]
     }
 
-    /// Checks an entry that a member applied.
+    /// Checks an entry that a member has dispatched.
     pub(crate) fn applied(
         &mut self,
         member: u64,
         at: LogPosition,
         data: &Bytes,
-        outcomes: &[Outcome],
+        outcomes: &[Dispatched],
     ) {
         self.counters.applied += 1;
-        let hash = hash_of(data);
+        if self.entry(at.index).is_none() {
+            self.first(member, at, data);
+        }
         let Some(fixed) = self.entry(at.index) else {
-            return self.first(member, at, data, hash, outcomes);
+            return;
         };
-        if (fixed.term, fixed.data) != (at.term, hash) {
-            let fixed = fixed.term;
-            self.violated(|| {
-                format!(
-                    "member {member} applied another entry {} of term {}: others applied one of term {fixed}",
-                    at.index, at.term
-                )
-            });
-        } else if fixed.outcomes != outcomes {
-            let expected = format!("{:?}", fixed.outcomes);
-            self.violated(|| {
-                format!(
-                    "entry {} came to {outcomes:?} on member {member}, and to {expected} on another",
-                    at.index
-                )
-            });
+        let term = fixed.term;
+        if (term, &fixed.data, fixed.outcomes.len()) != (at.term, data, outcomes.len()) {
+            return self.violated(|| format!("member {member} applied another entry {at:?}: others applied one of term {term}"));
+        }
+        for (place, outcome) in (0..).zip(outcomes) {
+            if let Some(applied) = outcome.applied() {
+                self.check_outcome(member, at.index, place, &applied.outcome);
+            }
         }
     }
 
-    fn first(
-        &mut self,
-        member: u64,
-        at: LogPosition,
-        data: &Bytes,
-        hash: u64,
-        outcomes: &[Outcome],
-    ) {
+    fn first(&mut self, member: u64, at: LogPosition, data: &Bytes) {
         if at.index != self.last() + 1 {
             let last = self.last();
             self.violated(|| {
@@ -206,7 +194,7 @@ impl Truth {
         }
         self.counters.entries += 1;
         let mut rest = data.clone();
-        let mut place = 0;
+        let mut outcomes = Vec::new();
         loop {
             let all = rest.clone();
             let (tenant, caller, command) = match Command::decode_next(&mut rest) {
@@ -218,39 +206,28 @@ impl Truth {
                 }
             };
             let bytes = &all[..all.len() - rest.len()];
-            let neighbours = match &command {
-                Command::Tenant(change) => Some(self.neighbours.change(change)),
+            let expected = match &command {
+                Command::Tenant(change) => self.neighbours.change(change),
                 _ if tenant != TenantId::DEFAULT => {
-                    Some(self.neighbours.apply(tenant, &caller, &command))
+                    self.neighbours.apply(tenant, &caller, &command)
                 }
-                _ => None,
-            };
-            match neighbours {
-                Some(expected) => {
-                    self.check_outcome(at.index, place, &expected, &caller, &command, outcomes);
-                }
-                None => {
-                    self.command(at.index, place, hash_of(bytes), &caller, &command, outcomes);
-                }
-            }
-            place += 1;
-        }
-        if outcomes.len() != place as usize {
-            self.violated(|| {
-                format!(
-                    "entry {}: {place} commands, {} outcomes",
+                _ => self.command(
                     at.index,
-                    outcomes.len()
-                )
-            });
+                    outcomes.len() as u32,
+                    hash_of(bytes),
+                    &caller,
+                    &command,
+                ),
+            };
+            outcomes.push((expected, None));
         }
         self.entries.push(Fixed {
             term: at.term,
-            data: hash,
-            outcomes: outcomes.to_vec(),
+            data: data.clone(),
+            outcomes,
             revision: self.model.revision,
             compacted: self.model.compacted,
-            hashes: None,
+            hashes: BTreeMap::new(),
         });
     }
 
@@ -261,8 +238,7 @@ impl Truth {
         hash: u64,
         caller: &Caller,
         command: &Command,
-        outcomes: &[Outcome],
-    ) {
+    ) -> Expected {
         let places = self.places.entry(hash).or_default();
         places.push((index, place));
         if places.len() > 1 && self.unique.contains(&hash) {
@@ -276,12 +252,10 @@ impl Truth {
         }
         let auth = self.model.auth.clone();
         let expected = self.model.apply(caller, command);
-        self.check_outcome(index, place, &expected, caller, command, outcomes);
-        let outcome = outcomes.get(place as usize);
-        if let Some(Err(Refusal::Denied(_))) = outcome {
+        if let Expected::Outcome(Err(Refusal::Denied(_))) = expected {
             self.counters.denied_in_log += 1;
         }
-        let done = matches!(outcome, Some(Ok(_)));
+        let done = !matches!(expected, Expected::Outcome(Err(_)));
         match command {
             Command::Auth(_) if !Arc::ptr_eq(&auth, &self.model.auth) => {
                 self.counters.auth_changes += 1;
@@ -312,24 +286,25 @@ impl Truth {
             }
             _ => {}
         }
+        expected
     }
 
-    fn check_outcome(
-        &mut self,
-        index: u64,
-        place: u32,
-        expected: &Expected,
-        caller: &Caller,
-        command: &Command,
-        outcomes: &[Outcome],
-    ) {
-        let outcome = outcomes.get(place as usize);
-        if !outcome.is_some_and(|outcome| expected.fits(outcome)) {
-            self.violated(|| {
-                format!(
-                    "entry {index}, command {place} came to {outcome:?}, and should come to {expected:?}: {caller:?} {command:?}"
-                )
-            });
+    /// Checks the outcome of a command, whenever a member has applied it.
+    pub(crate) fn check_outcome(&mut self, member: u64, index: u64, place: u32, outcome: &Outcome) {
+        let Some(fixed) = self.entries.get_mut(index as usize - 1) else {
+            return;
+        };
+        let (expected, first) = &mut fixed.outcomes[place as usize];
+        if !expected.fits(outcome) || first.get_or_insert_with(|| outcome.clone()) != outcome {
+            let mut rest = fixed.data.clone();
+            let command = (0..=place)
+                .map(|_| Command::decode_next(&mut rest))
+                .collect::<Vec<_>>()
+                .pop();
+            let text = format!(
+                "entry {index}, command {place} came to {outcome:?} on member {member}, and should come to {expected:?} or {first:?}: {command:?}"
+            );
+            self.violated(|| text);
         }
     }
 
@@ -358,7 +333,13 @@ impl Truth {
     }
 
     /// Compares a member's state after an entry with that of other members.
-    pub(crate) fn hashed(&mut self, member: u64, index: u64, hashes: (KvHash, u32)) {
+    pub(crate) fn hashed(
+        &mut self,
+        member: u64,
+        index: u64,
+        tenant: TenantId,
+        hashes: (KvHash, u32),
+    ) {
         self.counters.hashes += 1;
         let Some(fixed) = index
             .checked_sub(1)
@@ -367,7 +348,7 @@ impl Truth {
             return self
                 .violated(|| format!("member {member} is at entry {index}, which nobody applied"));
         };
-        let known = *fixed.hashes.get_or_insert(hashes);
+        let known = *fixed.hashes.entry(tenant).or_insert(hashes);
         if known != hashes {
             self.violated(|| {
                 format!(

@@ -92,10 +92,7 @@ impl World {
         let Some(process) = &mut self.nodes[place].process else {
             return true;
         };
-        let Some(applier) = process.replica.core.machine() else {
-            // Pruning would have to wait for the entry that is being applied.
-            return true;
-        };
+        let applier = process.replica.core.machine();
         let tenants = process.replica.tenants.clone();
         let mut is_done = true;
         match tenants.find_purged() {
@@ -128,7 +125,7 @@ impl World {
     /// Unloads indexes at random, whether or not their tenants are idle.
     fn unload_indexes(&mut self, place: usize) {
         let process = self.nodes[place].process.as_mut();
-        let Some(applier) = process.and_then(|process| process.replica.core.machine()) else {
+        let Some(applier) = process.map(|process| process.replica.core.machine()) else {
             return;
         };
         let machine = applier.machine();

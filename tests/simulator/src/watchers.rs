@@ -290,10 +290,7 @@ impl World {
             };
             let node = &self.nodes[stream.place];
             let current = node.process.as_ref().map(Process::number);
-            let applied = node
-                .process
-                .as_ref()
-                .map(|p| p.replica.core.status().applied());
+            let applied = node.process.as_ref().map(|p| p.applied());
             // A member that was removed receives no further entries.
             if current != Some(stream.incarnation) || applied != Some(truth.last()) {
                 continue;

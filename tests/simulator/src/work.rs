@@ -2,17 +2,18 @@
 //! requests.
 
 use crate::network::Packet;
-use crate::node::{CLUSTER, Input, Process, RenewalStep, Renewing, Replicated, Waiting};
+use crate::node::{CLUSTER, Delayed, Input, Process, RenewalStep, Renewing, Replicated, Waiting};
 use crate::plan::{MILLISECOND, Micros, SECOND};
 use crate::world::{Event, World, server_command};
 use bytes::Bytes;
 use holdfast_auth::Caller;
-use holdfast_consensus::Completed;
+use holdfast_consensus::{Completed, Done, Failure, Ticket};
 use holdfast_replica::Renewal;
-use holdfast_state::{IncomingState, MachineOptions, Tenants};
+use holdfast_state::{Applied, Dispatched, IncomingState, MachineOptions, Tenants};
+use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;
 
-/// Typical duration of a background apply.
+/// Typical duration of a long command.
 const LONG_APPLY: Micros = 400 * MILLISECOND;
 
 impl World {
@@ -27,33 +28,21 @@ impl World {
         };
         process.set_clock(node.clock(self.now));
         let inputs: Vec<Input> = node.inbox.drain(..).collect();
-        let (id, applied_before) = (node.id, process.applied());
+        let (id, applied_before) = (node.id, process.dispatched());
         let (mut done, mut sent) = (Vec::new(), Vec::new());
-        let mut result = Ok(());
-        if let Some(long) = process.long.take_if(|long| long.has_run) {
-            let finished = process.replica.core.finish_long_apply(long.work, &mut done);
-            result = finished.map_err(|error| error.to_string());
-        }
         for input in inputs {
             self.feed(place, &mut process, input, &mut done, &mut sent);
         }
-        let was_out = process.replica.core.is_machine_out();
-        if result.is_ok() {
-            result = process.advance(&mut done, &mut sent);
-        }
-        if process.replica.core.is_machine_out() && !was_out {
-            let incarnation = process.incarnation;
-            let delay = self.random.around(LONG_APPLY);
-            self.schedule(delay, Event::LongApply { place, incarnation });
-        }
-        let applied = process.applied();
+        let result = process.advance(&mut done, &mut sent);
+        self.schedule_backlogs(place, &mut process);
+        let applied = process.dispatched();
         if result.is_ok() {
             self.look(place, &mut process);
         }
         for (to, packet) in sent {
             self.send(place, to, packet);
         }
-        for (ticket, result) in done {
+        for (ticket, result) in after_backlogs(&mut process, done) {
             if ticket.turn != process.incarnation as u32 {
                 self.violated(|| {
                     format!("member {id}: a ticket of an earlier process was completed")
@@ -93,11 +82,37 @@ impl World {
         }
     }
 
-    /// Applies a slow entry in the background. The core gets the state machine back some time
-    /// later.
-    pub(crate) fn long_apply(&mut self, place: usize, incarnation: u64) {
+    /// Gives each tenant with a backlog a random delay of its own, and sometimes a much longer one.
+    fn schedule_backlogs(&mut self, place: usize, process: &mut Process) {
+        let incarnation = process.incarnation;
+        for tenant in process
+            .replica
+            .backlogs
+            .tenant_ids()
+            .into_iter()
+            .filter(|id| process.scheduled_backlogs.insert(*id))
+        {
+            let mean = if self.calm {
+                MILLISECOND
+            } else {
+                LONG_APPLY * *self.random.pick(&[1, 1, 1, 4, 4, 4, 20]) / 4
+            };
+            let delay = self.random.around(mean);
+            self.schedule(
+                delay,
+                Event::Backlog {
+                    tenant,
+                    place,
+                    incarnation,
+                },
+            );
+        }
+    }
+
+    /// Applies some commands of a tenant's backlog.
+    pub(crate) fn run_backlog(&mut self, place: usize, incarnation: u64, tenant: TenantId) {
         let node = &mut self.nodes[place];
-        let (now, millis) = (self.now, node.clock(self.now));
+        let (id, now, millis) = (node.id, self.now, node.clock(self.now));
         let Some(process) = node
             .process
             .as_mut()
@@ -107,18 +122,38 @@ impl World {
         };
         if node.busy_until > now {
             let delay = (node.busy_until - now).min(SECOND);
-            return self.schedule(delay, Event::LongApply { place, incarnation });
+            return self.schedule(
+                delay,
+                Event::Backlog {
+                    tenant,
+                    place,
+                    incarnation,
+                },
+            );
         }
-        process.set_clock(millis);
-        let Some(long) = &mut process.long else {
-            return;
-        };
-        long.work.run();
-        long.has_run = true;
-        self.truth().counters.long_applies += 1;
+        process.scheduled_backlogs.remove(&tenant);
+        let is_removed = process.replica.tenants.get(tenant).is_none();
+        for _ in 0..*self.random.pick(&[1, 3, 100]) {
+            let ran = process.replica.backlogs.run_next(
+                |id| id == tenant,
+                || Millis(millis),
+                |at, applied| {
+                    let mut truth = self.truth.lock();
+                    truth.counters.queued_commands += 1;
+                    truth.counters.queued_of_removed += u64::from(is_removed);
+                    if at.effect == 0 {
+                        truth.check_outcome(id, at.index, at.offset, &applied.outcome);
+                    }
+                },
+            );
+            match ran {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(error) => return self.failed(place, &error.to_string()),
+            }
+        }
         self.wake_hub(place);
-        let delay = self.random.around(LONG_APPLY / 4);
-        self.schedule(delay, Event::Run(place));
+        self.wake(place);
     }
 
     /// Processes one input of a member.
@@ -139,12 +174,6 @@ impl World {
                     if let Err(fault) = core.receive(from, bytes, done) {
                         self.refused(place, from, &fault.to_string());
                     }
-                }
-                Packet::Snapshot { .. } if core.is_machine_out() => {
-                    // A snapshot can be installed only after the current entry is applied.
-                    self.nodes[place]
-                        .inbox
-                        .push_back(Input::Packet { from, packet });
                 }
                 Packet::Snapshot { message, chunks } => {
                     let state = receive(
@@ -236,16 +265,14 @@ impl World {
     /// Checks invariants that must always hold for a member.
     fn look(&mut self, place: usize, process: &mut Process) {
         let id = self.nodes[place].id;
-        let applied = process.applied();
+        let applied = process.dispatched();
         let status = process.replica.core.status();
         let (term, leader) = (status.term(), status.leader());
         let mut truth = self.truth.lock();
         if leader != 0 {
             truth.leads(id, term, leader);
         }
-        // During a background apply, the core learns of the new state later.
-        let may_lag = process.long.is_some();
-        if status.applied() != applied && status.applied() > 1 && !may_lag {
+        if status.applied() != applied && status.applied() > 1 {
             let told = status.applied();
             truth.violated(|| format!("member {id} has applied {applied} and says {told}"));
         }
@@ -336,6 +363,41 @@ impl World {
         };
         process.renewals.insert(key, renewing);
     }
+}
+
+/// The results that need not wait for a backlog any more, as the server's handlers see them.
+fn after_backlogs(
+    process: &mut Process,
+    done: Completed<Replicated>,
+) -> Vec<(Ticket, Result<Done<Applied>, Failure>)> {
+    let mut ready = Vec::new();
+    for (ticket, result) in done {
+        match result {
+            Ok(Done::Applied(Dispatched::Applied(applied))) => {
+                ready.push((ticket, Ok(Done::Applied(applied))))
+            }
+            Ok(Done::Applied(Dispatched::Queued(later))) => {
+                process.delayed.push((ticket, Delayed::Command(later)))
+            }
+            Ok(Done::Readable) => match process.replica.backlogs.when_applied(&process.tenant) {
+                Some(later) => process.delayed.push((ticket, Delayed::Read(later))),
+                None => ready.push((ticket, Ok(Done::Readable))),
+            },
+            Err(failure) => ready.push((ticket, Err(failure))),
+        }
+    }
+    process.delayed.retain_mut(|(ticket, delayed)| {
+        let result = match delayed {
+            Delayed::Command(later) => later.try_recv().transpose().map(|applied| {
+                applied
+                    .map(Done::Applied)
+                    .map_err(|_| Failure::LeaderChanged)
+            }),
+            Delayed::Read(later) => (later.try_recv() != Ok(None)).then_some(Ok(Done::Readable)),
+        };
+        result.map(|result| ready.push((*ticket, result))).is_none()
+    });
+    ready
 }
 
 /// Writes the received snapshot into a new store next to the current one, and loads the state from

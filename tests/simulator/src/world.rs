@@ -9,6 +9,7 @@ use crate::random::Random;
 use crate::truth::Truth;
 use crate::watchers::Watcher;
 use holdfast_state::Member;
+use holdfast_storage::TenantId;
 use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -34,8 +35,9 @@ pub(crate) enum Event {
         place: usize,
         incarnation: u64,
     },
-    /// The background apply thread continues.
-    LongApply {
+    /// A thread applies a part of a tenant's backlog.
+    Backlog {
+        tenant: TenantId,
         place: usize,
         incarnation: u64,
     },
@@ -227,7 +229,11 @@ impl World {
             Event::Neighbour => self.neighbour(),
             Event::Hub { place, incarnation } => self.hub(place, incarnation),
             Event::Upkeep { place, incarnation } => self.upkeep(place, incarnation),
-            Event::LongApply { place, incarnation } => self.long_apply(place, incarnation),
+            Event::Backlog {
+                tenant,
+                place,
+                incarnation,
+            } => self.run_backlog(place, incarnation, tenant),
             Event::Fault => self.fault(),
             Event::Undo(undo) => self.undo(undo),
             Event::Admin => self.administrate(),
@@ -348,11 +354,7 @@ pub(crate) fn member(id: u64) -> Member {
 /// Encodes a command that the server itself proposes.
 pub(crate) fn server_command(command: &holdfast_state::Command) -> Vec<u8> {
     let mut out = Vec::new();
-    command.encode(
-        holdfast_storage::TenantId::DEFAULT,
-        &holdfast_auth::Caller::Server,
-        &mut out,
-    );
+    command.encode(TenantId::DEFAULT, &holdfast_auth::Caller::Server, &mut out);
     out
 }
 

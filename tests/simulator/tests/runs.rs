@@ -31,6 +31,8 @@ fn no_seed_violates_anything() {
         total.power_cuts,
         total.torn_tails,
         total.indexes_unloaded,
+        total.queued_commands,
+        total.backlogs_restored,
         total.forwards,
         total.linearizable_reads,
         total.watch_events,

@@ -83,7 +83,15 @@ async fn idle_tenants_are_unloaded_and_answer_as_before() {
     drop(watch);
     server.server.terminate();
     server.server.restart();
-    assert!(metric(&site, &server, "bytes").await <= INDEX_BYTES_MAX);
+    let is_loaded = async || {
+        let page = server
+            .page(Some(&site.client("root")), "/metrics")
+            .await
+            .unwrap();
+        let loading = sample(page.body(), "holdfast_apply_backlog_tenants")?;
+        (loading == 0.0 && metric(&site, &server, "bytes").await <= INDEX_BYTES_MAX).then_some(())
+    };
+    eventually(PATIENCE, "the indexes fit after the start", is_loaded).await;
     let last = owners.last().unwrap().raw(&server, "root").await;
     last.revoke(1).await.unwrap();
     assert_eq!(last.range(everything()).await.unwrap().count, LONG_KEYS);

@@ -272,7 +272,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                     // This member takes no part any more, so the others elect another leader.
                     self.status.leads.store(false, Ordering::Release);
                     self.status.leader.store(0, Ordering::Release);
-                    self.follow();
+                    self.machine.follow();
                     // If it leads again in this term, lease times must restart.
                     self.led_term = 0;
                 }
@@ -311,10 +311,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     /// Informs raft of a membership change that an entry made.
     pub(super) fn follow_members(&mut self) -> Result<(), String> {
-        let Some(machine) = &self.machine else {
-            return Err("the state machine is applying other entries".into());
-        };
-        let after = machine.members();
+        let after = self.machine.members();
         let changes = differences(&self.members, &after);
         match changes[..] {
             [] => return Ok(()),

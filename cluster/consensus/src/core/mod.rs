@@ -11,7 +11,6 @@ mod replaced_history;
 mod snapshot;
 mod start;
 
-pub use apply::LongApply;
 pub use log_cut::LogAllowance;
 pub(crate) use replaced_history::committed_term;
 pub use start::founding_voters;
@@ -97,14 +96,11 @@ const HURRIED_CAMPAIGNS: u8 = 3;
 /// One member of a raft group, driven by one thread at a time.
 pub struct Core<M: StateMachine, D: Disk> {
     node: RawNode<LogStorage<D>>,
-    /// `None` while another thread applies entries with it.
-    machine: Option<M>,
+    machine: M,
     admission: M::Admission,
     applying: Applying,
     /// The membership has changed since raft was last informed of applied entries.
     members_changed: bool,
-    /// This member lost its leadership while the state machine was out.
-    must_follow: bool,
     members: Members,
     proposals: Proposals,
     waiters: Waiters,
@@ -240,10 +236,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             reads: Reads::new(options.member, options.incarnation),
             node,
             admission: machine.admission(),
-            machine: Some(machine),
+            machine,
             applying: Applying::new(applied_index),
             members_changed: false,
-            must_follow: false,
             members,
             prepared: None,
             transfers: Transfers::default(),
@@ -283,9 +278,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         &self.status
     }
 
-    /// The state machine, unless it is out; see [`Core::take_long_apply`].
-    pub fn machine(&mut self) -> Option<&mut M> {
-        self.machine.as_mut()
+    /// The state machine.
+    pub fn machine(&mut self) -> &mut M {
+        &mut self.machine
     }
 
     /// What this leader knows of the other members and of itself. Empty on any other member.
@@ -464,16 +459,15 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let is_leader = raft.state == StateRole::Leader;
         if is_leader
             && self.led_term != raft.term
-            && let Some(machine) = &mut self.machine
             // An entry of the leader's own term follows everything that was committed before.
             && raft.apply_to_current_term()
         {
             self.led_term = raft.term;
-            machine.lead();
+            self.machine.lead();
         }
         let leads = is_leader && self.led_term == raft.term;
         if !leads && status.leads() {
-            self.follow();
+            self.machine.follow();
         }
         let status = &self.status;
         status.leads.store(leads, Ordering::Release);

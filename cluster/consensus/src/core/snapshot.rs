@@ -60,8 +60,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Accepts a completely received snapshot with its message, and returns whether it will be
-    /// installed. Otherwise it is dropped. This also happens while the state machine is out
-    /// ([`Core::is_machine_out`]), so the caller should wait for that.
+    /// installed. Otherwise it is dropped.
     ///
     /// # Errors
     /// [`MessageFault`]: the message is invalid, or the snapshot does not match it.
@@ -97,7 +96,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // The snapshot is old, or this member has those entries by now.
             return Ok(false);
         }
-        if self.is_machine_out() {
+        if !self.machine.can_install(&incoming) {
             return Ok(false);
         }
         let before = self.incoming.replace((position, incoming));
@@ -137,11 +136,18 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if self.prepared.is_some() || raft.state != StateRole::Leader {
             return Ok(());
         }
-        let Some(machine) = &mut self.machine else {
-            // Raft asks again.
-            return Ok(());
+        let machine = &mut self.machine;
+        // Otherwise the member may have applied that entry. Raft asks again.
+        let can_use = |to: u64| {
+            let next = raft.prs().get(to).map(|progress| progress.next_idx);
+            machine
+                .unfinished_index()
+                .is_none_or(|index| next <= Some(index))
         };
-        let Some(to) = by.into_iter().find(|to| self.members.contains(*to)) else {
+        let Some(to) = by
+            .into_iter()
+            .find(|to| self.members.contains(*to) && can_use(*to))
+        else {
             return Ok(());
         };
         let index = self.applying.applied();
@@ -183,12 +189,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let Some((_, incoming)) = self.incoming.take_if(|(at, _)| *at == position) else {
             return Err(snapshot_fault(position, "its content is missing".into()));
         };
-        let Some(machine) = &mut self.machine else {
-            return Err(snapshot_fault(
-                position,
-                "the state machine is applying entries".into(),
-            ));
-        };
+        let machine = &mut self.machine;
         machine
             .install(position, incoming)
             .map_err(|reason| snapshot_fault(position, reason))?;

@@ -87,15 +87,15 @@ impl Member {
     }
 
     fn applied(&mut self) -> Vec<(LogPosition, Bytes)> {
-        self.core.machine().unwrap().state.lock().entries.clone()
+        self.core.machine().state.lock().entries.clone()
     }
 
     fn commands(&mut self) -> Vec<u32> {
-        self.core.machine().unwrap().state.lock().numbers()
+        self.core.machine().state.lock().numbers()
     }
 
     fn position(&mut self) -> LogPosition {
-        self.core.machine().unwrap().state.lock().position()
+        self.core.machine().state.lock().position()
     }
 
     fn completed(&self) -> Vec<u32> {
@@ -133,7 +133,7 @@ fn outcomes_reach_their_tickets_in_order() {
     assert_eq!(member.commands(), (0..6).collect::<Vec<_>>());
     assert_eq!(member.status().applied(), last);
     assert_eq!(member.status().committed(), last);
-    assert_eq!(member.core.machine().unwrap().led, 1);
+    assert_eq!(member.core.machine().led, 1);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_restart_replays_exactly_what_the_state_lacks() {
         assert!(replayed.last().unwrap().1.is_empty());
         assert!(again.done.is_empty(), "replayed commands have no tickets");
         assert!(again.status().leads_alone());
-        assert_eq!(again.core.machine().unwrap().led, 1);
+        assert_eq!(again.core.machine().led, 1);
         again.write(1000..1001);
         assert_eq!(again.completed(), [1000]);
     }
@@ -494,31 +494,27 @@ fn more_than_may_wait_uncommitted_is_refused_at_once() {
 }
 
 #[test]
-fn what_takes_long_is_applied_beside_the_core_which_goes_on() {
+fn entries_wait_in_the_log_for_the_state_machine_and_the_core_goes_on() {
     let mut member = fresh(&MemDisk::new());
     member.write(0..1);
     member.done.clear();
     member.write([1, LONG].into_iter());
     member.write(2..3);
     assert_eq!(member.completed(), [0; 0], "nothing overtakes it");
-    let mut long = member.core.take_long_apply().unwrap().unwrap();
-    assert!(member.core.machine().is_none());
 
     // The log accepts more entries meanwhile, and a read waits.
     member.write(3..5);
     member.core.read(vec![ticket(9)]);
     member.core.tick(&mut member.done);
     member.advance().unwrap();
-    assert!(member.core.take_long_apply().unwrap().is_none());
+    assert!(!member.core.has_entries_to_apply());
     assert!(member.status().committed() > member.status().applied());
     assert!(member.done.is_empty(), "{:?}", member.done);
 
-    long.run();
-    assert!(member.done.is_empty());
-    member
-        .core
-        .finish_long_apply(long, &mut member.done)
-        .unwrap();
+    member.core.machine().takes_long = true;
+    member.advance().unwrap();
+    assert_eq!(member.completed(), [1, LONG], "ticks come first");
+    assert!(member.core.has_entries_to_apply());
     member.advance().unwrap();
     assert_eq!(member.completed(), [1, LONG, 2, 3, 4]);
     assert_eq!(
@@ -534,14 +530,10 @@ fn a_process_that_ends_while_it_applies_applies_again() {
     let disk = MemDisk::new();
     let mut member = fresh(&disk);
     member.write([7, LONG].into_iter());
-    let long = member.core.take_long_apply().unwrap();
-    assert!(long.is_some());
-    drop((long, member));
+    drop(member);
     let mut again = fresh(&disk);
     again.advance().unwrap();
-    let mut long = again.core.take_long_apply().unwrap().unwrap();
-    long.run();
-    again.core.finish_long_apply(long, &mut again.done).unwrap();
+    again.core.machine().takes_long = true;
     again.advance().unwrap();
     assert_eq!(again.commands(), [7, LONG]);
 }

@@ -31,7 +31,6 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::TooManyOps
         | Refusal::RequestTooLarge
         | Refusal::TooManyReads { .. }
-        | Refusal::TooManyValues { .. }
         | Refusal::TooManyDeletes { .. }
         | Refusal::KeyTooLong { .. }
         | Refusal::ValuesTooLarge { .. }
@@ -49,7 +48,6 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::TooManyLeases
         | Refusal::LeaseShareUsed { .. }
         | Refusal::TooManyLeaseKeys { .. }
-        | Refusal::EntryKeepsTooMuch
         | Refusal::TooManyAlarms
         | Refusal::TooManyMembers => Code::ResourceExhausted,
         Refusal::Corrupt => Code::DataLoss,

@@ -136,7 +136,7 @@ impl Platform {
         };
         let registration = check.verify(id, &record, request)?;
         Ok(match applicant {
-            Applicant::Tenant => self.apply(id, &Command::SetClientCas(registration))?,
+            Applicant::Tenant => self.apply(id, &Command::SetClientCas(registration, u64::MAX))?,
             Applicant::Platform => self.change(TenantChange::Register {
                 uid: record.uid,
                 registration,
@@ -236,7 +236,6 @@ fn a_proof_is_for_one_registration_of_one_tenant() {
     platform
         .change(TenantChange::Delete {
             name: "a".to_owned(),
-            force: true,
             purged_at: 1,
         })
         .unwrap();

@@ -110,11 +110,8 @@ impl World {
             }
             (5 | 6, _) => (
                 "delete",
-                self.platform.change(TenantChange::Delete {
-                    name,
-                    force: true,
-                    purged_at: 1,
-                }),
+                self.platform
+                    .change(TenantChange::Delete { name, purged_at: 1 }),
             ),
             (7, _) => (
                 "undelete",

@@ -4,7 +4,7 @@
 //! Therefore only a window of request units is in flight, and other commands wait here, where
 //! accounts are served by weight: the algorithm SFQ(D) of Jin, Chase and Kaur (2004).
 //!
-//! A command keeps its place until it is applied. So when the store, the apply or a follower of the
+//! A command keeps its place until it is applied or queued. So when the store, the apply or a follower of the
 //! quorum falls behind, the window stays full, and the backlog grows here instead of in the log.
 
 use holdfast_shares::{FairQueue, Flow};

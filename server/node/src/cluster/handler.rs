@@ -202,7 +202,7 @@ impl PeerHandler for Handler {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
             let node = &self.node;
-            let readable = node.raft.linearizable().await;
+            let readable = node.linearizable(&tenant).await;
             readable.map_err(|error| unanswered(node, error))?;
             self.lead()?;
             let now = self.node.state.clock.now();

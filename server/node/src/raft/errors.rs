@@ -19,7 +19,11 @@ pub fn unanswered(node: &Node, error: ProposeError) -> Status {
             Status::unavailable(Failure::DiskFull.to_string())
         }
         ProposeError::Failure(failure) => failed(failure),
-        ProposeError::TimedOut => timed_out(node.timeout_cause()),
+        ProposeError::StoreFull => Status::new(
+            unanswered(node, ProposeError::Failure(Failure::DiskFull)).code(),
+            error.to_string(),
+        ),
+        ProposeError::TimedOut | ProposeError::Queued => timed_out(node.timeout_cause()),
         ProposeError::Refused(refusal) => refused(&refusal),
         ProposeError::TooLarge => too_large(),
         ProposeError::OverShare(over) => over_share(*over),

@@ -6,8 +6,10 @@
 //! that their responses are sent in few writes.
 
 use crate::admission::log_window::Place;
+use futures::channel::oneshot;
 use holdfast_consensus::{Completions, Done, Failure, Ticket};
-use holdfast_replica::Applied;
+use holdfast_state::Applied;
+use holdfast_state::Dispatched;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::pin::Pin;
@@ -16,7 +18,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 /// The result of a command or read, or why it failed.
-pub type Completion = Result<Done<Applied>, Failure>;
+pub type Completion = Result<Done<Dispatched>, Failure>;
 
 enum State {
     Free,
@@ -90,6 +92,8 @@ impl Mailbox {
         let expected = Expected {
             mailbox: self.clone(),
             ticket,
+            waits_for_backlog: true,
+            queued: None,
         };
         (ticket, expected)
     }
@@ -228,18 +232,40 @@ impl Future for WakeTask {
 pub struct Expected {
     mailbox: Arc<Mailbox>,
     ticket: Ticket,
+    waits_for_backlog: bool,
+    /// Set while the command is in its tenant's backlog. The slot then only has its timeout.
+    queued: Option<oneshot::Receiver<Applied>>,
 }
 
 impl Future for Expected {
     type Output = Option<Completion>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut inner = self.mailbox.inner.lock();
-        let slot = &mut inner.slots[self.ticket.slot as usize];
-        if slot.turn != self.ticket.turn {
+        let Expected {
+            mailbox,
+            ticket,
+            waits_for_backlog,
+            queued,
+        } = self.get_mut();
+        let mut inner = mailbox.inner.lock();
+        let slot = &mut inner.slots[ticket.slot as usize];
+        if let Some(Poll::Ready(applied)) =
+            queued.as_mut().map(|queued| Pin::new(queued).poll(context))
+        {
+            slot.state = State::Free;
+            // As for other commands whose result a snapshot has skipped.
+            let applied = applied.map_err(|_| Failure::LeaderChanged);
+            return Poll::Ready(Some(applied.map(Dispatched::Applied).map(Done::Applied)));
+        }
+        if slot.turn != ticket.turn {
             return Poll::Ready(None);
         }
         match std::mem::replace(&mut slot.state, State::Free) {
+            State::Done(Ok(Done::Applied(Dispatched::Queued(receiver)))) if *waits_for_backlog => {
+                (*queued, slot.state) = (Some(receiver), State::Waiting(None));
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
             State::Done(completion) => Poll::Ready(Some(completion)),
             State::Waiting(waker) => {
                 let waker = match waker {
@@ -271,6 +297,12 @@ impl Drop for Expected {
 }
 
 impl Expected {
+    /// Makes it resolve as soon as the command is queued, for tasks that serve all tenants.
+    pub(crate) fn or_queued(mut self) -> Expected {
+        self.waits_for_backlog = false;
+        self
+    }
+
     /// Keeps a place in the log's window until the command is done. Call this before it is submitted.
     pub(crate) fn hold(&self, place: Place) {
         self.mailbox.inner.lock().slots[self.ticket.slot as usize].place = Some(place);
@@ -360,7 +392,7 @@ impl Mailboxes {
     }
 }
 
-impl Completions<Applied> for Mailboxes {
+impl Completions<Dispatched> for Mailboxes {
     fn is_awaited(&self, ticket: Ticket) -> bool {
         let Some(mailbox) = self.all.get(ticket.mailbox as usize) else {
             return true;

@@ -61,7 +61,7 @@ impl Raft {
         }
     }
 
-    /// Waits until a read of the applied state is linearizable. For tasks outside of workers.
+    /// Waits until a read of the platform's state is linearizable. For tasks outside of workers.
     pub async fn linearizable(&self) -> Result<(), ProposeError> {
         if self.status.leads_alone() {
             return Ok(());
@@ -106,7 +106,8 @@ impl Raft {
         applied(expected.await)
     }
 
-    /// Like [`Raft::propose_in_term`], for several commands in one entry. Returns their results.
+    /// Like [`Raft::propose_in_term`], for several commands in one entry. Returns their results,
+    /// which may be [`ProposeError::Queued`].
     pub async fn propose_all_in_term(
         &self,
         term: u64,
@@ -125,7 +126,7 @@ impl Raft {
             .map_err(ProposeError::Failure)?;
         let mut results = Vec::with_capacity(pending.len());
         for expected in pending {
-            results.push(applied(expected.await));
+            results.push(applied(expected.or_queued().await));
         }
         Ok(results)
     }

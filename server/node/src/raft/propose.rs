@@ -3,7 +3,7 @@
 use super::mailbox::Completion;
 use holdfast_consensus::{Done, Failure};
 use holdfast_shares::OverShare;
-use holdfast_state::{Answer, Refusal};
+use holdfast_state::{Answer, Dispatched, Refusal};
 
 /// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]
@@ -14,6 +14,14 @@ pub enum ProposeError {
     /// There was no result in time; it may still be applied.
     #[error("request timed out")]
     TimedOut,
+    /// It is committed, and its proposer does not wait for the tenant's backlog.
+    #[error("the command is queued")]
+    Queued,
+    /// The store's disk is full, and no more rows can wait in memory.
+    #[error(
+        "etcdserver: no space left on the store's disk: only compactions and the removal of tenants are accepted"
+    )]
+    StoreFull,
     /// The state machine refused it.
     #[error(transparent)]
     Refused(Refusal),
@@ -41,14 +49,20 @@ impl ProposeError {
     /// Whether the proposal was not accepted, was lost or timed out. A refusal by the state machine
     /// does not count as a failure.
     pub fn is_failure(&self) -> bool {
-        matches!(self, ProposeError::Failure(_) | ProposeError::TimedOut)
+        matches!(
+            self,
+            ProposeError::Failure(_) | ProposeError::TimedOut | ProposeError::StoreFull
+        )
     }
 }
 
 /// Converts the result of a command.
 pub fn applied(completion: Option<Completion>) -> Result<Answer, ProposeError> {
     match completion {
-        Some(Ok(Done::Applied(applied))) => applied.outcome.map_err(ProposeError::Refused),
+        Some(Ok(Done::Applied(Dispatched::Applied(applied)))) => {
+            applied.outcome.map_err(ProposeError::Refused)
+        }
+        Some(Ok(Done::Applied(Dispatched::Queued(_)))) => Err(ProposeError::Queued),
         Some(Err(failure)) => Err(ProposeError::Failure(failure)),
         // A command's slot never gets the result of a read.
         Some(Ok(Done::Readable)) | None => Err(ProposeError::TimedOut),

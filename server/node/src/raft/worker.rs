@@ -9,9 +9,11 @@ use crate::store::write_pace::write_pause;
 use crate::{Node, request_timeout};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
-use holdfast_consensus::{Done, Failure, Submission, Ticket};
+use holdfast_consensus::{Done, ENTRY_BYTES, Failure, Submission, Ticket};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{Answer, Command, Refusal, Tenant, TenantChange, TenantError, WriteCost};
+use holdfast_state::{
+    Answer, Command, Dispatched, Refusal, Tenant, TenantChange, TenantError, WriteCost,
+};
 use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -53,6 +55,12 @@ struct Proposal {
     kept: Option<Charge>,
 }
 
+/// What a command waits for before the log.
+enum Wait {
+    Backlog,
+    Window(oneshot::Receiver<Place>),
+}
+
 impl Proposal {
     /// Estimates the command's cost from the current state.
     fn new(
@@ -74,7 +82,15 @@ impl Proposal {
         })
     }
 
-    fn try_enter(&self, node: &Node, account: &Account) -> Result<Place, oneshot::Receiver<Place>> {
+    fn is_admitted(&self, node: &Node, tenant: &Tenant) -> bool {
+        node.state.backlogs.admits(tenant, self.cost.may_be_long)
+            || self.command.request().is_of_group()
+    }
+
+    fn try_enter(&self, node: &Node, tenant: &Tenant, account: &Account) -> Result<Place, Wait> {
+        if !self.is_admitted(node, tenant) {
+            return Err(Wait::Backlog);
+        }
         let lane = match self.command.request() {
             Command::Put(_)
             | Command::DeleteRange(_)
@@ -93,6 +109,7 @@ impl Proposal {
         node.admission
             .log_window
             .try_enter(account.flow(), units, lane)
+            .map_err(Wait::Window)
     }
 }
 
@@ -113,7 +130,6 @@ impl Gathered {
     fn add(
         &mut self,
         most: usize,
-        kept: u64,
         encode: impl FnOnce(&mut Vec<u8>),
         ticket: impl FnOnce() -> Ticket,
     ) -> bool {
@@ -124,7 +140,7 @@ impl Gathered {
             self.last.data.truncate(before);
             return false;
         }
-        if before > 0 && !self.last.has_room(0, kept) {
+        if before > 0 && self.last.data.len() > ENTRY_BYTES {
             let next = Submission {
                 data: self.last.data.split_off(before),
                 ..Submission::default()
@@ -132,7 +148,6 @@ impl Gathered {
             self.full.push(std::mem::replace(&mut self.last, next));
         }
         self.last.tickets.push(ticket());
-        self.last.extra_bytes += kept;
         self.bytes += length;
         true
     }
@@ -193,7 +208,7 @@ impl Worker {
             .map_err(Refusal::from)?;
         let begun = Instant::now();
         let proposal = Proposal::new(&self.node, tenant, account, command)?;
-        let result = match proposal.try_enter(&self.node, account) {
+        let result = match proposal.try_enter(&self.node, tenant, account) {
             Ok(place) => {
                 self.commit(tenant, account, proposal, place, permit, begun)
                     .await
@@ -216,34 +231,43 @@ impl Worker {
         result
     }
 
-    /// Waits in the window's queue, at most until the request timeout after `begun`.
+    /// Waits for the tenant's backlog and the window, at most until the request timeout after `begun`.
     async fn wait_for_place(
         &self,
         tenant: &Tenant,
         account: &Arc<Account>,
         mut proposal: Proposal,
-        mut queued: oneshot::Receiver<Place>,
+        mut queued: Wait,
         begun: Instant,
     ) -> Result<(Proposal, Place), ProposeError> {
         let deadline = begun + request_timeout(&self.node.config);
         loop {
-            let Ok(Ok(place)) = tokio::time::timeout_at(deadline.into(), queued).await else {
-                return Err(ProposeError::TimedOut);
+            let place = async {
+                match queued {
+                    Wait::Backlog => self.node.until_applied(tenant).await.map(|()| None),
+                    Wait::Window(place) => {
+                        place.await.map(Some).map_err(|_| ProposeError::TimedOut)
+                    }
+                }
             };
+            let place = tokio::time::timeout_at(deadline.into(), place).await;
+            let place = place.map_err(|_| ProposeError::TimedOut)??;
             // Earlier commands may have filled a range that was empty when this one was estimated.
             let placed_units = proposal.cost.units();
             drop(proposal.kept);
             proposal = Proposal::new(&self.node, tenant, account, proposal.command)?;
             if proposal.cost.units() > placed_units {
-                let (caller, command) = (proposal.command.caller(), proposal.command.request());
-                let (tenants, settings) = (&self.node.state.tenants, self.node.settings());
-                tenants.check_apply_limits(tenant, caller, command, settings.max_deleted_keys)?;
+                tenant.check_apply_limits(
+                    proposal.command.request(),
+                    self.node.settings().max_deleted_keys,
+                )?;
             }
-            if proposal.cost.units() / 2 <= placed_units {
+            let still_fits = proposal.cost.units() / 2 <= placed_units
+                && proposal.is_admitted(&self.node, tenant);
+            if let Some(place) = place.filter(|_| still_fits) {
                 return Ok((proposal, place));
             }
-            drop(place);
-            match proposal.try_enter(&self.node, account) {
+            match proposal.try_enter(&self.node, tenant, account) {
                 Ok(place) => return Ok((proposal, place)),
                 Err(again) => queued = again,
             }
@@ -266,11 +290,11 @@ impl Worker {
     ) -> Result<(Answer, P), ProposeError> {
         account.spend(cost.units());
         let (caller, request) = (command.caller(), command.request());
-        let expected = self.submit(tenant, caller, request, cost.kept_bytes, Some(place), begun)?;
+        let expected = self.submit(tenant, caller, request, Some(place), begun)?;
         enter_log(&self.node.raft.activity, self.idle_phase());
         let (completion, (permit, _)) = expected.with((permit, kept)).await;
         leave_log(&self.node.raft.activity);
-        if let Some(Ok(Done::Applied(applied))) = &completion
+        if let Some(Ok(Done::Applied(Dispatched::Applied(applied)))) = &completion
             && let excess @ 1.. = cost.excess_units(applied.cost)
         {
             account.spend(excess);
@@ -293,26 +317,43 @@ impl Worker {
         }
     }
 
-    /// Commits a command of the server itself: lease expiry, checkpoints, alarms and
-    /// auto-compaction.
+    /// Commits a command of the server itself.
     pub async fn propose_internal(
         &self,
         tenant: &Tenant,
         command: &Command,
     ) -> Result<Answer, ProposeError> {
-        let expected = self.submit(tenant, &Caller::Server, command, 0, None, Instant::now())?;
+        let expected = self.submit(tenant, &Caller::Server, command, None, Instant::now())?;
         let result = applied(expected.await);
         self.node.raft.count_failed(&result);
         result
     }
 
-    /// Adds a command to the batch. It keeps values of `kept_bytes`, and has waited since `begun`.
+    /// Like [`Worker::propose_internal`], for a task that serves all tenants and must wait for none.
+    /// A command that is queued counts as a success.
+    pub async fn dispatch_internal(
+        &self,
+        tenant: &Tenant,
+        command: &Command,
+    ) -> Result<(), ProposeError> {
+        if tenant.lag.is_full() {
+            return Err(ProposeError::Failure(Failure::Overloaded));
+        }
+        let expected = self.submit(tenant, &Caller::Server, command, None, Instant::now())?;
+        let result = applied(expected.or_queued().await).map(drop);
+        self.node.raft.count_failed(&result);
+        match result {
+            Err(ProposeError::Queued) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Adds a command to the batch. It has waited since `begun`.
     fn submit(
         &self,
         tenant: &Tenant,
         caller: &Caller,
         command: &Command,
-        kept_bytes: u64,
         place: Option<Place>,
         begun: Instant,
     ) -> Result<Expected, ProposeError> {
@@ -324,7 +365,7 @@ impl Worker {
                 | Command::Tenant(TenantChange::Delete { .. } | TenantChange::Purge { .. })
         );
         if !frees_space && self.node.store.takes_no_more() {
-            return Err(ProposeError::Failure(Failure::DiskFull));
+            return Err(ProposeError::StoreFull);
         }
         let expected = {
             let mut gathered = self.gathered.lock();
@@ -342,16 +383,21 @@ impl Worker {
                 expected = Some(waiting);
                 ticket
             };
-            gathered.add(most, kept_bytes, encode, ticket);
+            gathered.add(most, encode, ticket);
             expected.ok_or(ProposeError::TooLarge)?
         };
         self.flush.notify_one();
         Ok(expected)
     }
 
-    /// Waits until a read of the applied state is linearizable. A single member needs no wait. One
-    /// ReadIndex round serves all waiting reads.
-    pub async fn linearizable(&self) -> Result<(), ProposeError> {
+    /// Waits until a read of this tenant, or of the platform's state, is linearizable.
+    pub async fn linearizable(&self, tenant: &Tenant) -> Result<(), ProposeError> {
+        self.read_index().await?;
+        self.node.until_applied(tenant).await
+    }
+
+    /// A single member needs no wait. One ReadIndex round serves all waiting reads.
+    async fn read_index(&self) -> Result<(), ProposeError> {
         if self.node.raft.status.leads_alone() {
             return Ok(());
         }
@@ -432,11 +478,32 @@ impl Worker {
     }
 }
 
-/// Maximum size of a command. The server's own do not depend on the tenant's limit.
+impl Node {
+    /// Like [`Worker::linearizable`], for tasks outside of workers.
+    pub async fn linearizable(&self, tenant: &Tenant) -> Result<(), ProposeError> {
+        self.raft.linearizable().await?;
+        self.until_applied(tenant).await
+    }
+
+    /// Waits for the tenant's present backlog, at most for the request timeout.
+    pub async fn until_applied(&self, tenant: &Tenant) -> Result<(), ProposeError> {
+        let Some(applied) = self.state.backlogs.when_applied(tenant) else {
+            return Ok(());
+        };
+        // Boxed, because few calls get here.
+        let applied = Box::pin(tokio::time::timeout(self.request_timeout(), applied));
+        during(Phase::Apply, applied)
+            .await
+            .map(drop)
+            .map_err(|_| ProposeError::TimedOut)
+    }
+}
+
+/// Maximum size of a command. The server's own and imports do not depend on the tenant's limit.
 fn command_bytes_max(node: &Node, tenant: &Tenant, caller: &Caller, command: &Command) -> usize {
     match command {
         _ if *caller == Caller::Server => node.config.max_request_bytes,
-        Command::Import(_) => node.request_bytes_max(tenant) + IMPORT_OVERHEAD_BYTES,
+        Command::Import(_) => node.config.max_request_bytes + IMPORT_OVERHEAD_BYTES,
         _ => node.request_bytes_max(tenant),
     }
 }

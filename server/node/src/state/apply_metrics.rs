@@ -1,7 +1,7 @@
 //! Counters and durations of applied commands, by kind of operation.
 
 use holdfast_metrics::{Histogram, IntCounter, Registry, doubling};
-use holdfast_state::{Answer, Outcome, StepAnswer};
+use holdfast_state::{Answer, Applied, StepAnswer};
 use std::time::Duration;
 
 pub(super) struct Applies {
@@ -81,11 +81,15 @@ impl Applies {
     }
 
     /// Counts the commands of a Raft entry and returns how many ranges they read.
-    pub(super) fn count(&self, duration: Duration, outcomes: &[Outcome]) -> u64 {
-        let share = duration.as_secs_f64() / outcomes.len().max(1) as f64;
+    pub(super) fn count<'a>(
+        &self,
+        duration: Duration,
+        outcomes: impl Iterator<Item = &'a Applied> + Clone,
+    ) -> u64 {
+        let share = duration.as_secs_f64() / outcomes.clone().count().max(1) as f64;
         let mut sum = Operations::default();
         let mut txns = 0;
-        for outcome in outcomes {
+        for Applied { outcome, .. } in outcomes {
             let histogram = match outcome.as_ref().map(Answer::so_far) {
                 Err(_) => &self.durations.refused,
                 Ok(Answer::Put(_)) => {

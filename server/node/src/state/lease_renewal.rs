@@ -7,7 +7,11 @@ use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_replica::{Renewal, RenewalError};
 use holdfast_state::Tenant;
+use holdfast_storage::lease::Millis;
 use tonic::Status;
+
+/// A client schedules its next renewal from the response. So after a longer wait, the time restarts.
+const LATE_ANSWER: Millis = Millis(100);
 
 /// Renews leases as the leader. Returns the remaining TTL of each in seconds; 0 if the lease does
 /// not exist.
@@ -22,13 +26,14 @@ pub async fn renew_leases(
     leases: &[i64],
 ) -> Result<Vec<i64>, Status> {
     let readable = async || {
-        let readable = node.raft.linearizable().await;
+        let readable = node.linearizable(tenant).await;
         readable.map_err(|error| errors::unanswered(node, error))?;
         let checked = tenant.check_authoritative();
         checked.map_err(|error| status::refused(&error.into()))
     };
     readable().await?;
     let now = || node.state.clock.now();
+    let renewed_at = now();
     let mut renewal =
         Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(not_renewed)?;
     if let Some(command) = renewal.record() {
@@ -44,7 +49,14 @@ pub async fn renew_leases(
             .await;
     }
     readable().await?;
-    renewal.finish(&node.raft.status).map_err(not_renewed)
+    let ttls = renewal.finish(&node.raft.status).map_err(not_renewed)?;
+    if now().since(renewed_at) > LATE_ANSWER {
+        for (id, _) in leases.iter().zip(&ttls).filter(|(_, ttl)| **ttl > 0) {
+            // The renewal above is valid without this one.
+            let _ = tenant.renew_lease(*id, now());
+        }
+    }
+    Ok(ttls)
 }
 
 fn not_renewed(error: RenewalError) -> Status {

@@ -2,7 +2,7 @@
 
 use super::apply_metrics::Applies;
 use holdfast_metrics::{Histogram, IntCounter, IntGauge, Registry, doubling};
-use holdfast_state::Outcome;
+use holdfast_state::Applied;
 use std::time::Duration;
 
 /// Counts applied commands, reads, watch events and leases.
@@ -25,7 +25,7 @@ impl StateMetrics {
             applies: Applies::new(r),
             slow_applies: r.counter(
                 "etcd_server_slow_apply_total",
-                "Raft entries that took longer than --warning-apply-duration to apply.",
+                "Raft entries and queued commands that took longer than --warning-apply-duration to apply.",
             ),
             installing: r.gauge(
                 "etcd_server_snapshot_apply_in_progress_total",
@@ -59,8 +59,12 @@ impl StateMetrics {
         }
     }
 
-    /// Counts a Raft entry that was applied with these outcomes.
-    pub fn applied(&self, duration: Duration, outcomes: &[Outcome]) {
+    /// Counts commands that were applied together.
+    pub fn applied<'a>(
+        &self,
+        duration: Duration,
+        outcomes: impl Iterator<Item = &'a Applied> + Clone,
+    ) {
         let ranges = self.applies.count(duration, outcomes);
         if ranges > 0 {
             self.ranges.inc_by(ranges);

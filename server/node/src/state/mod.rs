@@ -8,18 +8,25 @@ pub mod metrics;
 pub mod observer;
 
 use clock::Clock;
-use holdfast_state::{Tenant, Tenants};
+use holdfast_state::{Backlogs, Machine, Tenant, Tenants};
 use holdfast_storage::TenantId;
 use lease_expiry::LeaseExpiry;
 use metrics::StateMetrics;
 use observer::StateObserver;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// The replicated state, as request handlers read and follow it.
 pub struct State {
     /// All tenants, and the membership.
     pub tenants: Arc<Tenants>,
+    /// The commands that wait for the apply threads.
+    pub backlogs: Arc<Backlogs>,
+    /// For those threads, which each clone it.
+    pub observer: StateObserver,
+    /// The last entry when this member began to serve.
+    pub replayed_index: AtomicU64,
     /// The tenant of callers that belong to no other.
     pub default_tenant: Arc<Tenant>,
     /// The clock for leases.
@@ -39,8 +46,12 @@ pub struct State {
 
 impl State {
     /// The state whose changes `observer` reports. `None` if the tenant `default` is missing.
-    pub fn new(tenants: Arc<Tenants>, observer: &StateObserver) -> Option<State> {
+    pub fn new(machine: &Machine, observer: &StateObserver) -> Option<State> {
+        let tenants = machine.tenants().clone();
         Some(State {
+            backlogs: machine.backlogs().clone(),
+            observer: observer.clone(),
+            replayed_index: AtomicU64::new(0),
             default_tenant: tenants.get(TenantId::DEFAULT)?,
             tenants,
             clock: observer.clock,
@@ -50,6 +61,15 @@ impl State {
             tenants_known: watch::Sender::new(0),
             metrics: observer.metrics.clone(),
         })
+    }
+
+    /// Whether a tenant may be older than before this member's start, or is not loaded yet.
+    pub fn is_starting(&self, tenant: &Tenant) -> bool {
+        tenant.lag.has_backlog()
+            && (tenant.is_loading()
+                || tenant
+                    .lag
+                    .is_before(self.replayed_index.load(Ordering::Relaxed)))
     }
 
     /// Waits until this member's listeners accept the clients of all tenants that it has applied.

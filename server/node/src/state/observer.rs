@@ -5,7 +5,7 @@ use super::metrics::StateMetrics;
 use crate::store::compaction::Compaction;
 use bytes::Bytes;
 use holdfast_replica::Observer;
-use holdfast_state::{Machine, Membership, Outcome};
+use holdfast_state::{Applied, Dispatched, Machine, Membership, Tenants};
 use holdfast_storage::LogPosition;
 use holdfast_storage::lease::Millis;
 use holdfast_traces::Activity;
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Called for each applied entry and each installed snapshot.
+#[derive(Clone)]
 pub struct StateObserver {
     /// The clock for leases.
     pub clock: Clock,
@@ -40,22 +41,26 @@ pub struct StateObserver {
 }
 
 impl StateObserver {
+    /// Counts a queued command that was applied. Returns whether it was slow.
+    pub fn applied_queued(&self, applied: &Applied, took: Duration) -> bool {
+        self.metrics.applied(took, std::iter::once(applied));
+        if took > self.slow_apply {
+            self.metrics.slow_apply();
+        }
+        took > self.slow_apply
+    }
+
     /// Sends notifications about what has changed.
-    fn tell(&mut self, machine: &Machine) {
-        let tenants = machine.tenants();
-        let auth_changes = tenants.auth_changes();
-        self.auth_changes
-            .send_if_modified(|known| std::mem::replace(known, auth_changes) != auth_changes);
+    pub fn tell(&mut self, tenants: &Tenants) {
         let tenant_changes = tenants.registry().changes();
-        let have_tenants_changed = self
-            .tenant_changes
-            .send_if_modified(|known| std::mem::replace(known, tenant_changes) != tenant_changes);
+        let have_tenants_changed = raise(&self.tenant_changes, tenant_changes);
+        raise(&self.auth_changes, tenants.auth_changes());
         if have_tenants_changed {
             // One may have been removed, and its data with it.
             self.compaction.requested_for([]);
         }
-        let members = tenants.members();
         self.member_changes.send_if_modified(|known| {
+            let members = tenants.members();
             let is_new = !Arc::ptr_eq(known, &members);
             *known = members;
             is_new
@@ -65,6 +70,11 @@ impl StateObserver {
             self.compaction.requested_for(tenants.take_compacted());
         }
     }
+}
+
+/// Publishes a counter, unless another thread has published a later value.
+fn raise(counter: &watch::Sender<u64>, value: u64) -> bool {
+    counter.send_if_modified(|known| std::mem::replace(known, value.max(*known)) < value)
 }
 
 impl Observer for StateObserver {
@@ -82,12 +92,13 @@ impl Observer for StateObserver {
         machine: &Machine,
         position: LogPosition,
         _: &Bytes,
-        outcomes: &[Outcome],
+        outcomes: &[Dispatched],
     ) {
         let took = self.begun.elapsed();
         self.activity.apply.stop(self.begun + took);
-        self.metrics.applied(took, outcomes);
-        self.tell(machine);
+        self.metrics
+            .applied(took, outcomes.iter().filter_map(Dispatched::applied));
+        self.tell(machine.tenants());
         if took > self.slow_apply {
             self.metrics.slow_apply();
             tracing::warn!(
@@ -109,7 +120,7 @@ impl Observer for StateObserver {
         if !is_done {
             return;
         }
-        self.tell(machine);
+        self.tell(machine.tenants());
         // The snapshot may contain compacted rows that its sender had not deleted yet.
         self.compaction.requested();
         tracing::info!(

@@ -130,12 +130,19 @@ impl Store {
         }
     }
 
+    /// Whether queued commands must wait for the store. On a full disk they continue, because one
+    /// may be the compaction that frees space.
+    pub fn is_behind_backlogs(&self) -> bool {
+        self.tenants.store().staged_bytes() > STAGED_BYTES_MAX
+            && !self.condition.is_full.load(Ordering::Relaxed)
+    }
+
     /// Whether the store lags too far behind the applied or logged entries. Writes then wait for
     /// it.
     pub fn is_behind(&self) -> bool {
         let is_long =
             self.status.log_bytes() > self.condition.log_bytes_max.load(Ordering::Relaxed);
-        let is_staged = self.tenants.store().staged_bytes() > STAGED_BYTES_MAX;
+        let is_staged = self.tenants.store().staged_entry_bytes() > STAGED_BYTES_MAX;
         (is_long || is_staged) && !self.condition.is_full.load(Ordering::Relaxed)
     }
 }

@@ -7,9 +7,9 @@ use super::access::LeaseOf;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected;
-use crate::calls::reader::Reader;
+use crate::calls::reader::{Reader, Unread};
 use crate::calls::stream::{AnswerStream, stream_end};
-use crate::calls::work::Work;
+use crate::calls::work::{LONG_RANGE_BYTES, Work};
 use crate::calls::writer::Writer;
 use holdfast_auth::{Access, Caller, Denied, KeyRange};
 use holdfast_connections::answer_body::Reply;
@@ -156,13 +156,19 @@ impl<'a> LeaseService<'a> {
             let caller = authorized.caller();
             let (id, keys) = (wire.id, wire.keys);
             let work = match keys {
-                true => Work::of_names(self.tenant.lease_key_count(id)),
+                true => Work {
+                    keys: self.tenant.lease_key_count(id) as u64,
+                    bytes: self.tenant.lease_key_bytes(id),
+                },
                 false => Work::default(),
             };
-            let (here, share) = if work.is_long() {
-                let look = |connection: Arc<Connection>, _| {
+            let (here, share) = if work.is_long() || work.bytes > LONG_RANGE_BYTES {
+                let look = |connection: Arc<Connection>, most| {
                     let caller = caller.clone();
-                    move || Ok(LeaseService::new(&connection).lease_here(&caller, id, keys)?)
+                    move || match connection.tenant.lease_key_bytes(id) > most {
+                        true => Err(Unread::TooLong),
+                        false => Ok(LeaseService::new(&connection).lease_here(&caller, id, keys)?),
+                    }
                 };
                 let (here, share) = self.reader.read_long(work, look).await?;
                 (here, Some(share))
@@ -280,6 +286,9 @@ impl<'a> LeaseService<'a> {
     /// The keys attached to a lease, for the audit log. Too many are logged as all keys: the caller
     /// is not authorized yet and must not make the server collect a million keys.
     fn keys_of(&self, lease: i64) -> Vec<KeyRange> {
+        if self.tenant.lease_key_bytes(lease) > LONG_RANGE_BYTES {
+            return vec![KeyRange::All];
+        }
         match self.tenant.lease_keys(lease, TOLD_KEYS_MAX) {
             Some(keys) => {
                 let keys = keys.into_iter();

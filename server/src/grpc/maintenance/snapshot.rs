@@ -79,6 +79,7 @@ async fn send(
             "etcdserver: {NO_BACKUP_KEY}"
         )));
     }
+    until_applied(connection).await;
     let (place, writer) = (sender.place.clone(), connection.clone());
     let ((measured, layout), (pieces, mut received)) =
         (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
@@ -115,6 +116,26 @@ async fn send(
     node.store.metrics.snapshot_sent(begun.elapsed());
     tracing::info!(index, bytes = length, "sent database snapshot");
     Ok(())
+}
+
+/// Waits for queued commands, which another member may have acknowledged. But one tenant must not
+/// be able to prevent the backup of all.
+async fn until_applied(connection: &Connection) {
+    let node = connection.node();
+    let mut tenants = match connection.tenant.id {
+        TenantId::DEFAULT => node.state.tenants.all(),
+        _ => vec![connection.tenant.clone()],
+    };
+    tenants.retain(|tenant| tenant.lag.oldest_index().is_some());
+    let waits = tenants.iter().map(|tenant| node.until_applied(tenant));
+    for (applied, tenant) in futures::future::join_all(waits).await.iter().zip(&tenants) {
+        if applied.is_err() {
+            tracing::warn!(
+                tenant = &*tenant.name(),
+                "the snapshot lacks commands that this member has not applied yet"
+            );
+        }
+    }
 }
 
 /// The receiver of a snapshot.

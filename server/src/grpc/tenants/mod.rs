@@ -26,11 +26,14 @@ use holdfast_state::{
 use holdfast_storage::TenantId;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use tonic::{Request, Status};
 
 /// Tenants in one response.
 const PAGE: usize = 1_000;
+
+/// How long a list waits for tenants after a start.
+const USAGE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a deleted tenant can be restored by default: a day.
 const GRACE_SECS: u64 = 86_400;
 /// The longest grace period: ten years. A longer one is probably a wrong unit.
@@ -115,28 +118,38 @@ impl<'a> TenantsService<'a> {
             self.connection.linearizable().await?;
             call.authorize(LookAtTenants(RequiredRole::PlatformAdmin))
                 .await?;
-            let registry = self.state.tenants.registry();
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
-            if wire.name.is_empty() {
-                let limit = usize::try_from(wire.limit).ok().filter(|limit| *limit > 0);
-                let limit = limit.map_or(PAGE, |limit| limit.min(PAGE));
-                let mut rest = registry.after(&wire.after);
-                found.extend(
-                    rest.by_ref()
-                        .take(limit)
-                        .map(|(id, record)| (id, record.clone())),
-                );
-                more = rest.next().is_some();
-            } else if wire.name == DEFAULT_LIMITS {
-                found.push((TenantId(0), Arc::new(registry.default_limits_record())));
-            } else {
-                let (id, record) = registry
-                    .named(&wire.name)
-                    .ok_or_else(|| status::refused(&TenantError::NotFound.into()))?;
-                found.push((id, record.clone()));
+            {
+                let registry = self.state.tenants.registry();
+                if wire.name.is_empty() {
+                    let limit = usize::try_from(wire.limit).ok().filter(|limit| *limit > 0);
+                    let limit = limit.map_or(PAGE, |limit| limit.min(PAGE));
+                    let mut rest = registry.after(&wire.after);
+                    found.extend(
+                        rest.by_ref()
+                            .take(limit)
+                            .map(|(id, record)| (id, record.clone())),
+                    );
+                    more = rest.next().is_some();
+                } else if wire.name == DEFAULT_LIMITS {
+                    found.push((TenantId(0), Arc::new(registry.default_limits_record())));
+                } else {
+                    let (id, record) = registry
+                        .named(&wire.name)
+                        .ok_or_else(|| status::refused(&TenantError::NotFound.into()))?;
+                    found.push((id, record.clone()));
+                }
             }
-            drop(registry);
+            let starting = found
+                .iter()
+                .filter_map(|(id, _)| self.state.tenants.get(*id))
+                .filter(|tenant| self.state.is_starting(tenant));
+            let waits: Vec<_> = starting
+                .filter_map(|tenant| self.state.backlogs.when_applied(&tenant))
+                .collect();
+            // A slow tenant is listed without its usage.
+            let _ = tokio::time::timeout(USAGE_WAIT_MAX, futures::future::join_all(waits)).await;
             let tenants = found.iter().map(|(id, record)| self.shown(*id, record));
             Ok(pb::TenantListResponse {
                 tenants: tenants.collect(),
@@ -233,9 +246,11 @@ impl<'a> TenantsService<'a> {
                         ))
                     })?,
             };
+            if !wire.force {
+                self.check_empty(&wire.name).await?;
+            }
             let change = TenantChange::Delete {
                 name: wire.name,
-                force: wire.force,
                 purged_at: unix_now().saturating_add(grace),
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
@@ -322,6 +337,8 @@ impl<'a> TenantsService<'a> {
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
+            let authorized_at = self.connection.node().raft.status.applied();
+            self.until_applied(self.tenant).await?;
             let record = self.own_record()?;
             let request = RegistrationRequest {
                 applicant: Applicant::Tenant,
@@ -337,7 +354,7 @@ impl<'a> TenantsService<'a> {
             let verified = self
                 .registration_check()
                 .verify(self.tenant.id, &record, request);
-            let command = Command::SetClientCas(verified.map_err(refused)?);
+            let command = Command::SetClientCas(verified.map_err(refused)?, authorized_at);
             let tenant = Some(self.change_tenant(&call, command).await?);
             Ok(pb::TenantSetClientCasResponse { tenant })
         })
@@ -353,6 +370,28 @@ impl<'a> TenantsService<'a> {
                 Ok(self.shown(id, &record))
             }
             _ => Err(unexpected()),
+        }
+    }
+
+    async fn until_applied(&self, tenant: &Tenant) -> Result<(), Status> {
+        let applied = self.connection.node().until_applied(tenant).await;
+        applied.map_err(|error| self.connection.unanswered(error))
+    }
+
+    /// Refuses to delete a tenant with keys. No command of the platform may depend on them.
+    async fn check_empty(&self, name: &str) -> Result<(), Status> {
+        self.connection.linearizable().await?;
+        let in_use = |(id, record): (TenantId, &Arc<TenantRecord>)| {
+            (id != TenantId::DEFAULT && !record.is_deleted()).then_some(id)
+        };
+        let id = self.state.tenants.registry().named(name).and_then(in_use);
+        let Some(tenant) = id.and_then(|id| self.state.tenants.get(id)) else {
+            return Ok(());
+        };
+        self.until_applied(&tenant).await?;
+        match tenant.keys() {
+            0 => Ok(()),
+            _ => Err(refused(TenantError::NotEmpty)),
         }
     }
 
@@ -410,19 +449,21 @@ impl<'a> TenantsService<'a> {
             .iter()
             .flat_map(|tenant| health_report::conditions(self.connection.node(), tenant));
         let conditions = problems.map(|problem| problem.kind).collect();
-        let usage = tenant.map(|tenant| pb::TenantUsage {
-            keys: tenant.keys() as i64,
-            bytes: tenant.size_bytes() as i64,
-            revision: tenant.revision(),
-            leases: tenant.lease_count() as i64,
-            watch_streams: tenant.watch_stream_count() as i64,
-            users: tenant.auth().users().len() as i64,
-            connections: connections as i64,
-            requests: counts.all_requests() as i64,
-            received_bytes: counts.received_bytes as i64,
-            sent_bytes: counts.sent_bytes as i64,
-            units: self.admission.accounts.units_of(id) as i64,
-        });
+        let usage = tenant
+            .filter(|tenant| !tenant.is_loading())
+            .map(|tenant| pb::TenantUsage {
+                keys: tenant.keys() as i64,
+                bytes: tenant.size_bytes() as i64,
+                revision: tenant.revision(),
+                leases: tenant.lease_count() as i64,
+                watch_streams: tenant.watch_stream_count() as i64,
+                users: tenant.auth().users().len() as i64,
+                connections: connections as i64,
+                requests: counts.all_requests() as i64,
+                received_bytes: counts.received_bytes as i64,
+                sent_bytes: counts.sent_bytes as i64,
+                units: self.admission.accounts.units_of(id) as i64,
+            });
         let pems = record.client_cas.iter();
         let (uid, challenge) = match record.uid {
             TenantUid(0) => Default::default(),

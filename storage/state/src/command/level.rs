@@ -34,7 +34,7 @@ impl Command {
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
             | Command::Tenant(_)
-            | Command::SetClientCas(_)
+            | Command::SetClientCas(..)
             | Command::Import(_) => FIRST_LEVEL,
         }
     }

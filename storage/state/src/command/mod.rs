@@ -39,7 +39,6 @@ use members::{
     MemberKind, decode_add, decode_key, decode_publish, decode_update, encode_add, encode_publish,
     encode_urls,
 };
-use std::collections::BTreeSet;
 use tenants::{decode_registration, decode_tenant, encode_registration, encode_tenant};
 
 /// Deeper nesting is refused in requests and when decoding, because each level takes stack space.
@@ -156,7 +155,8 @@ pub enum Command {
     Tenant(TenantChange),
     /// Replace the CAs that sign this tenant's client certificates. Only its own administrators may
     /// do this, not those of the platform: whoever chooses the CA can act as any user.
-    SetClientCas(Registration),
+    /// The number is a log index: the caller was authorized with all commands up to there applied.
+    SetClientCas(Registration, u64),
     /// A step of filling the tenant with the keys of another etcd.
     Import(ImportStep),
 }
@@ -178,6 +178,18 @@ impl Command {
     /// Whether this affects the whole group, not only one tenant.
     pub fn is_of_group(&self) -> bool {
         self.is_of_members() || matches!(self, Command::Tenant(_))
+    }
+
+    /// Whether this changes state that no tenant owns. Such a command is never queued.
+    pub(crate) fn is_of_platform(&self) -> bool {
+        self.is_of_group()
+            || matches!(
+                self,
+                Command::EnableLeaseOwnership
+                    | Command::Verify(_)
+                    | Command::PublishTokenKey { .. }
+                    | Command::SetClientCas(..)
+            )
     }
 
     /// Whether this changes the membership.
@@ -206,7 +218,7 @@ impl RequiredAccess for Command {
             | Command::LeaseCheckpoint(_)
             | Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)
-            | Command::SetClientCas(_)
+            | Command::SetClientCas(..)
             | Command::Import(_) => RequiredRole::Admin,
             Command::EnableLeaseOwnership
             | Command::Verify(_)
@@ -246,9 +258,28 @@ impl RequiredAccess for Command {
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
             | Command::Tenant(_)
-            | Command::SetClientCas(_)
+            | Command::SetClientCas(..)
             | Command::Import(_) => {}
         }
+    }
+}
+
+/// How the commands of an entry connect the platform's state with that of tenants.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Dependencies {
+    /// It has a command of the platform that the users of `default` must permit.
+    pub(crate) reads_platform_users: bool,
+    pub(crate) changes_platform_users: bool,
+    pub(crate) changes_all_tenants: bool,
+}
+
+impl Dependencies {
+    /// Whether the entry's commands of this tenant must not be queued.
+    pub(crate) fn is_inline(self, tenant: TenantId) -> bool {
+        self.changes_all_tenants
+            || (tenant == TenantId::DEFAULT
+                && self.reads_platform_users
+                && self.changes_platform_users)
     }
 }
 
@@ -373,7 +404,10 @@ impl Command {
                 out.put_slice(key);
             }
             Command::Tenant(change) => encode_tenant(change, out),
-            Command::SetClientCas(cas) => encode_registration(cas, out),
+            Command::SetClientCas(cas, authorized_at) => {
+                encode_registration(cas, out);
+                unsigned(*authorized_at, out);
+            }
             Command::Import(step) => encode_import(step, out),
         }
         // Requests are limited far below 4 GiB on arrival (`max-request-bytes`), so the length
@@ -404,33 +438,29 @@ impl Command {
             Command::MemberPublish { .. } => MEMBER_PUBLISH,
             Command::MemberKey { .. } => MEMBER_KEY,
             Command::Tenant(_) => TENANT,
-            Command::SetClientCas(_) => SET_CLIENT_CAS,
+            Command::SetClientCas(..) => SET_CLIENT_CAS,
             Command::Import(_) => IMPORT,
         }
     }
 
-    /// The length of an entry's next command, if its kind affects only a few keys. The inner `None`
-    /// means that it must be decoded to know. The outer `None` means the end of the entry.
-    pub(crate) fn length_if_short(entry: &[u8]) -> Option<Option<usize>> {
-        let (length, body) = entry.split_first_chunk()?;
-        let length = u32::from_le_bytes(*length) as usize;
-        let kind = body.first()? & !WITH_CALLER;
-        let is_short =
-            !matches!(kind, DELETE_RANGE | TXN | LEASE_REVOKE | IMPORT) && length <= body.len();
-        Some(is_short.then_some(length + 4))
-    }
-
-    /// The tenants of an entry's commands, as far as it can be read.
-    pub(crate) fn tenants_of(mut entry: &[u8]) -> BTreeSet<TenantId> {
-        let mut tenants = BTreeSet::new();
-        while let Some((length, body)) = entry.split_first_chunk() {
-            if let Some(tenant) = body.get(1..5).and_then(|id| id.first_chunk()) {
-                tenants.insert(TenantId(u32::from_le_bytes(*tenant)));
+    /// Reads the kinds of an entry's commands, as far as it is valid.
+    pub(crate) fn dependencies(mut entry: &[u8]) -> Dependencies {
+        let mut found = Dependencies::default();
+        while let Some((length, body @ &[kind, a, b, c, d, ..])) = entry.split_first_chunk() {
+            let is_default = TenantId(u32::from_le_bytes([a, b, c, d])) == TenantId::DEFAULT;
+            match kind & !WITH_CALLER {
+                ENABLE_LEASE_OWNERSHIP => found.changes_all_tenants = true,
+                AUTH => found.changes_platform_users |= is_default,
+                MEMBER_ADD..=MEMBER_UPDATE | TENANT => {
+                    found.reads_platform_users |= is_default && kind & WITH_CALLER != 0
+                }
+                _ => {}
             }
-            let length = u32::from_le_bytes(*length) as usize;
-            entry = body.get(length..).unwrap_or_default();
+            entry = body
+                .get(u32::from_le_bytes(*length) as usize..)
+                .unwrap_or_default();
         }
-        tenants
+        found
     }
 
     /// The length of each command in an entry. Empty if the entry is invalid.
@@ -519,7 +549,9 @@ impl Command {
             ENABLE_LEASE_OWNERSHIP => Command::EnableLeaseOwnership,
             VERIFY => Command::Verify(take_tenant(body_ref)?..=take_tenant(body_ref)?),
             TENANT => Command::Tenant(decode_tenant(body_ref)?),
-            SET_CLIENT_CAS => Command::SetClientCas(decode_registration(body_ref)?),
+            SET_CLIENT_CAS => {
+                Command::SetClientCas(decode_registration(body_ref)?, take_unsigned(body_ref)?)
+            }
             IMPORT => Command::Import(decode_import(body_ref)?),
             _ => return Err(DecodeError::Unknown("command kind")),
         };

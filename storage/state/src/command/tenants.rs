@@ -65,14 +65,9 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             blob(name.as_bytes(), out);
             out.put_u8(mode.code());
         }
-        TenantChange::Delete {
-            name,
-            force,
-            purged_at,
-        } => {
+        TenantChange::Delete { name, purged_at } => {
             out.put_u8(DELETE);
             blob(name.as_bytes(), out);
-            out.put_u8(u8::from(*force));
             unsigned(*purged_at, out);
         }
         TenantChange::Undelete { name } => {
@@ -123,7 +118,6 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         },
         DELETE => TenantChange::Delete {
             name: take_text(body)?,
-            force: take_flag(body)?,
             purged_at: take_unsigned(body)?,
         },
         UNDELETE => TenantChange::Undelete {

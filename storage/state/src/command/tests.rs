@@ -314,13 +314,8 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
             registration
         }),
         (text(), mode).prop_map(|(name, mode)| TenantChange::SetMode { name, mode }),
-        (text(), any::<bool>(), any::<u64>()).prop_map(|(name, force, purged_at)| {
-            TenantChange::Delete {
-                name,
-                force,
-                purged_at,
-            }
-        }),
+        (text(), any::<u64>())
+            .prop_map(|(name, purged_at)| { TenantChange::Delete { name, purged_at } }),
         any::<(u128, u128)>()
             .prop_map(|(id, parent)| TenantChange::BeginTimeline(crate::Timeline { id, parent })),
         text().prop_map(|name| TenantChange::Undelete { name }),
@@ -358,7 +353,7 @@ fn command() -> impl Strategy<Value = Command> {
         token_key(),
         of_members(),
         of_tenants().prop_map(Command::Tenant),
-        registration().prop_map(Command::SetClientCas),
+        (registration(), any::<u64>()).prop_map(|(cas, index)| Command::SetClientCas(cas, index)),
         import_step().prop_map(Command::Import),
     ]
 }

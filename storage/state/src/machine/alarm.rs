@@ -1,6 +1,6 @@
 //! Alarms: raising and clearing them, and what is refused while one is raised.
 
-use super::{Machine, Outcome};
+use super::executor::{Executor, Outcome};
 use crate::answer::{Alarm, AlarmKind, Refusal};
 use crate::command::Command;
 use crate::import::ImportStep;
@@ -42,9 +42,12 @@ impl Tenants {
     }
 }
 
-impl Machine {
+impl Executor {
     pub(super) fn raise(&mut self, tenant: &Tenant, caller: &Caller, alarm: Alarm) -> Outcome {
-        self.refuse_removed(alarm.member)?;
+        if self.context.is_member_removed {
+            // It may have proposed this before it learned of its removal.
+            return Err(Refusal::MemberNotFound);
+        }
         let mut alarms = tenant.alarms.write();
         if alarms.len() >= ALARMS_MAX && !alarms.contains(&alarm) {
             return Err(Refusal::TooManyAlarms);
@@ -81,7 +84,6 @@ pub(super) fn check_alarms(alarms: u8, command: &Command) -> Result<(), Refusal>
             Command::RaiseAlarm(_)
                 | Command::ClearAlarm(_)
                 | Command::LeaseCheckpoint(_)
-                | Command::Verify(_)
                 // A tenant can raise the alarm itself, and has no backups during a rollback.
                 | Command::Import(ImportStep::Rollback(
                     RollbackStep::Continue(_) | RollbackStep::Discard(_)
@@ -89,12 +91,7 @@ pub(super) fn check_alarms(alarms: u8, command: &Command) -> Result<(), Refusal>
                 // Changes of permissions must not wait until the data is repaired. etcd accepts
                 // these, too.
                 | Command::Auth(_)
-                | Command::PublishTokenKey { .. }
-                | Command::Tenant(_)
-                | Command::SetClientCas(_)
         )
-        // Removing the member whose data is wrong is the repair.
-        && !command.is_of_members()
     {
         return Err(Refusal::Corrupt);
     }

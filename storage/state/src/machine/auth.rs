@@ -1,12 +1,13 @@
 //! Checks of permissions when commands are applied, changes of users and roles, and token keys.
 
-use super::{Machine, Outcome};
+use super::executor::{Executor, Outcome};
+use super::queued::Context;
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::import::ImportStep;
 use crate::lease_rules::LeaseUse;
 use crate::records::{auth_key, token_key};
-use crate::registry::{TenantChange, TenantError, TenantLimit};
+use crate::registry::{TenantChange, TenantError};
 use crate::request::{Op, Txn};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
@@ -100,17 +101,19 @@ pub(super) fn collect_leases(txn: &Txn, leases: &mut HashSet<i64>) {
 }
 
 /// Checks the limits of users and roles. Every member has the same ones.
-fn check_number(tenant: &Tenant, auth: &AuthState, change: &AuthChange) -> Result<(), TenantError> {
-    let has_room =
-        |limit, count: usize| tenant.limit(limit).is_none_or(|most| (count as u64) < most);
+fn check_number(
+    context: Context,
+    auth: &AuthState,
+    change: &AuthChange,
+) -> Result<(), TenantError> {
     match change {
         AuthChange::UserAdd { name, .. }
-            if auth.user(name).is_none() && !has_room(TenantLimit::Users, auth.users().len()) =>
+            if auth.user(name).is_none() && auth.users().len() as u64 >= context.users_max =>
         {
             Err(TenantError::TooManyUsers)
         }
         AuthChange::RoleAdd { name }
-            if auth.role(name).is_none() && !has_room(TenantLimit::Roles, auth.roles().len()) =>
+            if auth.role(name).is_none() && auth.roles().len() as u64 >= context.roles_max =>
         {
             Err(TenantError::TooManyRoles)
         }
@@ -118,11 +121,11 @@ fn check_number(tenant: &Tenant, auth: &AuthState, change: &AuthChange) -> Resul
     }
 }
 
-impl Machine {
+impl Executor {
     pub(super) fn change_auth(&mut self, tenant: &Tenant, change: &AuthChange) -> Outcome {
         let mut auth = tenant.auth.write();
         auth.check_size(change).map_err(Refusal::Auth)?;
-        check_number(tenant, &auth, change)?;
+        check_number(self.context, &auth, change)?;
         let deleted_user = match change {
             AuthChange::UserDelete { name } => auth.user(name).map(|user| user.id),
             _ => None,

@@ -1,23 +1,21 @@
 //! Estimates how long commands take to apply, from the keys and rows that they touch.
 //!
 //! These estimates may differ between members. They decide whether this member accepts a client's
-//! command, and on which thread it applies an entry, but never what an applied command does.
+//! command, and on which thread it applies one, but never what an applied command does.
 
-use super::Machine;
 use super::auth::collect_leases;
-use super::decoded::Commands;
 use crate::answer::Refusal;
-use crate::bounds::{PREVIOUS_VALUE_COST, ROW_COST};
+use crate::bounds::ROW_COST;
 use crate::command::Command;
 use crate::import::{IMPORT_ITEMS_MAX, ImportStep};
 use crate::lease_reservation::LeaseReservation;
 use crate::read::{self, AnswerLimit};
-use crate::read_cost::{Reads, check_read_cost, keys, of_returned_rows};
-use crate::request::{DeleteRange, Op, Operand, Put, Txn};
+use crate::read_cost::{Counted, Reads, VISITS_PER_COST, check_visits, keys};
+use crate::registry::TenantLimit;
+use crate::request::{Op, Operand, Put, Txn};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use crate::tenants::Tenants;
-use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_shares::units;
 use holdfast_storage::TenantId;
@@ -25,23 +23,53 @@ use holdfast_storage::mvcc::View;
 use std::collections::HashSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-/// The number of a lease's keys whose permission can be checked at a cost of 1.
-const CHECKED_KEYS_PER_COST: u64 = 5;
+/// What a tenant's commands of one entry may cost before the others are queued: up to 10 ms.
+/// Changing one key costs 1.
+pub const INLINE_COST_MAX: u64 = 10_000;
+
+/// A command of this cost is always queued.
+const LONG_COST: u64 = 4_000;
+
+/// The cost of reading a value of 1 MB. The index does not know whether a value is shorter.
+const VALUE_COST_MAX: u64 = 500;
+
+/// The bytes of a deleted key, which are written again, at a cost of 1.
+const KEY_BYTES_PER_COST: u64 = 1_024;
 
 /// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
 /// counts only afterwards.
-const READ_BYTES_PER_COST: u64 = 2_048;
+pub(super) const READ_BYTES_PER_COST: u64 = 2_048;
+
+/// The work of a command, as far as the index knows it.
+#[derive(Clone, Copy)]
+pub(super) struct Estimate {
+    pub(super) cost: u64,
+    /// Stored values that it compares, sorts or keeps.
+    values: u64,
+    /// The keys that it deletes or copies, in the unit of `cost`, if all were the longest one.
+    pub(super) long_keys_cost: u64,
+}
+
+impl Estimate {
+    pub(super) fn is_long(self) -> bool {
+        self.values.saturating_mul(VALUE_COST_MAX)
+            >= LONG_COST.saturating_sub(self.cost + self.long_keys_cost)
+    }
+}
 
 /// The cost of a client's command for admission control, estimated before it enters the log.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteCost {
     /// Bytes of stored values that the command writes again (`ignore_value`).
     pub kept_bytes: u64,
-    /// Stored values that the command compares or sorts. Their size is not in the estimate.
+    /// Stored values that the command compares, sorts or keeps.
     pub examined_values: u64,
+    /// Whether it is long, or could be after commands that are still queued.
+    pub may_be_long: bool,
     payload_bytes: u64,
-    /// In the unit of [`Machine::cost`].
+    /// In the unit of [`INLINE_COST_MAX`].
     apply_cost: u64,
 }
 
@@ -51,7 +79,7 @@ impl WriteCost {
         units::of_write(self.payload_bytes + self.kept_bytes, self.apply_cost)
     }
 
-    /// The request units by which the estimate was too low, given one of [`Machine::costs`].
+    /// The request units by which the estimate was too low, given [`crate::Applied::cost`].
     pub fn excess_units(self, apply_cost: u64) -> u64 {
         WriteCost { apply_cost, ..self }
             .units()
@@ -60,50 +88,18 @@ impl WriteCost {
 }
 
 impl Tenants {
-    /// Refuses a client's command that would stop all other writes for long, in the current state.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyDeletes`], and those of [`Tenants::check_admitted_reads`].
-    pub fn check_apply_limits(
-        &self,
-        tenant: &Tenant,
-        caller: &Caller,
-        command: &Command,
-        max_deleted_keys: Option<NonZeroU64>,
-    ) -> Result<(), Refusal> {
-        if let Command::Txn(txn) = command {
-            self.check_admitted_reads(tenant, txn, max_deleted_keys.is_some())?;
-            check_read_cost(tenant.cost_of_leases(caller, command))?;
-        }
-        let Some(limit) = max_deleted_keys.map(NonZeroU64::get) else {
-            return Ok(());
-        };
-        let found = match command {
-            Command::DeleteRange(delete) => deleted_keys(tenant.index()?.view(), delete),
-            Command::Txn(txn) => deleted_keys_of_txn(tenant.index()?.view(), txn),
-            _ => 0,
-        };
-        if found > limit {
-            return Err(Refusal::TooManyDeletes { limit, found });
-        }
-        Ok(())
-    }
-
     /// Estimates the cost of a client's command from the current state, with that of checking its
     /// permissions.
     pub fn write_cost(&self, tenant: &Tenant, caller: &Caller, command: &Command) -> WriteCost {
-        let of_leases = tenant.cost_of_leases(caller, command);
-        let (apply_cost, examined_values) = match command {
-            Command::Txn(txn) => tenant
-                .index()
-                .map_or((1, 0), |mvcc| of_txn(mvcc.view(), txn)),
-            _ => (tenant.cost_of(command), 0),
-        };
+        let estimate = tenant.estimate(caller, command);
         WriteCost {
-            examined_values,
+            examined_values: estimate.values,
+            may_be_long: estimate.is_long()
+                || estimate.values > 0
+                || matches!(command, Command::Txn(txn) if reads_spans(txn)),
             kept_bytes: self.kept_bytes(tenant, command),
             payload_bytes: command.payload_bytes(),
-            apply_cost: apply_cost.saturating_add(of_leases),
+            apply_cost: estimate.cost,
         }
     }
 }
@@ -114,23 +110,26 @@ pub(super) fn of_taken(limit: &AnswerLimit) -> u64 {
     (rows * ROW_COST).max(bytes / READ_BYTES_PER_COST)
 }
 
-/// What a deletion counts in the limit of deleted keys.
-fn deleted_keys(view: View<'_>, delete: &DeleteRange) -> u64 {
-    let each = match delete.previous {
-        true => PREVIOUS_VALUE_COST,
-        false => 1,
-    };
-    keys(view, &delete.keys) * each
+/// The keys that a transaction puts and deletes. Counts both arms: which one runs is known only after
+/// the compares.
+fn changed_keys(view: View<'_>, txn: &Txn) -> (u64, u64) {
+    let counts = txn.arms().map(|op| match op {
+        Op::Put(_) => (1, 0),
+        Op::DeleteRange(delete) => (0, keys(view, &delete.keys)),
+        Op::Txn(inner) => changed_keys(view, inner),
+        Op::Range(_) => (0, 0),
+    });
+    counts.fold((0, 0), |sum, op| (sum.0 + op.0, sum.1.saturating_add(op.1)))
 }
 
-/// Counts both arms: which one runs is known only after the compares.
-fn deleted_keys_of_txn(view: View<'_>, txn: &Txn) -> u64 {
-    let counts = txn.arms().map(|op| match op {
-        Op::DeleteRange(delete) => deleted_keys(view, delete),
-        Op::Txn(inner) => deleted_keys_of_txn(view, inner),
-        Op::Put(_) | Op::Range(_) => 0,
-    });
-    counts.fold(0, u64::saturating_add)
+fn reads_spans(txn: &Txn) -> bool {
+    let is_span = |keys: &KeyRange| !matches!(keys, KeyRange::Point(_));
+    txn.compares.iter().any(|compare| is_span(&compare.keys))
+        || txn.arms().any(|op| match op {
+            Op::Range(range) => is_span(&range.keys),
+            Op::Txn(inner) => reads_spans(inner),
+            Op::Put(_) | Op::DeleteRange(_) => false,
+        })
 }
 
 /// The leases to which a command may attach keys.
@@ -146,49 +145,40 @@ fn attached_leases(command: &Command) -> Vec<i64> {
     }
 }
 
-impl Machine {
-    /// The approximate number of keys that an entry changes or reads; rows that it reads count
-    /// several times. Takes a few nanoseconds for a command with one key, and less than applying it
-    /// for any other.
-    pub fn cost(&self, entry: &Bytes) -> u64 {
-        if !self.indexes_to_load(entry).is_empty() {
-            // Loading waits for the disk, which the thread that drives raft must not.
-            return u64::MAX;
-        }
-        let mut cost = 0_u64;
-        let (mut at, mut commands) = (0, Commands::new(entry.clone()));
-        while let Some(length) = entry.get(at..).and_then(Command::length_if_short) {
-            if let Some(length) = length {
-                cost += 1;
-                at += length;
-                continue;
-            }
-            let mut rest = entry.slice(at..);
-            let Ok(Some((tenant, caller, command))) = Command::decode_next(&mut rest) else {
-                // Applying it reports the error.
-                break;
-            };
-            let own = self
-                .tenants
-                .get(tenant)
-                .map_or(1, |tenant| tenant.cost_of(&command));
-            cost = cost.saturating_add(own);
-            let place = at..entry.len() - rest.len();
-            at = place.end;
-            commands.keep(place, (tenant, caller, command));
-        }
-        *self.decoded.lock() = commands;
-        cost
-    }
-
-    /// The cost of the rows that each command of the last applied entry has really read and written,
-    /// also if it was refused. The unit is that of [`Machine::cost`].
-    pub fn costs(&self) -> &[u64] {
-        &self.costs
-    }
-}
-
 impl Tenant {
+    /// The keys that a request may delete, and a lease may have. `of_member` bounds the memory.
+    pub fn deleted_keys_max(&self, of_member: Option<NonZeroU64>) -> Option<u64> {
+        let limits = [
+            self.limit(TenantLimit::DeletedKeys),
+            of_member.map(NonZeroU64::get),
+        ];
+        limits.into_iter().flatten().min()
+    }
+
+    /// Checks the work of a client's command in the current state.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyDeletes`], [`Refusal::TooManyReads`].
+    pub fn check_apply_limits(
+        &self,
+        command: &Command,
+        max_deleted_keys: Option<NonZeroU64>,
+    ) -> Result<(), Refusal> {
+        let found = match command {
+            Command::DeleteRange(delete) => keys(self.index()?.view(), &delete.keys),
+            Command::Txn(txn) => {
+                let index = self.index()?;
+                check_visits(index.view(), txn, Counted::Stored)?;
+                changed_keys(index.view(), txn).1
+            }
+            _ => return Ok(()),
+        };
+        match self.deleted_keys_max(max_deleted_keys) {
+            Some(limit) if found > limit => Err(Refusal::TooManyDeletes { limit, found }),
+            _ => Ok(()),
+        }
+    }
+
     /// Reserves the keys that a command attaches to leases, if any. A lease may have `limit` keys,
     /// because its revocation deletes them all at once.
     ///
@@ -210,21 +200,55 @@ impl Tenant {
         if leases.is_empty() {
             return 0;
         }
-        self.checked_lease_keys(caller, &leases, u64::MAX).1 / CHECKED_KEYS_PER_COST
+        self.checked_lease_keys(caller, &leases, LONG_COST).1
     }
 
-    fn cost_of(&self, command: &Command) -> u64 {
+    pub(super) fn needs_index(&self, command: &Command) -> bool {
         match command {
-            Command::DeleteRange(delete) => self
-                .index()
-                .map_or(1, |mvcc| of_delete(mvcc.view(), delete)),
-            Command::Txn(txn) => self.index().map_or(1, |mvcc| of_txn(mvcc.view(), txn).0),
-            Command::LeaseRevoke { id } => 1 + self.leases.lock().key_count(*id) as u64,
+            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Import(_) => {
+                true
+            }
+            Command::Compact { revision } => *revision > self.compacted(),
+            Command::LeaseRevoke { id } => self.lease_key_count(*id) > 0,
+            _ => false,
+        }
+    }
+
+    pub(super) fn estimate(&self, caller: &Caller, command: &Command) -> Estimate {
+        let mut values = command.kept_keys().len() as u64;
+        let (of_stored_keys, other) = match command {
+            Command::DeleteRange(delete) => (
+                self.index()
+                    .map_or(1, |index| keys(index.view(), &delete.keys)),
+                0,
+            ),
+            Command::Txn(txn) => self.index().map_or((0, 1), |index| {
+                let reads = Reads::of(index.view(), txn, Counted::Stored);
+                let (puts, deletes) = changed_keys(index.view(), txn);
+                values += reads.values;
+                (
+                    deletes + reads.visits / VISITS_PER_COST,
+                    1 + puts + reads.values * ROW_COST,
+                )
+            }),
+            Command::LeaseRevoke { id } => (self.lease_key_count(*id) as u64, 1),
+            _ => (0, self.cost_of_import(command)),
+        };
+        let longest_key = self.space.longest_key.load(Ordering::Relaxed) as u64;
+        Estimate {
+            cost: of_stored_keys + other + self.cost_of_leases(caller, command),
+            values,
+            long_keys_cost: of_stored_keys * (longest_key / KEY_BYTES_PER_COST),
+        }
+    }
+
+    fn cost_of_import(&self, command: &Command) -> u64 {
+        match command {
             Command::Import(ImportStep::Rows { rows, through, .. }) => {
                 let held = if *through == 0 {
                     0
                 } else {
-                    self.held_rows().rows
+                    self.held_rows().rows + self.held_rows().bytes / READ_BYTES_PER_COST
                 };
                 // Each row is checked, and then written.
                 1 + 2 * (rows.len() as u64 + held)
@@ -242,29 +266,6 @@ impl Tenant {
             _ => 1,
         }
     }
-}
-
-/// The cost of a transaction, and the number of values that it examines.
-fn of_txn(view: View<'_>, txn: &Txn) -> (u64, u64) {
-    let reads = Reads::of_txn(view, txn);
-    let cost = of_changes(view, txn).saturating_add(reads.applied_cost);
-    (cost, reads.examined_values)
-}
-
-/// Which arm runs is not known yet.
-fn of_changes(view: View<'_>, txn: &Txn) -> u64 {
-    let ops = txn.arms().map(|op| match op {
-        Op::Put(_) => 1,
-        Op::Range(_) => 0,
-        Op::DeleteRange(delete) => of_delete(view, delete),
-        Op::Txn(inner) => of_changes(view, inner),
-    });
-    ops.fold(1, u64::saturating_add)
-}
-
-fn of_delete(view: View<'_>, delete: &DeleteRange) -> u64 {
-    let keys = keys(view, &delete.keys);
-    keys + u64::from(delete.previous) * of_returned_rows(keys)
 }
 
 impl Command {

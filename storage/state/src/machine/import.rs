@@ -1,6 +1,6 @@
 //! Applies the steps of an import, and restores its state.
 
-use super::{Machine, Outcome};
+use super::executor::{Executor, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
 use crate::import::{HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep};
@@ -58,7 +58,7 @@ impl Tenant {
     }
 }
 
-impl Machine {
+impl Executor {
     pub(super) fn import(&mut self, tenant: &Tenant, step: &ImportStep, now: Millis) -> Outcome {
         match step {
             ImportStep::Begin {
@@ -93,10 +93,7 @@ impl Machine {
                 .push(Change::PutMeta(key, target.to_owned().into())),
             (Some(_), true) => {
                 self.changes.push(Change::DropMeta(key));
-                if tenant.counts_leases() {
-                    // Their holders could not renew them meanwhile.
-                    tenant.leases.lock().promote(now, Millis(0));
-                }
+                tenant.restart_leases(now);
             }
         }
         tenant.set_fence((!lifts).then(|| target.to_owned()));
@@ -329,9 +326,7 @@ impl Machine {
 
     pub(super) fn end_import(&mut self, tenant: &Tenant, now: Millis) {
         tenant.leases.lock().end_import();
-        if tenant.counts_leases() {
-            tenant.leases.lock().promote(now, Millis(0));
-        }
+        tenant.restart_leases(now);
         *tenant.import.lock() = None;
         self.record_import(tenant);
     }

@@ -7,6 +7,7 @@
 //! lock, and then finds the row or the compaction that removed it.
 
 use super::Machine;
+use super::backlogs::Work;
 use super::restore::StoredState;
 use crate::membership::Membership;
 use crate::options::MachineOptions;
@@ -74,6 +75,15 @@ impl IncomingState {
         self.position
     }
 
+    /// The index of its first queued command, or else of its position. A machine that has reached
+    /// this entry must not install it: a tenant could go back to an earlier revision.
+    pub fn oldest_index(&self) -> u64 {
+        let queued = self.state.queued.iter();
+        queued.fold(self.position.index, |oldest, (_, command)| {
+            oldest.min(command.position.index)
+        })
+    }
+
     /// The members at that position.
     pub fn members(&self) -> &Membership {
         &self.state.members
@@ -88,7 +98,7 @@ impl Machine {
     /// [`InstallFault`].
     pub fn install(&mut self, incoming: IncomingStore, now: Millis) -> Result<(), InstallFault> {
         let incoming = IncomingState::read(incoming, &self.options, now)?;
-        self.install_state(incoming)
+        self.install_state(incoming, now)
     }
 
     /// Durably replaces the whole state by a received one. Every [`Tenant`] stays valid and shows
@@ -97,15 +107,20 @@ impl Machine {
     ///
     /// # Errors
     /// [`InstallFault`], which says what has changed.
-    pub fn install_state(&mut self, incoming: IncomingState) -> Result<(), InstallFault> {
+    pub fn install_state(
+        &mut self,
+        incoming: IncomingState,
+        now: Millis,
+    ) -> Result<(), InstallFault> {
+        let found = incoming.oldest_index();
         let IncomingState {
             store,
             position,
-            state,
+            mut state,
         } = incoming;
-        if position.index <= self.position.index {
+        if found <= self.position.index {
             return Err(InstallFault::Old {
-                found: position.index,
+                found,
                 applied: self.position.index,
             });
         }
@@ -113,6 +128,8 @@ impl Machine {
         if state.members.is_empty() && !tenants.members().is_empty() {
             return Err(InstallFault::NoMembers);
         }
+        let (backlogs, queued) = (self.backlogs.clone(), std::mem::take(&mut state.queued));
+        let _suspended = backlogs.suspend();
         let applying = tenants.applying.write();
         let installing = tenants.indexes.installing.write();
         tenants.change_indexes.lock().installed = position.index;
@@ -120,8 +137,17 @@ impl Machine {
         // From here on nothing can fail.
         let replaced = self.replace(&tenants, state);
         drop(installing);
+        self.count_leadership(false);
+        backlogs.clear();
+        for (id, command) in queued {
+            if let Some(tenant) = tenants.get(id) {
+                backlogs.push(&tenant, Work::Command(command, None), now);
+            }
+        }
         self.position = position;
-        self.tenants.inbox.push_all(self.messages.drain(..));
+        self.tenants
+            .inbox
+            .push_all(self.executor.messages.drain(..));
         // Set after the inbox has the messages, as for applied entries.
         for (tenant, _) in &replaced {
             tenant.published.store(tenant.revision(), Ordering::Release);
@@ -132,7 +158,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Replaces the state, and adds the notifications for the hub to [`Machine::messages`]. Returns
+    /// Replaces the state, and adds the notifications for the hub to the executor. Returns
     /// the tenants with their previous states.
     fn replace(
         &mut self,
@@ -148,7 +174,6 @@ impl Machine {
         let mut gone: Vec<TenantId> = tenants.by_id.read().keys().copied().collect();
         let mut replaced = Vec::new();
         for (id, state) in state.tenants {
-            self.has_unloaded |= state.mvcc.loaded().is_none();
             gone.retain(|other| *other != id);
             let Some(record) = registry.get(id) else {
                 continue;
@@ -158,7 +183,7 @@ impl Machine {
                 Some(tenant) => {
                     tenant.set_record(record, &limits);
                     let before = tenant.replace(state);
-                    self.messages.extend(news(&tenant, &before));
+                    self.executor.messages.extend(news(&tenant, &before));
                     replaced.push((tenant, Some(before)));
                 }
                 None => {
@@ -178,7 +203,7 @@ impl Machine {
                 continue;
             };
             let before = tenant.replace(TenantState::empty(self.options.lease_checkpoint_interval));
-            self.messages.push(Message::Auth(AuthNotice {
+            self.executor.messages.push(Message::Auth(AuthNotice {
                 tenant: id,
                 revision: before.mvcc.revision(),
                 rights: Rights::Unknown,

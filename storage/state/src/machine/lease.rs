@@ -1,6 +1,6 @@
 //! Leases: granting, revoking, and recording their remaining time.
 
-use super::{Machine, Outcome};
+use super::executor::{Executor, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::records::{OWNED_LEASES, lease_key, record_key};
 use crate::state::Tenant;
@@ -10,7 +10,7 @@ use holdfast_storage::Change;
 use holdfast_storage::lease::{Millis, Owner};
 use std::sync::atomic::Ordering;
 
-impl Machine {
+impl Executor {
     pub(super) fn grant(
         &mut self,
         tenant: &Tenant,
@@ -49,6 +49,7 @@ impl Machine {
         drop(leases);
         self.changes
             .push(Change::DropMeta(lease_key(tenant.id, id)));
+        let keys: Vec<Bytes> = keys.collect();
         if keys.is_empty() {
             // The index may not be loaded.
             let revision = self.revision(tenant);

@@ -2,7 +2,7 @@
 
 use super::alarm::refresh_alarm_bits;
 use super::{Machine, Outcome};
-use crate::answer::{Answer, Refusal};
+use crate::answer::{Alarm, AlarmKind, Answer, Refusal};
 use crate::command::Command;
 use crate::membership::{LevelError, Member, Membership};
 use crate::records::{
@@ -12,7 +12,9 @@ use crate::records::{
 use crate::restore_error::{RestoreError, damaged};
 use crate::timeline::Timeline;
 use bytes::Bytes;
+use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreView};
+use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition};
 use std::sync::Arc;
 
@@ -34,7 +36,7 @@ impl Machine {
         if after == *before {
             return Ok(Answer::Members(before));
         }
-        self.changes.extend(difference(&before, &after));
+        self.executor.changes.extend(difference(&before, &after));
         for id in after.removed().filter(|id| !before.is_removed(*id)) {
             self.forget_member(id);
         }
@@ -58,7 +60,7 @@ impl Machine {
         let timeline = Timeline::read(&self.tenants.store.view());
         let timeline = timeline.map_err(|error| Refusal::Storage(error.to_string()))?;
         if timeline.id != 0 {
-            self.changes.push(timeline.child().change());
+            self.executor.changes.push(timeline.child().change());
         }
         if own.is_learner {
             self.change_members(&Command::MemberPromote { id })?;
@@ -70,9 +72,11 @@ impl Machine {
         self.given_up = Some(term);
         let mut value = vec![GIVEN_UP_FORMAT];
         value.extend(term.to_le_bytes());
-        let mut changes = std::mem::take(&mut self.changes);
+        let mut changes = std::mem::take(&mut self.executor.changes);
         changes.push(Change::PutMeta(given_up_key(), value.into()));
         self.tenants.store.stage(self.position, changes);
+        // No thread runs backlogs yet, so these exist already and need no time.
+        self.release_queued(Millis(0));
         Ok(())
     }
 
@@ -80,7 +84,7 @@ impl Machine {
     /// entry of the abandoned group can follow.
     pub(super) fn leave_given_up(&mut self, term: u64) {
         if self.given_up.take_if(|last| *last < term).is_some() {
-            self.changes.push(Change::DropMeta(given_up_key()));
+            self.executor.changes.push(Change::DropMeta(given_up_key()));
         }
     }
 
@@ -88,11 +92,26 @@ impl Machine {
     /// and keys whose private half is on its disk.
     fn forget_member(&mut self, id: u64) {
         for tenant in self.tenants.all() {
+            if self.has_queued_commands(&tenant) {
+                // They may raise its alarms.
+                for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
+                    let mut encoded = Vec::new();
+                    Command::ClearAlarm(Alarm { member: id, kind }).encode(
+                        tenant.id,
+                        &Caller::Server,
+                        &mut encoded,
+                    );
+                    self.current.effect += 1;
+                    drop(self.queue(&tenant, &encoded));
+                }
+                continue;
+            }
             let mut alarms = tenant.alarms.write();
             let its: Vec<_> = alarms.iter().copied().filter(|a| a.member == id).collect();
             for alarm in its {
                 alarms.remove(&alarm);
-                self.changes
+                self.executor
+                    .changes
                     .push(Change::DropMeta(alarm_key(tenant.id, alarm)));
             }
             drop(alarms);
@@ -104,17 +123,8 @@ impl Machine {
             return;
         }
         let drops = gone.iter().map(|key| Change::DropMeta(token_key(&key.kid)));
-        self.changes.extend(drops);
+        self.executor.changes.extend(drops);
         *self.tenants.token_keys.write() = Arc::new(kept.into_iter().cloned().collect());
-    }
-
-    /// Refuses commands for a removed member, which may have proposed them before it learned of its
-    /// removal.
-    pub(super) fn refuse_removed(&self, member: u64) -> Result<(), Refusal> {
-        if self.tenants.members.read().is_removed(member) {
-            return Err(Refusal::MemberNotFound);
-        }
-        Ok(())
     }
 }
 

@@ -1,19 +1,24 @@
 //! Rebuilds the state from the store.
 
 use super::Machine;
+use super::backlogs::{Backlogs, Work};
+use super::cost::INLINE_COST_MAX;
+use super::executor::Executor;
 use super::import::{restore_fence, restore_import};
-use super::index_copy::IndexCopies;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
+use super::queued::{CommandPosition, QueuedCommand};
 use super::rollback::restore_rollback;
-use crate::index::{Index, Indexes, build_index};
+use crate::index::{Index, Indexes, attach_keys, build_index};
 use crate::membership::Membership;
 use crate::options::MachineOptions;
 use crate::records::{
-    ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT, OWNED_LEASES, REMOVED,
-    REVISION, ROLLBACK, Records, TIMELINE, TOKEN_KEY, record_key, revision_record, with_prefix,
+    ACCESS_CHANGED, ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT,
+    OF_TENANT_IN_CLUSTER, OWNED_LEASES, REMOVED, REVISION, Records, TIMELINE, TOKEN_KEY,
+    record_key, revision_record, with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::restore_error::{RestoreError, damaged};
+use crate::space::RowBytes;
 use crate::tenant_records::decode_alarm;
 
 use crate::rollback::STAGING_BIT;
@@ -27,12 +32,13 @@ use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::{LeaseTable, Millis};
 use holdfast_storage::{LogPosition, TenantId};
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 impl Machine {
-    /// Rebuilds the state from the store, which was applied up to `applied`.
+    /// Rebuilds the state from the store, which was applied up to `applied`. The indexes of other
+    /// tenants than `default` are left to the [`Backlogs`].
     ///
     /// # Errors
     /// [`RestoreError`] if the store does not hold a complete state.
@@ -63,13 +69,19 @@ impl Machine {
             newly_compacted: Mutex::default(),
             verification: Mutex::default(),
         });
-        let (mut index_bytes, mut has_unloaded) = (0, false);
+        let backlogs = Arc::new(Backlogs::new(tenants.clone()));
         for (id, record) in registry.iter() {
-            let state = restore_tenant(&view, &records, id, &options, now, &mut index_bytes)?;
-            has_unloaded |= state.mvcc.loaded().is_none();
+            let state =
+                restore_tenant(&view, &records, id, &options, now, id == TenantId::DEFAULT)?;
             let limits = registry.limits_of(id, record, options.quota_bytes);
-            let tenant = Tenant::new(id, record, &limits, state, &options, &tenants);
-            tenants.by_id.write().insert(id, Arc::new(tenant));
+            let tenant = Arc::new(Tenant::new(id, record, &limits, state, &options, &tenants));
+            if !tenant.is_index_loaded() {
+                backlogs.push(&tenant, Work::Load(options.index_bytes_max), now);
+            }
+            for command in QueuedCommand::restore(&records, id)? {
+                backlogs.push(&tenant, Work::Command(command, None), now);
+            }
+            tenants.by_id.write().insert(id, tenant);
         }
         tenants.share_lease_ownership();
         *tenants.registry.write() = registry;
@@ -83,23 +95,20 @@ impl Machine {
             store.stage(applied, founded);
         }
         Ok(Machine {
+            executor: Executor::new(tenants.clone()),
             tenants,
+            backlogs,
             position: applied,
             given_up,
             options,
-            changes: Vec::new(),
-            rows: HashMap::new(),
-            skipped_to: BTreeMap::new(),
-            transactions: Vec::new(),
-            messages: Vec::new(),
-            copies: IndexCopies::new(),
-            has_unloaded,
-            keeps_answers: true,
-            applied_rows_max: None,
-            kept_bytes: 0,
-            decoded: Default::default(),
-            costs: Vec::new(),
-            command_cost: 0,
+            inline_cost_max: INLINE_COST_MAX,
+            // After all commands of that entry.
+            current: CommandPosition {
+                index: applied.index,
+                offset: u32::MAX,
+                effect: 0,
+            },
+            queued: Vec::new(),
             to_verify: None,
         })
     }
@@ -109,6 +118,8 @@ impl Machine {
 pub(super) struct StoredState {
     pub(super) registry: Registry,
     pub(super) tenants: Vec<(TenantId, TenantState)>,
+    /// The backlogs of the sender.
+    pub(super) queued: Vec<(TenantId, QueuedCommand)>,
     /// Removed tenants that still have data.
     pub(super) purged: Vec<TenantId>,
     /// Ordered by key id.
@@ -127,14 +138,25 @@ impl StoredState {
         let records = view.meta(&[])?;
         let (registry, purged) = restore_registry(view, &records)?;
         let mut tenants = Vec::with_capacity(registry.iter().len());
-        let mut index_bytes = 0;
+        let (mut index_bytes, mut queued) = (0, Vec::new());
         for (id, _) in registry.iter() {
-            tenants.push((
-                id,
-                restore_tenant(view, &records, id, options, now, &mut index_bytes)?,
-            ));
+            // Each index is built, because that validates the rows.
+            let mut state = restore_tenant(view, &records, id, options, now, true)?;
+            if id != TenantId::DEFAULT
+                && index_bytes + state.mvcc.memory_bytes() > options.index_bytes_max
+            {
+                state.mvcc.unload(state.bytes.total);
+            }
+            index_bytes += state.mvcc.memory_bytes();
+            tenants.push((id, state));
+            queued.extend(
+                QueuedCommand::restore(&records, id)?
+                    .into_iter()
+                    .map(|command| (id, command)),
+            );
         }
         Ok(StoredState {
+            queued,
             members: stored_members(view)?,
             given_up: stored_given_up(view)?,
             token_keys: restore_token_keys(view)?,
@@ -148,7 +170,9 @@ impl StoredState {
 /// The tenant of a record; `None` if it belongs to the whole group.
 fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
     match key.as_ref() {
-        [kind, a, b, c, d, ..] if OF_TENANT.contains(kind) || *kind == ROLLBACK => {
+        [kind, a, b, c, d, ..]
+            if OF_TENANT.contains(kind) || OF_TENANT_IN_CLUSTER.contains(kind) =>
+        {
             Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d]))))
         }
         [
@@ -184,7 +208,11 @@ fn restore_registry(
     records: &Records,
 ) -> Result<(Registry, Vec<TenantId>), RestoreError> {
     let mut registry = Registry::default();
-    let mut with_data: BTreeSet<TenantId> = store.tenants()?.into_iter().collect();
+    let mut with_data: BTreeSet<TenantId> = store
+        .tenants()?
+        .into_iter()
+        .map(|id| TenantId(id.0 & !STAGING_BIT))
+        .collect();
     for (key, value) in records {
         match key.first() {
             Some(&(TENANT | LAST_TENANT | LIMITS)) => registry
@@ -193,22 +221,20 @@ fn restore_registry(
             _ => with_data.extend(record_tenant(key)?),
         }
     }
-    with_data.retain(|id| registry.get(TenantId(id.0 & !STAGING_BIT)).is_none());
+    with_data.retain(|id| registry.get(*id).is_none());
     if let Some(id) = with_data.iter().find(|id| !registry.is_former(**id)) {
         return Err(RestoreError::UnknownTenant(*id));
     }
     Ok((registry, with_data.into_iter().collect()))
 }
 
-/// `index_bytes` sums up the indexes that stay loaded. The others are built, too: that validates
-/// the rows, and finds the keys of the leases.
 fn restore_tenant(
     store: &StoreView,
     records: &Records,
     id: TenantId,
     options: &MachineOptions,
     now: Millis,
-    index_bytes: &mut u64,
+    builds_index: bool,
 ) -> Result<TenantState, RestoreError> {
     let compacted = revision_record(store, COMPACTED, id)?.unwrap_or(-1);
     let revision = revision_record(store, REVISION, id)?
@@ -216,7 +242,6 @@ fn restore_tenant(
         .max(compacted)
         .max(1);
 
-    let (mvcc, bytes) = build_index(id, revision, compacted, store.row_headers(id))?;
     let mut leases = LeaseTable::new(options.lease_checkpoint_interval);
     for (key, value) in with_prefix(records, &record_key(LEASE, id, &[])) {
         let lease = key
@@ -229,21 +254,15 @@ fn restore_tenant(
             .map_err(|error| damaged(key, error))?;
     }
     let import = restore_import(records, id)?;
-    if !leases.is_empty() || import.is_some() {
-        let view = mvcc.view();
-        for (key, version) in view.range_at(holdfast_storage::mvcc::KeySpan::ALL, revision) {
-            if import.is_some() {
-                leases.import_key(key, 0, version.lease);
-            } else if version.lease != 0 {
-                leases.attach(version.lease, key);
-            }
-        }
-    }
-    let mut mvcc = Index::Loaded(mvcc);
-    if id != TenantId::DEFAULT && *index_bytes + mvcc.memory_bytes() > options.index_bytes_max {
-        mvcc.unload(bytes.total);
-    }
-    *index_bytes += mvcc.memory_bytes();
+    let leases = Mutex::new(leases);
+    // A tenant that was never written has no rows to read.
+    let (mvcc, bytes) = if builds_index || revision == 1 {
+        let (mvcc, bytes) = build_index(id, revision, compacted, store.row_headers(id))?;
+        attach_keys(&mvcc, &leases, import.is_some());
+        (Index::Loaded(mvcc), bytes)
+    } else {
+        (Index::unread(revision, compacted), RowBytes::default())
+    };
     let auth = restore_auth(store, id)?;
     let alarms = with_prefix(records, &record_key(ALARM, id, &[])).iter();
     let alarms = alarms.map(decode_alarm).collect::<Result<_, _>>()?;
@@ -254,7 +273,9 @@ fn restore_tenant(
         rollback: restore_rollback(records, id)?,
         fence: restore_fence(records, id)?,
         mvcc,
-        leases,
+        leases: leases.into_inner(),
+        access_changed_at: revision_record(store, ACCESS_CHANGED, id)?
+            .map_or(0, i64::cast_unsigned),
         auth: Arc::new(auth),
         alarms,
         bytes,

@@ -1,13 +1,12 @@
 //! Applies the steps of a rollback, and restores its state.
 
-use super::Machine;
+use super::executor::Executor;
 use super::import::{Step, nothing};
 use crate::answer::Refusal;
 use crate::bounds::row_bytes;
 use crate::command::{decode_part, encode_part};
 use crate::import::ImportError;
 use crate::records::{ROLLBACK, record_key, with_prefix};
-use crate::registry::TenantLimit;
 use crate::request::{DeleteRange, Put};
 use crate::restore_error::{RestoreError, damaged};
 use crate::rollback::{Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id};
@@ -26,7 +25,7 @@ const PARTS_MAX: u64 = 65_536;
 const DELETED_AT_ONCE: usize = 1_000;
 const DELETED_BYTES_AT_ONCE: usize = 512 << 10;
 
-impl Machine {
+impl Executor {
     pub(super) fn roll_back(&mut self, tenant: &Tenant, step: &RollbackStep, now: Millis) -> Step {
         let mut state = tenant.rollback();
         match *step {
@@ -100,7 +99,7 @@ impl Machine {
         state.bytes += part.rows.iter().map(row_bytes).sum::<u64>();
         state.keys += part.rows.len() as u64;
         state.leases += part.leases.len() as u64;
-        let keys_max = tenant.limit(TenantLimit::Keys).unwrap_or(u64::MAX);
+        let keys_max = self.context.keys_max;
         if state.bytes > part.bytes_max || state.keys > keys_max || staged == PARTS_MAX {
             return Err(Refusal::NoSpace);
         }
@@ -126,7 +125,7 @@ impl Machine {
     }
 
     /// Removes the staged parts from the store, and returns the state without them.
-    pub(super) fn discard_parts(&mut self, tenant: &Tenant) -> Rollback {
+    fn discard_parts(&mut self, tenant: &Tenant) -> Rollback {
         let (mut state, id) = (tenant.rollback.lock(), staging_id(tenant.id));
         self.changes
             .extend((state.first..state.end).map(|part| Change::DropRow(id, place(part))));

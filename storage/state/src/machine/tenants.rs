@@ -2,12 +2,17 @@
 
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
+use crate::command::Command;
 use crate::purged::PurgedData;
-use crate::records::auth_key;
-use crate::registry::{Registration, TenantChange, TenantEffect, TenantLimits, TenantRecord};
+use crate::records::{ACCESS_CHANGED, auth_key, record_key};
+use crate::registry::{
+    Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
+};
 use crate::state::{Tenant, TenantState};
 use crate::watch::{AuthNotice, Message, Rights};
-use holdfast_auth::{AuthChange, AuthError, AuthState, ROOT, RecordChange};
+use holdfast_auth::{
+    AuthChange, AuthError, AuthState, ROOT, RecordChange, RequiredAccess, RequiredRole,
+};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;
@@ -16,14 +21,10 @@ use std::sync::atomic::Ordering;
 impl Machine {
     pub(super) fn change_tenants(&mut self, change: &TenantChange, now: Millis) -> Outcome {
         let tenants = self.tenants.clone();
-        let keys = |id: TenantId| match self.copies.get(&id) {
-            Some(copy) => copy.mvcc.keys(),
-            None => tenants.get(id).map_or(0, |tenant| tenant.keys()),
-        };
-        let applied = tenants.registry.write().apply(change, keys)?;
+        let applied = tenants.registry.write().apply(change)?;
         // An abandoned group may still write to its timeline.
         if self.given_up.is_none() || !matches!(change, TenantChange::BeginTimeline(_)) {
-            self.changes.extend(applied.changes);
+            self.executor.changes.extend(applied.changes);
         }
         let (id, record) = (applied.id, applied.record);
         match applied.effect {
@@ -35,16 +36,42 @@ impl Machine {
         Ok(Answer::Tenant(id, record))
     }
 
+    /// Records that a command may change who administers its tenant.
+    pub(super) fn note_access_change(&mut self, tenant: &Tenant, command: &Command) {
+        if let Command::Auth(change) = command
+            && tenant.id != TenantId::DEFAULT
+            && matches!(change.required_role(), RequiredRole::Admin)
+        {
+            let (index, key) = (
+                self.current.index,
+                record_key(ACCESS_CHANGED, tenant.id, &[]),
+            );
+            tenant.access_changed_at.store(index, Ordering::Relaxed);
+            self.executor
+                .changes
+                .push(Change::PutMeta(key, index.to_le_bytes().to_vec().into()));
+        }
+    }
+
+    /// The registry cannot wait for a tenant's backlog. So the caller's permission is not checked
+    /// again; the command is refused if it could have changed.
     pub(super) fn set_client_cas(
         &mut self,
         tenant: &Tenant,
         registration: &Registration,
+        authorized_at: u64,
     ) -> Outcome {
+        if tenant.access_changed_at.load(Ordering::Relaxed) > authorized_at {
+            return Err(TenantError::StaleRegistration.into());
+        }
+        if !tenant.is_writable() {
+            return Err(TenantError::Suspended.into());
+        }
         let applied = {
             let mut registry = self.tenants.registry.write();
             registry.set_client_cas(tenant.id, registration)?
         };
-        self.changes.extend(applied.changes);
+        self.executor.changes.extend(applied.changes);
         Ok(Answer::Tenant(tenant.id, applied.record))
     }
 
@@ -58,12 +85,12 @@ impl Machine {
         let (auth, records) = initial_users().map_err(Refusal::Auth)?;
         state.auth = Arc::new(auth);
         for record in records {
-            self.changes.push(match record {
+            self.executor.changes.push(match record {
                 RecordChange::Put(key, value) => Change::PutMeta(auth_key(id, &key), value),
                 RecordChange::Drop(key) => Change::DropMeta(auth_key(id, &key)),
             });
         }
-        let counts_leases = self.counts_leases();
+        let counts_leases = self.leads();
         let limits = self.limits_of(id, record);
         let tenant = Tenant::new(id, record, &limits, state, &self.options, &self.tenants);
         if counts_leases {
@@ -83,9 +110,8 @@ impl Machine {
         };
         let was_frozen = tenant.is_frozen();
         tenant.set_record(record, &self.limits_of(id, record));
-        if was_frozen && !tenant.is_frozen() && self.counts_leases() {
-            // Nobody could renew them meanwhile.
-            tenant.leases.lock().promote(now, Millis(0));
+        if was_frozen && !tenant.is_frozen() {
+            tenant.restart_leases(now);
         }
     }
 
@@ -110,25 +136,18 @@ impl Machine {
             return;
         };
         tenant.lease_share.lock().set_leases(0);
-        self.discard_parts(&tenant);
         self.tenants.change_indexes.lock().records.remove(&id);
         // Its connections were closed when it was deleted, but the hub may still have watches.
-        self.flush_transactions();
-        self.messages.push(Message::Auth(AuthNotice {
+        self.executor.flush_transactions();
+        self.executor.messages.push(Message::Auth(AuthNotice {
             tenant: id,
-            revision: self.revision(&tenant),
+            revision: self.executor.revision(&tenant),
             rights: Rights::Unknown,
         }));
         let mut purged = self.tenants.purged.lock();
         purged.add(id);
         // Freeing a large index takes long, and all writes would wait.
         purged.memory.push(tenant);
-    }
-
-    /// Whether this member is the leader, which counts the time of leases.
-    fn counts_leases(&self) -> bool {
-        let default = self.tenants.get(TenantId::DEFAULT);
-        default.is_some_and(|tenant| tenant.counts_leases())
     }
 
     /// Removes the data that [`crate::Tenants::find_purged`] found. It belongs to no tenant, so each member

@@ -63,8 +63,6 @@ pub enum TenantChange {
     Delete {
         /// The tenant.
         name: String,
-        /// Whether it may have keys.
-        force: bool,
         /// When its data is removed, in seconds since the epoch.
         purged_at: u64,
     },
@@ -105,15 +103,11 @@ pub(crate) struct AppliedChange {
 }
 
 impl Registry {
-    /// Applies a change. `keys` returns the number of a tenant's keys.
+    /// Applies a change.
     ///
     /// # Errors
     /// [`TenantError`]; nothing has changed.
-    pub(crate) fn apply(
-        &mut self,
-        change: &TenantChange,
-        keys: impl Fn(TenantId) -> usize,
-    ) -> Result<AppliedChange, TenantError> {
+    pub(crate) fn apply(&mut self, change: &TenantChange) -> Result<AppliedChange, TenantError> {
         match change {
             TenantChange::Create {
                 name,
@@ -154,17 +148,10 @@ impl Registry {
                     Ok(())
                 })
             }
-            TenantChange::Delete {
-                name,
-                force,
-                purged_at,
-            } => {
-                let (id, record) = self.named(name).ok_or(TenantError::NotFound)?;
+            TenantChange::Delete { name, purged_at } => {
+                let (id, _) = self.named(name).ok_or(TenantError::NotFound)?;
                 if id == TenantId::DEFAULT {
                     return Err(TenantError::Default);
-                }
-                if !force && !record.is_deleted() && keys(id) > 0 {
-                    return Err(TenantError::NotEmpty);
                 }
                 self.change(id, |record| {
                     record.purged_at = Some(record.purged_at.unwrap_or(u64::MAX).min(*purged_at));

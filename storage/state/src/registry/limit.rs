@@ -45,6 +45,10 @@ pub enum TenantLimit {
     UserQuotaBytes,
     /// Seconds of history that automatic compaction keeps; 0 disables it.
     AutoCompactionSeconds,
+    /// Bytes of a key that is written or watched.
+    KeyBytes,
+    /// Keys that a request deletes, or that a lease has.
+    DeletedKeys,
 }
 
 impl TenantLimit {
@@ -66,6 +70,8 @@ impl TenantLimit {
         TenantLimit::UnitsPerSecond,
         TenantLimit::UserQuotaBytes,
         TenantLimit::AutoCompactionSeconds,
+        TenantLimit::KeyBytes,
+        TenantLimit::DeletedKeys,
     ];
 
     /// Its name for operators.
@@ -87,6 +93,8 @@ impl TenantLimit {
             TenantLimit::UnitsPerSecond => "units-per-second",
             TenantLimit::UserQuotaBytes => "user-quota-bytes",
             TenantLimit::AutoCompactionSeconds => "auto-compaction-seconds",
+            TenantLimit::KeyBytes => "key-bytes",
+            TenantLimit::DeletedKeys => "deleted-keys",
         }
     }
 

@@ -371,7 +371,7 @@ pub enum TenantError {
     NoClientCa,
     /// Another registration came first.
     #[error(
-        "etcdserver: the tenant's client CAs have changed meanwhile: try again with its new challenge"
+        "etcdserver: the tenant's client CAs or users have changed meanwhile: try again with its present challenge"
     )]
     StaleRegistration,
     /// The tenant has the maximum number of users.

@@ -51,8 +51,7 @@ struct Stored {
 impl Stored {
     fn apply(&mut self, change: &TenantChange) -> Result<TenantId, TenantError> {
         let before = self.registry.clone();
-        let keys = |id: TenantId| if id.0 == 2 { 1 } else { 0 };
-        let applied = match self.registry.apply(change, keys) {
+        let applied = match self.registry.apply(change) {
             Ok(applied) => applied,
             Err(error) => {
                 assert_eq!(
@@ -99,7 +98,7 @@ fn recent_changes_are_known_by_their_tenants() {
     assert_eq!(stored.registry.changed_since(0), Some([a, b].into()));
     for n in 0..RECENT_CHANGES {
         let name = format!("tenant-{n}");
-        stored.registry.apply(&create(&name), |_| 0).unwrap();
+        stored.registry.apply(&create(&name)).unwrap();
     }
     assert_eq!(stored.registry.changed_since(seen), None);
     // Any tenant may differ in a registry that was received.
@@ -133,7 +132,6 @@ fn a_number_is_never_used_again() {
         assert_eq!(stored.apply(&create("a")), Ok(TenantId(id)));
         let delete = TenantChange::Delete {
             name: "a".to_owned(),
-            force: true,
             purged_at: NOW + 10,
         };
         stored.apply(&delete).unwrap();
@@ -175,21 +173,19 @@ fn a_registration_follows_the_uid_and_is_applied_once() {
 }
 
 #[test]
-fn a_tenant_with_keys_is_deleted_only_by_force_and_can_be_restored() {
+fn a_deleted_tenant_can_be_restored() {
     let mut stored = Stored::default();
     stored.apply(&create("full")).unwrap();
-    let delete = |force| TenantChange::Delete {
+    let delete = TenantChange::Delete {
         name: "full".to_owned(),
-        force,
         purged_at: NOW,
     };
     let undelete = TenantChange::Undelete {
         name: "full".to_owned(),
     };
     assert_eq!(stored.apply(&undelete), Err(TenantError::NotDeleted));
-    assert_eq!(stored.apply(&delete(false)), Err(TenantError::NotEmpty));
-    stored.apply(&delete(true)).unwrap();
-    stored.apply(&delete(false)).unwrap();
+    stored.apply(&delete).unwrap();
+    stored.apply(&delete).unwrap();
     stored.apply(&undelete).unwrap();
     assert!(!stored.record("full").is_deleted());
 }
@@ -201,7 +197,6 @@ fn the_default_tenant_stays() {
     for change in [
         TenantChange::Delete {
             name: name(),
-            force: true,
             purged_at: 0,
         },
         TenantChange::SetMode {

@@ -227,7 +227,7 @@ impl Model {
             | Command::MemberKey { .. }
             | Command::Tenant(_)
             | Command::Import(_)
-            | Command::SetClientCas(_) => panic!("a command of the whole group: {command:?}"),
+            | Command::SetClientCas(..) => panic!("a command of the whole group: {command:?}"),
         }
     }
 

@@ -44,7 +44,7 @@ impl Model {
                 | Command::MemberKey { .. }
                 | Command::Tenant(_)
                 | Command::Import(_)
-                | Command::SetClientCas(_) => false,
+                | Command::SetClientCas(..) => false,
             };
         if permitted {
             Ok(())

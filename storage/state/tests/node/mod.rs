@@ -4,7 +4,7 @@ use crate::group::founder;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_state::{
-    Answer, Command, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant,
+    Answer, Command, INLINE_COST_MAX, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant,
 };
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
@@ -93,6 +93,9 @@ impl Node {
         // A replay defers no rows, and must give the same answers.
         let applied_rows = self.log.len() as u64 % 3;
         self.machine().defer_rows_after(applied_rows);
+        // Nor does it queue these commands.
+        let inline_cost = [0, 2, INLINE_COST_MAX, INLINE_COST_MAX][self.log.len() % 4];
+        self.machine().queue_after(inline_cost);
         let mut outcomes = Vec::new();
         self.machine()
             .apply(position, entry.clone(), NOW, &mut outcomes)
@@ -100,7 +103,9 @@ impl Node {
         let tenants = self.machine().tenants().clone();
         let complete = |(outcome, (id, ..)): (Outcome, &(TenantId, Caller, Command))| match outcome
         {
-            Ok(Answer::Deferred(deferred)) => tenants.complete(&self.tenant(*id), *deferred),
+            Ok(Answer::Deferred(deferred)) => {
+                tenants.complete(&self.tenant(*id), &deferred, u64::MAX)
+            }
             outcome => outcome,
         };
         let outcomes: Vec<_> = outcomes.into_iter().zip(commands).map(complete).collect();
@@ -123,6 +128,7 @@ impl Node {
             NOW,
         )
         .unwrap();
+        machine.backlogs().run_all(NOW).unwrap();
         assert_eq!(machine.position(), opened.applied);
         for (at, (entry, expected)) in self.log.iter().enumerate() {
             if position(at) <= opened.applied {

@@ -24,7 +24,9 @@ pub(crate) fn replica(machine: &Machine) -> Machine {
         .unwrap();
     let options = machine.options().clone();
     let replica = Machine::restore(Arc::new(store), machine.position(), options, Millis(0));
-    replica.unwrap()
+    let replica = replica.unwrap();
+    replica.backlogs().run_all(Millis(0)).unwrap();
+    replica
 }
 
 /// The content of `from`, as the member of `to` receives it.

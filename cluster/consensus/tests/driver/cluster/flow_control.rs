@@ -91,7 +91,7 @@ fn a_stalled_follower_is_sent_one_window_and_recovers_from_its_loss() {
 fn reads_do_not_make_the_leader_resend_entries_that_a_follower_drops() {
     let (mut cluster, leader, away) = with_a_returning_follower();
     let member = cluster.members.get_mut(&away).unwrap();
-    let is_behind = member.core.machine().unwrap().is_behind.clone();
+    let is_behind = member.core.machine().is_behind.clone();
     is_behind.store(true, Ordering::Relaxed);
     for _ in 0..100 {
         read(&mut cluster, leader);

@@ -229,7 +229,7 @@ impl Cluster {
         self.take(leader);
         let member = self.members.get_mut(&leader).unwrap();
         let data = number.to_le_bytes();
-        let before = member.core.machine().unwrap().members();
+        let before = member.core.machine().members();
         member
             .core
             .propose_change(change, &before, &data, ticket(number), &mut member.done);
@@ -258,7 +258,7 @@ impl Cluster {
 
     pub(crate) fn numbers(&mut self, id: u64) -> Vec<u32> {
         let member = self.members.get_mut(&id).unwrap();
-        member.core.machine().unwrap().state.lock().numbers()
+        member.core.machine().state.lock().numbers()
     }
 }
 

@@ -135,20 +135,11 @@ fn no_entry_is_noted_as_committed_before_it_is_in_the_log() {
     let leader = cluster.leader();
     let late = if leader == 3 { 2 } else { 3 };
     cluster.propose(leader, LONG);
-    let mut work = None;
+    for (id, member) in &mut cluster.members {
+        member.core.machine().takes_long = *id != late;
+    }
     for _ in 0..5 {
         cluster.tick();
-        for id in cluster.ids() {
-            let member = cluster.members.get_mut(&id).unwrap();
-            let taken = member.core.take_long_apply().unwrap();
-            if id == late {
-                work = taken.or(work);
-            } else if let Some(mut taken) = taken {
-                taken.run();
-                let finished = member.core.finish_long_apply(taken, &mut member.done);
-                finished.unwrap();
-            }
-        }
     }
     cluster.take(leader);
     cluster.change(MemberChange::Learner(4), LEARNER | 4);
@@ -197,15 +188,12 @@ fn no_entry_is_noted_as_committed_before_it_is_in_the_log() {
         }
     }
     let member = cluster.members.get_mut(&late).unwrap();
-    let mut work = work.unwrap();
-    work.run();
+    member.core.machine().takes_long = true;
+    member.core.machine().long_cost = 0;
     member.disk.fail_sync(2);
-    let finished = member.core.finish_long_apply(work, &mut member.done);
-    let ended = finished.and_then(|()| {
-        member.core.advance(&mut Io {
-            done: &mut member.done,
-            send: &mut |outgoing| outgoing.clear(),
-        })
+    let ended = member.core.advance(&mut Io {
+        done: &mut member.done,
+        send: &mut |outgoing| outgoing.clear(),
     });
     ended.unwrap_err();
     // Only synced data survives.

@@ -307,7 +307,6 @@ fn a_change_is_proposed_for_the_members_for_whom_it_was_judged() {
         .unwrap()
         .core
         .machine()
-        .unwrap()
         .members();
     cluster.change(MemberChange::Remove(others[0].into()), REMOVE | others[0]);
     let member = cluster.members.get_mut(&leader).unwrap();
@@ -337,7 +336,6 @@ fn a_member_that_cannot_store_takes_no_more_until_it_can() {
             .unwrap()
             .core
             .machine()
-            .unwrap()
             .is_behind
             .store(is_behind, Ordering::Relaxed);
     };
@@ -435,17 +433,6 @@ fn a_leader_that_applies_for_long_stays_the_leader() {
     let term = cluster.members[&leader].core.status().term();
     cluster.propose(leader, LONG);
     cluster.settle();
-    let mut long: Vec<_> = [1, 2, 3]
-        .into_iter()
-        .map(|id| {
-            let core = &mut cluster.members.get_mut(&id).unwrap().core;
-            (id, core.take_long_apply().unwrap())
-        })
-        .collect();
-    assert!(
-        long.iter()
-            .any(|(id, work)| *id == leader && work.is_some())
-    );
     for number in 0..50 {
         cluster.propose(leader, number);
         cluster.tick();
@@ -453,24 +440,13 @@ fn a_leader_that_applies_for_long_stays_the_leader() {
         let status = cluster.members[&leader].core.status();
         assert_eq!((status.leader(), status.term()), (leader, term));
     }
-    for (id, work) in &mut long {
-        let member = cluster.members.get_mut(id).unwrap();
-        if let Some(mut work) = work.take() {
-            work.run();
-            let finished = member.core.finish_long_apply(work, &mut member.done);
-            finished.unwrap();
-        }
+    assert!(cluster.numbers(leader).is_empty());
+    for member in cluster.members.values_mut() {
+        member.core.machine().takes_long = true;
     }
     cluster.tick();
-    // These followers learned later that it was committed.
+    cluster.tick();
     for id in [1, 2, 3] {
-        let member = cluster.members.get_mut(&id).unwrap();
-        if let Some(mut work) = member.core.take_long_apply().unwrap() {
-            work.run();
-            let finished = member.core.finish_long_apply(work, &mut member.done);
-            finished.unwrap();
-        }
-        cluster.settle();
         let expected: Vec<u32> = std::iter::once(LONG).chain(0..50).collect();
         assert_eq!(cluster.numbers(id), expected, "member {id}");
     }

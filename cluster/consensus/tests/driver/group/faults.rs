@@ -106,7 +106,6 @@ fn a_full_disk_fails_commands_at_once() {
                 })
                 .collect(),
             is_late: false,
-            extra_bytes: 0,
         };
         match group.submit(large) {
             Ok(()) => taken += 1,

@@ -135,7 +135,6 @@ fn submission(mailbox: u32, commands: std::ops::Range<u32>) -> Submission {
             })
             .collect(),
         is_late: false,
-        extra_bytes: 0,
     }
 }
 

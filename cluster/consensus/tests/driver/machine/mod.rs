@@ -1,9 +1,7 @@
 //! A state machine whose commands are numbers, and the other inputs of a core.
 
 use bytes::Bytes;
-use holdfast_consensus::{
-    Admission, CoreOptions, LONG_ENTRY_COST, Members, Observer, StateMachine,
-};
+use holdfast_consensus::{APPLY_COST_MAX, Admission, CoreOptions, Members, Observer, StateMachine};
 use holdfast_storage::LogPosition;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,7 +14,7 @@ pub(crate) const VOTER: u32 = CHANGE | 1 << 30;
 pub(crate) const LEARNER: u32 = CHANGE | 1 << 29;
 pub(crate) const REMOVE: u32 = CHANGE | 1 << 28;
 
-/// An entry with this number in it takes long to apply.
+/// An entry with this number in it waits for [`Machine::takes_long`], and takes long to apply.
 pub(crate) const LONG: u32 = 1 << 27;
 
 const CHANGE: u32 = 1 << 31;
@@ -85,6 +83,8 @@ pub(crate) struct Machine<O> {
     pub(crate) state: Arc<Mutex<State>>,
     /// How often this member became the leader.
     pub(crate) led: usize,
+    pub(crate) takes_long: bool,
+    pub(crate) long_cost: u64,
     /// The result of the admission check's `is_behind`.
     pub(crate) is_behind: Arc<AtomicBool>,
     /// The outcome of a number that was applied with the entry at this position.
@@ -96,6 +96,8 @@ impl<O> Machine<O> {
         Machine {
             state: state.clone(),
             led: 0,
+            takes_long: false,
+            long_cost: APPLY_COST_MAX,
             is_behind: Arc::default(),
             outcome,
         }
@@ -133,12 +135,8 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
         numbers(data).map(|_| 4).collect()
     }
 
-    fn cost(&self, data: &Bytes) -> u64 {
-        if numbers(data).any(|number| number == LONG) {
-            LONG_ENTRY_COST
-        } else {
-            0
-        }
+    fn can_apply(&self, data: &Bytes) -> bool {
+        self.takes_long || numbers(data).all(|number| number != LONG)
     }
 
     fn describe(incoming: &State) -> (LogPosition, Members) {
@@ -151,7 +149,7 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
         data: Bytes,
         _: bool,
         outcomes: &mut Vec<O>,
-    ) -> Result<(), String> {
+    ) -> Result<u64, String> {
         self.admission().check(0, &data)?;
         let mut state = self.state.lock();
         for number in numbers(&data) {
@@ -160,8 +158,9 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
                 state.change(number & KIND, u64::from(number & ID))?;
             }
         }
+        let long = numbers(&data).filter(|number| *number == LONG).count();
         state.entries.push((position, data));
-        Ok(())
+        Ok(long as u64 * self.long_cost)
     }
 
     fn members(&self) -> Members {

@@ -78,11 +78,7 @@ impl Model {
         let command = match random.random_range(0..40) {
             0..3 => return world.create(&label, TenantUid(random.random())),
             3 => {
-                world.change(TenantChange::Delete {
-                    name,
-                    force: true,
-                    purged_at: 1,
-                });
+                world.change(TenantChange::Delete { name, purged_at: 1 });
                 world.change(TenantChange::Purge { id, now: 1 });
                 return;
             }

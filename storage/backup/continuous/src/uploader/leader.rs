@@ -33,6 +33,8 @@ pub(super) struct Shared {
     /// By UID: when a tenant was last found in a rollback, which discards its earlier changes.
     pub(super) replaced_at: Mutex<HashMap<String, Stamp>>,
     installed_at: u64,
+    /// The log index of the previous leader's last manifest.
+    inherited_index: u64,
     /// Hashes of the names and ETags of the objects that the last check found intact.
     checked: Mutex<HashSet<u64>>,
 }
@@ -246,6 +248,7 @@ impl Leader {
             timeline: timeline_name(timeline.id),
             term,
             alignment,
+            inherited_index: manifest.index,
             manifest: Mutex::new(manifest),
             installed_at: uploader.tenants.installed_at(),
             replaced_at: Mutex::default(),
@@ -359,6 +362,15 @@ impl Leader {
             &self.shared,
             uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
         );
+        // An earlier leader may have uploaded commands that are still queued here.
+        if shared
+            .uploader
+            .tenants
+            .get(id)
+            .is_some_and(|tenant| tenant.lag.is_before(shared.inherited_index))
+        {
+            return None;
+        }
         let new = || Some(TenantBackup::new(shared.clone(), id, uid));
         let place = self.backups.entry(key.clone()).or_insert_with(new);
         if place.as_ref()?.source.id != id {

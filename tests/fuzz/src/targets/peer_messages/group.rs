@@ -68,7 +68,7 @@ impl StateMachine for Machine {
         data: Bytes,
         _: bool,
         outcomes: &mut Vec<u32>,
-    ) -> Result<(), String> {
+    ) -> Result<u64, String> {
         assert!(position.index > self.state.position.index, "applied twice");
         assert!(position.term >= self.state.position.term);
         for chunk in data.chunks_exact(4) {
@@ -95,7 +95,7 @@ impl StateMachine for Machine {
             members.learners.sort_unstable();
         }
         self.state.position = position;
-        Ok(())
+        Ok(0)
     }
 
     fn admission(&self) -> Numbers {
@@ -224,12 +224,7 @@ impl Group {
         let bit = |place: u8| situation >> place & 1 == 1;
         if bit(1) {
             for member in group.members.values_mut() {
-                let position = member
-                    .core
-                    .machine()
-                    .expect("no entry takes long")
-                    .state
-                    .position;
+                let position = member.core.machine().state.position;
                 member
                     .core
                     .cut_log(position, LogAllowance::AFTER_SNAPSHOTS_ONLY)
@@ -254,11 +249,7 @@ impl Group {
             let change = holdfast_consensus::MemberChange::Learner(4);
             let command = (2_u32 << 28 | 4).to_le_bytes();
             let done = &mut leader.done;
-            let before = leader
-                .core
-                .machine()
-                .expect("no entry takes long")
-                .members();
+            let before = leader.core.machine().members();
             leader
                 .core
                 .propose_change(change, &before, &command, ticket, done);

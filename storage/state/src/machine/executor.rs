@@ -1,0 +1,440 @@
+//! Executes the commands of tenants, and collects their changes for the store and the watch hub.
+
+use super::queued::{Context, QueuedCommand};
+use super::{alarm, auth, cost};
+use crate::answer::{Alarm, Answer, DeferredAnswer, Refusal};
+use crate::bounds::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
+use crate::command::{Command, DecodeError};
+use crate::execution::{Execution, Leases};
+use crate::index::Index;
+use crate::read::AnswerLimit;
+use crate::read_cost::{Counted, VISITS_PER_COST, check_visits};
+use crate::records::{COMPACTED, REVISION, record_key};
+use crate::registry::TenantError;
+use crate::request::{DeleteRange, Put, Txn};
+use crate::state::Tenant;
+use crate::tenants::Tenants;
+use crate::txn::{self, PendingRows};
+use crate::watch::{Deferred, Event, Message, Transaction};
+use bytes::Bytes;
+use holdfast_auth::Caller;
+use holdfast_storage::lease::Millis;
+use holdfast_storage::mvcc::Mvcc;
+use holdfast_storage::planted::{Defect, is_planted};
+use holdfast_storage::{Change, Row, TenantId};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Watches read the events of a more expensive command from the store, which halves its memory.
+const EVENTS_COST_MAX: u64 = 100_000;
+
+/// If an entry has more rows for a tenant, the store gets their buffer instead of copies.
+const COPIED_ROWS_MAX: usize = 4_096;
+
+/// The same for the bytes of a queued command. Other tenants do not wait until these are written.
+const BULK_BYTES_MIN: u64 = 2 << 20;
+
+/// The result of an applied command.
+pub type Outcome = Result<Answer, Refusal>;
+
+/// An entry that cannot be applied. The machine must not continue: it would differ from other
+/// members, or from itself after a restart.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// No member writes such an entry.
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    /// A row that a command needs cannot be read. The entry may be applied in part, in memory only.
+    #[error("a row that a command needs cannot be read: {0}")]
+    Unreadable(String),
+}
+
+impl ApplyError {
+    pub(super) fn unreadable(refusal: Refusal) -> ApplyError {
+        ApplyError::Unreadable(refusal.to_string())
+    }
+}
+
+/// A command that was applied.
+#[derive(Debug)]
+pub struct Applied {
+    /// The response or the refusal.
+    pub outcome: Outcome,
+    /// What it has read and written on this member, in the unit of [`crate::INLINE_COST_MAX`].
+    pub cost: u64,
+}
+
+/// A tenant's index with the changes of a queued command. It shares all other nodes with the one in
+/// use, so readers continue, and never see half of the command.
+struct IndexCopy {
+    mvcc: Mvcc,
+    collects_events: bool,
+}
+
+/// The changes of one entry, or of one queued command.
+pub(super) struct Executor {
+    pub(super) tenants: Arc<Tenants>,
+    pub(super) changes: Vec<Change>,
+    /// In revision order.
+    pub(super) rows: HashMap<TenantId, Vec<Row>>,
+    /// The revisions that imports have reached without a row.
+    pub(super) skipped_to: BTreeMap<TenantId, i64>,
+    /// Watched changes since the last of `messages`.
+    pub(super) transactions: Vec<Transaction>,
+    /// For the hub, in the order of the commands.
+    pub(super) messages: Vec<Message>,
+    compacted: Vec<TenantId>,
+    copy: Option<IndexCopy>,
+    /// See [`crate::Machine::keep_answers`].
+    pub(super) keeps_answers: bool,
+    /// See [`crate::Machine::defer_rows_after`].
+    pub(super) applied_rows_max: Option<u64>,
+    /// That of the current command.
+    pub(super) context: Context,
+    /// The cost of the rows that the current command has read and written so far.
+    command_cost: u64,
+}
+
+impl Executor {
+    pub(super) fn new(tenants: Arc<Tenants>) -> Executor {
+        Executor {
+            tenants,
+            changes: Vec::new(),
+            rows: HashMap::new(),
+            skipped_to: BTreeMap::new(),
+            transactions: Vec::new(),
+            messages: Vec::new(),
+            compacted: Vec::new(),
+            copy: None,
+            keeps_answers: true,
+            applied_rows_max: None,
+            context: Context::default(),
+            command_cost: 0,
+        }
+    }
+
+    /// Executes a command, for which the index must be loaded if it needs it.
+    pub(super) fn execute(
+        &mut self,
+        tenant: &Tenant,
+        caller: &Caller,
+        command: &Command,
+        now: Millis,
+    ) -> Result<Applied, ApplyError> {
+        match self.command(tenant, caller, command, now) {
+            Err(Refusal::Storage(reason)) => Err(ApplyError::Unreadable(reason)),
+            outcome => Ok(Applied {
+                outcome,
+                cost: std::mem::take(&mut self.command_cost),
+            }),
+        }
+    }
+
+    /// Executes and publishes a command of a backlog. It holds no lock for long that requests need.
+    /// Only the attachments of keys to leases become visible one by one.
+    pub(super) fn apply_queued(
+        mut self,
+        tenant: &Arc<Tenant>,
+        queued: &QueuedCommand,
+        now: Millis,
+    ) -> Result<Applied, ApplyError> {
+        let (_, caller, command) =
+            Command::decode_next(&mut queued.encoded())?.ok_or(DecodeError::Truncated)?;
+        let (_loaded, _unpruned) = (tenant.pin_index(), tenant.pruning.lock());
+        if tenant.needs_index(&command) {
+            let mvcc = tenant.index().map_err(ApplyError::unreadable)?.fork();
+            let collects_events = tenant.watch_stream_count() > 0
+                && tenant.estimate(&caller, &command).cost <= EVENTS_COST_MAX;
+            self.copy = Some(IndexCopy {
+                mvcc,
+                collects_events,
+            });
+        }
+        self.context = queued.context;
+        let applied = self.execute(tenant, &caller, &command, now)?;
+        if !is_planted(Defect::QueuedCommandReplayed) {
+            self.changes.push(Change::DropMeta(queued.key(tenant.id)));
+        }
+        let (tenants, touched) = (self.tenants.clone(), std::slice::from_ref(tenant));
+        // The rows come first, so that no reader misses one.
+        tenants.stage_between_entries(tenant.id, self.take_changes(touched));
+        let _replaced = self
+            .copy
+            .take()
+            .map(|copy| self.replace_index(tenant, copy));
+        if let Some(deferred) = self.announce(&tenants, touched) {
+            deferred.deliver();
+        }
+        Ok(applied)
+    }
+
+    /// Returns the old index, which takes long to free.
+    fn replace_index(&mut self, tenant: &Tenant, copy: IndexCopy) -> Index {
+        let (mut index, revision) = (tenant.mvcc.write(), copy.mvcc.revision());
+        // Counted while the index is locked, as when a transaction is applied in place.
+        let is_watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
+        if revision != index.revision() && is_watched && !copy.collects_events {
+            // The events of this revision are missing, so no later one may count as delivered.
+            self.transactions.clear();
+            self.messages.push(Message::Installed {
+                tenant: tenant.id,
+                revision,
+            });
+        }
+        std::mem::replace(&mut *index, Index::Loaded(copy.mvcc))
+    }
+
+    /// The changes for the store.
+    pub(super) fn take_changes(&mut self, touched: &[Arc<Tenant>]) -> Vec<Change> {
+        let mut changes = std::mem::take(&mut self.changes);
+        let skipped = self.skipped_revisions();
+        for tenant in touched {
+            let Some(rows) = self.rows.get_mut(&tenant.id) else {
+                continue;
+            };
+            if let Some(last) = rows.last() {
+                changes.push(Change::PutMeta(
+                    record_key(REVISION, tenant.id, &[]),
+                    Bytes::copy_from_slice(&last.revision.main.to_le_bytes()),
+                ));
+            }
+            let bytes: u64 = rows.iter().map(row_bytes).sum();
+            tenant.bytes.fetch_add(bytes, Ordering::Relaxed);
+            tenant.space.add(rows);
+            if rows.len() > COPIED_ROWS_MAX || (self.copy.is_some() && bytes > BULK_BYTES_MIN) {
+                changes.push(Change::PutRows(tenant.id, std::mem::take(rows)));
+            } else {
+                changes.extend(rows.drain(..).map(|row| Change::PutRow(tenant.id, row)));
+            }
+        }
+        changes.extend(skipped);
+        changes
+    }
+
+    /// Notifies the hub and the compaction, when index and store have the changes.
+    pub(super) fn announce<'a>(
+        &mut self,
+        all: &'a Tenants,
+        touched: &[Arc<Tenant>],
+    ) -> Option<Deferred<'a>> {
+        self.flush_transactions();
+        if !self.compacted.is_empty() {
+            all.newly_compacted.lock().extend(self.compacted.drain(..));
+            all.compactions.fetch_add(1, Ordering::Relaxed);
+        }
+        let deferred = all.inbox.push_applied(&mut self.messages);
+        // Set after the inbox has the messages. The hub reads this first, so it has received
+        // everything up to the revision that it reads.
+        for tenant in touched {
+            tenant.published.store(tenant.revision(), Ordering::Release);
+        }
+        deferred
+    }
+
+    /// Completes the collected transactions, before another message for the hub.
+    pub(super) fn flush_transactions(&mut self) {
+        if !self.transactions.is_empty() {
+            let transactions = std::mem::take(&mut self.transactions);
+            self.messages.push(Message::Applied(transactions));
+        }
+    }
+
+    fn command(
+        &mut self,
+        tenant: &Tenant,
+        caller: &Caller,
+        command: &Command,
+        now: Millis,
+    ) -> Outcome {
+        // Checked first: a caller without the permission must learn nothing else.
+        auth::permit(tenant, caller, command)?;
+        if *caller != Caller::Server && !self.context.is_writable {
+            return Err(TenantError::Suspended.into());
+        }
+        tenant.check_importing(caller, command)?;
+        let alarms = tenant.alarm_bits.load(Ordering::Acquire);
+        if alarms != 0 {
+            alarm::check_alarms(alarms, command)?;
+        }
+        match command {
+            Command::Put(put) => self.put(tenant, writer(tenant, caller), put),
+            Command::DeleteRange(delete) => self.delete(tenant, delete),
+            Command::Txn(txn) => self.txn(tenant, writer(tenant, caller), txn),
+            Command::Compact { revision } => self.compact(tenant, *revision),
+            Command::LeaseGrant { id, ttl } => self.grant(tenant, caller, *id, *ttl, now),
+            Command::LeaseRevoke { id } => self.revoke(tenant, *id),
+            Command::LeaseCheckpoint(items) => self.checkpoint(tenant, items),
+            Command::RaiseAlarm(alarm) => self.raise(tenant, caller, *alarm),
+            Command::ClearAlarm(alarm) => self.clear(tenant, *alarm),
+            Command::Auth(change) => self.change_auth(tenant, change),
+            Command::Import(step) => self.import(tenant, step, now),
+            _ => Err(Refusal::Malformed("a command of the platform")),
+        }
+    }
+
+    fn put(&mut self, tenant: &Tenant, writer: u64, put: &Put) -> Outcome {
+        self.write(tenant, |execution| {
+            execution.writer = writer;
+            let leases = &*execution.leases;
+            txn::check_put(execution.txn.view(), put, &|id| leases.contains(id))?;
+            execution.put(put).map(Answer::Put)
+        })
+    }
+
+    fn delete(&mut self, tenant: &Tenant, delete: &DeleteRange) -> Outcome {
+        self.write(tenant, |execution| {
+            execution.delete(delete).map(Answer::Delete)
+        })
+    }
+
+    fn txn(&mut self, tenant: &Tenant, writer: u64, txn: &Txn) -> Outcome {
+        let values = AnswerLimit::new(VALUES_BYTES_MAX);
+        let outcome = self.write(tenant, |execution| {
+            execution.writer = writer;
+            let pending = PendingRows {
+                store: execution.store,
+                tenant: execution.tenant,
+                rows: execution.rows,
+                limit: Some(&values),
+            };
+            let view = execution.txn.view();
+            check_visits(view, txn, Counted::Live)?;
+            let verdict = txn::judge(view, &pending, txn).map_err(txn::of_values)?;
+            let leases = &*execution.leases;
+            txn::check(view, txn, &verdict, &|id| leases.contains(id))?;
+            let kept = AnswerLimit::new(KEPT_BYTES_MAX);
+            let pending = PendingRows {
+                limit: Some(&kept),
+                ..pending
+            };
+            txn::count_kept(view, &pending, txn, &verdict).map_err(txn::of_values)?;
+            execution.run(txn, &verdict).map(Answer::Txn)
+        });
+        self.command_cost += cost::of_taken(&values);
+        outcome
+    }
+
+    /// Runs one transaction on a tenant's state.
+    pub(super) fn write(
+        &mut self,
+        tenant: &Tenant,
+        run: impl FnOnce(&mut Execution<'_, '_>) -> Outcome,
+    ) -> Outcome {
+        tenant.index_use.note();
+        let mut in_place;
+        let (mvcc, mut leases, watched) = match &mut self.copy {
+            Some(copy) => (
+                &mut copy.mvcc,
+                Leases::Shared(&tenant.leases),
+                copy.collects_events,
+            ),
+            None => {
+                in_place = tenant.mvcc.write();
+                let leases = Leases::Held(tenant.leases.lock());
+                let watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
+                (in_place.loaded_mut()?, leases, watched)
+            }
+        };
+        let mut events: Vec<Event> = Vec::new();
+        let before = mvcc.revision();
+        let rows = self.rows.entry(tenant.id).or_default();
+        let rows_before = rows.len();
+        let mut execution = Execution {
+            txn: mvcc.begin(),
+            store: &self.tenants.store,
+            tenant: tenant.id,
+            rows,
+            events: watched.then_some(&mut events),
+            leases: &mut leases,
+            limit: AnswerLimit::new(ANSWER_BYTES_MAX),
+            is_answer_cut: !self.keeps_answers,
+            applied_rows_max: self.applied_rows_max,
+            deferred: Vec::new(),
+            deferred_rows: 0,
+            bare_rows: 0,
+            step: 0,
+            kept_bytes: 0,
+            writer: 0,
+        };
+        let mut outcome = run(&mut execution);
+        if execution.is_answer_cut && self.keeps_answers && outcome.is_ok() {
+            outcome = Err(Refusal::AnswerLeftOut {
+                limit: ANSWER_BYTES_MAX,
+            });
+        }
+        if !execution.deferred.is_empty() {
+            // Nothing is pruned meanwhile: the index or `Tenant::pruning` is locked.
+            let compacted = execution.txn.view().compacted();
+            outcome = outcome.map(|answer| {
+                Answer::Deferred(Box::new(DeferredAnswer {
+                    answer,
+                    rows: execution.deferred,
+                    bytes: execution.limit.taken().1,
+                    pin: tenant.row_pins.lock().pin(compacted),
+                    replacements: tenant.replacements(),
+                }))
+            });
+        }
+        self.command_cost += (execution.rows.len() - rows_before) as u64
+            + cost::of_taken(&execution.limit)
+            + execution.kept_bytes / cost::READ_BYTES_PER_COST
+            + (execution.deferred_rows + execution.bare_rows) / VISITS_PER_COST;
+        let main = execution.txn.finish();
+        if main > before && !events.is_empty() {
+            self.transactions.push(Transaction {
+                tenant: tenant.id,
+                main,
+                events,
+            });
+        }
+        outcome
+    }
+
+    pub(super) fn compact(&mut self, tenant: &Tenant, revision: i64) -> Outcome {
+        use holdfast_storage::mvcc::CompactError;
+        if revision <= tenant.compacted() {
+            // Checked first, because the index of an idle tenant may not be loaded.
+            return Err(Refusal::Compacted);
+        }
+        let compacted = match &mut self.copy {
+            Some(copy) => copy.mvcc.compact(revision),
+            None => tenant.mvcc.write().loaded_mut()?.compact(revision),
+        };
+        compacted.map_err(|error| match error {
+            CompactError::Compacted => Refusal::Compacted,
+            CompactError::Future => Refusal::FutureRevision,
+        })?;
+        self.compacted.push(tenant.id);
+        self.changes.push(Change::PutMeta(
+            record_key(COMPACTED, tenant.id, &[]),
+            Bytes::copy_from_slice(&revision.to_le_bytes()),
+        ));
+        Ok(Answer::Compacted {
+            revision: self.revision(tenant),
+        })
+    }
+
+    /// The revision of a tenant after the commands so far.
+    pub(super) fn revision(&self, tenant: &Tenant) -> i64 {
+        match &self.copy {
+            Some(copy) => copy.mvcc.revision(),
+            None => tenant.revision(),
+        }
+    }
+
+    pub(super) fn done(&self, tenant: &Tenant, alarms: Vec<Alarm>) -> Answer {
+        Answer::Done {
+            alarms,
+            revision: self.revision(tenant),
+        }
+    }
+}
+
+/// The writer of a caller's rows.
+fn writer(tenant: &Tenant, caller: &Caller) -> u64 {
+    match tenant.auth().records_writers() {
+        true => caller.writer(),
+        false => 0,
+    }
+}

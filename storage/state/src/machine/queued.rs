@@ -1,0 +1,126 @@
+//! A command in a backlog, and its state record.
+
+use crate::command::Command;
+use crate::records::{QUEUED, Records, record_key, with_prefix};
+use crate::registry::TenantLimit;
+use crate::restore_error::{RestoreError, damaged};
+use crate::state::Tenant;
+use crate::tenants::Tenants;
+use bytes::{Buf, BufMut, Bytes};
+use holdfast_storage::TenantId;
+
+const CONTEXT_BYTES: usize = 26;
+
+/// The memory of a queued command besides its record.
+const OVERHEAD_BYTES: usize = 256;
+
+/// All that a tenant's command may use of the platform's state, as of its place in the log.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Context {
+    pub(super) is_writable: bool,
+    /// Whether the command raises an alarm for a removed member.
+    pub(super) is_member_removed: bool,
+    pub(super) keys_max: u64,
+    pub(super) users_max: u64,
+    pub(super) roles_max: u64,
+}
+
+impl Context {
+    pub(super) fn of(tenants: &Tenants, tenant: &Tenant, command: &Command) -> Context {
+        let limit = |limit| tenant.limit(limit).unwrap_or(u64::MAX);
+        Context {
+            is_writable: tenant.is_writable(),
+            is_member_removed: matches!(command, Command::RaiseAlarm(alarm)
+                if tenants.members.read().is_removed(alarm.member)),
+            keys_max: limit(TenantLimit::Keys),
+            users_max: limit(TenantLimit::Users),
+            roles_max: limit(TenantLimit::Roles),
+        }
+    }
+}
+
+/// The place of a command in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommandPosition {
+    /// The index of its entry.
+    pub index: u64,
+    /// The number of commands before it in the entry.
+    pub offset: u32,
+    /// 0, unless that command has caused this one.
+    pub effect: u32,
+}
+
+/// A committed command that is not applied yet.
+#[derive(Clone)]
+pub(super) struct QueuedCommand {
+    pub(super) position: CommandPosition,
+    pub(super) context: Context,
+    /// The context, and then the command as in the log.
+    pub(super) record: Bytes,
+}
+
+impl QueuedCommand {
+    /// Copies the command, which would otherwise keep its whole entry in memory.
+    pub(super) fn new(position: CommandPosition, context: Context, encoded: &[u8]) -> Self {
+        let mut record = Vec::with_capacity(CONTEXT_BYTES + encoded.len());
+        record.put_u8(context.is_writable.into());
+        record.put_u8(context.is_member_removed.into());
+        for limit in [context.keys_max, context.users_max, context.roles_max] {
+            record.put_u64_le(limit);
+        }
+        record.put_slice(encoded);
+        QueuedCommand {
+            position,
+            context,
+            record: record.into(),
+        }
+    }
+
+    pub(super) fn encoded(&self) -> Bytes {
+        self.record.slice(CONTEXT_BYTES..)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        OVERHEAD_BYTES + self.record.len()
+    }
+
+    pub(super) fn key(&self, tenant: TenantId) -> Bytes {
+        let mut rest = self.position.index.to_be_bytes().to_vec();
+        rest.put_u32(self.position.offset);
+        rest.put_u32(self.position.effect);
+        record_key(QUEUED, tenant, &rest)
+    }
+
+    /// The stored backlog of a tenant, in the order of the log.
+    pub(super) fn restore(records: &Records, tenant: TenantId) -> Result<Vec<Self>, RestoreError> {
+        let prefix = record_key(QUEUED, tenant, &[]);
+        let decode = |(key, record): &(Bytes, Bytes)| {
+            QueuedCommand::decode(tenant, &key[prefix.len()..], record)
+                .ok_or_else(|| damaged(key, "not a queued command"))
+        };
+        with_prefix(records, &prefix).iter().map(decode).collect()
+    }
+
+    fn decode(tenant: TenantId, mut key: &[u8], record: &Bytes) -> Option<QueuedCommand> {
+        let position = CommandPosition {
+            index: key.try_get_u64().ok().filter(|index| *index > 0)?,
+            offset: key.try_get_u32().ok()?,
+            effect: key.try_get_u32().ok()?,
+        };
+        let mut rest = record.clone();
+        let context = Context {
+            is_writable: rest.try_get_u8().ok()? != 0,
+            is_member_removed: rest.try_get_u8().ok()? != 0,
+            keys_max: rest.try_get_u64_le().ok()?,
+            users_max: rest.try_get_u64_le().ok()?,
+            roles_max: rest.try_get_u64_le().ok()?,
+        };
+        let (owner, _, command) = Command::decode_next(&mut rest).ok()??;
+        let is_valid = owner == tenant && !command.is_of_platform();
+        (is_valid && key.is_empty() && rest.is_empty()).then(|| QueuedCommand {
+            position,
+            context,
+            record: record.clone(),
+        })
+    }
+}
