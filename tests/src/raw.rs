@@ -1,6 +1,9 @@
 //! gRPC clients that give access to every field of every message.
 
-use crate::PATIENCE;
+use crate::{
+    PATIENCE,
+    wire::{in_groups, numbered, put},
+};
 use holdfast_proto::etcdserverpb as pb;
 use pb::{
     auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
@@ -208,6 +211,16 @@ impl Raw {
             .hash_kv(request)
             .await?
             .into_inner())
+    }
+
+    /// Writes `count` [`numbered`] keys with a short value.
+    pub async fn fill(&self, prefix: &str, count: usize, value: &str) {
+        const KEYS_PER_TXN: usize = 2_000;
+        for first in (0..count).step_by(KEYS_PER_TXN) {
+            let numbers = first..count.min(first + KEYS_PER_TXN);
+            let puts = in_groups(numbers.map(|number| put(&numbered(prefix, number), value)));
+            self.txn(puts).await.expect("the keys are written");
+        }
     }
 
     /// The current revision.

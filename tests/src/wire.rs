@@ -125,6 +125,18 @@ pub fn always(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
     txn(vec![], success, vec![])
 }
 
+/// A transaction of up to 4,096 operations, nested to fit the default of `--max-txn-ops`.
+pub fn in_groups(operations: impl IntoIterator<Item = impl IntoOp>) -> pb::TxnRequest {
+    let operations: Vec<_> = operations.into_iter().map(IntoOp::op).collect();
+    let groups = operations.chunks(64);
+    always(groups.map(|group| always(group.to_vec()).op()).collect())
+}
+
+/// A key with a number. Such keys are sorted by their numbers.
+pub fn numbered(prefix: &str, number: usize) -> String {
+    format!("{prefix}{number:08}")
+}
+
 /// The target of a compare, with the value to compare with.
 #[derive(Clone, Debug)]
 pub enum Against {

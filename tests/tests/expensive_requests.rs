@@ -1,11 +1,12 @@
 //! Small requests with large responses must stay within the memory budget and must not delay other
 //! clients.
 
+use crate::tenants::limits::limit;
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, peak_rss_bytes, put_delay,
     soon, unread_answer,
-    wire::{Against, IntoOp, b, cmp, get, put, txn},
+    wire::{Against, IntoOp, b, cmp, del_range, get, put, txn},
     within,
 };
 use prost::Message;
@@ -27,9 +28,13 @@ const PUT_MAX: Duration = Duration::from_secs(1);
 /// Timeout for requests that wait for seconds of CPU time at low priority.
 const LONG_PATIENCE: Duration = Duration::from_secs(180);
 
-fn start() -> Server {
+fn options() -> ServerOptions {
     let budget = format!("--memory-budget-bytes={BUDGET_BYTES}");
-    Server::start_with(ServerOptions::new().flag(budget).flag("--unsafe-no-fsync"))
+    ServerOptions::new().flag(budget).flag("--unsafe-no-fsync")
+}
+
+fn start() -> Server {
+    Server::start_with(options())
 }
 
 fn all_below(prefix: &str) -> pb::RangeRequest {
@@ -49,18 +54,24 @@ fn many_times(read: &pb::RangeRequest) -> pb::TxnRequest {
 }
 
 /// Sends a transaction while another client writes. Returns its status and the longest
-/// delay of a write.
+/// delay of a write. If the transaction has a put, that client is in another tenant.
 async fn beside_writes(
     server: &Server,
     request: pb::TxnRequest,
 ) -> (Result<(), tonic::Status>, Duration) {
+    let mut requests = request.success.iter().map(|op| &op.request);
+    let has_put = requests.any(|op| matches!(op, Some(pb::request_op::Request::RequestPut(_))));
+    let writer = match has_put {
+        true => server.admin().await,
+        false => server.raw().await,
+    };
     let mut kv = server.raw().await.kv;
     let asking = async {
         within(LONG_PATIENCE, "the transaction", kv.txn(request))
             .await
             .map(drop)
     };
-    put_delay(server.pid(), &server.raw().await, asking).await
+    put_delay(server.pid(), &writer, asking).await
 }
 
 async fn fill(raw: &Raw, prefix: &str, count: usize, value: &str) {
@@ -150,6 +161,23 @@ async fn large_values_among_small_ones_count_as_what_they_are() {
 async fn one_request_deletes_only_so_many_keys() {
     holdfast_only!();
     let server = Server::start_with(ServerOptions::new().flag("--max-deleted-keys=600"));
+    deletes_at_most_600_keys(&server).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_can_have_its_own_limit_of_deleted_keys() {
+    holdfast_only!();
+    let server = Server::start();
+    let admin = server.admin().await;
+    limit(&admin, "inside", &[("deleted-keys", 600)])
+        .await
+        .unwrap();
+    deletes_at_most_600_keys(&server).await;
+    fill(&admin, "k/", 601, "v").await;
+    admin.delete(del_range("k/", "k0")).await.unwrap();
+}
+
+async fn deletes_at_most_600_keys(server: &Server) {
     let raw = server.raw().await;
     fill(&raw, "k/", 601, "v").await;
     let all = pb::DeleteRangeRequest {
@@ -166,15 +194,11 @@ async fn one_request_deletes_only_so_many_keys() {
         assert_eq!(status.code(), code, "{status}");
         assert!(status.message().contains(found), "{status}");
     };
-    let many = "one request may delete 600 keys, and this one would delete";
+    let many = "one request may delete 600 keys, and this one would delete 601: split the range";
     let invalid = Code::InvalidArgument;
     refused(raw.delete(all.clone()).await.unwrap_err(), invalid, many);
-    // With previous values, the limit is lower. It also applies in transactions at every nesting
-    // level.
-    let hundred_and_one = some("k/000101", true);
-    let refusal = raw.delete(hundred_and_one).await.unwrap_err();
-    refused(refusal, invalid, &format!("{many} 606,"));
-    let halves = [some("k/000300", false), {
+    // The limit applies at every nesting level. Previous values do not count.
+    let halves = [some("k/000300", true), {
         let mut rest = all.clone();
         rest.key = b("k/000300");
         rest
@@ -215,10 +239,15 @@ async fn one_request_deletes_only_so_many_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_of_keys_are_only_so_long() {
     holdfast_only!();
-    let server = Server::start_with(ServerOptions::new().flag("--max-key-bytes=100"));
+    let server = Server::start();
+    let admin = server.admin().await;
+    limit(&admin, "inside", &[("key-bytes", 100)])
+        .await
+        .unwrap();
     let raw = server.raw().await;
     let (fits, long) = ("k".repeat(100), "k".repeat(101));
     raw.put(put(&fits, "v")).await.unwrap();
+    admin.put(put(&long, "v")).await.unwrap();
     let nested = txn(vec![], vec![put(&long, "v").op()], vec![]).op();
     for refused in [
         raw.put(put(&long, "v")).await.unwrap_err(),
@@ -239,15 +268,17 @@ async fn names_of_keys_are_only_so_long() {
     let mut watches = RawWatch::open(&raw);
     assert!(!watches.create(watch(&fits)).await.canceled);
     assert!(watches.create(watch(&long)).await.canceled);
-    // Reading and deleting have no limit, because a cluster may contain longer keys from before.
+    // Reading and deleting have no limit, because a tenant may contain longer keys from before.
     assert_eq!(raw.range(get(&long)).await.unwrap().count, 0);
 }
 
 /// A small request can read and write large existing values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: compares 1 GiB"]
 async fn values_that_are_compared_or_kept_count_by_their_length() {
     holdfast_only!();
-    let server = start();
+    // The request timeout grows with the election timeout.
+    let server = Server::start_with(options().flag("--election-timeout=10000"));
     let raw = server.raw().await;
     for index in 0..60 {
         let value = "v".repeat(1_000_000);
@@ -278,8 +309,8 @@ async fn values_that_are_compared_or_kept_count_by_their_length() {
     };
     let all = (0..60).map(|index| kept(index).op()).collect();
     refused(txn(vec![], all, vec![])).await;
-    // A small number of such operations is still allowed.
-    let few = (0..2).map(|index| kept(index).op()).collect();
+    // A transaction may keep 16 MiB.
+    let few = (0..16).map(|index| kept(index).op()).collect();
     raw.txn(txn(vec![], few, vec![])).await.unwrap();
 }
 

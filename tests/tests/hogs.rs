@@ -17,7 +17,6 @@ use holdfast_tests::{
 };
 use std::time::Duration;
 
-const LONG_KEYS: &str = "--max-key-bytes=0";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
@@ -26,7 +25,6 @@ async fn small_target() -> Target {
     let options = ServerOptions::new()
         .flag("--workers=1")
         .flag("--memory-budget-bytes=67108864")
-        .flag(LONG_KEYS)
         .flag("--unsafe-no-fsync");
     Target::start_with(options).await
 }
@@ -125,7 +123,7 @@ async fn a_transaction_that_reads_its_own_puts_reserves_their_memory() {
 async fn watch_create_storm() {
     use pb::watch_request::RequestUnion;
     holdfast_only!();
-    let target = Target::start_with(ServerOptions::new().flag(LONG_KEYS)).await;
+    let target = Target::start().await;
     let value = "v".repeat(1 << 10);
     for n in 0..50 {
         target

@@ -140,10 +140,7 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 type ServerKind = (&'static str, ServerOptions);
 
 fn holdfast() -> ServerKind {
-    (
-        "Holdfast",
-        ServerOptions::platform().flag("--max-key-bytes=0"),
-    )
+    ("Holdfast", ServerOptions::platform())
 }
 
 fn etcd() -> ServerKind {

@@ -100,12 +100,11 @@ async fn limits_and_missing_users_are_reported_before_the_copy() {
         &site,
         &target,
         "default",
-        "tenant create acme --limit=bytes=9999,keys=9 --out=acme",
+        "tenant create acme --limit=bytes=9999,keys=9,key-bytes=9 --out=acme",
     );
     let start = format!("migrate start --from={}", source.endpoint());
     let refused = outcome(&mut ctl_of(&site, &target, "acme", &start)).unwrap_err();
     for problem in [
-        "--max-key-bytes is 1024, but the data needs 2000",
         "--max-deleted-keys is 50, but the data needs 1001",
         "keys is 9, but the data needs 1001",
         "bytes is 9999",
@@ -113,6 +112,7 @@ async fn limits_and_missing_users_are_reported_before_the_copy() {
     ] {
         assert!(refused.contains(problem), "{refused}");
     }
+    assert!(!refused.contains("key-bytes"), "{refused}");
     run(&site, &target, "acme", "put still open");
 }
 

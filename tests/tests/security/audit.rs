@@ -266,7 +266,7 @@ async fn refused_changes_of_users_and_roles_name_their_target() {
 #[tokio::test]
 async fn no_byte_of_a_client_breaks_a_line() {
     holdfast_only!();
-    let audited = Audited::start("rules:\n- level: keys\n", &["--max-key-bytes=0"]).await;
+    let audited = Audited::start("rules:\n- level: keys\n", &[]).await;
     let (guarded, file) = (&audited.guarded, &audited.file);
     let forged = "x\"}\n{\"type\":\"rpc\",\"principal\":\"root\",\"forged\":true}\n";
     let rows: [&[u8]; 7] = [

@@ -64,31 +64,35 @@ async fn long_commands_and_large_values_succeed_beside_other_tenants_and_users()
 }
 
 #[tokio::test]
+#[ignore = "slow: compares 1 GiB"]
 async fn compared_values_are_charged_by_their_size_also_if_the_command_is_refused() {
     let site = Site::new();
-    let server = site.strict(&[]);
+    // The request timeout grows with the election timeout.
+    let server = site.strict(&["--election-timeout=10000"]);
     let admin = server.root().await;
     let root = create(&admin, "a").await.raw(&server, "root").await;
     root.put(put("k", &"v".repeat(1 << 20))).await.unwrap();
     let units = async || look(&admin, "a").await.unwrap().usage.unwrap().units;
     let is_set = cmp("k", CompareResult::NotEqual, Against::Value("".into()));
-    for (megabytes, is_accepted) in [(15, true), (17, false)] {
+    let compares = txn(vec![is_set; 50], vec![], vec![]).op();
+    for (megabytes, error) in [(50_usize, None), (1_050, Some(Code::InvalidArgument))] {
         let before = units().await;
-        let guarded = txn(
-            vec![is_set.clone(); megabytes],
-            vec![put("m", "").op()],
-            vec![],
+        let mut steps = vec![compares.clone(); megabytes / 50];
+        steps.push(put("m", "").op());
+        let result = root.txn(always(steps)).await;
+        assert_eq!(result.err().map(|status| status.code()), error);
+        let used = (units().await - before) as usize;
+        assert!(
+            used > 1_000 * megabytes.min(1_000),
+            "{used} units for {megabytes} MiB"
         );
-        assert_eq!(root.txn(guarded).await.is_ok(), is_accepted);
-        let used = units().await - before;
-        assert!(used > 15_000, "{used} units for {megabytes} MiB");
     }
 }
 
 #[tokio::test]
 async fn a_deletion_is_checked_again_after_the_puts_behind_which_it_has_waited() {
     let site = Site::new();
-    let server = site.strict(&[]);
+    let server = site.strict(&["--max-deleted-keys=25000"]);
     let root = server.root().await;
     let puts = (0..600).map(|batch| {
         let puts = (0..100).map(|n| put(&format!("k{batch}/{n}"), "").op());

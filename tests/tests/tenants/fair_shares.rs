@@ -11,10 +11,10 @@ use holdfast_proto::etcdserverpb::{
     range_request::{SortOrder, SortTarget},
 };
 use holdfast_tests::{
-    PATIENCE, Raw, RawWatch, eventually,
+    PATIENCE, Raw, RawWatch, denied, eventually,
     security::{Secured, Site},
     watch_key, watch_prefix,
-    wire::{Against, IntoOp, always, cmp, del, get, put, put_leased, range, txn},
+    wire::{Against, IntoOp, always, cmp, del, get, in_groups, put, put_leased, range, txn},
 };
 use tonic::{Code, Status};
 
@@ -233,7 +233,7 @@ async fn requests_that_wait_on_a_stream_are_charged_to_their_user() {
 }
 
 #[tokio::test]
-async fn checks_of_the_keys_of_other_users_leases_are_charged() {
+async fn the_lease_of_another_user_is_not_checked_key_by_key() {
     const KEYS: usize = 2_000;
     let site = Site::new();
     let server = site.strict(&[]);
@@ -241,7 +241,7 @@ async fn checks_of_the_keys_of_other_users_leases_are_charged() {
     let a = create(&admin, "a").await;
     let root = a.raw(&server, "root").await;
     let alice = user(&server, &a, &root, "alice").await;
-    // No single permission covers the keys of the lease, so each key must be checked.
+    // No single permission covers the keys of the lease.
     root.role_grant("alice", (Readwrite, "a", "b"))
         .await
         .unwrap();
@@ -258,10 +258,14 @@ async fn checks_of_the_keys_of_other_users_leases_are_charged() {
     let before = units().await;
     assert_eq!(alice.keep_alive(1).await.unwrap(), 600);
     let renewed = units().await;
-    assert!(renewed - before >= KEYS, "{before} {renewed}");
+    assert!(renewed - before < KEYS / 10, "{before} {renewed}");
     alice.put(put_leased("k", "", 1)).await.unwrap();
     let attached = units().await;
-    assert!(attached - renewed >= KEYS / 2, "{renewed} {attached}");
+    assert!(attached - renewed < KEYS / 10, "{renewed} {attached}");
+
+    // This key lies between the two permissions.
+    root.put(put_leased("c", "", 1)).await.unwrap();
+    denied(alice.put(put_leased("k", "", 1)).await);
 }
 
 #[tokio::test]
@@ -280,9 +284,7 @@ async fn reads_and_compares_in_writes_are_refused_only_beyond_their_limits() {
     let write_and = async |reads: Vec<RangeRequest>| {
         bob.put(put("m", "")).await?;
         let steps = reads.into_iter().map(IntoOp::op);
-        alice
-            .txn(always(steps.chain([put("m", "").op()]).collect()))
-            .await
+        alice.txn(in_groups(steps.chain([put("m", "").op()]))).await
     };
 
     let owner_of_lock = RangeRequest {
@@ -295,22 +297,20 @@ async fn reads_and_compares_in_writes_are_refused_only_beyond_their_limits() {
         result.unwrap();
     }
 
-    let too_many = write_and(vec![range("k", "l"); 100]).await.unwrap_err();
+    let too_many = write_and(vec![range("k", "l"); 400]).await.unwrap_err();
     assert_eq!(too_many.code(), Code::InvalidArgument);
+    // The tenant also has the key `m`.
+    let text = format!("may read {} keys", (1 << 20) + 8 * (KEYS + 1));
+    assert!(too_many.message().contains(&text), "{too_many}");
+    write_and(vec![range("k", "l"); 20]).await.unwrap();
     for result in join_all((0..10).map(|_| write_and(vec![range("k", "l"); 3]))).await {
         result.unwrap();
     }
 
-    let compare_values = |end: &'static str| {
-        let are_empty = Compare {
-            range_end: end.into(),
-            ..cmp("k0", CompareResult::Equal, Against::Value("".into()))
-        };
-        txn(vec![are_empty], vec![put("m", "").op()], vec![])
+    let are_empty = Compare {
+        range_end: "l".into(),
+        ..cmp("k", CompareResult::Equal, Against::Value("".into()))
     };
-    let status = alice.txn(compare_values("k:")).await.unwrap_err();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    let text = "may compare or sort the values of 2000 keys, and this one has 3000";
-    assert!(status.message().ends_with(text), "{status}");
-    assert!(alice.txn(compare_values("k1")).await.unwrap().succeeded);
+    let guarded = txn(vec![are_empty], vec![put("m", "").op()], vec![]);
+    assert!(alice.txn(guarded).await.unwrap().succeeded);
 }

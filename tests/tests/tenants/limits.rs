@@ -10,7 +10,7 @@ use holdfast_tests::{
 };
 use tonic::{Code, Status};
 
-pub(super) async fn limit(
+pub(crate) async fn limit(
     admin: &Raw,
     name: &str,
     limits: &[(&str, i64)],

@@ -13,7 +13,7 @@ mod idle;
 mod isolation;
 mod leases;
 mod life_cycle;
-mod limits;
+pub(crate) mod limits;
 mod login_floods;
 mod long_responses;
 mod metrics;
