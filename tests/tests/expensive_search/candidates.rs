@@ -35,7 +35,21 @@ pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
         }
     };
     let compares = vec![unequal(Against::Value(b("w"))); 120];
+    let write = vec![put(from, "v").op()];
+    let eight_times = |read: pb::RangeRequest| {
+        let ops = [vec![read.op(); 8], write.clone()].concat();
+        Request::Keys(Call::Txn(always(ops)))
+    };
     vec![
+        // A transaction that writes may always visit the keys of its tenant eight times.
+        eight_times(all.clone()),
+        eight_times(in_order(pb::range_request::SortTarget::Value)),
+        eight_times(in_order(pb::range_request::SortTarget::Mod)),
+        Request::Keys(Call::Txn(txn(
+            compares[..8].to_vec(),
+            write.clone(),
+            vec![],
+        ))),
         Request::Keys(Call::Delete(gone(false))),
         Request::Keys(Call::Delete(gone(true))),
         Request::Keys(Call::Range(in_order(pb::range_request::SortTarget::Value))),
@@ -61,8 +75,8 @@ pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
         }),
         Request::Keys(Call::Txn(txn(
             compares.clone(),
-            vec![put(from, "v").op()],
-            vec![put(from, "v").op()],
+            write.clone(),
+            write.clone(),
         ))),
         Request::Keys(Call::Txn(txn(compares, vec![all.op()], vec![]))),
         Request::Revoke,
@@ -70,7 +84,7 @@ pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
     ]
 }
 
-/// Requests on the keys in `[from, to)` of an old revision.
+/// Reads of the keys in `[from, to)` of an old revision.
 pub(crate) fn of_the_past(from: &str, to: &str, revision: i64) -> Vec<Request> {
     let all = pb::RangeRequest {
         revision,
@@ -94,14 +108,31 @@ pub(crate) fn of_the_past(from: &str, to: &str, revision: i64) -> Vec<Request> {
     let mut requests = Vec::new();
     for read in [&first, &count] {
         requests.push(Request::Repeated(Call::Stream(read.clone())));
-        // With a write, they are read while all writes wait. Alone, they are read by one thread.
+        // One thread reads all ranges of a transaction.
         let reads = vec![read.clone().op(); 100];
-        requests.push(Request::Keys(Call::Txn(always(reads.clone()))));
-        let reads = [reads, vec![put(from, "v").op()]].concat();
         requests.push(Request::Keys(Call::Txn(always(reads))));
     }
     for read in [first, count, sorted] {
         requests.push(Request::Repeated(Call::Range(read)));
+    }
+    requests
+}
+
+/// Transactions that write, and read the keys in `[from, to)` of an old revision.
+pub(crate) fn writes_with_old_reads(from: &str, to: &str, revision: i64) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for (limit, count_only) in [(1, false), (0, true)] {
+        let read = pb::RangeRequest {
+            revision,
+            limit,
+            count_only,
+            ..range(from, to)
+        };
+        for count in [4, 100] {
+            let mut ops = vec![read.clone().op(); count];
+            ops.push(put(from, "v").op());
+            requests.push(Request::Keys(Call::Txn(always(ops))));
+        }
     }
     requests
 }

@@ -1,4 +1,4 @@
-//! Searches the single request that delays other clients the most: some known candidates, and
+//! Searches the single request that delays other tenants the most: some known candidates, and
 //! random requests. Also sends requests many at once that are short alone.
 //!
 //! `HOLDFAST_SEARCH_SECONDS` sets how long random requests are tried (6; 600 with
@@ -8,12 +8,12 @@
 mod candidates;
 
 use bytes::Bytes;
-use candidates::{Source, empty_fields, known, nested, of_the_past};
+use candidates::{Source, empty_fields, known, nested, of_the_past, writes_with_old_reads};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Call, Guarded, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, full_size,
-    holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
-    wire::{IntoOp, always, del_range, put_leased, range},
+    Call, Guarded, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, eventually,
+    full_size, holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
+    wire::{IntoOp, always, del_range, get, put_leased, range},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::env;
@@ -23,18 +23,19 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const MIB: u64 = 1 << 20;
-const BUDGET_BYTES: u64 = 256 * MIB;
+/// The default of `--memory-budget-bytes`.
+const BUDGET_BYTES: u64 = 1_024 * MIB;
 /// Memory that a server may use in addition to the budget: its store, cache and buffers.
 const OTHER_BYTES: u64 = 400 * MIB;
 
 /// Number of keys in the store.
 const KEYS: usize = 100_000;
-/// Maximum number of keys that one request can delete.
-const DELETED_MAX: usize = 25_000;
-/// Maximum length of a key in bytes.
-const NAME_MAX: usize = 1024;
+/// Number of keys of the lease whose keys are listed.
+const LEASE_KEYS: usize = 25_000;
+/// Random requests name thousands of keys, so they are not made for longer names.
+const LONG_NAME_BYTES: usize = 1_024;
 /// The users who send requests, with their range and the keys in it.
-const SEARCHERS: [(&str, (&str, &str), Keys); 4] = [
+const SEARCHERS: [(&str, (&str, &str), Keys); 5] = [
     ("small", ("k/050", "k/051"), Keys::short(50_000, 1_000)),
     (
         "long-values",
@@ -51,12 +52,22 @@ const SEARCHERS: [(&str, (&str, &str), Keys); 4] = [
         ("k/3", "k/4"),
         Keys {
             first: 300_000,
-            count: DELETED_MAX,
-            name: NAME_MAX - 8,
+            count: 25_000,
+            name: LONG_NAME_BYTES,
             value: 1,
         },
     ),
-    ("root", ("k/", "k/025"), Keys::short(0, DELETED_MAX)),
+    (
+        "longest-names",
+        ("k/4", "k/5"),
+        Keys {
+            first: 400_000,
+            count: 30,
+            name: 1_000_000,
+            value: 1,
+        },
+    ),
+    ("root", ("k/", "k/1"), Keys::short(0, KEYS)),
 ];
 /// Maximum delay of another client's put during one request, in CPU time of a debug build.
 const PUT_MAX: Duration = Duration::from_millis(100);
@@ -70,6 +81,9 @@ const AT_ONCE: usize = 50;
 
 /// Timeout for a stream without a response.
 const STREAM_TIME: Duration = Duration::from_millis(300);
+
+/// Timeout for a command to be applied, which can exceed the timeout of its request.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
@@ -119,9 +133,9 @@ struct Bystander {
 }
 
 impl Bystander {
-    fn new(guarded: &Guarded) -> Bystander {
+    fn new(guarded: &Guarded, raw: Raw) -> Bystander {
         Bystander {
-            raw: guarded.root.clone(),
+            raw,
             server_pid: guarded.server.pid(),
         }
     }
@@ -189,8 +203,13 @@ impl Searcher {
         match request {
             Request::Keys(call) => {
                 self.refill(0).await;
-                // The request may fail.
-                bystander.beside(async { drop(call.by(raw).await) }).await
+                let applied = async {
+                    // The request may fail. After a timeout, the read waits for its command.
+                    drop(call.by(raw).await);
+                    let read = async || raw.range(get(self.range.0)).await.ok();
+                    eventually(APPLY_TIMEOUT, "the command is applied", read).await;
+                };
+                bystander.beside(Box::pin(applied)).await
             }
             Request::Any { path, message } => {
                 // A stream may not respond to this message.
@@ -218,7 +237,7 @@ impl Searcher {
                 };
                 let look = |raw: Raw| async move {
                     let answer = raw.time_to_live(request).await;
-                    assert_eq!(answer.unwrap().keys.len(), DELETED_MAX);
+                    assert_eq!(answer.unwrap().keys.len(), LEASE_KEYS);
                 };
                 bystander.beside(at_once(raw, AT_ONCE, look)).await
             }
@@ -282,18 +301,15 @@ impl Costs {
     }
 }
 
+/// All limits of requests have their defaults.
 fn server_options(setup: ServerOptions) -> ServerOptions {
     setup
-        .flag(format!("--memory-budget-bytes={BUDGET_BYTES}"))
         // A sync of the log can wait for the flush of the keys that the test has just written.
         .flag("--unsafe-no-fsync")
         // Deleted keys are written again repeatedly, which needs a large quota.
         .flag("--quota-backend-bytes=17179869184")
         // A search may take longer than the default of five minutes.
         .flag("--auth-token-ttl=86400")
-        // The defaults of profile `strict`.
-        .flag(format!("--max-deleted-keys={DELETED_MAX}"))
-        .flag(format!("--max-key-bytes={NAME_MAX}"))
 }
 
 /// Adds a user who has a connection of its own: the requests of one connection wait for each other.
@@ -303,8 +319,16 @@ async fn user_apart(guarded: &Guarded, name: &str, permissions: &[Permission<'_>
     own.login(name, &password_of(name)).await.unwrap()
 }
 
+/// Writes keys that begin with `k/0`, and deletes them. Returns the last revision that has them.
+async fn add_old_keys(root: &Raw) -> i64 {
+    root.fill("k/", OLD_KEYS, "v").await;
+    let revision = root.revision().await;
+    root.delete(del_range("k/0", "k/1")).await.unwrap();
+    revision
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: writes 240,000 keys and grants 50,000 leases"]
+#[ignore = "slow: writes 225,000 keys and grants 50,000 leases"]
 async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
     holdfast_only!();
     // All connections share one thread, which none of the requests may block.
@@ -312,13 +336,7 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
     let options = server_options(ServerOptions::etcd()).flag("--workers=1");
     let guarded = Guarded::start_with(options).await;
     let root = &guarded.root;
-    let keys = Keys::short(0, OLD_KEYS);
-    keys.fill(root, 0).await;
-    let revision = root.revision().await;
-    for first in (0..OLD_KEYS).step_by(DELETED_MAX) {
-        let gone = del_range(&keys.key(first), &keys.key(first + DELETED_MAX));
-        root.delete(gone).await.unwrap();
-    }
+    let revision = add_old_keys(root).await;
     let ids = Arc::new(AtomicI64::new(1));
     let grant = |raw: Raw| {
         let ids = ids.clone();
@@ -330,41 +348,59 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
         }
     };
     at_once(root, 500, grant).await;
-    Keys::short(400_000, DELETED_MAX).fill(root, 1).await;
-    // Two ranges with a gap, so that the permission for the lease must be checked key by key.
-    let first = Keys::short(500_000, 10_000);
-    let second = Keys::short(600_000, 5_000);
-    first.fill(root, 2).await;
-    second.fill(root, 2).await;
+    Keys::short(400_000, LEASE_KEYS).fill(root, 1).await;
 
     let searcher = Searcher {
         raw: user_apart(&guarded, "reader", &[(Kind::Readwrite, "k/", "k0")]).await,
         range: ("k/", "k0"),
         keys: Keys::short(0, 0),
     };
-    let bystander = Bystander::new(&guarded);
+    // Reads must not even delay their own tenant.
+    let bystander = Bystander::new(&guarded, root.clone());
     let mut costs = Costs::default();
     let mut requests = of_the_past("k/0", "k/2", revision);
     requests.extend([Request::Leases, Request::LeaseKeys(1)]);
     for request in requests {
         costs.add(&searcher, &bystander, &request).await;
     }
+    costs.check("reader");
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes 215,000 keys"]
+async fn writes_with_old_reads_or_large_leases_hold_up_no_other_tenant() {
+    holdfast_only!();
+    let options = server_options(ServerOptions::new()).flag("--workers=1");
+    let guarded = Guarded::start_with(options).await;
+    let root = &guarded.root;
+    let revision = add_old_keys(root).await;
+    // No single permission covers the keys of the lease.
+    root.grant(pb::LeaseGrantRequest { ttl: 3_600, id: 2 })
+        .await
+        .unwrap();
+    let first = Keys::short(500_000, 10_000);
+    first.fill(root, 2).await;
+    Keys::short(600_000, 5_000).fill(root, 2).await;
     let ranges = [
-        (Kind::Readwrite, "k/50", "k/51"),
+        (Kind::Readwrite, "k/0", "k/51"),
         (Kind::Readwrite, "k/60", "k/62"),
     ];
     let searcher = Searcher {
-        raw: user_apart(&guarded, "holder", &ranges).await,
+        raw: user_apart(&guarded, "writer", &ranges).await,
         range: ("k/50", "k/51"),
-        ..searcher
+        keys: first,
     };
+    let bystander = Bystander::new(&guarded, guarded.server.admin().await);
+    let mut costs = Costs::default();
+    for request in writes_with_old_reads("k/0", "k/2", revision) {
+        costs.add(&searcher, &bystander, &request).await;
+    }
     let again = nested(64, |outer| {
         let put = |inner| put_leased(&first.key(outer * 64 + inner), "w", 2).op();
         (0..64).map(put).collect()
     });
     costs.add(&searcher, &bystander, &again).await;
-    costs.check("two users");
+    costs.check("writer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -387,7 +423,7 @@ async fn no_single_request_holds_up_others() {
         };
         searchers.push((name, Searcher { raw, range, keys }));
     }
-    let bystander = Bystander::new(&guarded);
+    let bystander = Bystander::new(&guarded, guarded.server.admin().await);
 
     for (whose, searcher) in &searchers {
         let mut costs = Costs::default();
@@ -409,8 +445,8 @@ async fn no_single_request_holds_up_others() {
             keys: searcher.keys,
             end: searcher.range.1,
         };
-        let end = Instant::now() + Duration::from_secs(seconds) / SEARCHERS.len() as u32;
-        while Instant::now() < end {
+        let end = Instant::now() + Duration::from_secs(seconds) / (SEARCHERS.len() as u32 - 1);
+        while searcher.keys.name <= LONG_NAME_BYTES && Instant::now() < end {
             costs.add(searcher, &bystander, &source.request()).await;
         }
         let peak = peak_rss_bytes(guarded.server.pid());
