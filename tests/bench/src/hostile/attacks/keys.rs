@@ -1,8 +1,7 @@
 //! Attacks with reads, writes and transactions.
 
 use super::data::{
-    HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SHORT_PREFIX, SMALL_KEYS, STORED, WRITTEN,
-    big_values_prefix,
+    HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SHORT_PREFIX, STORED, WRITTEN, big_values_prefix,
 };
 use crate::{
     client::{grpc::frame, operations::grant_lease, requests::*},
@@ -78,7 +77,7 @@ fn nest(mut operations: Vec<Request>) -> Vec<Request> {
     operations
 }
 
-/// The put sends the transaction through the log, so other writes wait for its ranges.
+/// The put sends the transaction through the log, so every member applies it.
 pub(super) fn nested_ranges(attacker: &Attacker) {
     attacker.flood_largest_txn(1, 1, 96_000, |count| {
         let range = pb::RangeRequest {
@@ -92,8 +91,7 @@ pub(super) fn nested_ranges(attacker: &Attacker) {
     });
 }
 
-/// Many puts, a long read, and many compared values. Each stays just below the limits for one
-/// command that writes.
+/// Many puts, a read of all stored keys, and a compare of all their values.
 pub(super) fn huge_txns(attacker: &Attacker) {
     let value = random_value(100);
     attacker.flood_largest_txn(4, 32, 4_000, |count| {
@@ -102,20 +100,16 @@ pub(super) fn huge_txns(attacker: &Attacker) {
             (0..count).map(write).map(Request::RequestPut).collect(),
         ))
     });
-    let read = pb::RangeRequest {
-        range_end: numbered(STORED, 19_000).into(),
-        ..get(STORED)
-    };
     let both = [
         Request::RequestPut(put(HOT_KEY, &value)),
-        Request::RequestRange(read),
+        Request::RequestRange(list(STORED)),
     ];
     attacker.flood(4, 32, TXN, &txn(both));
     let are_not_empty = pb::Compare {
         result: CompareResult::NotEqual.into(),
         target: CompareTarget::Value.into(),
         key: STORED.into(),
-        range_end: numbered(STORED, 1_900).into(),
+        range_end: list(STORED).range_end,
         target_union: Some(TargetUnion::Value(Bytes::new())),
     };
     let compares = pb::TxnRequest {
@@ -125,22 +119,21 @@ pub(super) fn huge_txns(attacker: &Attacker) {
     attacker.flood(4, 32, TXN, &compares);
 }
 
-/// Stays just below the default of `--max-deleted-keys`. It also deletes stored keys, because
-/// a short attack may not write enough new ones.
+/// Deletes all stored keys at once. New keys are deleted in smaller rounds, because a short attack
+/// cannot write as many.
 pub(super) fn mass_deletes(attacker: &Attacker) {
-    let deleted = Cell::new(0);
-    attacker.repeat(1, 1, async move |attacker, connection| {
-        let (first, end) = (deleted.get(), deleted.get() + attacker.scale.of(24_000));
-        if first >= attacker.scale.of(SMALL_KEYS) {
+    let is_deleted = Cell::new(false);
+    attacker.repeat(1, 1, async move |_, connection| {
+        if is_deleted.get() {
             return pending().await;
         }
         let request = pb::DeleteRangeRequest {
-            key: numbered(STORED, first).into(),
-            range_end: numbered(STORED, end).into(),
-            prev_kv: false,
+            key: STORED.into(),
+            range_end: list(STORED).range_end,
+            prev_kv: true,
         };
         connection.execute(DELETE, frame(&request)).await?;
-        deleted.set(end);
+        is_deleted.set(true);
         Ok(())
     });
     let value = random_value(8);

@@ -64,7 +64,7 @@ pub(super) fn expire_together(attacker: &Attacker) {
     });
 }
 
-/// Each lease stays just below the default of `--max-deleted-keys`.
+/// A lease has fewer keys if A cannot write them all in time.
 pub(super) fn expire_large(attacker: &Attacker) {
     let end = build_up_until_expiry(attacker);
     let value = random_value(8);
@@ -76,7 +76,7 @@ pub(super) fn expire_large(attacker: &Attacker) {
         }
         let prefix = numbered(WRITTEN, round);
         let id = grant_lease(connection, left.as_secs() as i64 + 1).await?;
-        let firsts = (0..attacker.scale.of(24_000)).step_by(MAX_TXN_OPERATIONS);
+        let firsts = (0..attacker.scale.of(100_000)).step_by(MAX_TXN_OPERATIONS);
         for first in firsts.take_while(|_| Instant::now() < end) {
             let request = put_all(&prefix, first..first + MAX_TXN_OPERATIONS, &value, id);
             connection.execute(TXN, frame(&request)).await?;

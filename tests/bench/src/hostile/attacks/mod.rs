@@ -139,7 +139,7 @@ pub(super) const ALL: &[Attack] = &[
     .without_latency_target(),
     attack(
         "huge-txns",
-        "transactions that write 4,000 keys, or write one and read 19,000",
+        "transactions that write 4,000 keys, or write one and read or compare 100,000",
         keys::huge_txns,
     )
     .after(Data::SmallKeys)
@@ -153,14 +153,14 @@ pub(super) const ALL: &[Attack] = &[
     .without_latency_target(),
     attack(
         "mass-deletes",
-        "deletes and revocations of 24,000 keys each",
+        "a delete of 100,000 keys, and deletes and revocations of 24,000 each",
         keys::mass_deletes,
     )
     .after(Data::SmallKeys)
     .without_latency_target(),
     attack(
         "mass-expiry",
-        "leases of 24,000 keys each that end together",
+        "leases of up to 100,000 keys each that end together",
         leases::expire_large,
     )
     .without_latency_target(),
