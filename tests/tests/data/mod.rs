@@ -5,6 +5,7 @@ mod fence;
 mod history;
 mod import;
 mod interruptions;
+mod large_history;
 mod migrate;
 mod platform;
 mod point_in_time;

@@ -11,6 +11,7 @@ mod fair_shares;
 mod hostnames;
 mod idle;
 mod isolation;
+mod large_requests;
 mod leases;
 mod life_cycle;
 pub(crate) mod limits;
