@@ -4,7 +4,7 @@ use super::{Cluster, certificates::lazy};
 use crate::{
     PATIENCE, Raw, eventually,
     options::Setup,
-    security::{Answer, Dial, get},
+    security::{Answer, Dial, get, sample},
     tenancy::{change_everything, create_tenants, runtime},
     wire,
 };
@@ -105,6 +105,22 @@ impl Cluster {
     /// The [`Self::client`] of the platform's `root`, who changes members and sees Raft's indexes.
     pub fn admin(&self, index: usize) -> Raw {
         self.client(Tenant::Default, index, "root")
+    }
+
+    /// The value of a member's metric.
+    pub async fn metric(&self, index: usize, series: &str) -> f64 {
+        let page = self.page(index, "/metrics").await.expect("the metrics");
+        sample(&page.text, series).expect(series)
+    }
+
+    /// Waits until exactly this many tenants have an apply backlog on a member.
+    pub async fn wait_backlogs(&self, index: usize, tenants: u32) {
+        let what = format!("{tenants} tenants have a backlog on m{index}");
+        eventually(PATIENCE, &what, async || {
+            let found = self.metric(index, "holdfast_apply_backlog_tenants").await;
+            (found == f64::from(tenants)).then_some(())
+        })
+        .await;
     }
 
     /// Reads an HTTP page of a member with TLS, as the platform's `root`.
