@@ -13,6 +13,8 @@
 )]
 
 mod anything;
+#[cfg(target_os = "linux")]
+mod apply_barrier;
 mod binary;
 mod calls;
 mod cpu;
@@ -46,6 +48,8 @@ pub mod security;
 pub mod wire;
 
 pub use anything::all_methods;
+#[cfg(target_os = "linux")]
+pub use apply_barrier::ApplyBarrier;
 pub use binary::{is_reference, reference_etcd, server_binary};
 pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;

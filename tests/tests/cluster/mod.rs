@@ -10,6 +10,8 @@ mod discovery;
 mod errors;
 mod force;
 mod health;
+#[cfg(target_os = "linux")]
+mod held_apply;
 mod leases;
 mod long_apply;
 mod lost_data;
