@@ -1,11 +1,12 @@
 //! Runs random programs on the server under test and on a real etcd, and compares all response
-//! fields.
+//! fields. The server under test has default settings, and the programs run in a tenant.
 //!
 //! The etcd binary is `ETCD_BIN`, or `etcd` on `PATH`. `HOLDFAST_SEED` repeats one program.
 //! `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets the number of programs.
 
 mod backups;
 mod interpreter;
+mod large;
 mod program;
 
 use holdfast_tests::{Server, ServerOptions, reference_etcd};

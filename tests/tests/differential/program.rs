@@ -37,7 +37,7 @@ pub(crate) enum Step {
 
 /// Base of relative revisions: `FAR + n` means the current revision plus n. Other values are
 /// absolute.
-const FAR: i64 = 1 << 40;
+pub(crate) const FAR: i64 = 1 << 40;
 
 /// Converts a relative revision to an absolute one.
 pub(crate) fn resolve(relative: i64, current: i64) -> i64 {
