@@ -136,7 +136,8 @@ impl Account {
     }
 
     /// Lasting resources are also limited to half of the memory, so that whoever waits for the rest
-    /// gets it.
+    /// gets it. So are the reservations of writes, which pile up whenever the log pauses: they can
+    /// wait, but a request that finds no memory is refused.
     pub(crate) fn limits(&self, resource: Resource) -> Limits {
         let pool = resource.pool();
         let capacity = self.capacity(pool);
@@ -145,6 +146,9 @@ impl Account {
         if resource.is_lasting() {
             let lasting = self.limits_within(resource, capacity / 2, Holdings::lasting);
             limits.resource = limits.resource.min(lasting.resource);
+        } else if resource == Resource::FewRows {
+            let reserved = self.limits_within(resource, capacity / 2, |held| held.of(resource));
+            limits.resource = limits.resource.min(reserved.resource);
         }
         limits
     }

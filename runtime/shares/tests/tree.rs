@@ -421,3 +421,22 @@ fn tenants_take_turns_whatever_the_weights_of_their_users() {
     }
     assert!(poll(&mut fifth).is_some());
 }
+
+#[test]
+fn writes_of_many_tenants_that_wait_for_the_log_leave_memory_for_requests() {
+    let ledger = ledger();
+    let users: Vec<_> = (0..200)
+        .map(|_| user_of(&TenantAccount::new(ledger.clone())))
+        .collect();
+    let reserve = |user: &Arc<Account>| user.try_take(Resource::FewRows, 3 << 19).ok();
+    let reserved: Vec<_> = users
+        .iter()
+        .cycle()
+        .take(2_000)
+        .filter_map(reserve)
+        .collect();
+    assert!(reserved.len() > 300);
+    let receive = |user: &Arc<Account>| user.try_take(Resource::Requests, 1 << 20).ok();
+    let requests: Vec<_> = users.iter().filter_map(receive).collect();
+    assert_eq!(requests.len(), users.len());
+}
