@@ -25,7 +25,7 @@ pub struct SparePool<D: Disk> {
 const RESERVED: usize = 1;
 /// More segments are recycled than are made. A checkpoint retires several at once, and if these were
 /// removed, new ones would have to be filled with zeros before the next checkpoint.
-const RECYCLED_PER_WANTED: usize = 2;
+const RECYCLED_PER_WANTED: usize = 3;
 /// How often the free space is checked while there are more spare segments than wanted.
 const SURPLUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of a segment that is made slowly: about 8 MB/s.

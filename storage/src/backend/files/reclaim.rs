@@ -23,9 +23,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Dropped rows may take one byte for this many live ones. So some segment frees a byte for at most
-/// as many copied.
-const LIVE_PER_DROPPED: u64 = 3;
+/// Dropped rows may take this part of the live ones. So some segment frees two bytes for at most
+/// five copied.
+const DROPPED_PERCENT: u64 = 40;
 /// They may also take only one byte for this many that are free beyond the disk's reserves.
 const SPARE_PER_DROPPED: u64 = 4;
 /// Even on a full disk, no more bytes are copied to free one.
@@ -74,8 +74,8 @@ impl FileWriter {
         self.remove_obsolete()?;
         self.unreadable
             .retain(|_, at| at.elapsed() < UNREADABLE_RETRY_DELAY);
-        let tolerated =
-            (self.total_bytes - self.dropped_bytes) / LIVE_PER_DROPPED + 2 * self.segment_bytes;
+        let tolerated = (self.total_bytes - self.dropped_bytes) / 100 * DROPPED_PERCENT
+            + 2 * self.segment_bytes;
         if self.dropped_bytes <= tolerated.min(self.spare_bytes() / SPARE_PER_DROPPED) {
             return Ok(Reclaimed::Done);
         }
