@@ -21,7 +21,8 @@ const SYNCS_PER_THREAD_MIN: usize = 16;
 /// Changes of the catalog in memory, and obsolete segments, for which a checkpoint comes early.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 pub(super) const OBSOLETE_BYTES_MAX: u64 = 96 << 20;
-/// A compaction keeps the tombstones of its own revision: by default, of up to 25,000 keys of 1 KiB.
+/// A compaction keeps the tombstones of its own revision. The ballast has room for those of the
+/// largest tenant, and for this many bytes of others.
 const TOMBSTONE_BYTES_MAX: u64 = 56 << 20;
 
 type Unsynced = ((SegmentId, Part), (Range<u32>, u32));
@@ -166,14 +167,14 @@ impl FileWriter {
         let least = self.checkpoint_ballast_bytes() + for_segment;
         self.ballast.grow_to(least);
         let contents = Arc::clone(&self.engine.contents.read());
-        let segments = contents
-            .tenants
-            .values()
-            .flat_map(|segments| segments.iter());
-        let header_bytes: u64 = segments
-            .map(|segment| u64::from(segment.header_bytes))
-            .sum();
-        let bytes = least + for_segment + (2 * header_bytes).min(TOMBSTONE_BYTES_MAX);
+        let tombstones = contents.tenants.values().map(|segments| {
+            segments
+                .iter()
+                .map(|segment| 2 * u64::from(segment.header_bytes))
+                .sum::<u64>()
+        });
+        let most = tombstones.clone().max().unwrap_or(0) + TOMBSTONE_BYTES_MAX;
+        let bytes = least + for_segment + most.min(tombstones.sum());
         self.ballast.shrink_to(bytes + for_segment);
         if self
             .disk_space()
