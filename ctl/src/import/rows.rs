@@ -10,7 +10,7 @@ use crate::Failure;
 
 /// Larger requests would delay the writes of other tenants.
 pub(super) const BATCH_BYTES: u64 = 512 << 10;
-/// The server accepts 4,096, but all writes wait while a request is applied.
+/// The server accepts 4,096, but applies a shorter request without a queue.
 pub(super) const BATCH_ROWS: usize = 999;
 /// The refusal of all steps after the end of an import.
 pub(super) const NOT_IMPORTING: &str = "etcdserver: import: no import is in progress";

@@ -1,5 +1,6 @@
 //! The essential threads of a node; if one fails, the process stops. Their names are `hf-raft`,
-//! `hf-apply-<n>`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and `hf-persist`.
+//! `hf-apply-<n>`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and
+//! `hf-persist`.
 
 use super::{AnyError, chain};
 use crate::background::compaction::remove_compacted;
