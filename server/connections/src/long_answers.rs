@@ -96,7 +96,8 @@ pub struct Share {
 
 /// A response that needs more than any account can have reserves all of that.
 fn attainable(account: &Account, resource: Resource, bytes: u64) -> u64 {
-    bytes.min(account.ceiling(resource))
+    // Indexes reduce the capacity.
+    bytes.min(resource.ceiling(account.ledger().capacity(resource.pool())))
 }
 
 impl LongAnswers {
@@ -213,6 +214,22 @@ mod tests {
     use holdfast_shares::{Class, Ledger, TenantAccount};
 
     const EVENTS: Resource = Resource::LongEvents;
+
+    #[tokio::test]
+    async fn the_largest_read_gets_memory_when_indexes_have_taken_a_quarter() {
+        let ledger = Ledger::new(|_| 1 << 30, Duration::default);
+        ledger.set_capacity(Resource::LongReads.pool(), 3 << 28);
+        let memory = ConnectionMemory::new(Account::new(
+            TenantAccount::new(ledger),
+            Class::User,
+            "alice".into(),
+        ));
+        assert!(
+            LongAnswers::new()
+                .try_take(Resource::LongReads, u64::MAX, &memory)
+                .is_some()
+        );
+    }
 
     #[tokio::test]
     async fn who_reads_in_time_is_left_in_peace_and_who_does_not_is_not() {
