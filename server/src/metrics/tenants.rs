@@ -53,7 +53,7 @@ struct Counted {
 impl OtherTenants {
     /// Adds the series of all tenants.
     pub(crate) fn export(&self, r: &Registry, mut tenants: Vec<TenantGauges>) {
-        tenants.sort_by_key(|tenant| std::cmp::Reverse(tenant.counts.all_requests()));
+        tenants.sort_by_key(|tenant| (std::cmp::Reverse(tenant.counts.all_requests()), tenant.id));
         let rest = tenants.split_off(tenants.len().min(LABELLED_MAX));
         let mut counted = self.0.lock();
         let mut last = HashMap::with_capacity(tenants.len() + rest.len());

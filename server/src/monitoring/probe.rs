@@ -91,18 +91,20 @@ impl TenantProbe {
     }
 }
 
-/// The current values of all tenants that had a client since this process started.
+/// The current values of all tenants that are loaded.
 fn tenant_gauges(node: &Node) -> Vec<TenantGauges> {
-    let all = node.admission.traffic.all().into_iter();
-    all.filter_map(|(id, traffic)| match node.state.tenants.get(id) {
-        Some(tenant) => Some(gauges_of(&tenant, &traffic)),
-        None => {
+    let (traffic, tenants) = (&node.admission.traffic, &node.state.tenants);
+    for (id, _) in traffic.all() {
+        if tenants.get(id).is_none() {
             // A late connection may have counted after the tenant's removal.
-            node.admission.traffic.remove(id);
-            None
+            traffic.remove(id);
         }
-    })
-    .collect()
+    }
+    let (all, idle) = (tenants.all(), TenantTraffic::default());
+    let loaded = all.iter().filter(|tenant| !tenant.is_loading());
+    loaded
+        .map(|tenant| gauges_of(tenant, traffic.find(tenant.id).as_deref().unwrap_or(&idle)))
+        .collect()
 }
 
 fn gauges_of(tenant: &Tenant, traffic: &TenantTraffic) -> TenantGauges {

@@ -52,6 +52,15 @@ async fn a_tenant_sees_its_own_metrics_and_nobody_elses() {
     assert_eq!(sample(&server.metrics().await, keys), Some(3.0));
 }
 
+#[tokio::test]
+async fn a_tenant_without_clients_has_its_series() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    create(&server.root().await, "idle").await;
+    let series = "holdfast_tenant_no_space{tenant=\"idle\"}";
+    assert_eq!(sample(&server.metrics().await, series), Some(0.0));
+}
+
 pub(super) async fn records(raw: &Raw, request: TenantAuditRequest) -> Result<Vec<Value>, Status> {
     let mut pages = tenants(raw).tenant_audit(request).await?.into_inner();
     let mut records = Vec::new();
