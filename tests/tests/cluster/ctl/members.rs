@@ -55,7 +55,14 @@ async fn check_member_changes(programs: Programs) {
         );
         assert_eq!(listed, ours.says("member list"));
         let json = format!("{} -w json", update(3));
-        assert_eq!(theirs.says(&json), ours.says(&json));
+        let mut printed = ours.says(&json);
+        // The etcdctl of 3.7 does not know this last field of the header.
+        if matches!(programs, Programs::WithEtcd)
+            && let Some(start) = printed.find(",\"leader_id\"")
+        {
+            printed.replace_range(start..printed.find('}').unwrap(), "");
+        }
+        assert_eq!(theirs.says(&json), printed);
 
         // The new member has no name yet, and an empty argument must not select it.
         let (code, errors) = failure(ours.command("member remove").arg(""));
