@@ -17,7 +17,10 @@ async fn a_full_disk_stops_writes_and_loses_nothing() {
     let disk = SmallDisk::mount("160m");
     let mut server = Server::start_with(ServerOptions::new().data(disk.data()));
     let raw = server.raw().await;
-    let value = "v".repeat(200_000);
+    // The store would compress a repeated letter, and a timely checkpoint would then free the disk.
+    let value: String = (0..200_000)
+        .map(|_| rand::random_range(' '..='~'))
+        .collect();
     let mut acknowledged = 1;
     let mut refused = None;
     for index in 0..2_000 {
