@@ -89,7 +89,7 @@ rows! {
         "Storage quota of each user without the role root, unless the user, its roles or its tenant set another. \
          Exceeding it raises no alarm. 0 means no quota.").unit("bytes");
     MaxDeletedKeys = Row::new(Holdfast, "max-deleted-keys", Int(0, MAX), "0",
-        "Maximum keys that one request may delete, and that one lease may have, also in an import. Each takes about 300 \
+        "Maximum keys that one request may delete, and that one lease may have, also in an import. Each takes about 350 \
          bytes of memory until its deletion is stored. 0 means no limit.").strict("4000000");
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
         "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share.")
