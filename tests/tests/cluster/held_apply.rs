@@ -9,7 +9,9 @@ use holdfast_proto::{
 use holdfast_tests::{
     ApplyBarrier, Call, PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
-    event_text, eventually, holdfast_only, watch_key,
+    event_text, eventually, holdfast_only,
+    security::{holds, snapshot},
+    watch_key,
     wire::{IntoOp, always, del_range, get, keys, put, put_leased, range, ranged, revision},
 };
 use tokio::task::JoinHandle;
@@ -267,6 +269,23 @@ async fn a_held_follower_answers_no_stale_read_even_after_it_becomes_the_leader(
     ];
     assert_eq!(events, expected);
     check_all_members(&cluster, before).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ptrace"]
+async fn a_snapshot_of_a_held_follower_has_the_acknowledged_writes() {
+    holdfast_only!();
+    let (cluster, before) = start(ClusterOptions::new().steady()).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let barriers = hold(&cluster, &[follower]).await;
+    delete_and_put(&cluster, leader, &[follower]).await;
+    check_member(&cluster, leader, before).await;
+
+    let raw = cluster.raw(follower);
+    let saved = tokio::spawn(async move { snapshot(&raw).await });
+    check_neighbour(&cluster).await;
+    drop(barriers);
+    assert!(holds(&saved.await.unwrap(), b"again"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
