@@ -307,26 +307,62 @@ async fn a_backlog_is_applied_once_after_all_members_are_killed() {
     }
 }
 
+fn with_short_log() -> ClusterOptions {
+    let options = ClusterOptions::new().steady().short_log(50);
+    options
+        .flag("--snapshot-count=20")
+        .flag("--log-level=debug")
+}
+
+/// The neighbour writes until these members have dropped all earlier entries.
+async fn cut_logs(cluster: &Cluster, members: &[usize]) {
+    let other = neighbour(cluster, members[0]);
+    for _ in 0..300 {
+        other.put(put("b", "")).await.unwrap();
+    }
+    for &index in members {
+        cut(cluster, index).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ptrace"]
+async fn a_member_that_is_ahead_of_the_leaders_backlog_gets_a_snapshot_after_it() {
+    holdfast_only!();
+    let (mut cluster, before) = start(with_short_log()).await;
+    let (leader, away) = (cluster.leader().await, cluster.follower().await);
+    let barriers = hold(&cluster, &[leader]).await;
+    delete_and_put(&cluster, leader, &[leader]).await;
+    check_member(&cluster, away, before).await;
+    cluster.kill(away);
+    cut_logs(&cluster, &[leader]).await;
+
+    let log = cluster.member(leader).log().clone();
+    let seen = log.lines().len();
+    let release = std::thread::spawn(move || {
+        let connected = log.wait_after(seen, "established a stream to a member", PATIENCE);
+        drop(barriers);
+        connected
+    });
+    cluster.restart(away);
+    assert!(release.join().unwrap().is_some());
+    got_a_snapshot(&cluster, away);
+    check_all_members(&cluster, before).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs ptrace"]
 async fn the_log_is_cut_past_a_backlog_which_snapshots_and_restarts_carry() {
     holdfast_only!();
-    let options = ClusterOptions::new().steady().short_log(50);
-    let options = options
-        .flag("--snapshot-count=20")
-        .flag("--log-level=debug");
-    let (mut cluster, before) = start(options).await;
+    let (mut cluster, before) = start(with_short_log()).await;
     let leader = cluster.leader().await;
     let (follower, away) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(away);
+    // The leader's link keeps the next entry for that member. It must not be the delete.
+    cut_logs(&cluster, &[leader]).await;
     let mut barriers = hold(&cluster, &[leader, follower]).await;
     delete_and_put(&cluster, leader, &[leader, follower]).await;
-    let other = neighbour(&cluster, leader);
-    for _ in 0..300 {
-        other.put(put("b", "")).await.unwrap();
-    }
-    cut(&cluster, leader).await;
-    cut(&cluster, follower).await;
+    cut_logs(&cluster, &[leader, follower]).await;
 
     cluster.restart(away);
     got_a_snapshot(&cluster, away);
