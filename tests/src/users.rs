@@ -303,7 +303,12 @@ pub struct Guarded {
 impl Guarded {
     /// Starts a server with default options and enables authentication.
     pub async fn start() -> Self {
-        Self::start_with(ServerOptions::new()).await
+        let mut options = ServerOptions::new();
+        if crate::full_size() {
+            // Such a test can outlast a token, which profile `strict` does not extend.
+            options = options.flag("--auth-token-ttl=3600");
+        }
+        Self::start_with(options).await
     }
 
     /// The same with [`ServerOptions::etcd`].
