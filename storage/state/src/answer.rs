@@ -118,7 +118,7 @@ pub enum Answer {
     Done {
         /// Alarms that were raised or cleared.
         alarms: Vec<Alarm>,
-        /// The store's current revision.
+        /// The tenant's current revision; 0 for token keys and verifications, which belong to none.
         revision: i64,
     },
     /// To a change of the membership: the membership after it.

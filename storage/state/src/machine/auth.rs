@@ -166,10 +166,9 @@ impl Executor {
     /// do so sooner. Keys that had retired when the new one was made are removed.
     pub(super) fn publish_token_key(
         &mut self,
-        tenant: &Tenant,
         key: &TokenKeyRecord,
         retire_older_at: Option<u64>,
-    ) -> Outcome {
+    ) -> Result<(), Refusal> {
         if !key.has_valid_kid() {
             return Err(Refusal::Malformed("token key id"));
         }
@@ -228,6 +227,6 @@ impl Executor {
         // A restore has the same order.
         keys.sort_by(|a, b| a.kid.cmp(&b.kid));
         *self.tenants.token_keys.write() = Arc::new(keys);
-        Ok(self.done(tenant, Vec::new()))
+        Ok(())
     }
 }

@@ -26,6 +26,7 @@ pub use install::{IncomingState, InstallFault};
 pub use members::{check_stored_level, found_anew};
 pub use queued::CommandPosition;
 
+use crate::answer::Answer;
 use crate::command::Command;
 use crate::options::MachineOptions;
 use crate::registry::TenantError;
@@ -46,6 +47,12 @@ use queued::{Context, QueuedCommand};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// Has no revision: that of a tenant would depend on this member's backlog.
+const PLATFORM_DONE: Answer = Answer::Done {
+    alarms: Vec::new(),
+    revision: 0,
+};
 
 /// What has happened to a command of an entry.
 #[derive(Debug)]
@@ -159,7 +166,7 @@ impl Machine {
     }
 
     /// From now on a command reads at most this many rows for its answer, and fewer if they are
-    /// large. If it has more, its answer is [`crate::Answer::Deferred`].
+    /// large. If it has more, its answer is [`Answer::Deferred`].
     pub fn defer_rows_after(&mut self, rows: u64) {
         self.executor.applied_rows_max = Some(rows);
         *self.backlogs.applied_rows_max.lock() = Some(rows);
@@ -372,14 +379,15 @@ impl Machine {
             Command::EnableLeaseOwnership => self.executor.enable_lease_ownership(tenant),
             Command::Verify(ids) => {
                 self.to_verify = Some(ids.clone());
-                Ok(self.executor.done(tenant, Vec::new()))
+                Ok(PLATFORM_DONE)
             }
             Command::PublishTokenKey {
                 key,
                 retire_older_at,
             } => self
                 .executor
-                .publish_token_key(tenant, key, *retire_older_at),
+                .publish_token_key(key, *retire_older_at)
+                .map(|()| PLATFORM_DONE),
             Command::Tenant(change) => self.change_tenants(change, now),
             _ => self.change_members(command),
         }

@@ -188,7 +188,7 @@ impl Model {
                     revision: self.revision,
                 })
             }
-            Command::LeaseCheckpoint(_) | Command::PublishTokenKey { .. } => Ok(Answer::Done {
+            Command::LeaseCheckpoint(_) => Ok(Answer::Done {
                 alarms: vec![],
                 revision: self.revision,
             }),
@@ -207,9 +207,9 @@ impl Model {
                 },
                 revision: self.revision,
             }),
-            Command::Verify(_) => Ok(Answer::Done {
+            Command::Verify(_) | Command::PublishTokenKey { .. } => Ok(Answer::Done {
                 alarms: vec![],
-                revision: self.revision,
+                revision: 0,
             }),
             Command::EnableLeaseOwnership => {
                 self.lease_ownership = true;
