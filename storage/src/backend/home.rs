@@ -81,7 +81,8 @@ impl Home {
             Place::Directory { dir, anchor } => {
                 let path = generations::home(dir, generation);
                 // The directory's name must be durable before anything refers to it.
-                let created = files::create(&path).and_then(|()| holdfast_files::sync_dir(dir));
+                let created =
+                    files::create(&path, anchor).and_then(|()| holdfast_files::sync_dir(dir));
                 created.map_err(OpenError::io(shown(&path)))?;
                 let (mut writer, _) =
                     files::open(&path, generation, options, anchor).map_err(OpenError::shown)?;

@@ -1,6 +1,7 @@
 //! The LSM tree with all small records. Changes stay in memory until a flush writes all or none.
 
 use super::manifests::{CURRENT_FILE, TABLES_DIR};
+use crate::backend::anchor::Anchor;
 use bytes::Bytes;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo,
@@ -56,6 +57,8 @@ pub(super) struct CatalogView {
     tree: AnyTree,
     /// The tree keeps its state at this sequence number while a clone exists.
     before: Arc<SeqNo>,
+    /// See [`Catalog::anchor`].
+    _anchor: Arc<Anchor>,
 }
 
 impl CatalogView {
@@ -86,11 +89,13 @@ pub(super) struct Catalog {
     views: Vec<Weak<SeqNo>>,
     /// The memory of the changes since the last attempt to flush.
     pub(super) buffered_bytes: u64,
+    /// Must be dropped after `tree`, whose last clone removes replaced tables by their paths.
+    anchor: Arc<Anchor>,
 }
 
 impl Catalog {
     /// Opens the tree, or creates it.
-    pub(super) fn open(path: &Path) -> io::Result<Catalog> {
+    pub(super) fn open(path: &Path, anchor: &Arc<Anchor>) -> io::Result<Catalog> {
         let sequence = SequenceNumberCounter::default();
         let tree = Config::new(path, sequence.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
@@ -106,6 +111,7 @@ impl Catalog {
             sequence,
             views: Vec::new(),
             buffered_bytes: 0,
+            anchor: Arc::clone(anchor),
         })
     }
 
@@ -129,6 +135,7 @@ impl Catalog {
         CatalogView {
             tree: self.tree.clone(),
             before,
+            _anchor: Arc::clone(&self.anchor),
         }
     }
 

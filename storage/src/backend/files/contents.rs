@@ -2,10 +2,7 @@
 
 use super::{catalog::CatalogView, directory::Directory, segment::Segment};
 use crate::{
-    backend::{
-        anchor::{Anchor, shown},
-        errors::ReadError,
-    },
+    backend::{anchor::shown, errors::ReadError},
     types::TenantId,
 };
 use bytes::Bytes;
@@ -67,8 +64,6 @@ pub(in crate::backend) struct FileEngine {
     pub(super) reported: Mutex<BTreeSet<u64>>,
     pub(super) path: PathBuf,
     pub(super) directory: Directory,
-    /// Held for as long as anything can read the files.
-    pub(super) _anchor: Arc<Anchor>,
 }
 
 impl FileEngine {

@@ -31,9 +31,9 @@ const SEGMENTS_DIR: &str = "segments";
 const BALLAST_FILE: &str = "ballast";
 
 /// Creates and syncs the files of an empty store.
-pub(in crate::backend) fn create(path: &Path) -> io::Result<()> {
+pub(in crate::backend) fn create(path: &Path, anchor: &Arc<Anchor>) -> io::Result<()> {
     fs::create_dir_all(path.join(SEGMENTS_DIR))?;
-    let mut catalog = Catalog::open(&path.join(CATALOG_DIR))?;
+    let mut catalog = Catalog::open(&path.join(CATALOG_DIR), anchor)?;
     set_position(&mut catalog, LogPosition::default());
     catalog.flush()?;
     sync_dir(path)
@@ -52,7 +52,7 @@ pub(in crate::backend) fn open(
     check_manifest(&catalog_path)?;
     // The last process may have ended before it synced the checkpoint that is visible now.
     sync_dir(&catalog_path).map_err(in_catalog)?;
-    let mut catalog = Catalog::open(&catalog_path).map_err(in_catalog)?;
+    let mut catalog = Catalog::open(&catalog_path, anchor).map_err(in_catalog)?;
     let view = catalog.view();
     let applied = read_position(&view)?;
     let erasure = |mut key: Bytes| {
@@ -84,7 +84,6 @@ pub(in crate::backend) fn open(
             contents: Arc::new(contents).into(),
             path: path.to_owned(),
             directory,
-            _anchor: Arc::clone(anchor),
         }),
         purpose: Purpose::Reclaim,
         ballast: Ballast::open(path.join(BALLAST_FILE)),
@@ -241,7 +240,7 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let mut catalog = Catalog::open(dir.path()).unwrap();
+        let mut catalog = Catalog::open(dir.path(), &Anchor::take(dir.path()).unwrap()).unwrap();
         catalog.set(Kind::Checkpoint, &[], Some(&3u32.to_be_bytes()));
         assert!(matches!(
             read_position(&catalog.view()),

@@ -234,3 +234,20 @@ fn a_start_and_an_index_need_no_values() {
     let expected = (2..=61).map(|main| RowHeader::of(&row(main)));
     assert!(store.row_headers(T1).map(Result::unwrap).eq(expected));
 }
+
+/// Their paths begin at a descriptor, whose number another store may get once it is closed.
+#[test]
+fn replaced_tables_are_removed_before_the_directory_is_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let tables = || files_in(&dir.path().join("generation-0/catalog/tables"));
+    let mut store = Store::open(dir.path(), strict()).unwrap().0;
+    for main in 2..=20 {
+        stage(&store, main..=main);
+        store.persist().unwrap();
+        store.checkpoint().unwrap();
+        drop(store);
+        let after_close = tables();
+        store = Store::open(dir.path(), strict()).unwrap().0;
+        assert_eq!(after_close, tables());
+    }
+}
