@@ -284,6 +284,14 @@ async fn a_snapshot_of_a_held_follower_has_the_acknowledged_writes() {
     let raw = cluster.raw(follower);
     let saved = tokio::spawn(async move { snapshot(&raw).await });
     check_neighbour(&cluster).await;
+    // The snapshot outlasts the timeout of other requests.
+    cluster
+        .raw(follower)
+        .range(get(FIRST_KEY))
+        .await
+        .unwrap_err();
+    assert!(!saved.is_finished());
+
     drop(barriers);
     assert!(holds(&saved.await.unwrap(), b"again"));
 }

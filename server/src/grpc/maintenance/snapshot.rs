@@ -33,6 +33,9 @@ const QUEUED_PIECES: usize = 16;
 const WAIT_FACTOR: u32 = 4;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const WAIT_STEP: Duration = Duration::from_micros(500);
+/// How long a snapshot waits for queued commands. Admission keeps a backlog far shorter, so that
+/// no tenant can prevent the backup of all.
+const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(600);
 /// Takes about as long to hash as a row takes to write.
 const HASH_STEP_BYTES: usize = 2 << 10;
 /// Bytes in one message, as in etcd.
@@ -79,7 +82,7 @@ async fn send(
             "etcdserver: {NO_BACKUP_KEY}"
         )));
     }
-    until_applied(connection).await;
+    until_applied(connection).await?;
     let (place, writer) = (sender.place.clone(), connection.clone());
     let ((measured, layout), (pieces, mut received)) =
         (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
@@ -118,24 +121,27 @@ async fn send(
     Ok(())
 }
 
-/// Waits for queued commands, which another member may have acknowledged. But one tenant must not
-/// be able to prevent the backup of all.
-async fn until_applied(connection: &Connection) {
-    let node = connection.node();
-    let mut tenants = match connection.tenant.id {
-        TenantId::DEFAULT => node.state.tenants.all(),
+/// Waits for the commands that are queued now, which another member may have acknowledged.
+async fn until_applied(connection: &Connection) -> Result<(), Status> {
+    let state = &connection.node().state;
+    let tenants = match connection.tenant.id {
+        TenantId::DEFAULT => state.tenants.all(),
         _ => vec![connection.tenant.clone()],
     };
-    tenants.retain(|tenant| tenant.lag.oldest_index().is_some());
-    let waits = tenants.iter().map(|tenant| node.until_applied(tenant));
-    for (applied, tenant) in futures::future::join_all(waits).await.iter().zip(&tenants) {
-        if applied.is_err() {
-            tracing::warn!(
-                tenant = &*tenant.name(),
-                "the snapshot lacks commands that this member has not applied yet"
-            );
+    let waits: Vec<_> = tenants
+        .iter()
+        .filter(|tenant| tenant.lag.oldest_index().is_some())
+        .filter_map(|tenant| Some((tenant.name(), state.backlogs.when_applied(tenant)?)))
+        .collect();
+    let deadline = tokio::time::Instant::now() + BACKLOG_WAIT_MAX;
+    for (name, applied) in waits {
+        if tokio::time::timeout_at(deadline, applied).await.is_err() {
+            return Err(Status::unavailable(format!(
+                "etcdserver: snapshot: this member has not applied all writes of tenant {name}; try another member"
+            )));
         }
     }
+    Ok(())
 }
 
 /// The receiver of a snapshot.
