@@ -6,8 +6,8 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 9] = [
-    "kv", "auth", "rpc", "lock", "election", "health", "admin", "tenants", "import",
+const FILES: [&str; 10] = [
+    "kv", "auth", "rpc", "lock", "election", "health", "admin", "tenants", "import", "access",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -1,13 +1,17 @@
 //! The authorization decision. A request lists the access it requires, and gets all of it or none.
 
 use crate::role::Role;
+use crate::state::BindingError;
 use crate::{
-    AuthState, Caller, Grants, KeyRange, Policy, ROOT, RequiredAccess, RequiredRole, User, Verb,
-    bounds,
+    AuthState, Caller, Duty, Grants, KeyRange, Policy, RequiredAccess, RequiredRole, User, Verb,
+    bounds, is_built_in,
 };
 use std::cell::OnceCell;
 use std::ops::Bound;
 use std::sync::Arc;
+
+/// More roles are merged at once, because a transaction can have thousands of keys.
+const ROLES_TRIED_MAX: usize = 16;
 
 /// Why a request is refused. The messages are etcd's, so that clients recognise them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +38,15 @@ pub enum Denied {
         "etcdserver: permission denied: without authentication, a tenant is open only to clients with a certificate that names it"
     )]
     NeedsCertificate,
+}
+
+impl From<BindingError> for Denied {
+    fn from(error: BindingError) -> Denied {
+        match error {
+            BindingError::IssuerChanged => Denied::InvalidToken,
+            BindingError::Unbound | BindingError::TooLarge => Denied::NotPermitted,
+        }
+    }
 }
 
 /// A request that may be carried out, with its caller. For client requests, only
@@ -150,17 +163,31 @@ impl AuthState {
             Caller::External { roles, .. } => By::External {
                 roles: roles
                     .iter()
-                    // A token of an external issuer never makes a caller an administrator.
-                    .filter(|name| ***name != *ROOT)
+                    // The issuer chooses these names, but only administrators grant built-in roles.
+                    .filter(|name| !is_built_in(name))
                     .filter_map(|name| self.role_entry(name))
                     .collect(),
                 together: OnceCell::new(),
             },
+            Caller::Oidc(caller) => {
+                let roles = self.bound_roles(caller).map_err(Denied::from)?;
+                return Ok(self.access_of_roles(roles));
+            }
         };
         Ok(Access {
             by,
             administers_platform,
         })
+    }
+
+    pub(crate) fn access_of_roles<'a>(&self, roles: Vec<(&'a str, &'a Role)>) -> Access<'a> {
+        Access {
+            by: By::External {
+                roles,
+                together: OnceCell::new(),
+            },
+            administers_platform: self.administers_platform,
+        }
     }
 
     /// Grants all that `request` requires, or refuses it: checks the RPC's policy, the required
@@ -177,12 +204,30 @@ impl AuthState {
         policy: Option<Policy>,
         request: T,
     ) -> Result<Authorized<T>, Denied> {
-        let policy = policy.ok_or(Denied::NoPolicy)?;
-        if policy != Policy::Public || asks_for_something(&request) {
-            let access = self.access(caller)?;
-            access.permits(policy, &request)?;
-            access.check_empty_writes(&request)?;
-        }
+        self.authorize_or(caller, policy, request, |denied, _| denied)
+    }
+
+    /// Like [`AuthState::authorize`], with an error that can describe the request.
+    ///
+    /// # Errors
+    /// The result of `refuse`.
+    pub fn authorize_or<T: RequiredAccess, E>(
+        &self,
+        caller: &Caller,
+        policy: Option<Policy>,
+        request: T,
+        refuse: impl FnOnce(Denied, &T) -> E,
+    ) -> Result<Authorized<T>, E> {
+        let decide = || {
+            let policy = policy.ok_or(Denied::NoPolicy)?;
+            if policy != Policy::Public || asks_for_something(&request) {
+                let access = self.access(caller)?;
+                access.permits(policy, &request)?;
+                access.check_empty_writes(&request)?;
+            }
+            Ok(())
+        };
+        decide().map_err(|denied| refuse(denied, &request))?;
         Ok(Authorized {
             request,
             caller: caller.clone(),
@@ -238,6 +283,33 @@ impl Access<'_> {
         self.administers_platform && has_role
     }
 
+    /// Whether the caller is an administrator of the tenant, or has the role of `duty`.
+    pub fn has_duty(&self, duty: Duty) -> bool {
+        self.is_admin() || self.has_role(duty.role())
+    }
+
+    /// Whether the caller may see the names, usage and health of all tenants.
+    pub fn monitors_platform(&self) -> bool {
+        self.is_platform_admin() || (self.administers_platform && self.has_duty(Duty::Monitoring))
+    }
+
+    fn has_role(&self, role: &str) -> bool {
+        match &self.by {
+            By::Everything => false,
+            By::User(user) => user.roles.contains(role),
+            By::External { roles, .. } => roles.iter().any(|(held, _)| *held == role),
+        }
+    }
+
+    /// The names of the caller's roles. It has none while authentication is off.
+    pub fn roles(&self) -> Vec<&str> {
+        match &self.by {
+            By::Everything => Vec::new(),
+            By::User(user) => user.roles.iter().map(AsRef::as_ref).collect(),
+            By::External { roles, .. } => roles.iter().map(|(name, _)| *name).collect(),
+        }
+    }
+
     /// The user, if the caller has a user record and authentication is on.
     pub fn user(&self) -> Option<&Arc<User>> {
         match &self.by {
@@ -251,33 +323,36 @@ impl Access<'_> {
         match &self.by {
             By::Everything => true,
             By::User(user) => user.grants().allows(verb, keys),
-            By::External { roles, together } => {
+            By::External { roles, .. } => {
                 // One role is enough for most requests. Merging the roles is expensive, so do it
                 // only if no single role is enough.
-                keys.is_empty()
-                    || roles
+                let by_one = || {
+                    roles
                         .iter()
                         .any(|(_, role)| role.grants().allows(verb, keys))
-                    || (roles.len() > 1
-                        && together
-                            .get_or_init(|| {
-                                Grants::union(roles.iter().map(|(_, role)| role.grants()))
-                            })
-                            .allows(verb, keys))
+                };
+                (roles.len() <= ROLES_TRIED_MAX && by_one())
+                    || self.grants().is_some_and(|all| all.allows(verb, keys))
             }
         }
     }
 
     /// The end of the granted range that contains `key`; `None` if `verb` is not granted on it.
     pub fn granted_until(&self, verb: Verb, key: &[u8]) -> Option<Bound<&[u8]>> {
-        let grants: &Grants = match &self.by {
-            By::Everything => return Some(Bound::Unbounded),
-            By::User(user) => user.grants(),
-            By::External { roles, together } => {
-                together.get_or_init(|| Grants::union(roles.iter().map(|(_, role)| role.grants())))
-            }
-        };
-        grants.granted_until(verb, key)
+        self.grants().map_or(Some(Bound::Unbounded), |grants| {
+            grants.granted_until(verb, key)
+        })
+    }
+
+    /// The union of the caller's permissions; `None` if it needs none.
+    pub(crate) fn grants(&self) -> Option<&Grants> {
+        match &self.by {
+            By::Everything => None,
+            By::User(user) => Some(user.grants()),
+            By::External { roles, together } => Some(
+                together.get_or_init(|| Grants::union(roles.iter().map(|(_, role)| role.grants()))),
+            ),
+        }
     }
 
     /// Checks the policy, the required role and the required access.
@@ -289,13 +364,9 @@ impl Access<'_> {
         policy: Policy,
         request: &(impl RequiredAccess + ?Sized),
     ) -> Result<(), Denied> {
-        let admitted = match policy {
-            // An unauthenticated caller has no `Access`.
-            Policy::Public | Policy::Authenticated | Policy::KeyScoped => true,
-            Policy::TenantAdmin => self.is_admin(),
-            Policy::PlatformAdmin => self.is_platform_admin(),
-        };
-        if !admitted || !self.has_required_role(request.required_role()) {
+        if !self.has_required_role(policy.required_role())
+            || !self.has_required_role(request.required_role())
+        {
             return Err(Denied::NotPermitted);
         }
         let mut granted = true;
@@ -322,19 +393,19 @@ impl Access<'_> {
         granted.then_some(()).ok_or(Denied::NotPermitted)
     }
 
-    fn has_required_role(&self, required_role: RequiredRole<'_>) -> bool {
-        if required_role == RequiredRole::PlatformAdmin {
-            return self.is_platform_admin();
-        }
-        let otherwise = match (required_role, &self.by) {
-            (RequiredRole::Any, _) => true,
-            (RequiredRole::AdminOrUser(name), By::User(user)) => *user.name == *name,
-            (RequiredRole::AdminOrHolder(role), By::User(user)) => user.roles.contains(role),
-            (RequiredRole::AdminOrHolder(role), By::External { roles, .. }) => {
-                roles.iter().any(|(held, _)| *held == role)
+    pub(crate) fn has_required_role(&self, required_role: RequiredRole<'_>) -> bool {
+        let is_user = |name: &str| self.user().is_some_and(|user| *user.name == *name);
+        match required_role {
+            RequiredRole::Any => true,
+            RequiredRole::Admin => self.is_admin(),
+            RequiredRole::PlatformAdmin => self.is_platform_admin(),
+            RequiredRole::PlatformMonitor => self.monitors_platform(),
+            RequiredRole::Duty(duty) => self.has_duty(duty),
+            RequiredRole::AdminOrUser(name) => self.is_admin() || is_user(name),
+            RequiredRole::AuditorOrUser(name) => self.has_duty(Duty::Auditor) || is_user(name),
+            RequiredRole::AuditorOrHolder(role) => {
+                self.has_duty(Duty::Auditor) || self.has_role(role)
             }
-            _ => false,
-        };
-        otherwise || self.is_admin()
+        }
     }
 }

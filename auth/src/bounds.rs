@@ -17,3 +17,10 @@ pub const WEIGHT: u64 = 10_000;
 /// [`AuthState::size_bytes`](crate::AuthState::size_bytes) from which nothing is added. The other
 /// limits multiply, so that they alone would permit many gigabytes.
 pub const STATE_BYTES: u64 = 32 << 20;
+/// OpenID Connect issuers per tenant. Each member fetches the keys of each.
+pub const ISSUERS: usize = 8;
+/// Subjects and groups with roles, per issuer.
+pub const BINDINGS_PER_ISSUER: usize = 10_000;
+/// The size of the roles of a caller from such an issuer: about 2,000 permissions. Unlike a user's,
+/// they may be merged for each decision.
+pub const BOUND_ROLE_BYTES: u64 = 1 << 20;

@@ -27,6 +27,19 @@ pub enum Caller {
         /// Names of the caller's roles. Their permissions are looked up for each decision.
         roles: Arc<[Arc<str>]>,
     },
+    /// A caller with a token of one of the tenant's issuers.
+    Oidc(Arc<OidcCaller>),
+}
+
+/// What a token of a tenant's issuer has proven. Its bindings are looked up for each decision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OidcCaller {
+    /// `<name of the issuer>:<subject>`.
+    pub name: Arc<str>,
+    /// The auth revision at which the issuer got the URL, audience and claims that were checked.
+    pub epoch: u64,
+    /// The token's groups that had roles then.
+    pub groups: Vec<Arc<str>>,
 }
 
 /// The state of a user when its token was issued.
@@ -51,15 +64,15 @@ impl Caller {
     /// anonymous callers. For an external caller it is a hash of the subject with the highest bit
     /// set, which no user's ID has.
     pub fn writer(&self) -> u64 {
-        match self {
-            Caller::Server | Caller::Anonymous => 0,
-            Caller::User { id, .. } => id.0,
-            Caller::External { subject, .. } => {
-                let hash = digest::digest(&digest::SHA256, subject.as_bytes());
-                let first = hash.as_ref().first_chunk().copied().unwrap_or_default();
-                u64::from_be_bytes(first) | (1 << 63)
-            }
-        }
+        let subject = match self {
+            Caller::Server | Caller::Anonymous => return 0,
+            Caller::User { id, .. } => return id.0,
+            Caller::External { subject, .. } => subject,
+            Caller::Oidc(caller) => &caller.name,
+        };
+        let hash = digest::digest(&digest::SHA256, subject.as_bytes());
+        let first = hash.as_ref().first_chunk().copied().unwrap_or_default();
+        u64::from_be_bytes(first) | (1 << 63)
     }
 
     /// An identifier for the owner of what this caller creates. It is the same for all of the
@@ -69,6 +82,7 @@ impl Caller {
             Caller::Server | Caller::Anonymous => return None,
             Caller::User { id, .. } => (b'u', &id.0.to_le_bytes()),
             Caller::External { subject, .. } => (b'x', subject.as_bytes()),
+            Caller::Oidc(caller) => (b'o', caller.name.as_bytes()),
         };
         let mut owner = Vec::with_capacity(1 + who.len());
         owner.push(kind);

@@ -1,8 +1,8 @@
 //! Replicated changes of users and roles, and the result of applying them.
 
 use crate::{
-    KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash, Permission, RequiredAccess, RequiredRole,
-    User, UserId, Verb,
+    AccessChanges, KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash, Permission,
+    RequiredAccess, RequiredRole, User, UserId, Verb,
 };
 use bytes::Bytes;
 use std::fmt;
@@ -86,6 +86,8 @@ pub enum AuthChange {
         /// The new values.
         changes: LimitChanges,
     },
+    /// Replace or delete several roles, users and issuers.
+    Batch(Arc<AccessChanges>),
     /// From now on the tenant's rows name their writers. This makes each row longer, so a
     /// member proposes this only when a user with a quota writes. It cannot be undone.
     RecordWriters,
@@ -122,6 +124,7 @@ impl RequiredAccess for AuthChange {
             | AuthChange::RoleRevokePermission { .. }
             | AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
+            | AuthChange::Batch(_)
             | AuthChange::RecordWriters
             | AuthChange::UpgradePassword { .. } => RequiredRole::Admin,
         }
@@ -162,12 +165,12 @@ pub enum Affected {
     },
     /// External callers with the name of this new user: its own roles apply from now on.
     NamedLike(Arc<str>),
-    /// Authentication was enabled or disabled.
+    /// Authentication was enabled or disabled, or a batch was applied.
     Everyone,
 }
 
 /// A write to the store. The first byte of the key is the type of the record: `s` settings, `u`
-/// user, `r` role, `w` writers.
+/// user, `r` role, `i` issuer, `w` writers.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RecordChange {
     /// Write this key and value.

@@ -60,6 +60,30 @@ pub enum AuthError {
     /// The record of a built-in role has no effect.
     #[error("etcdserver: a built-in role has no limits, set them for its users")]
     LimitOfBuiltInRole,
+    /// A batch defines or deletes a built-in role.
+    #[error("etcdserver: a built-in role cannot be defined, only granted")]
+    BuiltInRole,
+    /// An issuer breaks this rule.
+    #[error("etcdserver: invalid issuer: {0}")]
+    InvalidIssuer(&'static str),
+    /// Audit records and questions could not tell such a user from a caller of the issuer.
+    #[error("etcdserver: a user's name must not begin with the name of an issuer and a colon")]
+    NameOfIssuer,
+    /// A batch takes the role `root` from the user `root`.
+    #[error(
+        "etcdserver: this could lock out all administrators: keep the user root with the role root"
+    )]
+    LocksOut,
+    /// A batch is for another auth revision.
+    #[error(
+        "etcdserver: access has changed meanwhile: the auth revision is {found}, not {expected}. Compare again"
+    )]
+    StaleRevision {
+        /// That of the batch.
+        expected: u64,
+        /// That of the state.
+        found: u64,
+    },
     /// A limit of [`bounds`](crate::bounds) is reached.
     #[error("etcdserver: too many {0}")]
     TooMany(&'static str),

@@ -21,10 +21,13 @@
 
 mod access;
 pub mod bounds;
+mod built_in;
 mod caller;
 mod change;
 mod error;
+mod explain;
 mod hash_text;
+mod issuer;
 mod keys;
 mod limits;
 pub mod password;
@@ -33,15 +36,19 @@ mod policy;
 mod ranges;
 mod required_access;
 mod role;
+mod spec;
 mod state;
 pub mod token;
 mod user;
 
 pub use access::{Access, Authorized, Denied};
-pub use caller::{Caller, TokenEpochs};
+pub use built_in::{Duty, PLATFORM_ADMIN, ROOT, is_administrative, is_built_in};
+pub use caller::{Caller, OidcCaller, TokenEpochs};
 pub use change::{Affected, Applied, AuthChange, RecordChange};
 pub use error::AuthError;
+pub use explain::{Grantee, GranteeKind, Verdict};
 pub use hash_text::{HashScheme, PasswordHash, PasswordHashError};
+pub use issuer::{Bindings, Issuer};
 pub use keys::KeyRange;
 pub use limits::{LimitChanges, UserLimit, UserLimits};
 pub use permission::{Permission, PermissionKind};
@@ -49,5 +56,6 @@ pub use policy::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy, http_policy, polic
 pub use ranges::Grants;
 pub use required_access::{Demand, RequiredAccess, RequiredRole, Verb};
 pub use role::Role;
-pub use state::{AuthState, ImportError, ImportedUser, RecordError};
-pub use user::{PLATFORM_ADMIN, ROOT, User, UserId};
+pub use spec::{AccessChanges, AccessSpec, UserSpec};
+pub use state::{AuthState, BindingError, ImportError, ImportedUser, RecordError};
+pub use user::{User, UserId, check_name};

@@ -83,7 +83,11 @@ impl UserLimits {
         all.filter_map(|(limit, value)| Some((limit, value?)))
     }
 
-    pub(crate) fn changed(mut self, changes: &LimitChanges) -> Result<UserLimits, AuthError> {
+    /// These limits after the changes.
+    ///
+    /// # Errors
+    /// [`AuthError::InvalidLimit`]
+    pub fn changed(mut self, changes: &LimitChanges) -> Result<UserLimits, AuthError> {
         for (&limit, &value) in changes {
             if value.is_some_and(|value| !limit.values().contains(&value)) {
                 return Err(AuthError::InvalidLimit(limit));

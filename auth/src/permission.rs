@@ -1,6 +1,6 @@
 //! Permissions on ranges of keys.
 
-use crate::{AuthError, KeyRange};
+use crate::{AuthError, KeyRange, RequiredAccess, Verb};
 use bytes::Bytes;
 
 /// The type of access that a permission grants.
@@ -53,5 +53,25 @@ impl Permission {
             return Err(AuthError::InvalidManagement);
         }
         Ok(())
+    }
+}
+
+impl PermissionKind {
+    pub(crate) fn verbs(self) -> &'static [Verb] {
+        match self {
+            PermissionKind::Read => &[Verb::Read],
+            PermissionKind::Write => &[Verb::Write],
+            PermissionKind::ReadWrite => &[Verb::Read, Verb::Write],
+        }
+    }
+}
+
+/// A request that needs all of this permission.
+impl RequiredAccess for Permission {
+    fn required_access(&self, demand: &mut dyn FnMut(Verb, &KeyRange)) {
+        self.kind
+            .verbs()
+            .iter()
+            .for_each(|verb| demand(*verb, &self.keys));
     }
 }

@@ -1,6 +1,8 @@
 //! The policy of every RPC and HTTP endpoint: deny by default, one row each. The router refuses an
 //! RPC without a row. A test of the server checks that every RPC in the API's descriptors has one.
 
+use crate::{Duty, RequiredRole};
+
 /// What an RPC requires of its caller. Checked first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
@@ -14,6 +16,22 @@ pub enum Policy {
     TenantAdmin,
     /// An administrator of the whole cluster.
     PlatformAdmin,
+    /// An administrator of the caller's tenant, or a caller with the role of this duty.
+    Duty(Duty),
+    /// See [`RequiredRole::PlatformMonitor`].
+    PlatformMonitor,
+}
+
+impl Policy {
+    pub(crate) fn required_role(self) -> RequiredRole<'static> {
+        match self {
+            Policy::Public | Policy::Authenticated | Policy::KeyScoped => RequiredRole::Any,
+            Policy::TenantAdmin => RequiredRole::Admin,
+            Policy::PlatformAdmin => RequiredRole::PlatformAdmin,
+            Policy::Duty(duty) => RequiredRole::Duty(duty),
+            Policy::PlatformMonitor => RequiredRole::PlatformMonitor,
+        }
+    }
 }
 
 /// What an HTTP endpoint requires of its caller.
@@ -40,7 +58,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/etcdserverpb.Auth/RoleGrantPermission",
         Policy::TenantAdmin,
     ),
-    ("/etcdserverpb.Auth/RoleList", Policy::TenantAdmin),
+    ("/etcdserverpb.Auth/RoleList", Policy::Duty(Duty::Auditor)),
     (
         "/etcdserverpb.Auth/RoleRevokePermission",
         Policy::TenantAdmin,
@@ -53,14 +71,14 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/etcdserverpb.Auth/UserDelete", Policy::TenantAdmin),
     ("/etcdserverpb.Auth/UserGet", Policy::Authenticated),
     ("/etcdserverpb.Auth/UserGrantRole", Policy::Authenticated),
-    ("/etcdserverpb.Auth/UserList", Policy::TenantAdmin),
+    ("/etcdserverpb.Auth/UserList", Policy::Duty(Duty::Auditor)),
     ("/etcdserverpb.Auth/UserRevokeRole", Policy::Authenticated),
     ("/etcdserverpb.Cluster/MemberAdd", Policy::PlatformAdmin),
     ("/etcdserverpb.Cluster/MemberList", Policy::Authenticated),
     ("/etcdserverpb.Cluster/MemberPromote", Policy::PlatformAdmin),
     ("/etcdserverpb.Cluster/MemberRemove", Policy::PlatformAdmin),
     ("/etcdserverpb.Cluster/MemberUpdate", Policy::PlatformAdmin),
-    ("/etcdserverpb.KV/Compact", Policy::TenantAdmin),
+    ("/etcdserverpb.KV/Compact", Policy::Duty(Duty::Maintenance)),
     ("/etcdserverpb.KV/DeleteRange", Policy::KeyScoped),
     ("/etcdserverpb.KV/Put", Policy::KeyScoped),
     ("/etcdserverpb.KV/Range", Policy::KeyScoped),
@@ -72,19 +90,41 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/etcdserverpb.Lease/LeaseRevoke", Policy::KeyScoped),
     ("/etcdserverpb.Lease/LeaseTimeToLive", Policy::KeyScoped),
     ("/etcdserverpb.Maintenance/Alarm", Policy::Authenticated),
-    ("/etcdserverpb.Maintenance/Defragment", Policy::TenantAdmin),
+    (
+        "/etcdserverpb.Maintenance/Defragment",
+        Policy::Duty(Duty::Maintenance),
+    ),
     ("/etcdserverpb.Maintenance/Downgrade", Policy::PlatformAdmin),
-    ("/etcdserverpb.Maintenance/Hash", Policy::TenantAdmin),
-    ("/etcdserverpb.Maintenance/HashKV", Policy::TenantAdmin),
+    ("/etcdserverpb.Maintenance/Hash", Policy::Duty(Duty::Backup)),
+    (
+        "/etcdserverpb.Maintenance/HashKV",
+        Policy::Duty(Duty::Backup),
+    ),
     (
         "/etcdserverpb.Maintenance/MoveLeader",
         Policy::PlatformAdmin,
     ),
-    ("/etcdserverpb.Maintenance/Snapshot", Policy::TenantAdmin),
+    (
+        "/etcdserverpb.Maintenance/Snapshot",
+        Policy::Duty(Duty::Backup),
+    ),
     ("/etcdserverpb.Maintenance/Status", Policy::Authenticated),
     ("/etcdserverpb.Watch/Watch", Policy::KeyScoped),
     ("/grpc.health.v1.Health/Check", Policy::Public),
     ("/grpc.health.v1.Health/Watch", Policy::Public),
+    // An auditor may only make a dry run.
+    (
+        "/holdfast.admin.v1.Access/AccessApply",
+        Policy::Duty(Duty::Auditor),
+    ),
+    (
+        "/holdfast.admin.v1.Access/AccessExport",
+        Policy::Duty(Duty::Auditor),
+    ),
+    // Only administrators may ask about others.
+    ("/holdfast.admin.v1.Access/CanI", Policy::Authenticated),
+    ("/holdfast.admin.v1.Access/WhoAmI", Policy::Authenticated),
+    ("/holdfast.admin.v1.Access/WhoCan", Policy::TenantAdmin),
     (
         "/holdfast.admin.v1.Admin/GetRoleLimits",
         Policy::Authenticated,
@@ -93,7 +133,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/GetUserLimits",
         Policy::Authenticated,
     ),
-    // Only administrators of the platform get more than the name of their tenant.
+    // Only those who monitor the platform get more than the name of their tenant.
     ("/holdfast.admin.v1.Admin/Health", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/ListTokenKeys",
@@ -111,7 +151,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/SetUserLimits",
         Policy::TenantAdmin,
     ),
-    // For administrators of either kind: see its required role.
+    // For those who monitor a tenant or the platform: see its required role.
     ("/holdfast.admin.v1.Admin/Top", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/UpgradeProfile",
@@ -143,7 +183,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ),
     (
         "/holdfast.admin.v1.Tenants/TenantAudit",
-        Policy::TenantAdmin,
+        Policy::Duty(Duty::Auditor),
     ),
     (
         "/holdfast.admin.v1.Tenants/TenantCreate",
@@ -155,11 +195,11 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ),
     (
         "/holdfast.admin.v1.Tenants/TenantGetOwn",
-        Policy::TenantAdmin,
+        Policy::Duty(Duty::Monitoring),
     ),
     (
         "/holdfast.admin.v1.Tenants/TenantList",
-        Policy::PlatformAdmin,
+        Policy::PlatformMonitor,
     ),
     (
         "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",

@@ -37,6 +37,15 @@ impl Interval {
         };
         Some(Interval { lower, upper })
     }
+
+    fn into_keys(self) -> KeyRange {
+        let end = match self.upper {
+            Some(upper) if upper.strip_suffix(&[0]) == Some(&self.lower) => Bytes::new(),
+            Some(upper) => upper,
+            None => Bytes::from_static(&[0]),
+        };
+        KeyRange::from_pair(self.lower, end)
+    }
 }
 
 /// Whether `upper` is at or after `end`. `None` is infinite for both.
@@ -87,6 +96,18 @@ impl Ranges {
             KeyRange::From(start) => self.cover_all_from(start),
             KeyRange::All => self.cover_all_from(LEAST_KEY),
         }
+    }
+
+    /// The intervals that have a key of `wanted`.
+    fn overlapping<'a>(&'a self, wanted: &'a Interval) -> impl Iterator<Item = &'a Interval> {
+        let ends_before = |at: &Interval| {
+            at.upper
+                .as_ref()
+                .is_some_and(|upper| *upper <= wanted.lower)
+        };
+        let rest = &self.merged[self.merged.partition_point(ends_before)..];
+        rest.iter()
+            .take_while(|at| wanted.upper.as_ref().is_none_or(|upper| at.lower < *upper))
     }
 
     fn cover_all_from(&self, start: &[u8]) -> bool {
@@ -156,20 +177,54 @@ impl Grants {
 
     /// Whether `verb` is granted on every key of `keys`. An empty range is always granted.
     pub fn allows(&self, verb: Verb, keys: &KeyRange) -> bool {
-        self.root
-            || match verb {
-                Verb::Read => self.read.cover(keys),
-                Verb::Write => self.write.cover(keys),
+        self.root || self.ranges(verb).cover(keys)
+    }
+
+    fn ranges(&self, verb: Verb) -> &Ranges {
+        match verb {
+            Verb::Read => &self.read,
+            Verb::Write => &self.write,
+        }
+    }
+
+    /// Whether `verb` is granted on any key of `keys`.
+    pub(crate) fn overlaps(&self, verb: Verb, keys: &KeyRange) -> bool {
+        match keys {
+            KeyRange::Point(_) => self.allows(verb, keys),
+            _ => Interval::of(keys).is_some_and(|wanted| {
+                self.root || self.ranges(verb).overlapping(&wanted).next().is_some()
+            }),
+        }
+    }
+
+    /// The parts of `keys` on which `verb` is not granted, ascending.
+    pub(crate) fn uncovered(&self, verb: Verb, keys: &KeyRange) -> Vec<KeyRange> {
+        let mut gaps = Vec::new();
+        let Some(wanted) = Interval::of(keys).filter(|_| !self.root) else {
+            return gaps;
+        };
+        let mut lower = wanted.lower.clone().max(Bytes::from_static(LEAST_KEY));
+        for granted in self.ranges(verb).overlapping(&wanted) {
+            if lower < granted.lower {
+                let upper = Some(granted.lower.clone());
+                gaps.push(Interval { lower, upper }.into_keys());
             }
+            match &granted.upper {
+                Some(upper) if !reaches(Some(upper), wanted.upper.as_deref()) => {
+                    lower = upper.clone()
+                }
+                _ => return gaps,
+            }
+        }
+        gaps.push(Interval { lower, ..wanted }.into_keys());
+        gaps
     }
 
     pub(crate) fn granted_until(&self, verb: Verb, key: &[u8]) -> Option<Bound<&[u8]>> {
-        let ranges = match verb {
-            _ if self.root => return Some(Bound::Unbounded),
-            Verb::Read => &self.read,
-            Verb::Write => &self.write,
-        };
-        match ranges.last_from(key)?.upper.as_deref() {
+        if self.root {
+            return Some(Bound::Unbounded);
+        }
+        match self.ranges(verb).last_from(key)?.upper.as_deref() {
             Some(upper) => (key < upper).then_some(Bound::Excluded(upper)),
             None => Some(Bound::Unbounded),
         }

@@ -1,6 +1,6 @@
 //! The access that a request requires.
 
-use crate::KeyRange;
+use crate::{Duty, KeyRange};
 
 /// A type of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,14 @@ pub enum RequiredRole<'a> {
     PlatformAdmin,
     /// An administrator, or the user with this name.
     AdminOrUser(&'a str),
-    /// An administrator, or a caller with this role.
-    AdminOrHolder(&'a str),
+    /// An administrator, an auditor, or the user with this name.
+    AuditorOrUser(&'a str),
+    /// An administrator, an auditor, or a caller with this role.
+    AuditorOrHolder(&'a str),
+    /// An administrator, or a caller with the role of this duty.
+    Duty(Duty),
+    /// An administrator of the platform, or a caller of `default` with [`Duty::Monitoring`].
+    PlatformMonitor,
 }
 
 /// A request that can list all access it requires, including that of nested requests.

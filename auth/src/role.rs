@@ -36,7 +36,9 @@ impl Role {
         self.limits
     }
 
-    pub(crate) fn with_limits(self, limits: UserLimits) -> Role {
+    /// The role with other limits.
+    #[must_use]
+    pub fn with_limits(self, limits: UserLimits) -> Role {
         Role { limits, ..self }
     }
 
@@ -51,7 +53,10 @@ impl Role {
     }
 
     /// Creates a role with several permissions.
-    pub(crate) fn of(permissions: Vec<Permission>) -> Result<Role, AuthError> {
+    ///
+    /// # Errors
+    /// One is invalid, or they exceed a limit of [`bounds`].
+    pub fn of(permissions: Vec<Permission>) -> Result<Role, AuthError> {
         let mut role = Role::default();
         for permission in permissions {
             role.insert(permission)?;

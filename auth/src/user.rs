@@ -1,21 +1,9 @@
 //! Users.
 
 use crate::role::Role;
-use crate::{AuthError, Grants, PasswordHash, UserLimits, bounds};
+use crate::{AuthError, Grants, PasswordHash, ROOT, UserLimits, bounds, is_administrative};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
-
-/// Name of the first user, and of the role that may do everything.
-pub const ROOT: &str = "root";
-
-/// Name of the role that administers the platform, and may not do anything else. Only users of the
-/// tenant `default` can have it. The prefix keeps it apart from roles that existed before it.
-pub const PLATFORM_ADMIN: &str = "holdfast:platform-admin";
-
-/// Whether a role exists without a record. A record of it has no effect.
-pub(crate) fn is_built_in(role: &str) -> bool {
-    role == ROOT || role == PLATFORM_ADMIN
-}
 
 /// The auth revision at which a user was created. Revisions only increase, so a user that is
 /// deleted and created again gets another ID.
@@ -72,7 +60,7 @@ impl User {
     /// Whether the user administers the tenant or, if it is `default`, the platform. External issuers
     /// cannot authenticate administrators.
     pub fn is_administrator(&self) -> bool {
-        self.roles.iter().any(|role| is_built_in(role))
+        self.roles.iter().any(|role| is_administrative(role))
     }
 
     /// The union of the permissions of all roles. Computed at the first call.
@@ -90,8 +78,11 @@ impl User {
     }
 }
 
-/// Names appear in logs, audit records and metrics.
-pub(crate) fn check_name(name: &str) -> Result<(), AuthError> {
+/// Checks the name of a user, role, subject or group. It appears in logs and metrics.
+///
+/// # Errors
+/// [`AuthError::NameTooLong`], [`AuthError::BadName`].
+pub fn check_name(name: &str) -> Result<(), AuthError> {
     if name.len() > bounds::NAME_BYTES {
         return Err(AuthError::NameTooLong);
     }

@@ -122,6 +122,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         tenant_domain: issuer::tenant_domain(settings)?,
         login_memory_bytes: settings.number(Key::LoginMemoryBytes)?,
         external_issuer: issuer::external(settings)?,
+        oidc: issuer::oidc(settings)?,
         audit: audit::build(settings)?,
         backup: backup::build(settings)?,
         backup_key_file: settings.path(Key::BackupKeyFile),

@@ -11,7 +11,7 @@ use crate::backup::BackupConfig;
 use crate::bootstrap::{DiscoverySrv, InitialMember};
 use crate::discovery_service::DiscoveryService;
 use crate::feature::FeatureGates;
-use crate::issuer::ExternalIssuerConfig;
+use crate::issuer::{ExternalIssuerConfig, OidcConfig};
 use crate::print;
 use crate::profile::Profile;
 use crate::security::TransportSecurity;
@@ -154,6 +154,8 @@ pub struct Config {
     pub login_memory_bytes: u64,
     /// An external issuer of accepted tokens.
     pub external_issuer: Option<ExternalIssuerConfig>,
+    /// The tenants' issuers.
+    pub oidc: OidcConfig,
     /// The audit log. Its sinks are in [`Config::for_profile`].
     pub audit: AuditConfig,
     /// The continuous backup, if there is one.

@@ -1,4 +1,4 @@
-//! External sources of identities: a token issuer, the trust domain of certificates, and the domain
+//! External sources of identities: token issuers, the trust domain of certificates, and the domain
 //! of host names.
 
 use std::{path::PathBuf, time::Duration};
@@ -32,6 +32,45 @@ pub struct ExternalIssuerConfig {
     pub user_claim: String,
     /// The claim with the roles of users that have no user record.
     pub roles_claim: Option<String>,
+}
+
+/// What the platform permits the tenants' OpenID Connect issuers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OidcConfig {
+    /// The only origins to which a member connects for them. All have the scheme `https`.
+    pub allowed_origins: Vec<url::Origin>,
+    /// Further CAs of those origins.
+    pub ca_file: Option<PathBuf>,
+    /// Maximum time until a token expires. Others are refused.
+    pub max_life: Duration,
+}
+
+pub(crate) fn oidc(settings: &Settings) -> Result<OidcConfig, ConfigError> {
+    let key = Key::OidcAllowedOrigins;
+    let origin = |text: String| match url::Url::parse(&text) {
+        // A path or wildcard would suggest a rule that does not exist.
+        Ok(url)
+            if url.scheme() == "https"
+                && !text.contains('*')
+                && url.as_str() == url.origin().ascii_serialization() + "/" =>
+        {
+            Ok(url.origin())
+        }
+        _ => Err(settings.invalid(
+            key,
+            "expected origins such as https://idp.example:8443, without paths and wildcards"
+                .to_owned(),
+        )),
+    };
+    Ok(OidcConfig {
+        allowed_origins: settings
+            .list(key)
+            .into_iter()
+            .map(origin)
+            .collect::<Result<_, _>>()?,
+        ca_file: settings.path(Key::OidcCaFile),
+        max_life: settings.time(Key::AuthJwtMaxLife)?,
+    })
 }
 
 /// Parses the settings of the external issuer. Either all required ones or none must be given.

@@ -55,7 +55,7 @@ pub use error::ConfigError;
 pub use feature::{Feature, FeatureGates, Stage};
 pub use help::{Help, SettingReference, settings_reference};
 pub use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
-pub use issuer::ExternalIssuerConfig;
+pub use issuer::{ExternalIssuerConfig, OidcConfig};
 pub use origin::Origin;
 pub use profile::Profile;
 pub use profile_settings::ProfileSettings;

@@ -143,3 +143,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// The header of reads and watches that want the state of one side of a migration, although the
 /// other side may have later writes. It grants no access.
 pub const MIGRATION_HEADER: &str = "holdfast-migration";
+
+/// The header of a denial that says what the caller lacks. The message must stay etcd's.
+pub const DENIED_HEADER: &str = "holdfast-denied";
+
+/// The header of an error of `AccessApply` with the path of the invalid field.
+pub const FIELD_HEADER: &str = "holdfast-field";

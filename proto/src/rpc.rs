@@ -153,6 +153,11 @@ mod table {
         TenantGetOwn = Unary "holdfast.admin.v1.Tenants" "TenantGetOwn";
         TenantSetClientCas = Unary "holdfast.admin.v1.Tenants" "TenantSetClientCas";
         TenantAudit = ServerStream "holdfast.admin.v1.Tenants" "TenantAudit";
+        AccessExport = Unary "holdfast.admin.v1.Access" "AccessExport";
+        AccessApply = Unary "holdfast.admin.v1.Access" "AccessApply";
+        WhoAmI = Unary "holdfast.admin.v1.Access" "WhoAmI";
+        CanI = Unary "holdfast.admin.v1.Access" "CanI";
+        WhoCan = Unary "holdfast.admin.v1.Access" "WhoCan";
         ImportBegin = Unary "holdfast.admin.v1.Import" "ImportBegin";
         ImportCommit = Unary "holdfast.admin.v1.Import" "ImportCommit";
         ImportFence = Unary "holdfast.admin.v1.Import" "ImportFence";

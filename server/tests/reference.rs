@@ -61,34 +61,39 @@ fn the_reference_page_of_settings_is_current() {
 }
 
 /// Who may call an RPC. Some handlers require more than the policy: see their `RequiredRole`.
-fn callers(rpc: Rpc, policy: Policy) -> &'static str {
-    match (rpc.method(), policy) {
-        ("UserGet" | "UserChangePassword" | "GetUserLimits", _) => {
-            "the user itself, or a tenant administrator"
-        }
-        ("RoleGet" | "GetRoleLimits", _) => "a user with that role, or a tenant administrator",
+fn callers(rpc: Rpc, policy: Policy) -> String {
+    let text = match (rpc.method(), policy) {
+        ("UserChangePassword" | "CanI", _) => "the user itself, or a tenant administrator",
+        ("UserGet" | "GetUserLimits", _) => "the user itself, or `holdfast:auditor`",
+        ("RoleGet" | "GetRoleLimits", _) => "a user with that role, or `holdfast:auditor`",
+        ("AccessApply", _) => "a tenant administrator; for a dry run, `holdfast:auditor`",
         ("UserGrantRole" | "UserRevokeRole", _) => {
             "a tenant administrator; for the platform's role, a platform administrator"
         }
-        ("Alarm", _) => "any user may list alarms; a tenant administrator may change them",
-        ("Health", _) => "any user; only a platform administrator gets the report",
-        ("Top", _) => "a tenant administrator; in the tenant `default`, a platform administrator",
+        ("Alarm", _) => "any user may list alarms; `holdfast:maintenance` may change them",
+        ("Health", _) => "any user; only a platform monitor gets the report",
+        ("Top", _) => "`holdfast:monitoring`; in the tenant `default`, a platform monitor",
         (_, Policy::Public) => "anyone",
         (_, Policy::Authenticated) => "any user",
         (_, Policy::KeyScoped) => "a user with permission on the keys",
         (_, Policy::TenantAdmin) => "a tenant administrator",
         (_, Policy::PlatformAdmin) => "a platform administrator",
-    }
+        (_, Policy::PlatformMonitor) => "a platform monitor",
+        (_, Policy::Duty(duty)) => return format!("`{}`", duty.role()),
+    };
+    text.to_owned()
 }
 
-const CALLERS: [&str; 5] = [
+const CALLERS: [&str; 6] = [
     "**Anyone** is whoever can connect. The listener may still require a client certificate.",
     "**Any user** has authenticated with a certificate or a token.",
     "**A user with permission on the keys** has roles that cover all keys that the request reads or writes. For a lease, \
      these are its keys. In profile `strict`, leases also have owners: see [the differences](../../docs/reference/differences.md#leases).",
-    "**A tenant administrator** has the role `root` in the tenant of the connection.",
+    "**A tenant administrator** has the role `root` in the tenant of the connection. It may also do what a \
+     [built-in role](../../docs/reference/access-file.md) in these tables may.",
     "**A platform administrator** has the role `root` or `holdfast:platform-admin` in the tenant `default`: see \
      [tenants](../../docs/operations/tenants.md).",
+    "**A platform monitor** is a platform administrator, or has `holdfast:monitoring` in `default`.",
 ];
 
 #[test]

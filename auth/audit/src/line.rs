@@ -10,8 +10,10 @@ use crate::{
     timestamp_formatter::TimestampFormatter,
 };
 
-/// Maximum bytes of a reason or an object in a record.
+/// Maximum bytes of a reason in a record.
 const MAX_TEXT_BYTES: usize = 256;
+/// Maximum bytes of an object. That of a change of access has several whole names.
+const MAX_OBJECT_BYTES: usize = 2_048;
 
 /// The start of every request line.
 pub(crate) const RPC: &[u8] = br#"{"type":"rpc","time":"#;
@@ -45,7 +47,7 @@ pub(crate) fn request(
     }
     if let Some(object) = record.object {
         out.extend_from_slice(br#","object":"#);
-        text::message(out, object, MAX_TEXT_BYTES);
+        text::message(out, object, MAX_OBJECT_BYTES);
     }
     if let Some(end) = end {
         push_end(out, end);

@@ -102,6 +102,8 @@ const CHANGES: &[&str] = &[
 /// could delete any key without the record that a rule for `KV/*` requires.
 fn equivalent_of(rpc: &str) -> Option<&'static str> {
     match rpc.split_once('/')? {
+        ("Access", "AccessApply") => Some("Auth/UserGrantRole"),
+        ("Access", "AccessExport" | "WhoCan") => Some("Auth/UserList"),
         ("Election", "Leader") => Some("KV/Range"),
         ("Election", "Observe") => Some("Watch/Watch"),
         ("Election" | "Lock", _) => Some("KV/Txn"),

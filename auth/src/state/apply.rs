@@ -5,11 +5,11 @@ use super::AuthState;
 use super::{record, size};
 use crate::bounds;
 use crate::role::Role;
-use crate::user::{check_name, is_built_in};
 use crate::{
-    Affected, Applied, AuthChange, AuthError, KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash,
+    Affected, Applied, AuthChange, AuthError, Duty, KeyRange, LimitChanges, PasswordHash,
     Permission, ROOT, RecordChange, User, UserId, UserLimits,
 };
+use crate::{check_name, is_built_in};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
@@ -39,6 +39,7 @@ impl AuthState {
             AuthChange::RoleRevokePermission { role, keys } => self.role_revoke(role, keys),
             AuthChange::UserSetLimits { name, changes } => self.user_set_limits(name, changes),
             AuthChange::RoleSetLimits { name, changes } => self.role_set_limits(name, changes),
+            AuthChange::Batch(changes) => self.apply_batch(changes),
             AuthChange::RecordWriters => {
                 self.records_writers = true;
                 let (key, value) = record::writers();
@@ -81,22 +82,14 @@ impl AuthState {
             return Err(AuthError::UserExists);
         }
         check_name(name)?;
+        if self.is_of_issuer(name) {
+            return Err(AuthError::NameOfIssuer);
+        }
         if self.users.size() >= bounds::USERS {
             return Err(AuthError::TooMany("users"));
         }
-        let revision = self.advance();
-        let user = self.put_user(User {
-            id: UserId(revision),
-            name: Arc::from(name),
-            password: password.clone(),
-            roles: Arc::default(),
-            epoch: revision,
-            credential: revision,
-            limits: UserLimits::default(),
-            effective_limits: UserLimits::default(),
-            held: Arc::default(),
-            grants: OnceLock::new(),
-        });
+        self.advance();
+        let user = self.put_user(self.new_user(name, password.clone()));
         let records = vec![record::put_user(&user)];
         // Only an external issuer can have authenticated this user before.
         let affected = match self.enabled {
@@ -106,17 +99,38 @@ impl AuthState {
         Ok(self.applied(affected, records))
     }
 
+    /// A user without roles that is created at the present revision.
+    pub(super) fn new_user(&self, name: &str, password: Option<PasswordHash>) -> User {
+        User {
+            id: UserId(self.revision),
+            name: Arc::from(name),
+            password,
+            roles: Arc::default(),
+            epoch: self.revision,
+            credential: self.revision,
+            limits: UserLimits::default(),
+            effective_limits: UserLimits::default(),
+            held: Arc::default(),
+            grants: OnceLock::new(),
+        }
+    }
+
     fn user_delete(&mut self, name: &str) -> Outcome {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
+        let user = self.remove_user(name)?;
+        self.advance();
+        let records = vec![record::drop_user(name)];
+        Ok(self.applied(of_users(vec![(user.id, None)]), records))
+    }
+
+    pub(super) fn remove_user(&mut self, name: &str) -> Result<Arc<User>, AuthError> {
         let user = self.user(name).cloned().ok_or(AuthError::UserNotFound)?;
         self.users.remove_mut(name);
         self.by_id.remove_mut(&user.id);
         self.size_bytes -= size::of_user(&user);
-        self.advance();
-        let records = vec![record::drop_user(name)];
-        Ok(self.applied(of_users(vec![(user.id, None)]), records))
+        Ok(user)
     }
 
     fn user_change_password(&mut self, name: &str, password: &Option<PasswordHash>) -> Outcome {
@@ -133,10 +147,7 @@ impl AuthState {
         let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
         let role = match self.roles.get_key_value(role) {
             Some((role, _)) => Arc::clone(role),
-            None if role == ROOT => Arc::from(ROOT),
-            None if role == PLATFORM_ADMIN && self.administers_platform => {
-                Arc::from(PLATFORM_ADMIN)
-            }
+            None if self.has_built_in(role) => Arc::from(role),
             None => return Err(AuthError::RoleNotFound),
         };
         if user.roles.contains(&role) {
@@ -170,7 +181,7 @@ impl AuthState {
         if name.is_empty() {
             return Err(AuthError::RoleNameEmpty);
         }
-        if self.roles.contains_key(name) {
+        if self.roles.contains_key(name) || Duty::of_role(name).is_some() {
             return Err(AuthError::RoleExists);
         }
         check_name(name)?;
@@ -182,7 +193,7 @@ impl AuthState {
         self.size_bytes += size::of_role(&role);
         self.roles.insert_mut(Arc::from(name), role);
         self.advance();
-        // The new role has no permissions yet. Only `root` can be held without a record.
+        // The new role has no permissions yet. Only built-in ones can be held without a record.
         Ok(self.applied(Affected::Nobody, records))
     }
 
@@ -199,6 +210,7 @@ impl AuthState {
         let revision = self.advance();
         self.size_bytes -= size::of_role(&role);
         let mut records = vec![record::drop_role(&name)];
+        self.unbind(&name, &mut records);
         let mut users = Vec::new();
         for holder in self.holders(&name) {
             let mut roles = BTreeSet::clone(&holder.roles);
@@ -282,13 +294,13 @@ impl AuthState {
         }
     }
 
-    fn advance(&mut self) -> u64 {
+    pub(super) fn advance(&mut self) -> u64 {
         self.revision += 1;
         self.revision
     }
 
     /// Creates the result of a change. The settings record, which has the revision, comes first.
-    fn applied(&self, affected: Affected, others: Vec<RecordChange>) -> Applied {
+    pub(super) fn applied(&self, affected: Affected, others: Vec<RecordChange>) -> Applied {
         let mut records = Vec::with_capacity(1 + others.len());
         records.push(record::put_settings(self));
         records.extend(others);
@@ -318,6 +330,7 @@ impl AuthState {
         self.size_bytes += size::of_role(&role);
         self.size_bytes -= self.role(&name).map_or(0, size::of_role);
         self.roles.insert_mut(Arc::clone(&name), Arc::new(role));
+        self.measure_issuers();
         if *name == *ROOT {
             // A user with this role may do everything anyway, and external callers cannot have it.
             return self.applied(Affected::Nobody, records);
@@ -342,7 +355,7 @@ impl AuthState {
 
     /// Returns the user with these roles in their current state. Its grants are computed again when
     /// needed.
-    fn with_roles(&self, user: &User, roles: Arc<BTreeSet<Arc<str>>>) -> User {
+    pub(super) fn with_roles(&self, user: &User, roles: Arc<BTreeSet<Arc<str>>>) -> User {
         User {
             held: self.held(&roles),
             roles,

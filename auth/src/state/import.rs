@@ -3,8 +3,8 @@
 use super::AuthState;
 use crate::bounds;
 use crate::role::Role;
-use crate::user::{check_name, is_built_in};
 use crate::{AuthError, PasswordHash, Permission, ROOT, User, UserId, UserLimits};
+use crate::{check_name, is_built_in};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 

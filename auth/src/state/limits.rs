@@ -14,6 +14,10 @@ impl AuthState {
             Caller::User { id, .. } => self
                 .user_by_id(*id)
                 .map_or(none, |user| user.effective_limits),
+            Caller::Oidc(caller) => {
+                let roles = self.bound_roles(caller).unwrap_or_default();
+                none.or_of_roles(roles.into_iter().map(|(_, role)| role))
+            }
             Caller::External { roles, .. } => {
                 none.or_of_roles(roles.iter().filter_map(|name| self.role(name)))
             }

@@ -1,16 +1,19 @@
 //! One tenant's users and roles.
 
 mod apply;
+mod batch;
 mod import;
+mod issuers;
 mod limits;
 mod record;
 mod size;
 
 pub use import::{ImportError, ImportedUser};
+pub use issuers::BindingError;
 pub use record::RecordError;
 
 use crate::role::Role;
-use crate::{TokenEpochs, User, UserId};
+use crate::{Issuer, PLATFORM_ADMIN, TokenEpochs, User, UserId, is_built_in};
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use std::sync::Arc;
 
@@ -29,7 +32,11 @@ pub struct AuthState {
     /// The same users by ID.
     by_id: PersistentMap<UserId, Arc<User>>,
     roles: PersistentMap<Arc<str>, Arc<Role>>,
+    /// With their epochs: see [`crate::OidcCaller::epoch`].
+    issuers: PersistentMap<Arc<str>, (u64, Arc<Issuer>)>,
+    /// Of users and roles.
     size_bytes: u64,
+    issuer_bytes: u64,
     records_writers: bool,
     /// See [`AuthState::of_platform`]. A property of the tenant, not part of the stored state.
     pub(crate) administers_platform: bool,
@@ -51,7 +58,9 @@ impl AuthState {
             users: PersistentMap::new_sync(),
             by_id: PersistentMap::new_sync(),
             roles: PersistentMap::new_sync(),
+            issuers: PersistentMap::new_sync(),
             size_bytes: 0,
+            issuer_bytes: 0,
             records_writers: false,
             administers_platform: false,
         }
@@ -112,6 +121,11 @@ impl AuthState {
     /// All roles with a record, ordered by name.
     pub fn roles(&self) -> impl ExactSizeIterator<Item = (&str, &Role)> {
         self.roles.iter().map(|(name, role)| (&**name, &**role))
+    }
+
+    /// Whether this tenant has a built-in role of this name.
+    pub fn has_built_in(&self, role: &str) -> bool {
+        is_built_in(role) && (role != PLATFORM_ADMIN || self.administers_platform)
     }
 
     /// A role, with its name borrowed from this state.

@@ -9,6 +9,8 @@
 //!   roles (u16 count, then u16 length and name each, ascending).
 //! * role: permissions (u16 count, then each: kind (u8: 1 read, 2 write, 3 both), key and range end
 //!   (u32 length and bytes), ascending).
+//! * `i` and an issuer's name: epoch (u64), URL, audience and the two claims (u16 length and text each),
+//!   subjects and groups (u16 count, then name and roles each, ascending).
 //! * `w`, if rows name their writers: no fields.
 //!
 //! A user or role with limits has format 2. Its limits precede the other fields: u8 count, then
@@ -18,10 +20,11 @@ use super::AuthState;
 use crate::bounds;
 use crate::permission::{Permission, PermissionKind};
 use crate::role::Role;
-use crate::user::{check_name, is_built_in};
 use crate::{
-    KeyRange, LimitChanges, PasswordHash, ROOT, RecordChange, User, UserId, UserLimit, UserLimits,
+    AccessChanges, Issuer, KeyRange, LimitChanges, PasswordHash, ROOT, RecordChange, User, UserId,
+    UserLimit, UserLimits, UserSpec,
 };
+use crate::{check_name, is_built_in};
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -31,6 +34,7 @@ const FORMAT_WITH_LIMITS: u8 = 2;
 const SETTINGS: u8 = b's';
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
+const ISSUER: u8 = b'i';
 const WRITERS: u8 = b'w';
 
 /// The largest revision: the API sends revisions as signed numbers.
@@ -81,7 +85,12 @@ impl AuthState {
             .users
             .iter()
             .map(|(name, user)| (key(USER, name), encode_user(user)));
-        roles
+        let issuers = self
+            .issuers
+            .iter()
+            .map(|(name, (epoch, value))| issuer(name, *epoch, value));
+        issuers
+            .chain(roles)
             .chain([settings])
             .chain(users)
             .chain(self.records_writers.then(writers))
@@ -95,7 +104,8 @@ impl AuthState {
         records: impl Iterator<Item = (Bytes, Bytes)>,
     ) -> Result<AuthState, RecordError> {
         let mut settings = None;
-        let (mut users, mut roles) = (BTreeMap::new(), BTreeMap::new());
+        let (mut users, mut roles, mut issuers) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut state = AuthState::new();
         for (key, value) in records {
             let (&kind, name) = key.split_first().ok_or(RecordError::Kind)?;
@@ -119,19 +129,38 @@ impl AuthState {
                     state.size_bytes += super::size::of_role(&role);
                     insert_once(&mut roles, name, role, bounds::ROLES, "roles")?;
                 }
+                ISSUER => {
+                    let epoch = u64::from_le_bytes(fields.number()?);
+                    let (name, issuer) = (decode_name(name)?, (epoch, decode_issuer(&mut fields)?));
+                    insert_once(&mut issuers, name, issuer, bounds::ISSUERS, "issuers")?;
+                }
                 _ => return Err(RecordError::Kind),
             }
             fields.end()?;
         }
         state.roles = roles.into_iter().collect();
+        state.issuers = issuers.into_iter().collect();
         match settings {
             Some(settings) => {
                 (state.enabled, state.revision, state.tokens_since) = settings;
             }
-            None if users.is_empty() && state.roles.is_empty() => return Ok(state),
+            None if users.is_empty() && state.roles.is_empty() && state.issuers.is_empty() => {
+                return Ok(state);
+            }
             None => return Err(RecordError::Without("settings")),
         }
-        for mut user in users.into_values() {
+        state
+            .check_issuers()
+            .map_err(|_| RecordError::Field("issuer"))?;
+        state.measure_issuers();
+        AuthState::with_users(state, users.into_values())
+    }
+
+    fn with_users(
+        mut state: AuthState,
+        users: impl Iterator<Item = User>,
+    ) -> Result<AuthState, RecordError> {
+        for mut user in users {
             if user.epoch > state.revision {
                 return Err(RecordError::Field("epoch"));
             }
@@ -269,11 +298,7 @@ fn encode_user(user: &User) -> Bytes {
     }
     let password = user.password.as_ref().map_or("", PasswordHash::as_str);
     short_text(password, &mut out);
-    // At most `bounds::ROLES_PER_USER`, which fits.
-    out.put_u16_le(user.roles.len() as u16);
-    for role in user.roles.iter() {
-        short_text(role, &mut out);
-    }
+    encode_role_names(&user.roles, &mut out);
     Bytes::from(out)
 }
 
@@ -297,18 +322,7 @@ fn decode_user(
         }
         Err(_) => return Err(RecordError::Field("password hash")),
     };
-    let count = usize::from(u16::from_le_bytes(fields.number()?));
-    if count > bounds::ROLES_PER_USER {
-        return Err(RecordError::TooMany("roles of a user"));
-    }
-    let mut roles = BTreeSet::new();
-    for _ in 0..count {
-        let role = decode_name(fields.short()?)?;
-        if roles.last().is_some_and(|last| *last >= role) {
-            return Err(RecordError::Field("order of roles"));
-        }
-        roles.insert(role);
-    }
+    let roles = decode_role_names(fields)?;
     Ok(User {
         id: UserId(id),
         name,
@@ -321,6 +335,154 @@ fn decode_user(
         held: Arc::default(),
         grants: OnceLock::new(),
     })
+}
+
+fn encode_role_names(roles: &BTreeSet<Arc<str>>, out: &mut Vec<u8>) {
+    // At most `bounds::ROLES_PER_USER`, which fits.
+    out.put_u16_le(roles.len() as u16);
+    roles.iter().for_each(|role| short_text(role, out));
+}
+
+fn decode_role_names(fields: &mut Fields<'_>) -> Result<BTreeSet<Arc<str>>, RecordError> {
+    let count = usize::from(u16::from_le_bytes(fields.number()?));
+    if count > bounds::ROLES_PER_USER {
+        return Err(RecordError::TooMany("roles of a user"));
+    }
+    let mut roles = BTreeSet::new();
+    for _ in 0..count {
+        let role = decode_name(fields.short()?)?;
+        if roles.last().is_some_and(|last| *last >= role) {
+            return Err(RecordError::Field("order of roles"));
+        }
+        roles.insert(role);
+    }
+    Ok(roles)
+}
+
+pub(super) fn issuer(name: &str, epoch: u64, issuer: &Issuer) -> (Bytes, Bytes) {
+    let mut out = vec![FORMAT];
+    out.put_u64_le(epoch);
+    encode_issuer(issuer, &mut out);
+    (key(ISSUER, name), out.into())
+}
+
+pub(super) fn drop_issuer(name: &str) -> RecordChange {
+    RecordChange::Drop(key(ISSUER, name))
+}
+
+fn encode_issuer(issuer: &Issuer, out: &mut Vec<u8>) {
+    issuer
+        .settings()
+        .iter()
+        .for_each(|text| short_text(text, out));
+    encode_map(&issuer.subjects, out, encode_role_names);
+    encode_map(&issuer.groups, out, encode_role_names);
+}
+
+fn decode_issuer(fields: &mut Fields<'_>) -> Result<Arc<Issuer>, RecordError> {
+    let mut text = || {
+        let text = std::str::from_utf8(fields.short()?);
+        text.map(Arc::from)
+            .map_err(|_| RecordError::Field("issuer"))
+    };
+    Ok(Arc::new(Issuer {
+        url: text()?,
+        audience: text()?,
+        subject_claim: text()?,
+        groups_claim: text()?,
+        subjects: decode_map(fields, decode_role_names)?,
+        groups: decode_map(fields, decode_role_names)?,
+    }))
+}
+
+fn encode_map<T>(
+    map: &BTreeMap<Arc<str>, T>,
+    out: &mut Vec<u8>,
+    encode: impl Fn(&T, &mut Vec<u8>),
+) {
+    // At most twice `bounds::USERS`, if a batch replaces all of them.
+    out.put_u16_le(map.len() as u16);
+    for (name, value) in map {
+        short_text(name, out);
+        encode(value, out);
+    }
+}
+
+fn decode_map<T>(
+    fields: &mut Fields<'_>,
+    decode: impl Fn(&mut Fields<'_>) -> Result<T, RecordError>,
+) -> Result<BTreeMap<Arc<str>, T>, RecordError> {
+    let mut map = BTreeMap::new();
+    for _ in 0..u16::from_le_bytes(fields.number()?) {
+        let name = decode_name(fields.short()?)?;
+        if map.last_key_value().is_some_and(|(last, _)| *last >= name) {
+            return Err(RecordError::Field("order of names"));
+        }
+        map.insert(name, decode(fields)?);
+    }
+    Ok(map)
+}
+
+impl AccessChanges {
+    /// Encodes changes that some state accepts: revision (u64), roles, users and issuers. Each list has a
+    /// u16 count, then names with 0 for a deletion, or 1 and the declared fields as in a record.
+    pub fn encode(&self) -> Vec<u8> {
+        fn list<T>(
+            map: &BTreeMap<Arc<str>, Option<T>>,
+            out: &mut Vec<u8>,
+            encode: fn(&T, &mut Vec<u8>),
+        ) {
+            encode_map(map, out, |value, out| {
+                out.put_u8(value.is_some().into());
+                value.iter().for_each(|value| encode(value, out));
+            });
+        }
+        let mut out = self.revision.to_le_bytes().to_vec();
+        list(&self.roles, &mut out, |role, out| {
+            out.put(encode_role(role))
+        });
+        list(&self.users, &mut out, |user, out| {
+            out.extend(encode_head(user.limits));
+            encode_role_names(&user.roles, out);
+        });
+        list(&self.issuers, &mut out, |issuer, out| {
+            encode_issuer(issuer, out)
+        });
+        out
+    }
+
+    /// The inverse of [`AccessChanges::encode`].
+    ///
+    /// # Errors
+    /// [`RecordError`] for any other bytes.
+    pub fn decode(bytes: &[u8]) -> Result<AccessChanges, RecordError> {
+        fn list<T>(
+            fields: &mut Fields<'_>,
+            decode: fn(&mut Fields<'_>) -> Result<T, RecordError>,
+        ) -> Result<BTreeMap<Arc<str>, Option<T>>, RecordError> {
+            decode_map(fields, |fields| match fields.number()? {
+                [0] => Ok(None),
+                [1] => decode(fields).map(Some),
+                _ => Err(RecordError::Field("flag")),
+            })
+        }
+        let fields = &mut Fields(bytes);
+        let changes = AccessChanges {
+            revision: u64::from_le_bytes(fields.number()?),
+            roles: list(fields, |fields| {
+                let limits = decode_head(ROLE, fields)?;
+                Ok(Arc::new(decode_role(fields)?.with_limits(limits)))
+            })?,
+            users: list(fields, |fields| {
+                Ok(UserSpec {
+                    limits: decode_head(USER, fields)?,
+                    roles: decode_role_names(fields)?.into(),
+                })
+            })?,
+            issuers: list(fields, decode_issuer)?,
+        };
+        fields.end().map(|()| changes)
+    }
 }
 
 fn encode_role(role: &Role) -> Bytes {

@@ -3,6 +3,7 @@
 
 use super::AuthState;
 use crate::{AuthChange, AuthError, Role, User, bounds};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// A user or role with its name and its entries in the maps.
 const RECORD_BYTES: usize = 512;
@@ -12,12 +13,23 @@ const HELD_ROLE_BYTES: usize = 64;
 const PERMISSION_BYTES: usize = 400;
 /// A permission in the merged ranges of a user with several roles.
 const MERGED_BYTES: usize = 128;
+/// Comparing this many bytes of keys takes as long as merging a short permission.
+const MERGED_KEY_BYTES: usize = 4_096;
+
+pub(super) const TOO_LARGE: AuthError = AuthError::TooMany("bytes of users, roles and permissions");
 
 pub(super) fn of_user(user: &User) -> u64 {
-    let names = user.roles.iter().map(|name| HELD_ROLE_BYTES + name.len());
-    let merged: usize = match &user.held[..] {
+    of_holder(&user.roles, &user.held)
+}
+
+fn of_holder(roles: &BTreeSet<Arc<str>>, held: &[Arc<Role>]) -> u64 {
+    let names = roles.iter().map(|name| HELD_ROLE_BYTES + name.len());
+    let merged: usize = match held {
         [_] => 0,
-        roles => roles.iter().map(|role| role.permissions().len()).sum(),
+        roles => roles
+            .iter()
+            .map(|role| role.permissions().len() + role.key_bytes / MERGED_KEY_BYTES)
+            .sum(),
     };
     (RECORD_BYTES + names.sum::<usize>() + merged * MERGED_BYTES) as u64
 }
@@ -31,7 +43,15 @@ impl AuthState {
     /// An estimate of the memory of all users and roles, which is equal on all members. The time of
     /// a change is at most proportional to it.
     pub fn size_bytes(&self) -> u64 {
-        self.size_bytes
+        self.size_bytes + self.issuer_bytes
+    }
+
+    /// Must follow each change of issuers or roles. A binding counts like a user with its roles, which
+    /// limits the time of [`AuthState::grantees`].
+    pub(super) fn measure_issuers(&mut self) {
+        let bindings = self.issuers().flat_map(|(_, issuer)| issuer.bindings());
+        let sizes = bindings.map(|(_, roles)| of_holder(roles, &self.held(roles)));
+        self.issuer_bytes = sizes.sum();
     }
 
     /// Refuses a change that adds to a state of [`bounds::STATE_BYTES`]. One change adds at most a
@@ -45,9 +65,9 @@ impl AuthState {
             | AuthChange::UserGrantRole { .. }
             | AuthChange::RoleAdd { .. }
             | AuthChange::RoleGrantPermission { .. }
-                if self.size_bytes >= bounds::STATE_BYTES =>
+                if self.size_bytes() >= bounds::STATE_BYTES =>
             {
-                Err(AuthError::TooMany("bytes of users, roles and permissions"))
+                Err(TOO_LARGE)
             }
             _ => Ok(()),
         }

@@ -121,6 +121,18 @@ impl KeySet {
         &self.ignored
     }
 
+    /// The IDs of the usable keys.
+    pub fn ids(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.keys.keys()
+    }
+
+    /// Whether both sets have one key under this ID.
+    pub fn shares(&self, other: &KeySet, id: &str) -> bool {
+        self.find(id)
+            .zip(other.find(id))
+            .is_some_and(|(own, other)| own.is_same(other))
+    }
+
     pub(super) fn find(&self, id: &str) -> Option<&Key> {
         self.keys.get(id)
     }

@@ -15,6 +15,7 @@ mod issuer;
 pub mod jwks;
 mod key;
 mod object;
+mod oidc;
 mod signer;
 mod verifier;
 
@@ -22,6 +23,7 @@ pub use algorithm::{Algorithm, AlgorithmError};
 pub use flag::{DEFAULT_TTL, FlagError, MAX_TTL, TokenOptions, parse_auth_token_flag};
 pub use issuer::ExternalIssuer;
 pub use key::{KeyError, PublicKey};
+pub use oidc::{OidcClaims, OidcToken};
 pub use signer::Signer;
 pub use verifier::{Clock, TokenKey, Verifier};
 
@@ -75,8 +77,8 @@ pub enum Verified {
     },
 }
 
-/// Why a token was refused, for the server's log and the audit log. Clients see only `invalid auth
-/// token`. Contains no part of the token.
+/// Why a token was refused, for the server's log and the audit log. Clients get `invalid auth
+/// token`, and this only for a tenant's issuer. Contains no part of the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Longer than [`MAX_TOKEN_BYTES`].

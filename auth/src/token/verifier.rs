@@ -276,7 +276,12 @@ fn verify_external(
 
 /// Checks the required claim `exp`, and `iat` and `nbf` if present; returns `exp`. `exp` may be at
 /// most `max_life` seconds ahead, and may have passed by less than `ended` seconds.
-fn check_times(claims: &Object, now: u64, max_life: u64, ended: u64) -> Result<u64, TokenError> {
+pub(super) fn check_times(
+    claims: &Object,
+    now: u64,
+    max_life: u64,
+    ended: u64,
+) -> Result<u64, TokenError> {
     let expires_at = claims.time("exp")?;
     if expires_at.saturating_add(ended) <= now {
         return Err(TokenError::Expired);

@@ -41,7 +41,7 @@ impl RequiredAccess for &Request {
             None => RequiredRole::Any,
             Some(Stand::Admin) => RequiredRole::Admin,
             Some(Stand::User(name)) => RequiredRole::AdminOrUser(name),
-            Some(Stand::Holder(role)) => RequiredRole::AdminOrHolder(role),
+            Some(Stand::Holder(role)) => RequiredRole::AuditorOrHolder(role),
         }
     }
 

@@ -240,6 +240,7 @@ impl Model {
             }
             AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
+            | AuthChange::Batch(_)
             | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no access")
             }
@@ -382,6 +383,7 @@ impl Model {
     fn who(&self, caller: &Caller, for_a_request: bool) -> Result<Who, Denied> {
         match caller {
             Caller::Server => Ok(Who::Admin),
+            Caller::Oidc(_) => unreachable!("this model has no issuers"),
             Caller::Anonymous => Err(Denied::Unidentified),
             Caller::User { id, token } => {
                 let (name, user) = self

@@ -163,22 +163,30 @@ fn standing_is_for_oneself_and_for_holders() {
     };
     assert!(check(&state, &ada, RequiredRole::AdminOrUser("ada")));
     assert!(!check(&state, &ada, RequiredRole::AdminOrUser("bob")));
-    assert!(check(&state, &ada, RequiredRole::AdminOrHolder("reader")));
-    assert!(!check(&state, &ada, RequiredRole::AdminOrHolder("other")));
-    assert!(!check(&state, &ada, RequiredRole::AdminOrHolder("root")));
+    assert!(check(&state, &ada, RequiredRole::AuditorOrHolder("reader")));
+    assert!(!check(&state, &ada, RequiredRole::AuditorOrHolder("other")));
+    assert!(!check(&state, &ada, RequiredRole::AuditorOrHolder("root")));
     assert!(!check(&state, &ada, RequiredRole::Admin));
     let guest = external(&["reader", "no such role", "root"]);
-    assert!(check(&state, &guest, RequiredRole::AdminOrHolder("reader")));
+    assert!(check(
+        &state,
+        &guest,
+        RequiredRole::AuditorOrHolder("reader")
+    ));
     for required_role in [
-        RequiredRole::AdminOrHolder("no such role"),
-        RequiredRole::AdminOrHolder("root"),
+        RequiredRole::AuditorOrHolder("no such role"),
+        RequiredRole::AuditorOrHolder("root"),
         RequiredRole::AdminOrUser("guest"),
     ] {
         assert!(!check(&state, &guest, required_role), "{required_role:?}");
     }
     // The same applies if the role has a record.
     apply(&mut state, role_add("root"));
-    assert!(!check(&state, &guest, RequiredRole::AdminOrHolder("root")));
+    assert!(!check(
+        &state,
+        &guest,
+        RequiredRole::AuditorOrHolder("root")
+    ));
     assert!(!state.access(&guest).unwrap().is_admin());
 }
 

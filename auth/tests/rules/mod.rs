@@ -1,6 +1,7 @@
 //! etcd's rules for changing users and roles. The messages, revisions and exceptions were recorded
 //! from etcd 3.7.1 with the same calls.
 
+mod batches;
 mod callers;
 mod changes;
 

@@ -120,6 +120,9 @@ pub fn security_change(command: &Command) -> Option<String> {
             }
             AuthChange::UserSetLimits { name, .. } => format!("change the limits of user {name:?}"),
             AuthChange::RoleSetLimits { name, .. } => format!("change the limits of role {name:?}"),
+            AuthChange::Batch(changes) => {
+                format!("change {} users, roles and issuers", changes.count())
+            }
             AuthChange::RecordWriters => return None,
             AuthChange::UpgradePassword { user, .. } => {
                 format!("replace the password hash of user {}", user.0)

@@ -129,8 +129,13 @@ rows! {
         "Required 'iss' of the external issuer's tokens.");
     AuthJwtAudience = Row::new(Users, "auth-jwt-audience", Text, "",
         "Required 'aud' of the external issuer's tokens.");
+    OidcAllowedOrigins = Row::new(Users, "oidc-allowed-origins", List, "",
+        "Origins, such as https://idp.example:8443, from which this member may fetch the discovery documents and keys \
+         of the tenants' OpenID Connect issuers. Empty permits none.");
+    OidcCaFile = Row::new(Users, "oidc-ca-file", Text, "",
+        "CAs of those origins, in addition to the system's. Read at startup and on SIGHUP.");
     AuthJwtMaxLife = Row::new(Users, "auth-jwt-max-life", Time(1_000, 366 * DAY), "24h",
-        "Maximum time until an external issuer's token expires. Tokens that expire later are refused.");
+        "Maximum time until a token of an external or OpenID Connect issuer expires. Tokens that expire later are refused.");
     AuthJwtUserClaim = Row::new(Users, "auth-jwt-user-claim", Text, "sub",
         "Claim of the external issuer's tokens that has the user name.");
     AuthJwtRolesClaim = Row::new(Users, "auth-jwt-roles-claim", Text, "",

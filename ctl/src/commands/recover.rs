@@ -72,7 +72,7 @@ fn said(socket: &Path) -> String {
     let socket = socket.display();
     format!(
         "For 10 minutes, anyone who can open {socket} is root:\n\n  \
-         unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY ETCDCTL_USER ETCDCTL_PASSWORD\n  \
+         unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_TOKEN_FILE\n  \
          export ETCDCTL_ENDPOINTS=unix://{socket}\n  \
          holdfastctl user passwd root\n"
     )

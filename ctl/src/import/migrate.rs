@@ -84,7 +84,8 @@ impl<'a> Migration<'a> {
             {
                 return Err(failed(
                     "the directory of `migrate start` is needed to update users and roles: name it with --state-dir. \
-                     If it is lost, delete all users and roles but root from the target; they are copied again",
+                     If it is lost, delete all users and roles but root from the target; they are copied again. \
+                     Keep the target's own with `access export`",
                 ));
             }
             state.remove_snapshot()?;
@@ -148,6 +149,12 @@ impl<'a> Migration<'a> {
         state.auth_revision = 0;
         state.save()?;
         users::copy(&self.target, &source, &state.imported).await?;
+        users::copy_issuers(&self.target, &source).await?;
+        if !source.issuers.is_empty() {
+            say(
+                "Note: An issuer that you remove from the source from now on stays in the target.",
+            )?;
+        }
         state.auth_revision = source.revision;
         state.save()
     }

@@ -59,7 +59,14 @@ pub(crate) async fn restore(
     say(format!(
         "Restored revision {revision} with {} keys into tenant {:?}.",
         backup.contents.keys, status.tenant
-    ))
+    ))?;
+    // Last, because this platform may not allow them.
+    let copied = users::copy_issuers(&target, &source_users).await;
+    copied.map_err(|error| {
+        failed(format!(
+            "the tenant lacks issuers of the backup; add them with `access apply`: {error}"
+        ))
+    })
 }
 
 /// Refuses to import `default` from a platform's snapshot if the user may mean another tenant.

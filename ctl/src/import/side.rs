@@ -135,6 +135,7 @@ impl<'a> Side<'a> {
 
     pub(super) fn refused(&self, status: &Status) -> Failure {
         failed(format!("{}: {}", self.name, status_text(status)))
+            .with_advice(crate::refusal::advice(status))
     }
 
     /// The header of a linearizable read.

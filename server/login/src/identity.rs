@@ -4,7 +4,7 @@
 use crate::key_in_use::KeyInUse;
 use crate::token_uses::TokenUse;
 use crate::tokens::{GoodToken, Keys, Tokens};
-use holdfast_auth::token::{CLOCK_LEEWAY_SECONDS, Claims, Verified};
+use holdfast_auth::token::{CLOCK_LEEWAY_SECONDS, Claims, OidcToken, TokenError, Verified};
 use holdfast_auth::{Access, AuthState, Caller, Denied, PasswordHash, TokenEpochs};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
@@ -45,7 +45,7 @@ pub enum How {
     Certificate,
     /// By a token of this cluster.
     Token,
-    /// By a token of an external issuer.
+    /// By a token of the external issuer, or of one of the tenant's.
     External,
 }
 
@@ -199,6 +199,7 @@ impl Last {
                     None => self.who.expires_at.is_none_or(|at| now < at),
                 };
                 is_good
+                    && (self.who.how != How::External || !self.who.has_lost_its_key())
                     && since <= now.saturating_add(CLOCK_LEEWAY_SECONDS)
                     && tokens.are_current(keys, now)
             }
@@ -327,7 +328,12 @@ impl ConnectionIdentity {
         // verified again.
         let keys = tokens.keys(unix_now());
         let who = match token {
-            Some(token) => self.by_token(auth, tenant, tokens, token)?,
+            Some(token) => match OidcToken::read(token, auth) {
+                Some(token) => self
+                    .by_oidc(auth, tenant, tokens, &token)
+                    .map_err(|(denied, _)| denied)?,
+                None => self.by_token(auth, tenant, tokens, token)?,
+            },
             None => self.by_certificate(auth)?,
         };
         // Refuse the caller if the user was deleted or changed since the login.
@@ -339,6 +345,79 @@ impl ConnectionIdentity {
             who: who.clone(),
         });
         Ok(who)
+    }
+
+    /// Why [`ConnectionIdentity::identify`] has failed, if the client may know more than the error says.
+    pub fn explain(
+        &self,
+        auth: &AuthState,
+        tenant: &Tenant,
+        tokens: &Tokens,
+        headers: &HeaderMap,
+    ) -> Option<String> {
+        let Some(token) = token_of(headers).ok()? else {
+            let name = self
+                .certified
+                .as_ref()
+                .filter(|name| auth.user(name).is_none())?;
+            return Some(format!(
+                "the certificate names the user {name}, which tenant {} does not have",
+                tenant.name()
+            ));
+        };
+        match OidcToken::read(token, auth) {
+            Some(token) => Some(self.by_oidc(auth, tenant, tokens, &token).err()?.1),
+            // `default` may also have the external issuer.
+            None if OidcToken::has_https_issuer(token)
+                && matches!(tokens.verify(token, unix_now()), Err(TokenError::Issuer)) =>
+            {
+                Some(format!(
+                    "tenant {} has no issuer whose URL is the token's iss",
+                    tenant.name()
+                ))
+            }
+            None => None,
+        }
+    }
+
+    /// An error comes with its reason.
+    fn by_oidc(
+        &self,
+        auth: &AuthState,
+        tenant: &Tenant,
+        tokens: &Tokens,
+        token: &OidcToken<'_>,
+    ) -> Result<Identified, (Denied, String)> {
+        let verified = tokens.oidc.verify(tenant.id, token, unix_now());
+        let (claims, key) = verified.map_err(|error| (Denied::InvalidToken, error.to_string()))?;
+        let subject = &claims.subject;
+        let caller = auth
+            .oidc_caller(token.issuer_name, subject, &claims.groups)
+            .map_err(|error| {
+                (
+                    error.into(),
+                    format!(
+                        "the token of {subject} is valid, but {error}; its groups: [{}]",
+                        Vec::from_iter(claims.groups.iter().cloned()).join(", ")
+                    ),
+                )
+            })?;
+        self.check_agreement(&caller.name).map_err(|denied| {
+            (
+                denied,
+                "a token needs a certificate that names no user".to_owned(),
+            )
+        })?;
+        Ok(Identified {
+            name: Some(caller.name.clone()),
+            caller: Caller::Oidc(caller),
+            how: How::External,
+            expires_at: Some(claims.expires_at),
+            used: None,
+            logged_in_at: None,
+            key: Some(key),
+            by_host_name: self.by_host_name,
+        })
     }
 
     fn by_certificate(&self, auth: &AuthState) -> Result<Identified, Denied> {

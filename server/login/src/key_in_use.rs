@@ -8,10 +8,14 @@ use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
 /// A key that signed the token of at least one current caller.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeyInUse(watch::Sender<bool>);
 
 impl KeyInUse {
+    pub(crate) fn withdraw(&self) {
+        self.0.send_replace(true);
+    }
+
     pub(crate) fn is_withdrawn(&self) -> bool {
         *self.0.borrow()
     }
@@ -35,7 +39,7 @@ impl KeysInUse {
         let mut keys = self.keys.lock();
         let known = keys.get(&key).and_then(Weak::upgrade);
         known.unwrap_or_else(|| {
-            let made = Arc::new(KeyInUse(watch::Sender::new(false)));
+            let made = Arc::new(KeyInUse::default());
             keys.insert(key, Arc::downgrade(&made));
             made
         })
@@ -49,7 +53,7 @@ impl KeysInUse {
             };
             let is_accepted = accepted(key);
             if !is_accepted {
-                in_use.0.send_replace(true);
+                in_use.withdraw();
             }
             is_accepted
         });

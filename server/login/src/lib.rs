@@ -11,6 +11,7 @@ mod identity;
 mod key_in_use;
 pub mod login;
 pub mod metrics;
+pub mod oidc;
 pub mod seed_file;
 pub mod tenant_identity;
 mod token_uses;

@@ -6,6 +6,7 @@
 //! issuing tokens.
 
 use crate::key_in_use::{KeyInUse, KeysInUse};
+use crate::oidc::OidcKeys;
 use crate::seed_file::{self, SeedFileError};
 use crate::token_uses::{LIFE_SECONDS_MAX, TokenUse, TokenUses};
 use holdfast_auth::token::{
@@ -59,6 +60,9 @@ pub enum TokensError {
         /// The cause.
         source: jwks::JwksError,
     },
+    /// The client for the tenants' issuers cannot be built.
+    #[error("cannot load --oidc-ca-file or the system's CAs: {0}")]
+    Oidc(#[source] io::Error),
     /// This member's key file is unusable.
     #[error(transparent)]
     OwnKey(#[from] SeedFileError),
@@ -88,6 +92,8 @@ pub struct TokenScope {
 
 /// All keys for tokens: this member's, the cluster's and those of an external issuer.
 pub struct Tokens {
+    /// The keys of the tenants' own issuers.
+    pub oidc: Arc<OidcKeys>,
     signing: Signing,
     /// The operator's public key, if there is one.
     configured: Option<PublicKey>,
@@ -226,6 +232,7 @@ impl Tokens {
         let cluster = scope.cluster;
         let extends = scope.profile == Profile::Etcd && matches!(signing, Signing::Own(_));
         let tokens = Tokens {
+            oidc: OidcKeys::start(&config.oidc, &tenants).map_err(TokensError::Oidc)?,
             signing,
             configured,
             issuer: format!("holdfast/{cluster:x}"),
@@ -429,7 +436,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// Loads the external issuer's keys again.
+    /// Loads the external issuer's keys and `--oidc-ca-file` again.
     ///
     /// # Errors
     /// [`TokensError`]; the old keys then stay in use.
@@ -440,7 +447,8 @@ impl Tokens {
         let keys = Records::of(&self.tenants);
         self.rebuild(&mut current, keys)?;
         self.reloads.fetch_add(1, Ordering::Release);
-        Ok(())
+        drop(current);
+        self.oidc.reload().map_err(TokensError::Oidc)
     }
 
     /// Returns the record of this member's key if it is not in the log yet. Replaces a retired key

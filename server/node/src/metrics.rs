@@ -56,6 +56,7 @@ fn add_raft(sampler: &mut Sampler<Node>) {
         "1 if this member is the leader.",
         |node| node.raft.status.leader() == node.identity.member,
     );
+    sampler.gauge("holdfast_oidc_issuers_failing", "OpenID Connect issuers of tenants whose keys this member could not fetch at its last attempt.", |node| node.security.tokens.oidc.failing());
     sampler.gauge(
         "etcd_server_is_learner",
         "1 if this member is a learner.",

@@ -61,6 +61,8 @@ pub(crate) struct Call<'a> {
     rpc: Rpc,
     begun: Instant,
     who: Result<Arc<Identified>, Denied>,
+    /// Why `who` is an error, if the client may know.
+    reason: Option<String>,
     /// Replaces `who` if authentication was enabled since: see [`Call::identify_again`].
     certified: OnceLock<Arc<Identified>>,
     payer: Arc<Payer>,
@@ -159,6 +161,14 @@ impl<'a> Call<'a> {
             failed = connection.catch_up(rpc).await.err();
             who = Call::identify_for(connection, rpc, metadata);
         }
+        if matches!(who, Err(Denied::InvalidToken))
+            && failed.is_none()
+            && !is_public
+            && let Some(found) = boxed(connection.look_up_key(metadata.as_ref())).await
+        {
+            failed = found.err();
+            who = Call::identify_for(connection, rpc, metadata);
+        }
         let is_outdated =
             matches!(who, Err(Denied::InvalidToken)) && connection.is_outdated(metadata.as_ref());
         if let Err(denied) = &who
@@ -177,6 +187,10 @@ impl<'a> Call<'a> {
             connection,
             rpc,
             begun,
+            reason: who
+                .as_ref()
+                .err()
+                .and_then(|_| connection.explain(metadata.as_ref())),
             who,
             certified: OnceLock::new(),
             has_token: token_of(metadata.as_ref()) != Ok(None),
@@ -222,7 +236,7 @@ impl<'a> Call<'a> {
     /// The caller is not authenticated.
     pub(crate) fn who(&self) -> Result<&Arc<Identified>, Status> {
         let who = self.certified.get().map_or(self.who.as_ref(), Ok);
-        who.map_err(|denied| status::denied(*denied))
+        who.map_err(|denied| status::with_reason(status::denied(*denied), self.reason.as_deref()))
     }
 
     /// Checks that a client's token is not outdated. Clients log in for each stream that they open.
@@ -442,8 +456,7 @@ impl<'a> Call<'a> {
         let Some(who) = self.identify_again(&auth)? else {
             return Ok(read);
         };
-        auth.authorize(&who.caller, policy_of(self.rpc), read.into_request())
-            .map_err(|denied| self.deny(denied))
+        self.decide(&auth, &who.caller, read.into_request())
     }
 
     /// Returns the user of the certificate, if authentication was enabled after the call began.
@@ -469,6 +482,26 @@ impl<'a> Call<'a> {
         Ok(Some(self.certified.get_or_init(|| who)))
     }
 
+    /// Makes the decision. A denial says what the caller lacks.
+    fn decide<T: RequiredAccess>(
+        &self,
+        auth: &AuthState,
+        caller: &Caller,
+        request: T,
+    ) -> Result<Authorized<T>, Status> {
+        let policy = policy_of(self.rpc);
+        auth.authorize_or(caller, policy, request, |denied, request| {
+            let reason = || {
+                let missing = auth.access(caller).ok()?.missing(policy?, request)?;
+                Some(format!(
+                    "user {} {missing}",
+                    self.who().ok()?.name.as_ref()?
+                ))
+            };
+            status::with_reason(self.deny(denied), reason().as_deref())
+        })
+    }
+
     /// Counts a denial, and returns its error.
     fn deny(&self, denied: Denied) -> Status {
         self.connection.metrics.calls.denied(denied);
@@ -492,9 +525,7 @@ impl<'a> Call<'a> {
         let auth = self.connection.tenant.auth();
         let who = self.identify_again(&auth)?.unwrap_or(who);
         who.check(&auth).map_err(status::denied)?;
-        auth.authorize(&who.caller, policy_of(self.rpc), Nothing)
-            .map(drop)
-            .map_err(|denied| self.deny(denied))
+        self.decide(&auth, &who.caller, Nothing).map(drop)
     }
 
     fn is_refused(&self, request: &impl RequiredAccess) -> bool {
@@ -525,9 +556,8 @@ impl<'a> Call<'a> {
             .map_or(caller, |who| &who.caller);
         // Authentication may have been switched off since the caller was identified.
         let checked = self.who.as_ref().map_or(Ok(()), |who| who.check(&auth));
-        checked
-            .and_then(|()| auth.authorize(caller, policy_of(self.rpc), request))
-            .map_err(|denied| self.deny(denied))
+        checked.map_err(|denied| self.deny(denied))?;
+        self.decide(&auth, caller, request)
     }
 
     /// Marks a transaction without writes, which has its own type in the metrics.
@@ -626,6 +656,12 @@ impl<'a> Call<'a> {
     }
 
     fn record(&self, error: Option<&Status>, took: Duration) {
+        if let Some(reason) = self.reason.as_ref().filter(|_| self.has_token)
+            && policy_of(self.rpc) != Some(Policy::Public)
+        {
+            // The record has no principal, and the same error for all tokens.
+            self.entry.object(reason);
+        }
         CallAudit::new(self.connection).record(&self.entry, error, took);
     }
 }

@@ -5,14 +5,14 @@ use super::payer::Payer;
 use crate::metrics::Metrics;
 use crate::security::tenant_domain;
 use crate::security::tls::ListenerTls;
-use holdfast_auth::{Caller, Denied, User};
+use holdfast_auth::{Caller, Denied, User, token::OidcToken};
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retry_after};
 use holdfast_connections::listen::Permit;
 use holdfast_connections::long_answers::Share;
 use holdfast_connections::scheduler::Tasks;
 use holdfast_grpc_api::status;
-use holdfast_login::{ConnectionIdentity, How, Identified};
+use holdfast_login::{ConnectionIdentity, How, Identified, token_of};
 use holdfast_node::Node;
 use holdfast_node::admission::detached::start_with;
 use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
@@ -104,6 +104,41 @@ impl Connection {
         let auth = self.tenant.auth();
         self.identity
             .identify(&auth, &self.tenant, &self.node().security.tokens, headers)
+    }
+
+    /// See [`ConnectionIdentity::explain`].
+    pub(crate) fn explain(&self, headers: &http::HeaderMap) -> Option<String> {
+        let tokens = &self.node().security.tokens;
+        self.identity
+            .explain(&self.tenant.auth(), &self.tenant, tokens, headers)
+    }
+
+    /// Waits for the key that a token names; `None` unless it is of one of the tenant's issuers.
+    pub(crate) async fn look_up_key(
+        &self,
+        headers: &http::HeaderMap,
+    ) -> Option<Result<(), Status>> {
+        let (name, url, id) = {
+            let auth = self.tenant.auth();
+            let token = OidcToken::read(token_of(headers).ok()??, &auth)?;
+            (
+                token.issuer_name.to_owned(),
+                token.issuer.url.clone(),
+                token.key_id().ok()?.to_owned(),
+            )
+        };
+        let found = self
+            .node()
+            .security
+            .tokens
+            .oidc
+            .look_up(self.tenant.id, &url, &id)
+            .await;
+        Some(found.map_err(|error| {
+            Status::unavailable(format!(
+                "etcdserver: cannot fetch the keys of issuer {name}: {error}"
+            ))
+        }))
     }
 
     pub(crate) fn is_outdated(&self, headers: &http::HeaderMap) -> bool {

@@ -1,5 +1,6 @@
 //! Maps each RPC to its handler.
 
+use super::access::AccessService;
 use super::admin::AdminService;
 use super::auth::AuthService;
 use super::cluster::ClusterService;
@@ -222,6 +223,11 @@ pub(crate) fn serve(
         Rpc::TenantRegisterClientCas => unary!(TenantsService::tenant_register_client_cas),
         Rpc::TenantGetOwn => unary!(TenantsService::tenant_get_own),
         Rpc::TenantSetClientCas => unary!(TenantsService::tenant_set_client_cas),
+        Rpc::AccessExport => unary!(AccessService::export),
+        Rpc::AccessApply => unary!(AccessService::apply),
+        Rpc::WhoAmI => unary!(AccessService::who_am_i),
+        Rpc::CanI => unary!(AccessService::can_i),
+        Rpc::WhoCan => unary!(AccessService::who_can),
         Rpc::ImportBegin => unary!(ImportService::import_begin),
         Rpc::ImportCommit => unary!(ImportService::import_commit),
         Rpc::ImportFence => unary!(ImportService::import_fence),

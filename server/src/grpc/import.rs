@@ -1,6 +1,6 @@
 //! The Import service: fills a new tenant with the keys of another etcd.
 
-use super::access::Look;
+use super::requirements::Look;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{refuse, unexpected};

@@ -250,7 +250,7 @@ impl Router {
         let who = self.connection.identify(headers);
         who.is_ok_and(|who| {
             let access = auth.access(&who.caller);
-            access.is_ok_and(|access| access.is_platform_admin())
+            access.is_ok_and(|access| access.monitors_platform())
         })
     }
 

@@ -199,6 +199,7 @@ impl Tenant {
         match caller {
             Caller::User { id, .. } => Some(self.auth().user_by_id(*id)?.name.clone()),
             Caller::External { subject, .. } => Some(subject.clone()),
+            Caller::Oidc(caller) => Some(caller.name.clone()),
             Caller::Server | Caller::Anonymous => None,
         }
     }

@@ -68,7 +68,8 @@ pub use lease_rules::{LeaseLife, LeaseUse};
 pub use lease_shares::GrantReservation;
 pub use machine::{
     ALARMS_MAX, Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX,
-    IncomingState, InstallFault, Machine, Outcome, WriteCost, check_stored_level, found_anew,
+    IncomingState, InstallFault, Machine, Outcome, WriteCost, check_auth_counts,
+    check_stored_level, found_anew,
 };
 pub use membership::{
     LevelError, MEMBER_IDS_MAX, MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX,

@@ -6,6 +6,7 @@
 //! Key ranges are parsed only in `from_wire`. With two parsers, the permission could be checked for
 //! another range than the one that is read (CVE-2026-73499).
 
+pub mod access_spec;
 pub mod from_wire;
 pub mod status;
 pub mod to_wire;

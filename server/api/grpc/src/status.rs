@@ -3,11 +3,15 @@
 
 use holdfast_auth::{AuthError, Denied};
 use holdfast_consensus::Failure;
+use holdfast_proto::DENIED_HEADER;
 use holdfast_state::{ImportError, Refusal, TenantError};
 use std::error::Error;
 use std::sync::Arc;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
+
+/// Many clients accept only 8 KiB of headers.
+const REASON_CHARS_MAX: usize = 1_200;
 
 /// The status for a command that the state machine refused.
 pub fn refused(refusal: &Refusal) -> Status {
@@ -114,6 +118,9 @@ fn auth_code(error: &AuthError) -> Code {
         | AuthError::NameTooLong
         | AuthError::InvalidLimit(_)
         | AuthError::LimitOfBuiltInRole
+        | AuthError::NameOfIssuer
+        | AuthError::BuiltInRole
+        | AuthError::InvalidIssuer(_)
         | AuthError::BadName => Code::InvalidArgument,
         AuthError::NoRootUser
         | AuthError::RootWithoutRootRole
@@ -123,7 +130,9 @@ fn auth_code(error: &AuthError) -> Code {
         | AuthError::RoleNotFound
         | AuthError::RoleNotGranted
         | AuthError::PermissionNotGranted
+        | AuthError::LocksOut
         | AuthError::NotEnabled => Code::FailedPrecondition,
+        AuthError::StaleRevision { .. } => Code::Aborted,
         AuthError::TooMany(_) => Code::ResourceExhausted,
     }
 }
@@ -138,6 +147,27 @@ pub fn denied(denied: Denied) -> Status {
         Denied::InvalidToken => Code::Unauthenticated,
     };
     with_source(code, denied)
+}
+
+/// Adds the reason of a denial, as [`DENIED_HEADER`].
+pub fn with_reason(mut status: Status, reason: Option<&str>) -> Status {
+    let ascii = |reason: &str| -> String {
+        reason
+            .chars()
+            .take(REASON_CHARS_MAX)
+            .map(|it| {
+                if it.is_ascii_graphic() || it == ' ' {
+                    it
+                } else {
+                    '?'
+                }
+            })
+            .collect()
+    };
+    if let Some(Ok(reason)) = reason.map(|reason| ascii(reason).parse()) {
+        status.metadata_mut().insert(DENIED_HEADER, reason);
+    }
+    status
 }
 
 /// Creates a status with an error's message, and keeps the error as its source. This process

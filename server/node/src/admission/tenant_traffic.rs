@@ -126,6 +126,7 @@ impl TenantTraffic {
             | AuthChange::RoleGrantPermission { .. }
             | AuthChange::RoleRevokePermission { .. }
             | AuthChange::RoleSetLimits { .. } => size,
+            AuthChange::Batch(_) => u64::MAX,
             _ => size / AUTH_COPY_PARTS,
         };
         let work = u32::try_from(work)

@@ -108,9 +108,13 @@ impl Entry {
 
     /// Sets the object that the request names, for example a user or a role.
     pub fn object(&self, name: &str) {
+        self.long_object(&name[..name.floor_char_boundary(OBJECT_BYTES_MAX)]);
+    }
+
+    /// Like [`Entry::object`], for a text of up to 2 KiB that the server has composed.
+    pub fn long_object(&self, text: &str) {
         if let Some(audited) = &self.0 {
-            let end = name.floor_char_boundary(OBJECT_BYTES_MAX);
-            audited.facts.lock().object = (end > 0).then(|| name[..end].to_owned());
+            audited.facts.lock().object = (!text.is_empty()).then(|| text.to_owned());
         }
     }
 
@@ -127,10 +131,12 @@ impl Entry {
         let Some(audited) = &self.0 else { return };
         let is_administration = match rpc {
             Rpc::UserChangePassword | Rpc::UserGrantRole | Rpc::UserRevokeRole => true,
-            // A request for the list of alarms has no object.
-            Rpc::Alarm => audited.facts.lock().object.is_some(),
+            // A request for the list of alarms has no object, nor has an apply without effect.
+            Rpc::Alarm | Rpc::AccessApply => audited.facts.lock().object.is_some(),
             // Monitors poll these, which would use up their user's share.
             Rpc::UserList
+            | Rpc::AccessExport
+            | Rpc::WhoCan
             | Rpc::RoleList
             | Rpc::TenantList
             | Rpc::TenantGetOwn
@@ -140,7 +146,10 @@ impl Entry {
             | Rpc::ImportStatus => false,
             // There are as many as the source has writes.
             Rpc::ImportRows | Rpc::ImportStage => false,
-            _ => matches!(policy, Some(Policy::TenantAdmin | Policy::PlatformAdmin)),
+            _ => matches!(
+                policy,
+                Some(Policy::TenantAdmin | Policy::PlatformAdmin | Policy::Duty(_))
+            ),
         };
         audited
             .is_administration

@@ -67,6 +67,7 @@ impl PeerAudit {
         let auth = tenant.auth();
         let user = match caller {
             Caller::User { id, .. } => auth.user_by_id(*id).map(|user| &*user.name),
+            Caller::Oidc(caller) => Some(&*caller.name),
             _ => None,
         };
         let object = format!("{change}, sent by member {from:x}");

@@ -3,15 +3,15 @@
 pub(crate) mod top;
 pub(crate) mod user_limits;
 
-use super::access::Whole;
 use super::auth::AuthService;
+use super::requirements::Whole;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::tasks::off_runtime;
 use crate::calls::writer::Writer;
 use crate::monitoring::health_report;
 use crate::security::profile_upgrade;
-use holdfast_auth::{KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
+use holdfast_auth::Policy;
 use holdfast_connections::answer_body::Reply;
 use holdfast_login::{TokensError, unix_now};
 use holdfast_node::Node;
@@ -28,17 +28,6 @@ use tonic::{Request, Status};
 const OVERLAP_MAX_SECS: i64 = 31_536_000;
 /// How often the time of the last rotation is compared with the clock.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Access to the keys that sign tokens.
-struct TokenKeys;
-
-impl RequiredAccess for TokenKeys {
-    fn required_role(&self) -> RequiredRole<'_> {
-        RequiredRole::PlatformAdmin
-    }
-
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
-}
 
 /// The handlers of `holdfast.admin.v1.Admin`.
 pub(crate) struct AdminService<'a> {
@@ -68,7 +57,7 @@ impl<'a> AdminService<'a> {
     ) -> Result<Reply<pb::RotateTokenKeyResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::RotateTokenKey, request).await;
         call.run(async {
-            call.authorize(TokenKeys).await?;
+            call.authorize(Whole).await?;
             let tokens = &self.node.security.tokens;
             let overlap = match wire.overlap_seconds {
                 0 => tokens.ttl().as_secs(),
@@ -97,7 +86,7 @@ impl<'a> AdminService<'a> {
         let (call, _) = Call::begin(self.connection, Rpc::ListTokenKeys, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(TokenKeys).await?;
+            call.authorize(Whole).await?;
             let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
             let keys = self.node.state.tenants.token_keys();
             Ok(pb::ListTokenKeysResponse {
@@ -128,7 +117,7 @@ impl<'a> AdminService<'a> {
             let auth = self.tenant.auth().clone();
             let sees_all = self.tenant.id == TenantId::DEFAULT
                 && auth
-                    .authorize(authorized.caller(), Some(Policy::PlatformAdmin), Whole)
+                    .authorize(authorized.caller(), Some(Policy::PlatformMonitor), Whole)
                     .is_ok();
             let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
             Ok(pb::HealthResponse {

@@ -2,7 +2,8 @@
 
 use super::AdminService;
 use crate::calls::call::Call;
-use holdfast_auth::{Caller, KeyRange, RequiredAccess, RequiredRole, Verb};
+use crate::grpc::requirements::Look;
+use holdfast_auth::{Caller, Duty, RequiredRole};
 use holdfast_connections::answer_body::Reply;
 use holdfast_node::Node;
 use holdfast_node::admission::accounts::{Entry, UNAUTHENTICATED};
@@ -16,22 +17,6 @@ use tonic::{Request, Status};
 /// Maximum rows in each list of a response.
 const ROWS_MAX: usize = 1_000;
 
-/// Access to the accounts of all tenants, or to those of the caller's.
-struct LookAtAccounts {
-    of_all: bool,
-}
-
-impl RequiredAccess for LookAtAccounts {
-    fn required_role(&self) -> RequiredRole<'_> {
-        match self.of_all {
-            true => RequiredRole::PlatformAdmin,
-            false => RequiredRole::Admin,
-        }
-    }
-
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
-}
-
 impl AdminService<'_> {
     pub(crate) async fn top(
         &self,
@@ -42,7 +27,11 @@ impl AdminService<'_> {
         call.reads_locally();
         call.run(async {
             let of_all = self.tenant.id == TenantId::DEFAULT;
-            call.authorize(LookAtAccounts { of_all }).await?;
+            let role = match of_all {
+                true => RequiredRole::PlatformMonitor,
+                false => RequiredRole::Duty(Duty::Monitoring),
+            };
+            call.authorize(Look(role)).await?;
             let order = pb::TopOrder::try_from(wire.order)
                 .map_err(|_| Status::invalid_argument("etcdserver: unknown order of accounts"))?;
             let rows = match wire.limit {

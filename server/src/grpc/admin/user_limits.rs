@@ -3,11 +3,10 @@
 use super::AdminService;
 use crate::calls::call::Call;
 use crate::calls::errors::refuse;
-use crate::grpc::access::Look;
-use holdfast_auth::{
-    AuthChange, AuthError, Caller, LimitChanges, RequiredRole, UserLimit, UserLimits,
-};
+use crate::grpc::requirements::Look;
+use holdfast_auth::{AuthChange, AuthError, Caller, RequiredRole, UserLimit, UserLimits};
 use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::access_spec::limit_changes;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::Refusal;
 use tonic::{Request, Status};
@@ -21,7 +20,7 @@ impl AdminService<'_> {
         call.entry().object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AdminOrUser(&wire.name)))
+            call.authorize(Look(RequiredRole::AuditorOrUser(&wire.name)))
                 .await?;
             self.user_limits(&wire.name)
         })
@@ -37,7 +36,10 @@ impl AdminService<'_> {
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
-            let (name, changes) = (wire.name.clone(), changes(&wire)?);
+            let (name, changes) = (
+                wire.name.clone(),
+                limit_changes(&wire.limits, &wire.reset_limits)?,
+            );
             self.auth
                 .change(&call, AuthChange::UserSetLimits { name, changes })
                 .await?;
@@ -55,7 +57,7 @@ impl AdminService<'_> {
         call.entry().object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AdminOrHolder(&wire.name)))
+            call.authorize(Look(RequiredRole::AuditorOrHolder(&wire.name)))
                 .await?;
             self.role_limits(&wire.name)
         })
@@ -71,7 +73,10 @@ impl AdminService<'_> {
         call.entry().object(&wire.name);
         call.run(async {
             call.check_policy().await?;
-            let (name, changes) = (wire.name.clone(), changes(&wire)?);
+            let (name, changes) = (
+                wire.name.clone(),
+                limit_changes(&wire.limits, &wire.reset_limits)?,
+            );
             self.auth
                 .change(&call, AuthChange::RoleSetLimits { name, changes })
                 .await?;
@@ -127,29 +132,4 @@ fn response(own: UserLimits, effective: UserLimits, used_bytes: Option<u64>) -> 
     pb::LimitsResponse {
         limits: limits.into(),
     }
-}
-
-/// The changes in a request. As for tenants, a limit that is both set and reset is set.
-fn changes(wire: &pb::SetLimitsRequest) -> Result<LimitChanges, Status> {
-    let mut changes = LimitChanges::new();
-    for name in &wire.reset_limits {
-        changes.insert(limit(name)?, None);
-    }
-    for (name, value) in &wire.limits {
-        let limit = limit(name)?;
-        let invalid = |_| refuse(Refusal::Auth(AuthError::InvalidLimit(limit)));
-        changes.insert(limit, Some(u64::try_from(*value).map_err(invalid)?));
-    }
-    Ok(changes)
-}
-
-fn limit(name: &str) -> Result<UserLimit, Status> {
-    UserLimit::from_name(name).ok_or_else(|| {
-        // The message is sent in a header, so it must be short.
-        let name: String = name.chars().take(64).collect();
-        let known = UserLimit::ALL.map(UserLimit::name).join(", ");
-        Status::invalid_argument(format!(
-            "etcdserver: unknown limit {name:?}: the limits are {known}"
-        ))
-    })
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod passwords;
 
-use super::access::Look;
+use super::requirements::{Look, Whole};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{background_failed, refuse, unexpected};
@@ -11,11 +11,11 @@ use crate::calls::work::Work;
 use crate::calls::writer::Writer;
 use bytes::Bytes;
 use holdfast_auth::{
-    AuthChange, AuthError, AuthState, Denied, KeyRange, PLATFORM_ADMIN, Permission, PermissionKind,
-    ROOT, RequiredRole, Role,
+    AuthChange, AuthError, AuthState, Denied, KeyRange, ROOT, RequiredRole, Role, is_built_in,
 };
 use holdfast_config::Config;
 use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::access_spec::{permission, permission_to_wire};
 use holdfast_grpc_api::status;
 use holdfast_login::{How, token_of};
 use holdfast_node::admission::detached::detached;
@@ -194,7 +194,7 @@ impl<'a> AuthService<'a> {
         call.entry().object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AdminOrUser(&wire.name)))
+            call.authorize(Look(RequiredRole::AuditorOrUser(&wire.name)))
                 .await?;
             let name = wire.name.clone();
             // The state for which the call was authorized, also if the read has to wait.
@@ -222,7 +222,7 @@ impl<'a> AuthService<'a> {
         let (call, _) = Call::begin(self.connection, Rpc::UserList, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::Admin)).await?;
+            call.authorize(Whole).await?;
             let auth = self.tenant.auth().clone();
             let users = auth.users().len();
             self.reader
@@ -318,7 +318,7 @@ impl<'a> AuthService<'a> {
         call.entry().object(&wire.role);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AdminOrHolder(&wire.role)))
+            call.authorize(Look(RequiredRole::AuditorOrHolder(&wire.role)))
                 .await?;
             let name = wire.role.clone();
             let auth = self.tenant.auth().clone();
@@ -342,7 +342,7 @@ impl<'a> AuthService<'a> {
         let (call, _) = Call::begin(self.connection, Rpc::RoleList, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::Admin)).await?;
+            call.authorize(Whole).await?;
             let auth = self.tenant.auth().clone();
             let roles = auth.roles().len();
             self.reader
@@ -469,6 +469,7 @@ fn object_of(change: &AuthChange) -> String {
     match change {
         AuthChange::Enable
         | AuthChange::Disable
+        | AuthChange::Batch(_)
         | AuthChange::RecordWriters
         | AuthChange::UpgradePassword { .. } => String::new(),
         AuthChange::UserAdd { name, .. }
@@ -498,23 +499,10 @@ fn object_of(change: &AuthChange) -> String {
     }
 }
 
-/// Converts a permission from the wire format.
-fn permission(wire: authpb::Permission) -> Result<Permission, Status> {
-    use authpb::permission::Type;
-    let kind = match Type::try_from(wire.perm_type) {
-        Ok(Type::Read) => PermissionKind::Read,
-        Ok(Type::Write) => PermissionKind::Write,
-        Ok(Type::Readwrite) => PermissionKind::ReadWrite,
-        Err(_) => return Err(refuse(Refusal::Malformed("unknown permission type"))),
-    };
-    Permission::from_pair(wire.key, wire.range_end, kind)
-        .map_err(|error| refuse(Refusal::Auth(error)))
-}
-
 fn permissions_of(auth: &AuthState, role: &str) -> Result<Vec<authpb::Permission>, Status> {
     use authpb::permission::Type;
     let name = role;
-    if name == PLATFORM_ADMIN {
+    if name != ROOT && is_built_in(name) {
         return Ok(Vec::new());
     }
     let role: &Role = auth
@@ -528,20 +516,7 @@ fn permissions_of(auth: &AuthState, role: &str) -> Result<Vec<authpb::Permission
             range_end: Bytes::from_static(&[0]),
         }]);
     }
-    let raise = |permission: &Permission| {
-        let (key, range_end) = permission.keys.to_pair();
-        let kind = match permission.kind {
-            PermissionKind::Read => Type::Read,
-            PermissionKind::Write => Type::Write,
-            PermissionKind::ReadWrite => Type::Readwrite,
-        };
-        authpb::Permission {
-            perm_type: kind as i32,
-            key,
-            range_end,
-        }
-    };
-    Ok(role.permissions().map(raise).collect())
+    Ok(role.permissions().map(permission_to_wire).collect())
 }
 
 /// Makes a login error retryable. Go's client logs in before it opens a stream, and ignores the

@@ -5,7 +5,7 @@ use crate::calls::audit::CallAudit;
 use crate::calls::connection::Connection;
 use crate::calls::stream::{StreamEnd, StreamGuard, revoked};
 use crate::calls::tasks::boxed;
-use crate::grpc::access::LeaseOf;
+use crate::grpc::requirements::LeaseOf;
 use futures::{FutureExt, StreamExt};
 use holdfast_auth::Caller;
 use holdfast_connections::connection_memory::ConnectionMemory;

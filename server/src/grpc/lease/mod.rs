@@ -3,7 +3,7 @@
 pub(crate) mod keep_alive;
 mod leader;
 
-use super::access::LeaseOf;
+use super::requirements::LeaseOf;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected;

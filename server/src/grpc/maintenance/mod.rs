@@ -2,13 +2,13 @@
 
 pub(crate) mod snapshot;
 
-use super::access::{Whole, check_admin};
+use super::requirements::{Look, Whole, check_duty};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{refuse, unexpected};
 use crate::calls::stream::AnswerStream;
 use crate::calls::writer::Writer;
-use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_auth::{Duty, KeyRange, RequiredRole};
 use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_grpc_api::{status, to_wire};
@@ -24,17 +24,6 @@ use tonic::{Request, Status};
 
 /// The quota that etcd reports if none is set, in bytes.
 const QUOTA_SHOWN_WITHOUT_LIMIT: i64 = i64::MAX;
-
-/// Access to change alarms.
-struct ChangeAlarms;
-
-impl RequiredAccess for ChangeAlarms {
-    fn required_role(&self) -> RequiredRole<'_> {
-        RequiredRole::Admin
-    }
-
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
-}
 
 /// The handlers of `etcdserverpb.Maintenance`.
 pub(crate) struct MaintenanceService<'a> {
@@ -92,7 +81,8 @@ impl<'a> MaintenanceService<'a> {
                 // Raising no alarm is allowed and has no effect
                 // (docs/internals/etcd-behaviour.md §3.10).
                 (_, None) => {
-                    call.authorize(ChangeAlarms).await?;
+                    call.authorize(Look(RequiredRole::Duty(Duty::Maintenance)))
+                        .await?;
                     Vec::new()
                 }
                 (AlarmAction::Activate, Some(kind)) => {
@@ -345,7 +335,7 @@ impl<'a> MaintenanceService<'a> {
                 hash.map_err(refuse)
             })
             .await?;
-        check_admin(self.connection, who)?;
+        check_duty(self.connection, who, Duty::Backup)?;
         hash
     }
 }

@@ -8,8 +8,9 @@ use crate::calls::connection::Connection;
 use crate::calls::file_stream::{self, QUEUED_MESSAGES, Sender};
 use crate::calls::stream::{AnswerStream, StreamGuard};
 use crate::calls::tasks::off_runtime;
-use crate::grpc::access::check_admin;
+use crate::grpc::requirements::check_duty;
 use bytes::Bytes;
+use holdfast_auth::Duty;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{ExportError, Layout, SpareFile};
 use holdfast_login::Identified;
@@ -98,7 +99,7 @@ async fn send(
         remaining: length,
     };
     while let Some(piece) = received.recv().await {
-        check_admin(connection, who)?;
+        check_duty(connection, who, Duty::Backup)?;
         client.send(piece).await?;
     }
     let written = writing.await.unwrap_or_else(|error| Err(error.into()));
@@ -112,7 +113,7 @@ async fn send(
             rest.read_exact(&mut piece).map(|()| (rest, piece))
         };
         (rest, piece) = off_runtime(read).await?.map_err(unwritten)?;
-        check_admin(connection, who)?;
+        check_duty(connection, who, Duty::Backup)?;
         client.send(piece.into()).await?;
     }
     client.send(hash).await?;

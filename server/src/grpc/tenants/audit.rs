@@ -4,7 +4,7 @@ use super::TenantsService;
 use crate::calls::call::Call;
 use crate::calls::file_stream::{self, Sender};
 use crate::calls::stream::AnswerStream;
-use crate::grpc::access::check_admin;
+use crate::grpc::requirements::check_admin;
 use holdfast_audit::read::{self, Filter, FilterError, Grep, ReadError, TimePrefix};
 use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_config::AuditSink;

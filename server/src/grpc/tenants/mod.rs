@@ -2,12 +2,12 @@
 
 pub(crate) mod audit;
 
+use super::requirements::Whole;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected;
 use crate::calls::writer::Writer;
 use crate::monitoring::health_report;
-use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
 use holdfast_connections::answer_body::Reply;
@@ -38,17 +38,6 @@ const USAGE_WAIT_MAX: Duration = Duration::from_secs(2);
 const GRACE_SECS: u64 = 86_400;
 /// The longest grace period: ten years. A longer one is probably a wrong unit.
 const GRACE_SECS_MAX: u64 = 10 * 366 * 86_400;
-
-/// Access to the records of tenants, for this role.
-struct LookAtTenants(RequiredRole<'static>);
-
-impl RequiredAccess for LookAtTenants {
-    fn required_role(&self) -> RequiredRole<'_> {
-        self.0
-    }
-
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
-}
 
 /// The handlers of `holdfast.admin.v1.Tenants`.
 pub(crate) struct TenantsService<'a> {
@@ -116,8 +105,7 @@ impl<'a> TenantsService<'a> {
         call.entry().object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(LookAtTenants(RequiredRole::PlatformAdmin))
-                .await?;
+            call.authorize(Whole).await?;
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
             {
@@ -320,7 +308,7 @@ impl<'a> TenantsService<'a> {
             self.connection.linearizable().await?;
             // A client can then rely on this member accepting the CAs in the response.
             self.state.until_tenants_known().await;
-            call.authorize(LookAtTenants(RequiredRole::Admin)).await?;
+            call.authorize(Whole).await?;
             let record = self.own_record()?;
             let tenant = Some(self.shown(self.tenant.id, &record));
             Ok(pb::TenantGetOwnResponse { tenant })

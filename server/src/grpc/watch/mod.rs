@@ -3,7 +3,7 @@
 
 pub(crate) mod sink;
 
-use super::access::check_watched_key;
+use super::requirements::check_watched_key;
 use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;

@@ -2,7 +2,8 @@
 
 use crate::Contents;
 use crate::users::to_message;
-use holdfast_auth::{PLATFORM_ADMIN, UserLimits};
+use holdfast_auth::{Bindings, PLATFORM_ADMIN, ROOT, UserLimits, is_built_in};
+use holdfast_proto::admin::{IssuerSpec, RoleBinding};
 use holdfast_proto::authpb::Permission;
 
 /// A lease without its keys and its owner.
@@ -38,6 +39,8 @@ pub struct Users {
     pub users: Vec<User>,
     /// Ordered by name.
     pub roles: Vec<Role>,
+    /// Ordered by name.
+    pub issuers: Vec<IssuerSpec>,
     /// What differs from the backup, in whole sentences.
     pub notes: Vec<String>,
 }
@@ -107,13 +110,25 @@ impl Contents {
                 limits: by_name(user.limits),
             }
         });
-        let roles = auth.roles().filter(|(name, _)| *name != PLATFORM_ADMIN);
+        let roles = auth
+            .roles()
+            .filter(|(name, _)| *name == ROOT || !is_built_in(name));
         let roles = roles.map(|(name, role)| Role {
             name: name.to_owned(),
             permissions: role.permissions().map(to_message).collect(),
             limits: by_name(role.limits()),
         });
+        let issuers = auth.issuers().map(|(name, issuer)| IssuerSpec {
+            name: name.to_string(),
+            url: issuer.url.to_string(),
+            audience: issuer.audience.to_string(),
+            subject_claim: issuer.subject_claim.to_string(),
+            groups_claim: issuer.groups_claim.to_string(),
+            subjects: bindings(&issuer.subjects),
+            groups: bindings(&issuer.groups),
+        });
         Users {
+            issuers: issuers.collect(),
             is_enabled: auth.is_enabled(),
             revision: auth.revision(),
             users: users.collect(),
@@ -126,5 +141,14 @@ impl Contents {
 fn by_name(limits: UserLimits) -> Vec<(&'static str, i64)> {
     let all = limits.values();
     all.map(|(limit, value)| (limit.name(), i64::try_from(value).unwrap_or(i64::MAX)))
+        .collect()
+}
+
+fn bindings(all: &Bindings) -> Vec<RoleBinding> {
+    all.iter()
+        .map(|(name, roles)| RoleBinding {
+            name: name.to_string(),
+            roles: roles.iter().map(ToString::to_string).collect(),
+        })
         .collect()
 }

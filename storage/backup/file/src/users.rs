@@ -7,8 +7,8 @@ use crate::elements::{decode, number, small_bucket};
 use crate::fields::fields;
 use bytes::Bytes;
 use holdfast_auth::{
-    AuthState, ImportedUser, KeyRange, PLATFORM_ADMIN, PasswordHash, Permission, PermissionKind,
-    bounds,
+    AuthState, ImportedUser, KeyRange, PasswordHash, Permission, PermissionKind, ROOT, bounds,
+    is_built_in,
 };
 use holdfast_proto::authpb::{self, permission::Type};
 use prost::Message;
@@ -113,10 +113,12 @@ pub(crate) fn read(
                 None
             }
         };
-        // In etcd, a role of this name is like any other.
-        if user.roles.iter().any(|role| role == PLATFORM_ADMIN) {
-            user.roles.retain(|role| role != PLATFORM_ADMIN);
-            notes.push(format!("User {name:?} loses the role {PLATFORM_ADMIN}; grant it again if the user should administer the platform."));
+        // In etcd, a role of such a name is like any other.
+        for role in user
+            .roles
+            .extract_if(.., |role| role != ROOT && is_built_in(role))
+        {
+            notes.push(format!("User {name:?} loses the role {role}, which is built in here; grant it again if the user should have it."));
         }
         users.push(ImportedUser {
             name,

@@ -7,8 +7,8 @@ use super::{DecodeError, RESERVE};
 use crate::token_key::TokenKeyRecord;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::{
-    AuthChange, Caller, KeyRange, LimitChanges, PasswordHash, Permission, PermissionKind,
-    TokenEpochs, UserId, UserLimit, bounds,
+    AccessChanges, AuthChange, Caller, KeyRange, LimitChanges, OidcCaller, PasswordHash,
+    Permission, PermissionKind, TokenEpochs, UserId, UserLimit, bounds,
 };
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ const ANONYMOUS: u8 = 1;
 const USER: u8 = 2;
 const USER_WITH_TOKEN: u8 = 3;
 const EXTERNAL: u8 = 4;
+const OIDC: u8 = 5;
 
 /// Writes a caller other than the server.
 pub(super) fn encode_caller(caller: &Caller, out: &mut Vec<u8>) {
@@ -39,16 +40,41 @@ pub(super) fn encode_caller(caller: &Caller, out: &mut Vec<u8>) {
         }
         Caller::External { subject, roles } if is_bounded(subject, roles) => {
             out.put_u8(EXTERNAL);
-            blob(subject.as_bytes(), out);
-            unsigned(roles.len() as u64, out);
-            for role in roles.iter() {
-                blob(role.as_bytes(), out);
-            }
+            encode_names(subject, roles, out);
+        }
+        Caller::Oidc(caller) if is_bounded(&caller.name, &caller.groups) => {
+            out.put_u8(OIDC);
+            unsigned(caller.epoch, out);
+            encode_names(&caller.name, &caller.groups, out);
         }
         // A caller beyond the limits becomes anonymous: a log that cannot be read would stop all
         // members.
-        Caller::External { .. } | Caller::Anonymous | Caller::Server => out.put_u8(ANONYMOUS),
+        Caller::External { .. } | Caller::Oidc(_) | Caller::Anonymous | Caller::Server => {
+            out.put_u8(ANONYMOUS)
+        }
     }
+}
+
+/// Writes the name of a caller, and those of its roles or groups.
+fn encode_names(subject: &str, names: &[Arc<str>], out: &mut Vec<u8>) {
+    blob(subject.as_bytes(), out);
+    unsigned(names.len() as u64, out);
+    names.iter().for_each(|name| blob(name.as_bytes(), out));
+}
+
+fn decode_names(body: &mut Bytes) -> Result<(Arc<str>, Vec<Arc<str>>), DecodeError> {
+    let subject = Arc::from(take_text(body)?);
+    let count = take_count(body)?;
+    let mut names: Vec<Arc<str>> = Vec::with_capacity(count.min(RESERVE));
+    for _ in 0..count.min(bounds::ROLES_PER_USER + 1) {
+        names.push(Arc::from(take_text(body)?));
+    }
+    if !is_bounded(&subject, &names) {
+        return Err(DecodeError::Unknown(
+            "caller (name or list of roles too long)",
+        ));
+    }
+    Ok((subject, names))
 }
 
 fn is_bounded(subject: &str, roles: &[Arc<str>]) -> bool {
@@ -72,21 +98,20 @@ pub(super) fn decode_caller(body: &mut Bytes) -> Result<Caller, DecodeError> {
             }),
         },
         EXTERNAL => {
-            let subject = Arc::from(take_text(body)?);
-            let count = take_count(body)?;
-            let mut roles: Vec<Arc<str>> = Vec::with_capacity(count.min(RESERVE));
-            for _ in 0..count.min(bounds::ROLES_PER_USER + 1) {
-                roles.push(Arc::from(take_text(body)?));
-            }
-            if !is_bounded(&subject, &roles) {
-                return Err(DecodeError::Unknown(
-                    "caller (name or list of roles too long)",
-                ));
-            }
+            let (subject, roles) = decode_names(body)?;
             Caller::External {
                 subject,
                 roles: roles.into(),
             }
+        }
+        OIDC => {
+            let epoch = take_unsigned(body)?;
+            let (name, groups) = decode_names(body)?;
+            Caller::Oidc(Arc::new(OidcCaller {
+                name,
+                epoch,
+                groups,
+            }))
         }
         _ => return Err(DecodeError::Unknown("caller")),
     })
@@ -107,6 +132,7 @@ const UPGRADE_PASSWORD: u8 = 12;
 const USER_SET_LIMITS: u8 = 13;
 const ROLE_SET_LIMITS: u8 = 14;
 const RECORD_WRITERS: u8 = 15;
+const BATCH: u8 = 16;
 
 pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
     let mut named = |kind: u8, names: &[&str]| {
@@ -152,6 +178,10 @@ pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
         AuthChange::RoleSetLimits { name, changes } => {
             named(ROLE_SET_LIMITS, &[name]);
             encode_limits(changes, out);
+        }
+        AuthChange::Batch(changes) => {
+            named(BATCH, &[]);
+            blob(&changes.encode(), out);
         }
         AuthChange::RecordWriters => named(RECORD_WRITERS, &[]),
         AuthChange::UpgradePassword {
@@ -223,6 +253,10 @@ pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
             name: take_text(body)?,
             changes: decode_limits(body)?,
         },
+        BATCH => {
+            let changes = AccessChanges::decode(&take_blob(body)?);
+            AuthChange::Batch(changes.map_err(|_| DecodeError::Unknown("batch"))?.into())
+        }
         RECORD_WRITERS => AuthChange::RecordWriters,
         UPGRADE_PASSWORD => AuthChange::UpgradePassword {
             password: take_password(body)?.ok_or(DecodeError::Unknown("password hash"))?,

@@ -33,7 +33,7 @@ use codec::{
     decode_alarm, decode_delete, decode_put, decode_txn, encode_delete, encode_put, encode_txn,
     signed, take_count, take_signed, take_u8, take_u32, take_unsigned, unsigned,
 };
-use holdfast_auth::{AuthChange, Caller, KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_auth::{AuthChange, Caller, Duty, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_storage::TenantId;
 use members::{
     MemberKind, decode_add, decode_key, decode_publish, decode_update, encode_add, encode_publish,
@@ -214,12 +214,12 @@ impl RequiredAccess for Command {
             | Command::Txn(_)
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. } => RequiredRole::Any,
-            Command::Compact { .. }
-            | Command::LeaseCheckpoint(_)
-            | Command::RaiseAlarm(_)
-            | Command::ClearAlarm(_)
-            | Command::SetClientCas(..)
-            | Command::Import(_) => RequiredRole::Admin,
+            Command::Compact { .. } | Command::RaiseAlarm(_) | Command::ClearAlarm(_) => {
+                RequiredRole::Duty(Duty::Maintenance)
+            }
+            Command::LeaseCheckpoint(_) | Command::SetClientCas(..) | Command::Import(_) => {
+                RequiredRole::Admin
+            }
             Command::EnableLeaseOwnership
             | Command::Verify(_)
             | Command::PublishTokenKey { .. }

@@ -138,6 +138,18 @@ fn caller() -> impl Strategy<Value = Caller> {
     prop_oneof![
         Just(Caller::Server),
         Just(Caller::Anonymous),
+        (
+            any::<u64>(),
+            "[a-z:]{0,9}",
+            proptest::collection::vec(text(), 0..4)
+        )
+            .prop_map(|(epoch, name, groups)| Caller::Oidc(Arc::new(
+                holdfast_auth::OidcCaller {
+                    name: name.into(),
+                    epoch,
+                    groups: groups.into_iter().map(Arc::from).collect()
+                }
+            ))),
         (any::<u64>(), token).prop_map(|(id, token)| Caller::User {
             id: UserId(id),
             token
@@ -180,6 +192,13 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
             .prop_map(|(role, permission)| AuthChange::RoleGrantPermission { role, permission }),
         (text(), keys()).prop_map(|(role, keys)| AuthChange::RoleRevokePermission { role, keys }),
         Just(AuthChange::RecordWriters),
+        (any::<u64>(), "[a-z]{1,9}").prop_map(|(revision, name)| AuthChange::Batch(Arc::new(
+            holdfast_auth::AccessChanges {
+                revision,
+                users: [(name.into(), None)].into(),
+                ..Default::default()
+            }
+        ))),
         (text(), limit_changes())
             .prop_map(|(name, changes)| AuthChange::UserSetLimits { name, changes }),
         (text(), limit_changes())

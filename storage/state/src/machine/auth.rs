@@ -100,45 +100,55 @@ pub(super) fn collect_leases(txn: &Txn, leases: &mut HashSet<i64>) {
     }
 }
 
-/// Checks the limits of users and roles. Every member has the same ones.
-fn check_number(
-    context: Context,
-    auth: &AuthState,
-    change: &AuthChange,
+/// Checks that a change does not increase the users or roles beyond a tenant's limits.
+///
+/// # Errors
+/// [`TenantError::TooManyUsers`], [`TenantError::TooManyRoles`].
+pub fn check_auth_counts(
+    before: &AuthState,
+    after: &AuthState,
+    users_max: u64,
+    roles_max: u64,
 ) -> Result<(), TenantError> {
-    match change {
-        AuthChange::UserAdd { name, .. }
-            if auth.user(name).is_none() && auth.users().len() as u64 >= context.users_max =>
-        {
-            Err(TenantError::TooManyUsers)
-        }
-        AuthChange::RoleAdd { name }
-            if auth.role(name).is_none() && auth.roles().len() as u64 >= context.roles_max =>
-        {
-            Err(TenantError::TooManyRoles)
-        }
-        _ => Ok(()),
+    let exceeds = |before: usize, after: usize, max| after > before && after as u64 > max;
+    if exceeds(before.users().len(), after.users().len(), users_max) {
+        Err(TenantError::TooManyUsers)
+    } else if exceeds(before.roles().len(), after.roles().len(), roles_max) {
+        Err(TenantError::TooManyRoles)
+    } else {
+        Ok(())
     }
 }
 
 impl Executor {
     pub(super) fn change_auth(&mut self, tenant: &Tenant, change: &AuthChange) -> Outcome {
-        let mut auth = tenant.auth.write();
-        auth.check_size(change).map_err(Refusal::Auth)?;
-        check_number(self.context, &auth, change)?;
-        let deleted_user = match change {
-            AuthChange::UserDelete { name } => auth.user(name).map(|user| user.id),
-            _ => None,
-        };
-        let applied = Arc::make_mut(&mut auth)
+        // A copy is changed, so that no reader waits for a long change.
+        let before = tenant.auth.read().clone();
+        before.check_size(change).map_err(Refusal::Auth)?;
+        let mut state = before.clone();
+        let applied = Arc::make_mut(&mut state)
             .apply(change)
             .map_err(Refusal::Auth)?;
+        let Context {
+            users_max,
+            roles_max,
+            ..
+        } = self.context;
+        check_auth_counts(&before, &state, users_max, roles_max)?;
+        let mut auth = tenant.auth.write();
+        *auth = state.clone();
         // Counted while the state is locked: a stream that is opened later uses the new state.
         let watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
-        let state = auth.clone();
         drop(auth);
-        if let Some(user) = deleted_user {
-            tenant.expire_leases_of(user);
+        let named: Vec<&str> = match change {
+            AuthChange::UserDelete { name } => vec![name],
+            AuthChange::Batch(changes) => changes.users.keys().map(AsRef::as_ref).collect(),
+            _ => Vec::new(),
+        };
+        for user in named.into_iter().filter_map(|name| before.user(name)) {
+            if state.user_by_id(user.id).is_none() {
+                tenant.expire_leases_of(user.id);
+            }
         }
         self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
         self.changes

@@ -16,7 +16,7 @@ use crate::request::{Op, Operand, Put, Txn};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
 use crate::tenants::Tenants;
-use holdfast_auth::{Caller, KeyRange};
+use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_shares::units;
 use holdfast_storage::TenantId;
 use holdfast_storage::mvcc::View;
@@ -232,11 +232,16 @@ impl Tenant {
                 )
             }),
             Command::LeaseRevoke { id } => (self.lease_key_count(*id) as u64, 1),
+            Command::Auth(AuthChange::Batch(_)) => (0, LONG_COST),
             _ => (0, self.cost_of_import(command)),
+        };
+        let of_decision = match caller {
+            Caller::Oidc(_) => self.auth().decision_micros(caller),
+            _ => 0,
         };
         let longest_key = self.space.longest_key.load(Ordering::Relaxed) as u64;
         Estimate {
-            cost: of_stored_keys + other + self.cost_of_leases(caller, command),
+            cost: of_stored_keys + other + of_decision + self.cost_of_leases(caller, command),
             values,
             long_keys_cost: of_stored_keys * (longest_key / KEY_BYTES_PER_COST),
         }

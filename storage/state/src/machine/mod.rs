@@ -19,6 +19,7 @@ mod rollback;
 mod tenants;
 
 pub use alarm::ALARMS_MAX;
+pub use auth::check_auth_counts;
 pub use backlogs::Backlogs;
 pub use cost::{INLINE_COST_MAX, WriteCost};
 pub use executor::{Applied, ApplyError, Outcome};

@@ -97,6 +97,7 @@ impl AuthModel {
         }
         let roles: BTreeSet<String> = match caller {
             Caller::Server => return Ok(who),
+            Caller::Oidc(_) => unreachable!("this model has no issuers"),
             Caller::Anonymous => return Err(Denied::Unidentified),
             Caller::User { id, token } => {
                 let found = self.users.iter().find(|(_, user)| user.id == id.0);
@@ -238,6 +239,7 @@ impl AuthModel {
             }
             AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
+            | AuthChange::Batch(_)
             | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no command")
             }

@@ -25,7 +25,7 @@ impl Holder {
     pub(super) fn of(caller: &Caller) -> Holder {
         match caller {
             Caller::Server | Caller::Anonymous => Holder::Nobody,
-            Caller::External { .. } => Holder::External,
+            Caller::External { .. } | Caller::Oidc(_) => Holder::External,
             Caller::User { id, .. } => Holder::User(*id),
         }
     }
@@ -74,6 +74,11 @@ impl Shard {
         }
         self.cost += CHANGE_NANOS;
         let (caller, keys) = (&watch.caller, &watch.request.keys);
+        if let Rights::Changed { state, .. } | Rights::Replaced { after: state, .. } =
+            &notice.rights
+        {
+            self.cost += 1_000 * state.decision_micros(caller);
+        }
         let reason = match &notice.rights {
             Rights::Unknown => TOO_MANY_CHANGES.to_owned(),
             Rights::NewUser(name) => match caller {

@@ -1,23 +1,17 @@
 //! Requirements and checks that several services share.
 
 use crate::calls::connection::Connection;
-use holdfast_auth::{Denied, KeyRange, RequiredAccess, RequiredRole, Verb};
+use holdfast_auth::{Denied, Duty, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use tonic::Status;
 
-/// A read of users or roles, which needs no permission on keys.
+/// A request that needs a role, but no permission on keys.
 pub(crate) struct Look<'a>(pub(crate) RequiredRole<'a>);
 
 impl RequiredAccess for Look<'_> {
     fn required_role(&self) -> RequiredRole<'_> {
-        match self.0 {
-            RequiredRole::Any => RequiredRole::Any,
-            RequiredRole::Admin => RequiredRole::Admin,
-            RequiredRole::PlatformAdmin => RequiredRole::PlatformAdmin,
-            RequiredRole::AdminOrUser(name) => RequiredRole::AdminOrUser(name),
-            RequiredRole::AdminOrHolder(role) => RequiredRole::AdminOrHolder(role),
-        }
+        self.0
     }
 
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
@@ -37,14 +31,18 @@ impl RequiredAccess for LeaseOf {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-/// Checks that the caller of a running snapshot, hash or search may still read everything.
+/// Checks that the caller of a running snapshot, hash or search still has the role for it.
 ///
 /// # Errors
 /// The status for the client if it may not.
-pub(crate) fn check_admin(connection: &Connection, who: &Identified) -> Result<(), Status> {
+pub(crate) fn check_duty(
+    connection: &Connection,
+    who: &Identified,
+    duty: Duty,
+) -> Result<(), Status> {
     let auth = connection.tenant.auth();
     match who.stream_access(&auth) {
-        Ok(access) if access.is_admin() => Ok(()),
+        Ok(access) if access.has_duty(duty) => Ok(()),
         Ok(_) => Err(status::denied(Denied::NotPermitted)),
         Err(denied) => Err(status::denied(denied)),
     }

@@ -1,0 +1,194 @@
+//! Answers questions about access. Each verdict is that of [`Access::permits`]; this module only
+//! adds the reasons.
+
+use crate::{
+    Access, AuthState, Caller, Demand, Denied, Duty, KeyRange, PLATFORM_ADMIN, Permission, Policy,
+    ROOT, RequiredAccess, RequiredRole, Verb, is_built_in,
+};
+use std::collections::BTreeSet;
+
+/// A description is sent in a header, so keys are cut after this many bytes.
+const SHOWN_KEY_BYTES: usize = 100;
+
+/// Whether a caller has a permission, and why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// Whether a request that needs all of it is granted.
+    pub is_allowed: bool,
+    /// The caller's roles that grant at least a part.
+    pub roles: Vec<String>,
+    /// The parts that no role grants.
+    pub uncovered: Vec<Demand>,
+}
+
+/// What can have roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GranteeKind {
+    /// A user.
+    User,
+    /// A subject of an issuer.
+    Subject,
+    /// A group of an issuer.
+    Group,
+}
+
+/// A user, subject or group that has a permission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grantee {
+    /// Which of them it is.
+    pub kind: GranteeKind,
+    /// For subjects and groups, it begins with the issuer's name and a colon.
+    pub name: String,
+    /// Its roles that grant at least a part.
+    pub roles: Vec<String>,
+}
+
+impl AuthState {
+    /// The user of this name, or else the bound subject `<issuer>:<subject>` without any group.
+    pub fn caller_named(&self, name: &str) -> Option<Caller> {
+        if let Some(user) = self.user(name) {
+            return Some(Caller::User {
+                id: user.id,
+                token: None,
+            });
+        }
+        let (issuer, subject) = name.split_once(':')?;
+        self.oidc_caller(issuer, subject, &BTreeSet::new())
+            .ok()
+            .map(Caller::Oidc)
+    }
+
+    /// Decides whether `caller` has a permission.
+    ///
+    /// # Errors
+    /// See [`AuthState::access`].
+    pub fn verdict(&self, caller: &Caller, wanted: &Permission) -> Result<Verdict, Denied> {
+        let access = self.access(caller)?;
+        let mut uncovered = Vec::new();
+        if let Some(grants) = access.grants() {
+            wanted.required_access(&mut |verb, keys| {
+                let parts = grants.uncovered(verb, keys).into_iter();
+                uncovered.extend(parts.map(|keys| Demand { verb, keys }));
+            });
+        }
+        let roles = access
+            .roles()
+            .into_iter()
+            .filter(|role| self.grants_part(role, wanted));
+        Ok(Verdict {
+            is_allowed: access.permits(Policy::KeyScoped, wanted).is_ok(),
+            roles: roles.map(str::to_owned).collect(),
+            uncovered,
+        })
+    }
+
+    /// All who have a permission. Empty while authentication is off: then no role is needed.
+    pub fn grantees(&self, wanted: &Permission) -> Vec<Grantee> {
+        let mut found = Vec::new();
+        if !self.is_enabled() {
+            return found;
+        }
+        let names = self.roles().map(|(name, _)| name).chain([ROOT]);
+        let granting: BTreeSet<_> = names
+            .filter(|role| self.grants_part(role, wanted))
+            .collect();
+        let mut judge = |kind, name, access: Access<'_>| {
+            let roles = access
+                .roles()
+                .into_iter()
+                .filter(|role| granting.contains(role));
+            let roles: Vec<_> = roles.map(str::to_owned).collect();
+            if !roles.is_empty() && access.permits(Policy::KeyScoped, wanted).is_ok() {
+                found.push(Grantee { kind, name, roles });
+            }
+        };
+        for user in self.users() {
+            if let Ok(access) = self.access(&Caller::User {
+                id: user.id,
+                token: None,
+            }) {
+                judge(GranteeKind::User, user.name.to_string(), access);
+            }
+        }
+        for (prefix, issuer) in self.issuers() {
+            let subjects = issuer
+                .subjects
+                .iter()
+                .map(|binding| (GranteeKind::Subject, binding));
+            let groups = issuer
+                .groups
+                .iter()
+                .map(|binding| (GranteeKind::Group, binding));
+            for (kind, (name, roles)) in subjects.chain(groups) {
+                if let Ok(roles) = self.roles_named(roles.iter()) {
+                    judge(
+                        kind,
+                        format!("{prefix}:{name}"),
+                        self.access_of_roles(roles),
+                    );
+                }
+            }
+        }
+        found
+    }
+
+    fn grants_part(&self, role: &str, wanted: &Permission) -> bool {
+        let overlaps = |verb: &Verb| {
+            self.role(role)
+                .is_some_and(|role| role.grants().overlaps(*verb, &wanted.keys))
+        };
+        role == ROOT || (!is_built_in(role) && wanted.kind.verbs().iter().any(overlaps))
+    }
+}
+
+impl Access<'_> {
+    /// The first requirement that the caller fails, as the rest of a sentence about it, in ASCII.
+    /// It has only keys of the request.
+    pub fn missing(&self, policy: Policy, request: &impl RequiredAccess) -> Option<String> {
+        let roles = [request.required_role(), policy.required_role()];
+        if let Some(role) = roles
+            .into_iter()
+            .find(|role| !self.has_required_role(*role))
+        {
+            return Some(format!("needs the role {}", sufficient_roles(role)));
+        }
+        let mut first = None;
+        request.required_access(&mut |verb, keys| {
+            if first.is_none() && !self.allows(verb, keys) {
+                let verb = if verb == Verb::Read { "read" } else { "write" };
+                first = Some(format!("lacks the permission to {verb} {}", shown(keys)));
+            }
+        });
+        first
+    }
+}
+
+fn sufficient_roles(required: RequiredRole<'_>) -> String {
+    match required {
+        RequiredRole::Any | RequiredRole::Admin | RequiredRole::AdminOrUser(_) => ROOT.to_owned(),
+        RequiredRole::Duty(duty) => format!("{ROOT} or {}", duty.role()),
+        RequiredRole::AuditorOrUser(_) | RequiredRole::AuditorOrHolder(_) => {
+            format!("{ROOT} or {}", Duty::Auditor.role())
+        }
+        RequiredRole::PlatformAdmin => format!("{ROOT} or {PLATFORM_ADMIN} in the tenant default"),
+        RequiredRole::PlatformMonitor => format!(
+            "{ROOT}, {PLATFORM_ADMIN} or {} in the tenant default",
+            Duty::Monitoring.role()
+        ),
+    }
+}
+
+fn shown(keys: &KeyRange) -> String {
+    let quoted = |key: &[u8]| match key.split_at_checked(SHOWN_KEY_BYTES) {
+        Some((start, [_, ..])) => format!("\"{}\"...", start.escape_ascii()),
+        _ => format!("\"{}\"", key.escape_ascii()),
+    };
+    match keys {
+        KeyRange::Point(key) => quoted(key),
+        KeyRange::Span { start, end } => {
+            format!("all keys from {} to {}", quoted(start), quoted(end))
+        }
+        KeyRange::From(start) => format!("all keys from {}", quoted(start)),
+        KeyRange::All => "all keys".to_owned(),
+    }
+}

@@ -1,0 +1,240 @@
+//! The Access service: all users and roles at once, and questions about them.
+
+mod apply;
+mod change_records;
+
+use super::requirements::{Look, Whole};
+use crate::calls::call::Call;
+use crate::calls::connection::Connection;
+use crate::calls::errors::refuse;
+use crate::calls::reader::Reader;
+use crate::calls::work::Work;
+use holdfast_auth::{
+    AuthError, AuthState, Caller, Demand, GranteeKind, Permission, PermissionKind, RequiredRole,
+    Verb,
+};
+use holdfast_connections::answer_body::Reply;
+use holdfast_grpc_api::{access_spec, status};
+use holdfast_login::How;
+use holdfast_proto::{Rpc, admin as pb, authpb};
+use holdfast_state::Refusal;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+use tonic::{Request, Status};
+
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Uncovered parts in a response.
+const UNCOVERED_MAX: usize = 100;
+/// This much of [`AuthState::size_bytes`] takes about as long to read as a key.
+const STATE_BYTES_PER_KEY: u64 = 256;
+
+/// The handlers of `holdfast.admin.v1.Access`.
+pub(crate) struct AccessService<'a> {
+    connection: &'a Arc<Connection>,
+    reader: Reader<'a>,
+}
+
+impl<'a> AccessService<'a> {
+    pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
+        AccessService {
+            connection,
+            reader: Reader::new(connection),
+        }
+    }
+
+    fn auth(&self) -> Arc<AuthState> {
+        self.connection.tenant.auth().clone()
+    }
+
+    pub(crate) async fn export(
+        &self,
+        request: Request<pb::AccessExportRequest>,
+    ) -> Result<Reply<pb::AccessExportResponse>, Status> {
+        let (call, _) = Call::begin(self.connection, Rpc::AccessExport, request).await;
+        call.run(async {
+            self.connection.linearizable().await?;
+            call.authorize(Whole).await?;
+            let auth = self.auth();
+            let work = one_pass(&auth);
+            let read = move |connection: &Arc<Connection>| {
+                Ok(pb::AccessExportResponse {
+                    spec: Some(access_spec::to_wire(&auth.spec())),
+                    auth_revision: auth.revision(),
+                    tenant: connection.tenant_name.to_string(),
+                })
+            };
+            self.reader.read_list(work, read).await
+        })
+        .await
+    }
+
+    pub(crate) async fn who_am_i(
+        &self,
+        request: Request<pb::WhoAmIRequest>,
+    ) -> Result<Reply<pb::WhoAmIResponse>, Status> {
+        let (mut call, _) = Call::begin(self.connection, Rpc::WhoAmI, request).await;
+        // The console needs it also when the cluster has no quorum.
+        call.reads_locally();
+        call.run(async {
+            if self.connection.may_lag() && self.connection.node().raft.status.leader() != 0 {
+                // Without an answer, this member's state is the best that it knows.
+                let _ =
+                    tokio::time::timeout(CATCH_UP_WAIT_MAX, self.connection.linearizable()).await;
+            }
+            call.authorize(Whole).await?;
+            let (who, auth) = (call.who()?, self.auth());
+            let access = auth.access(&who.caller).map_err(status::denied)?;
+            let certificate = self
+                .connection
+                .certificate
+                .as_ref()
+                .filter(|_| who.how == How::Certificate);
+            let certified_until =
+                certificate.and_then(|it| it.not_after.duration_since(UNIX_EPOCH).ok());
+            let oidc = match &who.caller {
+                Caller::Oidc(caller) => Some(caller),
+                _ => None,
+            };
+            let method = match who.how {
+                How::Nothing => "none",
+                How::Certificate => "certificate",
+                How::Token => "token",
+                How::External if oidc.is_some() => "oidc",
+                How::External => "external",
+            };
+            Ok(self.reader.reply(pb::WhoAmIResponse {
+                tenant: self.connection.tenant_name.to_string(),
+                user: who.name.as_deref().unwrap_or_default().to_owned(),
+                roles: access.roles().into_iter().map(str::to_owned).collect(),
+                method: method.to_owned(),
+                expires_at_unix: who
+                    .expires_at
+                    .unwrap_or(certified_until.unwrap_or_default().as_secs()),
+                auth_enabled: auth.is_enabled(),
+                issuer: oidc
+                    .and_then(|caller| auth.issuer_of(caller))
+                    .map_or_else(String::new, |(issuer, _)| issuer.url.to_string()),
+                groups: oidc
+                    .iter()
+                    .flat_map(|caller| &caller.groups)
+                    .map(ToString::to_string)
+                    .collect(),
+            }))
+        })
+        .await
+    }
+
+    pub(crate) async fn can_i(
+        &self,
+        request: Request<pb::CanIRequest>,
+    ) -> Result<Reply<pb::CanIResponse>, Status> {
+        let (call, wire) = Call::begin(self.connection, Rpc::CanI, request).await;
+        call.entry().object(&wire.user);
+        call.run(async {
+            let role = match &*wire.user {
+                "" => RequiredRole::Any,
+                name => RequiredRole::AdminOrUser(name),
+            };
+            let wanted = self.question(&call, wire.permission, role).await?;
+            let auth = self.auth();
+            let caller = match &*wire.user {
+                "" => call.who()?.caller.clone(),
+                name => auth
+                    .caller_named(name)
+                    .ok_or_else(|| unknown_user(&auth, name))?,
+            };
+            let work = one_pass(&auth);
+            let read = move |_: &Arc<Connection>| {
+                let verdict = auth.verdict(&caller, &wanted).map_err(status::denied)?;
+                Ok(pb::CanIResponse {
+                    allowed: verdict.is_allowed,
+                    roles: verdict.roles,
+                    more: verdict.uncovered.len() > UNCOVERED_MAX,
+                    uncovered: verdict
+                        .uncovered
+                        .into_iter()
+                        .take(UNCOVERED_MAX)
+                        .map(demand_to_wire)
+                        .collect(),
+                    auth_enabled: auth.is_enabled(),
+                })
+            };
+            self.reader.read_list(work, read).await
+        })
+        .await
+    }
+
+    pub(crate) async fn who_can(
+        &self,
+        request: Request<pb::WhoCanRequest>,
+    ) -> Result<Reply<pb::WhoCanResponse>, Status> {
+        let (call, wire) = Call::begin(self.connection, Rpc::WhoCan, request).await;
+        call.run(async {
+            let wanted = self
+                .question(&call, wire.permission, RequiredRole::Admin)
+                .await?;
+            let auth = self.auth();
+            let work = one_pass(&auth);
+            let read = move |_: &Arc<Connection>| {
+                let grantees = auth
+                    .grantees(&wanted)
+                    .into_iter()
+                    .map(|grantee| pb::Grantee {
+                        kind: String::from(match grantee.kind {
+                            GranteeKind::User => "user",
+                            GranteeKind::Subject => "subject",
+                            GranteeKind::Group => "group",
+                        }),
+                        name: grantee.name,
+                        roles: grantee.roles,
+                    });
+                Ok(pb::WhoCanResponse {
+                    grantees: grantees.collect(),
+                    auth_enabled: auth.is_enabled(),
+                })
+            };
+            self.reader.read_list(work, read).await
+        })
+        .await
+    }
+
+    /// Authorizes a question, and returns the permission that it is about.
+    async fn question(
+        &self,
+        call: &Call<'_>,
+        wire: Option<authpb::Permission>,
+        role: RequiredRole<'_>,
+    ) -> Result<Permission, Status> {
+        let wanted = access_spec::declared_permission(wire.unwrap_or_default());
+        call.entry()
+            .concerns(|| wanted.iter().map(|wanted| wanted.keys.clone()));
+        self.connection.linearizable().await?;
+        call.authorize(Look(role)).await?;
+        wanted
+    }
+}
+
+fn unknown_user(auth: &AuthState, name: &str) -> Status {
+    match auth.is_of_issuer(name) {
+        true => Status::failed_precondition(
+            "etcdserver: this subject has no binding of its own, and only its token names its groups: who-can lists the groups",
+        ),
+        false => refuse(Refusal::Auth(AuthError::UserNotFound)),
+    }
+}
+
+/// The work of reading all users and roles.
+fn one_pass(auth: &AuthState) -> Work {
+    Work {
+        keys: auth.size_bytes() / STATE_BYTES_PER_KEY,
+        bytes: auth.size_bytes() / 2,
+    }
+}
+
+fn demand_to_wire(Demand { verb, keys }: Demand) -> authpb::Permission {
+    let kind = match verb {
+        Verb::Read => PermissionKind::Read,
+        Verb::Write => PermissionKind::Write,
+    };
+    access_spec::permission_to_wire(&Permission { keys, kind })
+}
