@@ -3,6 +3,7 @@
 mod entry;
 mod grep;
 mod opening;
+mod pages;
 mod tail;
 mod verify;
 
@@ -16,9 +17,8 @@ use crate::{shares::Class, sink::names};
 
 pub use crate::chain::{Position, PositionError};
 pub use entry::{Entry, Kind, Text};
-pub use grep::{
-    Filter, FilterError, Grep, NamePattern, OutcomeFilter, TimePrefix, grep, grep_with_retained,
-};
+pub use grep::{Filter, FilterError, Grep, NamePattern, OutcomeFilter, TimePrefix, grep};
+pub use pages::Cursor;
 pub use tail::{Tail, tail};
 pub use verify::{Problem, Report, VerifyOptions, verify};
 

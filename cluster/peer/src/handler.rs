@@ -91,6 +91,13 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Runs a step of the verification at a log index. Returns `None` if more steps are needed.
     fn verify(&self, index: u64) -> Reply<'_, Option<VerifiedTenants>>;
 
+    /// Returns a page of a tenant's audit records.
+    fn audit(&self, _request: pb::AuditRequest) -> Reply<'_, pb::AuditResponse> {
+        Box::pin(std::future::ready(Err(Status::unimplemented(
+            "no audit log",
+        ))))
+    }
+
     /// Describes the cluster, for new members.
     fn describe(&self) -> Description;
 

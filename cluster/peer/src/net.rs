@@ -34,10 +34,10 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Notify, Semaphore};
 use tonic::Status;
 
-/// Threads for blocking work: outgoing snapshots, the incoming one, and a hash. One more is needed
-/// because the reader of an aborted snapshot ends a little later. DNS lookups have separate threads
-/// (`resolve.rs`).
-const BLOCKING_THREADS: usize = SNAPSHOTS_SENT + 3;
+/// Threads for blocking work: outgoing snapshots, the incoming one, a hash, and a page of audit
+/// records. One more is needed because the reader of an aborted snapshot ends a little later. DNS
+/// lookups have separate threads (`resolve.rs`).
+const BLOCKING_THREADS: usize = SNAPSHOTS_SENT + 4;
 
 /// Configuration of the peer protocol.
 pub struct PeerOptions {
@@ -495,6 +495,23 @@ impl PeerNet {
             .await?;
         let hashes = answer.tenants.iter().map(|tenant| (tenant.id, tenant.hash));
         Ok(answer.is_done.then(|| hashes.collect()))
+    }
+
+    /// Asks a member for a page of audit records. Adds the Hello to the request.
+    ///
+    /// # Errors
+    /// As for [`Self::hash`].
+    pub async fn audit(
+        &self,
+        to: u64,
+        mut request: pb::AuditRequest,
+        stream_wait: Duration,
+        deadline: Duration,
+    ) -> Result<pb::AuditResponse, CallError> {
+        request.hello = Some(self.shared.me.hello(to));
+        let waited = tokio::time::sleep(stream_wait);
+        self.call_unless(waited, to, "Audit", &request, deadline)
+            .await
     }
 
     /// Asks a member for the member list.

@@ -359,6 +359,11 @@ impl Served {
                     handler.verify(message.index).await?,
                 )))
             }
+            Some("Audit") => {
+                let message: pb::AuditRequest = one(frames).await?;
+                self.introduced(message.hello.clone()).await?;
+                Ok(answer(&handler.audit(message).await?))
+            }
             Some("Prove") => {
                 let proof: pb::Proof = one(frames).await?;
                 let from = proof.hello.as_ref().map_or(0, |hello| hello.from_member);

@@ -9,11 +9,19 @@ use crate::go_syntax::{parse_duration, parse_duration_nanos};
 
 #[derive(Subcommand)]
 pub(crate) enum TenantCommand {
-    /// Print the audit records of your own tenant from the member that answers, one JSON document
-    /// per line.
+    /// Print the audit records of your own tenant from all members, merged by time.
+    ///
+    /// Each line is a JSON document, whose field `node` names the member. If members do not answer,
+    /// prints the records of the others, names the missing members, and fails.
     ///
     /// Only the tenant's administrators can do this.
-    Audit(AuditFilter),
+    Audit {
+        #[command(flatten)]
+        filter: AuditFilter,
+        /// Only warn about members that do not answer.
+        #[arg(long)]
+        allow_partial: bool,
+    },
     /// Show what the owner of a CA consents to if the CAs in the file are registered.
     ///
     /// This needs no server. `tenant get` shows the challenge. The proof of consent is a client

@@ -101,13 +101,19 @@ fn grep(args: &AuditGrepArgs) -> Result<(), Failure> {
     let filter = filter(args)?;
     let mut found = false;
     for log in logs("audit grep", &args.paths)? {
-        let entries = match log.is_whole() {
-            true => read::grep_with_retained(&log.path, filter.clone()).map_err(unreadable)?,
-            false => read::grep(&log.files, filter.clone()),
-        };
-        for entry in entries {
-            print(&entry.map_err(unreadable)?.line)?;
-            found = true;
+        if !log.is_whole() {
+            for entry in read::grep(&log.files, filter.clone()) {
+                print(&entry.map_err(unreadable)?.line)?;
+                found = true;
+            }
+            continue;
+        }
+        let mut cursor = read::Cursor::default();
+        while !cursor.is_done() {
+            for entry in cursor.next_page(&log.path, &filter).map_err(unreadable)? {
+                print(&entry.line)?;
+                found = true;
+            }
         }
     }
     if found {

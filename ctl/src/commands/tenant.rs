@@ -30,7 +30,10 @@ use crate::{
 
 pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Result<(), Failure> {
     match command {
-        TenantCommand::Audit(filter) => audit(context, filter).await,
+        TenantCommand::Audit {
+            filter,
+            allow_partial,
+        } => audit(context, filter, *allow_partial).await,
         TenantCommand::Create(args) => create(context, args).await,
         TenantCommand::List => context.show(Answer::Tenants(&all(context).await?)),
         TenantCommand::Get { name } => get(context, name.as_deref()).await,
@@ -226,7 +229,11 @@ async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Fa
     show(context, response.tenant, &said)
 }
 
-async fn audit(context: &Context<'_>, filter: &AuditFilter) -> Result<(), Failure> {
+async fn audit(
+    context: &Context<'_>,
+    filter: &AuditFilter,
+    allow_partial: bool,
+) -> Result<(), Failure> {
     // An empty name is also a condition: it matches unauthenticated requests.
     let request = TenantAuditRequest {
         since: filter.since.clone().unwrap_or_default(),
@@ -234,6 +241,7 @@ async fn audit(context: &Context<'_>, filter: &AuditFilter) -> Result<(), Failur
         principal: filter.principal.clone(),
         rpc: filter.rpc.clone(),
         outcome: filter.outcome.clone().unwrap_or_default(),
+        allow_partial,
     };
     let mut pages = context
         .client
@@ -246,6 +254,13 @@ async fn audit(context: &Context<'_>, filter: &AuditFilter) -> Result<(), Failur
     while let Some(page) = pages.message().await.map_err(failed)? {
         for record in page.records {
             output::write_stdout(format!("{record}\n").as_bytes())?;
+        }
+        for member in page.unanswered {
+            let warning = output::printable(&format!(
+                "audit records are missing from member {:x} \"{}\": {}",
+                member.member_id, member.name, member.reason
+            ));
+            output::write_stderr(format!("Warning: {warning}\n").as_bytes());
         }
     }
     Ok(())

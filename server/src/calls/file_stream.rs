@@ -67,10 +67,7 @@ where
             // Boxed, because thousands may wait for a place.
             let mut sender = Box::pin(handler(sender)).await?;
             // Only the place counts for the queued messages, so none may outlive it.
-            while queue.capacity() < QUEUED_MESSAGES {
-                sender.wait_for_room(queue.capacity() + 1).await?;
-            }
-            Ok(())
+            sender.flush().await
         };
         let sent: Result<(), Status> = tokio::select! {
             biased;
@@ -101,6 +98,17 @@ impl<T: Message> Sender<T> {
         self.sent_bytes += message.encoded_len() as u64;
         // If the client has gone, the handler is cancelled.
         let _ = self.queue.try_send(Ok(message));
+        Ok(())
+    }
+
+    /// Waits until the client has taken all messages. An error of the handler discards the others.
+    ///
+    /// # Errors
+    /// The client reads too slowly.
+    pub(crate) async fn flush(&mut self) -> Result<(), Status> {
+        while self.queue.capacity() < QUEUED_MESSAGES && !self.queue.is_closed() {
+            self.wait_for_room(self.queue.capacity() + 1).await?;
+        }
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! Tests with several members.
 
+mod audit;
 mod bounds;
 mod catchup;
 mod certificates;

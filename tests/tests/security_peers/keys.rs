@@ -41,7 +41,7 @@ async fn is_refused_by(
     }
 }
 
-fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 4] {
+fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 5] {
     let hello = Some(hello.clone());
     let messages = pb::MessageBatch {
         hello: hello.clone(),
@@ -57,6 +57,11 @@ fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 4] {
         lease_ids: vec![1],
         ..pb::KeepAliveRequest::default()
     };
+    let audit = pb::AuditRequest {
+        hello: hello.clone(),
+        tenant: 1,
+        ..pb::AuditRequest::default()
+    };
     let hash = pb::HashRequest {
         hello,
         tenant: 1,
@@ -67,6 +72,7 @@ fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 4] {
         ("InstallSnapshot", frame(&snapshot)),
         ("KeepAlive", frame(&leases)),
         ("Hash", frame(&hash)),
+        ("Audit", frame(&audit)),
     ]
 }
 

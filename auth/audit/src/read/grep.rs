@@ -11,7 +11,6 @@ use std::{
 use super::{Entry, Kind, ReadError, Text, opening::Opening};
 use crate::{
     Code,
-    line::Copied,
     lines::{Lines, Shape},
     record::OutcomeClass,
     rules::Pattern,
@@ -163,51 +162,7 @@ pub fn grep(files: &[PathBuf], filter: Filter) -> Grep {
         files: Opening::new(files),
         filter,
         open: None,
-        retained: Vec::new(),
-        read_blocks: Vec::new(),
-        stage: Stage::Main,
     }
-}
-
-/// Like [`grep`] for all files of a log. Then it finds the older records that only the retained
-/// logs still have, so that each record is found once.
-///
-/// # Errors
-///
-/// A directory cannot be read.
-pub fn grep_with_retained(current: &Path, filter: Filter) -> Result<Grep, ReadError> {
-    let files = super::files(current).map_err(ReadError::at(current))?;
-    let retained = super::retained(current)?.into_iter().rev();
-    Ok(Grep {
-        retained: retained.map(|(_, files)| files).collect(),
-        ..grep(&files, filter)
-    })
-}
-
-/// The fields of a header or seal that tell which blocks a file has.
-#[derive(serde::Deserialize)]
-struct ChainLine {
-    seq: u64,
-    /// Seals have none.
-    time: Option<String>,
-}
-
-/// The blocks that were read from a file of the main log.
-struct ReadBlocks {
-    /// When the file was created. A log that was deleted by hand begins again with block 1.
-    created: String,
-    after: u64,
-    last: u64,
-}
-
-/// What a search is reading.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Main,
-    /// Copies whose originals were not read.
-    Retained,
-    /// Copies whose originals were read, or were written during the search.
-    Duplicates,
 }
 
 /// The iterator of [`grep`]. After an error it continues with the next file.
@@ -215,57 +170,16 @@ pub struct Grep {
     files: Opening,
     filter: Filter,
     open: Option<(Arc<Path>, Lines<File>)>,
-    /// The files of the retained logs that are still to be read, the last log first. They follow
-    /// the main log, because a flood can delete its files during the search.
-    retained: Vec<Vec<PathBuf>>,
-    read_blocks: Vec<ReadBlocks>,
-    stage: Stage,
-}
-
-impl Stage {
-    /// Notes a line that is not an entry.
-    fn advance(&mut self, line: &[u8], read: &mut Vec<ReadBlocks>) {
-        if *self != Self::Main {
-            if let Some(Copied { time, seq, .. }) = Copied::parse(line) {
-                let is_read = |file: &ReadBlocks| {
-                    (file.after < seq && seq <= file.last) && file.created <= time
-                };
-                let is_new = |file: &ReadBlocks| file.last < seq && file.created <= time;
-                *self = match read.last().is_some_and(is_new) || read.iter().any(is_read) {
-                    true => Self::Duplicates,
-                    false => Self::Retained,
-                };
-            }
-            return;
-        }
-        let Ok(ChainLine { seq, time }) = serde_json::from_slice(line) else {
-            return;
-        };
-        if line.starts_with(br#"{"type":"header","#) {
-            read.push(ReadBlocks {
-                created: time.unwrap_or_default(),
-                after: seq,
-                last: seq,
-            });
-        } else if let Some(file) = read.last_mut() {
-            file.last = seq;
-        }
-    }
 }
 
 impl Grep {
-    /// Reads the next line, and returns its entry if that matches. So the caller can limit the time
-    /// of a search. `None` at the end.
+    /// Reads the next line, and returns its entry if that matches. `None` at the end.
     ///
     /// # Errors
     /// A file cannot be read. The next call continues with the next file.
-    pub fn next_line(&mut self) -> Option<Result<Option<Entry>, ReadError>> {
+    fn next_line(&mut self) -> Option<Result<Option<Entry>, ReadError>> {
         let Some((path, lines)) = &mut self.open else {
-            let Some(opened) = self.files.next() else {
-                self.files = Opening::new(&self.retained.pop()?);
-                self.stage = Stage::Retained;
-                return Some(Ok(None));
-            };
+            let opened = self.files.next()?;
             return Some(opened.map(|opened| {
                 self.open = Some((opened.path.into(), Lines::new(opened.file, 0)));
                 None
@@ -276,15 +190,8 @@ impl Grep {
             Ok(Some(line)) if line.shape != Shape::Whole => {}
             Ok(Some(line)) => {
                 let text = line.bytes.strip_suffix(b"\n").unwrap_or(line.bytes);
-                match Entry::read(path, text) {
-                    None => self.stage.advance(text, &mut self.read_blocks),
-                    Some(entry)
-                        if self.stage != Stage::Duplicates && self.filter.matches(&entry) =>
-                    {
-                        return Some(Ok(Some(entry)));
-                    }
-                    Some(_) => {}
-                }
+                let entry = Entry::read(path, text);
+                return Some(Ok(entry.filter(|entry| self.filter.matches(entry))));
             }
             Err(source) => {
                 let path = path.to_path_buf();

@@ -121,6 +121,7 @@ fn another_protocol_in_every_call() {
         );
         refused!("Hash", HashRequest, pb::HashResponse);
         refused!("Verify", VerifyRequest, pb::VerifyResponse);
+        refused!("Audit", AuditRequest, pb::AuditResponse);
         let mut connection = connect(&one).await;
         let request = pb::DescribeRequest {
             protocol: 3,

@@ -27,9 +27,10 @@ const THROTTLED_REVIEWS: u32 = 10;
 const THROTTLED_AGAIN_REVIEWS: u32 = 300;
 /// Concurrent snapshots. Each needs as much disk space as its tenant. One user gets two.
 const SNAPSHOTS: u64 = 4;
-/// Concurrent searches in the audit files. One user gets two.
+/// Concurrent searches in the audit files. One user gets two. Each has one call to each other
+/// member at a time, beside [`LEADER_CALLS`].
 const AUDIT_SEARCHES: u64 = 16;
-/// The descriptors that all calls can hold. A search has two files and a directory.
+/// The descriptors that all calls can hold. A search has three files while it reads a page.
 pub const CALL_DESCRIPTORS: u64 = SNAPSHOTS + 3 * AUDIT_SEARCHES;
 /// Concurrent hash computations. One user gets one.
 const HASHES: u64 = 3;

@@ -1,6 +1,7 @@
 //! Handles requests of other members.
 
 use super::ChangeError;
+use super::audit_search::AuditSearch;
 use crate::Node;
 use crate::raft::errors::unanswered;
 use crate::state::lease_renewal::renew_leases;
@@ -13,6 +14,7 @@ use holdfast_peer::{
     LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, Reply,
     SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
 };
+use holdfast_proto::peer::{AuditRequest, AuditResponse};
 use holdfast_replica::{member_change, security_change};
 use holdfast_state::{Command, IncomingState, Tenant, caller_of_bytes};
 use holdfast_storage::TenantId;
@@ -261,6 +263,18 @@ impl PeerHandler for Handler {
 
     fn verify(&self, index: u64) -> Reply<'_, Option<VerifiedTenants>> {
         Box::pin(self.node.verify_step(index))
+    }
+
+    fn audit(&self, request: AuditRequest) -> Reply<'_, AuditResponse> {
+        Box::pin(async move {
+            let tenant = self.tenant(request.tenant)?;
+            let search = AuditSearch::new(&self.node, &tenant, &request)?;
+            let caller = caller_of_bytes(request.caller)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let accounts = &self.node.admission.accounts;
+            let account = accounts.of_user(&tenant, request.account.into(), &caller);
+            search.page(&account, request.cursor).await
+        })
     }
 
     fn has_removed(&self, member: u64) -> bool {

@@ -1,5 +1,6 @@
 //! Cluster membership and communication with the other members.
 
+mod audit_search;
 mod auto_promote;
 mod changes;
 mod contacts;
@@ -15,6 +16,7 @@ mod removals;
 pub mod state;
 mod verification;
 
+pub use audit_search::AuditSearch;
 pub use auto_promote::promote_ready_learners;
 pub use changes::ChangeError;
 pub use contacts::keep_contacts;

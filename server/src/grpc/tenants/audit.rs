@@ -1,34 +1,35 @@
 //! Shows the administrators of a tenant its audit records.
+//!
+//! This member asks all members for pages, and merges them by time. It has one page of each in
+//! memory. The others hold nothing between two pages, so searches cannot wait for each other.
 
 use super::TenantsService;
 use crate::calls::call::Call;
+use crate::calls::connection::Connection;
 use crate::calls::file_stream::{self, Sender};
 use crate::calls::stream::AnswerStream;
-use crate::grpc::requirements::check_admin;
-use holdfast_audit::read::{self, Filter, FilterError, Grep, ReadError, TimePrefix};
-use holdfast_auth::{KeyRange, RequiredAccess, RequiredRole, Verb};
-use holdfast_config::AuditSink;
+use crate::grpc::requirements::{Whole, check_duty};
+use bytes::Bytes;
+use futures::future::join_all;
+use holdfast_auth::Duty;
 use holdfast_login::Identified;
+use holdfast_node::cluster::AuditSearch;
+use holdfast_peer::CallError;
+use holdfast_proto::peer::{AuditRecord, AuditRequest, AuditResponse};
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_shares::Resource;
-use holdfast_state::DEFAULT_TENANT;
-use std::path::PathBuf;
-use tonic::{Request, Status};
+use holdfast_shares::{Charge, Resource};
+use holdfast_state::caller_bytes;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Code, Request, Status};
 
-/// Maximum bytes of records in a message.
-const PAGE_BYTES: usize = 64 << 10;
-/// Lines that are read before the caller is checked again: some 20 ms.
-const LINES_AT_ONCE: usize = 10_000;
-
-struct AuditRecords;
-
-impl RequiredAccess for AuditRecords {
-    fn required_role(&self) -> RequiredRole<'_> {
-        RequiredRole::Admin
-    }
-
-    fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
-}
+/// A message ends when its records have this size.
+const MESSAGE_BYTES: usize = 64 << 10;
+/// Maximum length of a name in a condition. Requests share a connection with raft messages.
+const PATTERN_BYTES_MAX: usize = 4 << 10;
+/// How long to wait for a connection to a member. Members reconnect about once a second.
+const STREAM_WAIT: Duration = Duration::from_secs(2);
 
 impl TenantsService<'_> {
     pub(crate) async fn tenant_audit(
@@ -38,22 +39,13 @@ impl TenantsService<'_> {
         let call = Call::begin_stream(self.connection, Rpc::TenantAudit, request.metadata()).await;
         let mut guard = call.guard();
         let opened = call.open(async {
-            call.authorize(AuditRecords).await?;
-            let filter = self.own_records(request.into_inner())?;
-            Ok((self.audit_logs()?, filter, call.who()?.clone()))
+            call.authorize(Whole).await?;
+            Search::new(self.connection, call.who()?.clone(), request.into_inner()).map(Box::new)
         });
-        let (logs, filter, who) = opened
+        let search = opened
             .await
             .inspect_err(|status| guard.code = status.code())?;
-        let connection = self.connection.clone();
-        let handler = move |mut sender| async move {
-            for log in logs {
-                TenantsService::new(&connection)
-                    .search(log, filter.clone(), &who, &mut sender)
-                    .await?;
-            }
-            Ok(sender)
-        };
+        let handler = move |sender| async move { search.run(sender).await };
         Ok(file_stream::start(
             guard,
             Resource::AuditSearches,
@@ -61,97 +53,213 @@ impl TenantsService<'_> {
             handler,
         ))
     }
+}
 
-    /// Sends the matching records of one log. It keeps no thread between two messages.
-    async fn search(
-        &self,
-        log: PathBuf,
-        filter: Filter,
-        who: &Identified,
-        sender: &mut Sender<pb::TenantAuditResponse>,
-    ) -> Result<(), Status> {
-        let open = move || read::grep_with_retained(&log, filter);
-        let opened = self.connection.in_turn(Resource::ReadThreads, open).await?;
-        let mut rest = Some(opened.map_err(unreadable)?);
-        while let Some(grep) = rest {
-            let page = self
-                .connection
-                .in_turn(Resource::ReadThreads, move || read_page(grep));
-            let records;
-            (records, rest) = page.await?.map_err(unreadable)?;
-            check_admin(self.connection, who)?;
-            if !records.is_empty() {
-                sender.send(pb::TenantAuditResponse { records }).await?;
-            }
+type Responses = Sender<pb::TenantAuditResponse>;
+
+/// A search on all members.
+struct Search {
+    connection: Arc<Connection>,
+    who: Arc<Identified>,
+    local: AuditSearch,
+    request: AuditRequest,
+    allow_partial: bool,
+}
+
+/// The progress of a search on one member.
+struct Source {
+    id: u64,
+    name: String,
+    records: VecDeque<AuditRecord>,
+    /// `None` after the last page, or a failure.
+    cursor: Option<Bytes>,
+    failure: Option<String>,
+}
+
+impl Search {
+    fn new(
+        connection: &Arc<Connection>,
+        who: Arc<Identified>,
+        wire: pb::TenantAuditRequest,
+    ) -> Result<Search, Status> {
+        let longest = wire
+            .principal
+            .iter()
+            .chain(&wire.rpc)
+            .map(String::len)
+            .max();
+        if longest > Some(PATTERN_BYTES_MAX) {
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: principal and rpc must have at most {PATTERN_BYTES_MAX} bytes"
+            )));
         }
-        Ok(())
-    }
-
-    /// The conditions of a request, for records of the caller's tenant.
-    fn own_records(&self, wire: pb::TenantAuditRequest) -> Result<Filter, Status> {
-        let invalid = |error: FilterError| Status::invalid_argument(format!("etcdserver: {error}"));
-        let time = |text: &str| match text {
-            "" => Ok(None),
-            text => text.parse::<TimePrefix>().map(Some).map_err(invalid),
+        let request = AuditRequest {
+            tenant: connection.tenant.id.0,
+            caller: caller_bytes(&who.caller).into(),
+            account: who.name.as_deref().unwrap_or_default().to_owned(),
+            since: wire.since,
+            until: wire.until,
+            principal: wire.principal,
+            rpc: wire.rpc,
+            outcome: wire.outcome,
+            ..AuditRequest::default()
         };
-        let id = self.tenant.audit_id();
-        Ok(Filter {
-            principal: wire.principal.as_deref().map(Into::into),
-            rpc: wire.rpc.as_deref().map(Into::into),
-            // Names can change, and an earlier tenant may have had this one.
-            tenant: match id {
-                None => Some(DEFAULT_TENANT.into()),
-                Some(_) => None,
-            },
-            tenant_id: id,
-            outcome: match wire.outcome.as_str() {
-                "" => None,
-                text => Some(text.parse().map_err(invalid)?),
-            },
-            key_prefix: None,
-            since: time(&wire.since)?,
-            until: time(&wire.until)?,
+        Ok(Search {
+            local: AuditSearch::new(connection.node(), &connection.tenant, &request)?,
+            connection: connection.clone(),
+            who,
+            request,
+            allow_partial: wire.allow_partial,
         })
     }
 
-    fn audit_logs(&self) -> Result<Vec<PathBuf>, Status> {
-        let sinks = &self.settings.audit_sinks;
-        let files = sinks.iter().filter_map(|sink| match sink {
-            AuditSink::File(path) => Some(path),
-            _ => None,
+    fn sources(&self) -> Vec<Source> {
+        let members = self.connection.node().state.tenants.members();
+        let sources = members.iter().map(|member| Source {
+            id: member.id,
+            name: member.name.clone(),
+            records: VecDeque::new(),
+            cursor: Some(Bytes::new()),
+            failure: None,
         });
-        let logs: Vec<PathBuf> = files.cloned().collect();
-        if logs.is_empty() {
-            return Err(Status::failed_precondition(
-                "etcdserver: this member writes no audit files",
-            ));
-        }
-        Ok(logs)
+        sources.collect()
     }
-}
 
-/// The log names the file; the client needs not know it.
-fn unreadable(ReadError { path, source }: ReadError) -> Status {
-    tracing::error!(file = %path.display(), error = %source, "cannot read audit records");
-    Status::internal("etcdserver: the audit records cannot be read")
-}
+    async fn run(&self, mut sender: Responses) -> Result<Responses, Status> {
+        let mut sources = self.sources();
+        while !sources.iter().all(Source::is_done) {
+            let mut refills = Vec::new();
+            for source in &mut sources {
+                refills.push(self.refill(source, sender.place.clone()));
+            }
+            join_all(refills).await;
+            check_duty(&self.connection, &self.who, Duty::Auditor)?;
+            let records = take_oldest(&mut sources);
+            if !records.is_empty() {
+                let unanswered = Vec::new();
+                sender
+                    .send(pb::TenantAuditResponse {
+                        records,
+                        unanswered,
+                    })
+                    .await?;
+            }
+        }
+        let unanswered: Vec<_> = sources.into_iter().filter_map(Source::unanswered).collect();
+        if unanswered.is_empty() {
+            return Ok(sender);
+        }
+        if !self.allow_partial {
+            sender.flush().await?;
+            return Err(incomplete(&unanswered));
+        }
+        let records = Vec::new();
+        sender
+            .send(pb::TenantAuditResponse {
+                records,
+                unanswered,
+            })
+            .await?;
+        Ok(sender)
+    }
 
-/// Reads some lines. Returns the matching ones, and the search unless it has ended.
-fn read_page(mut grep: Grep) -> Result<(Vec<String>, Option<Grep>), ReadError> {
-    let mut records = Vec::new();
-    let mut bytes = 0;
-    for _ in 0..LINES_AT_ONCE {
-        let Some(entry) = grep.next_line().transpose()? else {
-            return Ok((records, None));
-        };
-        if let Some(entry) = entry {
-            let line = entry.line.trim_end_matches('\n');
-            bytes += line.len();
-            records.push(line.to_owned());
-            if bytes >= PAGE_BYTES {
-                break;
+    /// Fetches the next page of a member, if the last one is used up.
+    async fn refill(&self, source: &mut Source, place: Arc<Charge>) {
+        if source.records.is_empty()
+            && let Some(cursor) = source.cursor.take()
+        {
+            match self.page(source.id, cursor, place).await {
+                Ok(page) => {
+                    source.records = page.records.into();
+                    source.cursor = page.cursor;
+                }
+                Err(error) => source.failure = Some(reason(&error).to_owned()),
             }
         }
     }
-    Ok((records, Some(grep)))
+
+    async fn page(
+        &self,
+        member: u64,
+        cursor: Bytes,
+        place: Arc<Charge>,
+    ) -> Result<AuditResponse, CallError> {
+        let node = self.connection.node();
+        if member == node.identity.member {
+            let page = self.local.clone().page(place.account(), cursor).await;
+            return page.map_err(CallError::Answered);
+        }
+        let (net, deadline) = (node.cluster.net.clone(), node.request_timeout());
+        let request = AuditRequest {
+            cursor,
+            ..self.request.clone()
+        };
+        // A client must not be able to cancel the call: many resets would close the connection
+        // between the members.
+        let call = tokio::spawn(async move {
+            let _place = place;
+            net.audit(member, request, STREAM_WAIT, deadline).await
+        });
+        call.await
+            .map_err(|error| CallError::Unreachable(error.to_string()))?
+    }
+}
+
+impl Source {
+    fn is_done(&self) -> bool {
+        self.records.is_empty() && self.cursor.is_none()
+    }
+
+    fn next_time(&self) -> Option<&str> {
+        self.records.front().map(|record| record.time.as_str())
+    }
+
+    fn unanswered(self) -> Option<pb::UnansweredMember> {
+        Some(pb::UnansweredMember {
+            member_id: self.id,
+            name: self.name,
+            reason: self.failure?,
+        })
+    }
+}
+
+/// Takes the records for a message. It stops when the next page of a member is needed.
+fn take_oldest(sources: &mut [Source]) -> Vec<String> {
+    let (mut lines, mut bytes) = (Vec::new(), 0);
+    while bytes < MESSAGE_BYTES {
+        let open = sources.iter_mut().filter(|source| !source.is_done());
+        // A member whose next record is not known comes first.
+        let first = open.min_by(|a, b| a.next_time().cmp(&b.next_time()));
+        let Some(record) = first.and_then(|source| source.records.pop_front()) else {
+            break;
+        };
+        bytes += record.line.len();
+        lines.push(record.line);
+    }
+    lines
+}
+
+/// Why records are missing. Errors of connections have peer addresses, which tenants need not know.
+fn reason(error: &CallError) -> &str {
+    match error {
+        CallError::Answered(status) => match status.code() {
+            Code::Unimplemented => "it runs an older version",
+            Code::NotFound => "it does not know the tenant yet",
+            _ => status.message().trim_start_matches("etcdserver: "),
+        },
+        CallError::Deadline => "it did not answer in time",
+        CallError::Malformed(_) => "it sent an invalid response",
+        CallError::Refused(_) | CallError::Revoked => "it refused the request",
+        CallError::NobodyListens(_) | CallError::Unreachable(_) => "it cannot be reached",
+    }
+}
+
+fn incomplete(unanswered: &[pb::UnansweredMember]) -> Status {
+    let named = unanswered
+        .iter()
+        .map(|it| format!("member {:x} \"{}\": {}", it.member_id, it.name, it.reason));
+    let named = named.collect::<Vec<_>>().join("; ");
+    Status::unavailable(format!(
+        "etcdserver: audit records are missing from {named}"
+    ))
 }

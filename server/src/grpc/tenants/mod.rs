@@ -9,7 +9,7 @@ use crate::calls::errors::unexpected;
 use crate::calls::writer::Writer;
 use crate::monitoring::health_report;
 use holdfast_bootstrap::Identity;
-use holdfast_config::{Config, ProfileSettings};
+use holdfast_config::Config;
 use holdfast_connections::answer_body::Reply;
 use holdfast_grpc_api::status;
 use holdfast_login::tenant_identity::{
@@ -47,7 +47,6 @@ pub(crate) struct TenantsService<'a> {
     admission: &'a Admission,
     config: &'a Config,
     identity: &'a Identity,
-    settings: &'a ProfileSettings,
     writer: Writer<'a>,
 }
 
@@ -60,7 +59,6 @@ impl<'a> TenantsService<'a> {
             admission: &connection.node().admission,
             config: &connection.node().config,
             identity: &connection.node().identity,
-            settings: connection.node().settings(),
             writer: Writer::new(connection),
         }
     }
