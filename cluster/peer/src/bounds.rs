@@ -68,6 +68,9 @@ pub(super) const STRANGERS_CALLS: usize = 4;
 pub(super) const CONNECTIONS_PER_MEMBER: usize = 4;
 /// Time from accepting a connection to a valid Hello.
 pub(super) const HELLO_DEADLINE: Duration = Duration::from_secs(5);
+/// Time in which the key of a new member must become known. Resolvers often remember for 30 s that
+/// its host name did not exist.
+pub(super) const KEY_DEADLINE: Duration = Duration::from_secs(60);
 /// Timeout for establishing a connection, including the TLS handshake.
 pub(super) const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 /// Initial back-off before reconnecting to a member. It doubles each time.

@@ -23,6 +23,9 @@ pub struct RefusedPeer<'a> {
     pub certificate: Option<&'a str>,
     /// The reason.
     pub reason: &'a str,
+    /// False if nothing is known against the client: its connection ended early, or its key cannot
+    /// be checked yet.
+    pub is_denied: bool,
 }
 
 /// Handles the requests of other members. All methods except `begin_snapshot` are called on the

@@ -5,6 +5,7 @@
 //! the member's own address, with a certificate for that host. Once the member list has the key,
 //! only that key is accepted.
 
+use super::bounds::{KEY_DEADLINE, PROBE_INTERVAL};
 use super::dial::{CallError, Connection};
 use super::handler::{Description, PeerHandler};
 use super::hello::{Hello, Known, Refusal};
@@ -46,6 +47,27 @@ impl LearnedKeys {
             None => Err(Refusal::NotMet),
             Some(_) if proven == expected => Ok(()),
             Some(_) => Err(Refusal::Key),
+        }
+    }
+}
+
+/// Waits until a member and its key are known, and checks the key that a client has proven.
+///
+/// # Errors
+/// The client is not that member, or the member is still unknown after [`KEY_DEADLINE`].
+pub(super) async fn check_when_known(
+    shared: &Shared,
+    handler: &dyn PeerHandler,
+    hello: &Hello,
+    proven: MemberPublicKey,
+) -> Result<(), Refusal> {
+    let begun = tokio::time::Instant::now();
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let known = handler.check(hello);
+        match known.and_then(|known| shared.learned_keys.check(hello.from, &known, Some(proven))) {
+            Err(Refusal::NotMet | Refusal::UnknownMember) if begun.elapsed() < KEY_DEADLINE => {}
+            checked => return checked,
         }
     }
 }

@@ -16,9 +16,9 @@ use super::hello::{Hello, PROTOCOL_VERSION, Refusal};
 use super::interruptions::Interruptions;
 use super::net::{PeerListener, Shared};
 use super::security::{Holder, SecureError, Secured};
-use super::{inbound, snapshot};
+use super::{inbound, keys, snapshot};
 use bytes::Bytes;
-use holdfast_certs::MemberPublicKey;
+use holdfast_certs::{HandshakeError, MemberPublicKey};
 use holdfast_proto::peer as pb;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -85,6 +85,12 @@ enum Rejection {
 }
 
 impl Rejection {
+    /// Members abandon a handshake when they stop, or when this member is slow to start.
+    fn is_abandoned(&self) -> bool {
+        use HandshakeError::{Closed, Io};
+        matches!(self, Self::Secure(SecureError::Accept(Closed | Io(_))))
+    }
+
     fn label(&self) -> &'static str {
         match self {
             Self::Secure(SecureError::Accept(_)) => "handshake",
@@ -202,9 +208,14 @@ async fn connection(
 
 fn reject(shared: &Shared, remote: SocketAddr, rejection: &Rejection) {
     shared.metrics.refused(rejection.label());
-    if shared
-        .notices
-        .is_recorded(0, rejection.label(), remote.ip())
+    let is_denied = !rejection.is_abandoned();
+    // A failure must not suppress the record of a denial.
+    let kind = if is_denied {
+        rejection.label()
+    } else {
+        "abandoned"
+    };
+    if shared.notices.is_recorded(0, kind, remote.ip())
         && let Ok(handler) = shared.handler()
     {
         handler.refused_inbound(&RefusedPeer {
@@ -212,6 +223,7 @@ fn reject(shared: &Shared, remote: SocketAddr, rejection: &Rejection) {
             member: None,
             certificate: None,
             reason: &rejection.to_string(),
+            is_denied,
         });
     }
     if shared.notices.pass() {
@@ -370,7 +382,7 @@ impl Served {
                 let me = &self.shared.me;
                 let channel = self.holder.channel();
                 let read = me.read_proof(proof, channel, true);
-                let (hello, key) = self.refuse(from, read)?;
+                let (hello, key) = self.refuse(from, read, None)?;
                 // Only the first proof on a connection counts.
                 self.proven.get_or_init(|| (hello.from, key));
                 Ok(answer(&me.prove(hello.from, channel, false)))
@@ -392,26 +404,41 @@ impl Served {
     /// Validates a Hello, and reports refusals.
     pub(super) async fn introduced(&self, wire: Option<pb::Hello>) -> Result<Hello, Status> {
         let from = wire.as_ref().map_or(0, |hello| hello.from_member);
-        let mut judged = self.judge(wire);
+        let mut judged = self.judge(wire.clone());
+        let early = match &judged {
+            Err((Refusal::NotMet | Refusal::UnknownMember, _)) => self.shared.me.read(wire).ok(),
+            _ => None,
+        };
         // Do not refuse it as removed, which would stop the member permanently: the other members
         // may be wrong.
         if judged.is_ok() && self.shared.handler()?.was_removed_meanwhile(from).await? {
             let detail = "other members report that it was removed";
             judged = Err((Refusal::UnknownMember, detail.to_owned()));
         }
-        let hello = self.refuse(from, judged)?;
+        let hello = self.refuse(from, judged, early)?;
         self.holder.speaks_for(&hello.name);
         Ok(hello)
     }
 
-    /// Counts, logs and audits a refusal. `from` is the claimed member ID.
-    fn refuse<T>(&self, from: u64, judged: Result<T, (Refusal, String)>) -> Result<T, Status> {
+    /// Counts, logs and audits a refusal. `from` is the claimed member ID. `early` is the Hello, if
+    /// it may be from a new member.
+    fn refuse<T>(
+        &self,
+        from: u64,
+        judged: Result<T, (Refusal, String)>,
+        early: Option<Hello>,
+    ) -> Result<T, Status> {
         let shared = &self.shared;
         let refusal = judged.as_ref().err().map(|(refusal, _)| *refusal);
         let news = shared.notices.changed(from, refusal);
         judged.map_err(|(refusal, detail)| {
             shared.metrics.refused(refusal.label());
-            if shared
+            if let Some(hello) = early
+                && let Some(&(member, key)) = self.proven.get()
+                && member == from
+            {
+                self.audit_early(hello, key, refusal);
+            } else if shared
                 .notices
                 .is_recorded(from, refusal.label(), self.remote.ip())
                 && let Ok(handler) = shared.handler()
@@ -421,6 +448,7 @@ impl Served {
                     member: Some(from),
                     certificate: self.holder.certificate_name(),
                     reason: refusal.status(&detail).message(),
+                    is_denied: true,
                 });
             }
             if news && refusal == Refusal::NotMet {
@@ -440,6 +468,40 @@ impl Served {
             }
             refusal.status(&detail)
         })
+    }
+
+    /// Audits a client whose key cannot be checked yet, as happens to every new member. That is a
+    /// failure. A denial follows, unless the key turns out to be the member's.
+    fn audit_early(&self, hello: Hello, key: MemberPublicKey, refusal: Refusal) {
+        let (shared, source) = (self.shared.clone(), self.remote);
+        // The member must not suppress the record of an impostor at the same address. The limit on
+        // records also limits the tasks.
+        let client = hello.from
+            ^ key
+                .first_chunk::<8>()
+                .map_or(0, |start| u64::from_le_bytes(*start));
+        if !shared.notices.is_recorded(client, "early", source.ip()) {
+            return;
+        }
+        let certificate = self.holder.certificate_name().map(str::to_owned);
+        tokio::spawn(async move {
+            let Ok(handler) = shared.handler() else {
+                return;
+            };
+            let record = |refusal: Refusal, is_denied: bool| {
+                handler.refused_inbound(&RefusedPeer {
+                    source,
+                    member: Some(hello.from),
+                    certificate: certificate.as_deref(),
+                    reason: &refusal.to_string(),
+                    is_denied,
+                });
+            };
+            record(refusal, false);
+            if let Err(refusal) = keys::check_when_known(&shared, &**handler, &hello, key).await {
+                record(refusal, true);
+            }
+        });
     }
 
     fn judge(&self, wire: Option<pb::Hello>) -> Result<Hello, (Refusal, String)> {

@@ -5,7 +5,7 @@ use holdfast_tests::{
     PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Tenant},
     denied, eventually, holdfast_only,
-    security::holdfastctl,
+    security::{AuditFile, holdfastctl},
     wire::get,
 };
 use serde_json::Value;
@@ -139,4 +139,25 @@ async fn learners_are_asked_too() {
     );
     cluster.restart(1);
     assert!(all_denials(&cluster.raw(0), 0).await.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "slow: starts members one after the other"]
+async fn members_that_start_late_join_or_restart_are_not_denied() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::platform().missing(1));
+    cluster.restart(2);
+    cluster.add(false).await;
+    cluster.terminate(1);
+    cluster.restart(1);
+    cluster.wait_healthy().await;
+    for index in cluster.all() {
+        // A member writes all its records before it exits.
+        cluster.terminate(index);
+        let file = AuditFile(cluster.member(index).data_dir().join("audit/audit.log"));
+        let mut records = file.records();
+        assert!(!records.is_empty());
+        records.retain(|record| record["class"] == "denied");
+        assert!(records.is_empty(), "{records:?}");
+    }
 }

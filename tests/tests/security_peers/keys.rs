@@ -126,6 +126,19 @@ async fn nobody_takes_the_place_of_a_founding_member() {
     is_refused(&target, &other, &as_other, &["certificate"]).await;
     target.cluster.restart(2);
     target.serves("the missing member has come").await;
+    // The impostor that proved a key looked like a new member, until the real key was known.
+    let audit = AuditFile(target.cluster.member(0).data_dir().join("audit/audit.log"));
+    let object = format!("member {:x}", missing.id);
+    eventually(PATIENCE, "a denial after the failure", async || {
+        let mut records = audit.records();
+        records.retain(|record| record["object"] == object.as_str());
+        let failed = records.iter().find(|record| record["class"] == "failed")?;
+        let mut denials = records.iter().filter(|record| record["class"] == "denied");
+        denials
+            .any(|record| record["source"] == failed["source"])
+            .then_some(())
+    })
+    .await;
 }
 
 /// `member add` must not allow removed members to join in its place, and a joining member accepts

@@ -47,9 +47,16 @@ impl PeerAudit {
             Some(member) => format!("member {member:x}"),
             None => "no member".to_owned(),
         };
-        let outcome = Outcome::Denied {
-            code: Code::PermissionDenied,
-            reason: refused.reason,
+        let reason = refused.reason;
+        let outcome = match refused.is_denied {
+            true => Outcome::Denied {
+                code: Code::PermissionDenied,
+                reason,
+            },
+            false => Outcome::Failed {
+                code: Code::Unavailable,
+                reason,
+            },
         };
         let (who, source) = (refused.certificate, Some(refused.source));
         self.record(
