@@ -112,6 +112,14 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/etcdserverpb.Watch/Watch", Policy::KeyScoped),
     ("/grpc.health.v1.Health/Check", Policy::Public),
     ("/grpc.health.v1.Health/Watch", Policy::Public),
+    (
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        Policy::Authenticated,
+    ),
+    (
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        Policy::Authenticated,
+    ),
     // An auditor may only make a dry run.
     (
         "/holdfast.admin.v1.Access/AccessApply",

@@ -9,6 +9,7 @@ mod rpc;
 mod without_details;
 
 pub use rpc::{CODES, Rpc, RpcKind};
+pub use tonic_reflection::pb::v1 as reflection;
 pub use without_details::WithoutDetails;
 
 /// Keys and the events that change them.
@@ -139,6 +140,14 @@ pub const PEER_FILE_DESCRIPTOR_SET: &[u8] =
 /// The descriptors of every service and message of the API, as an encoded
 /// `google.protobuf.FileDescriptorSet`.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The descriptors of all that is served to clients: the API, and both versions of gRPC reflection.
+/// Concatenated, they are one `google.protobuf.FileDescriptorSet`.
+pub const SERVED_DESCRIPTOR_SETS: [&[u8]; 3] = [
+    FILE_DESCRIPTOR_SET,
+    reflection::FILE_DESCRIPTOR_SET,
+    tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
+];
 
 /// The header of reads and watches that want the state of one side of a migration, although the
 /// other side may have later writes. It grants no access.

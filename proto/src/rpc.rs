@@ -133,6 +133,8 @@ mod table {
         RoleRevokePermission = Unary "etcdserverpb.Auth" "RoleRevokePermission";
         HealthCheck = Unary "grpc.health.v1.Health" "Check";
         HealthWatch = ServerStream "grpc.health.v1.Health" "Watch";
+        Reflection = BidiStream "grpc.reflection.v1.ServerReflection" "ServerReflectionInfo";
+        ReflectionAlpha = BidiStream "grpc.reflection.v1alpha.ServerReflection" "ServerReflectionInfo";
         RotateTokenKey = Unary "holdfast.admin.v1.Admin" "RotateTokenKey";
         ListTokenKeys = Unary "holdfast.admin.v1.Admin" "ListTokenKeys";
         UpgradeProfile = Unary "holdfast.admin.v1.Admin" "UpgradeProfile";

@@ -92,7 +92,8 @@ struct Method {
 
 /// The paths of all methods of the wire protocol.
 pub fn all_methods() -> Vec<String> {
-    let files = Files::decode(holdfast_proto::FILE_DESCRIPTOR_SET).expect("descriptors");
+    let served = holdfast_proto::SERVED_DESCRIPTOR_SETS.concat();
+    let files = Files::decode(&served[..]).expect("descriptors");
     let mut paths = Vec::new();
     for file in files.file {
         for service in file.service {

@@ -11,6 +11,7 @@ use super::import::ImportService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::maintenance::MaintenanceService;
+use super::reflection;
 use super::tenants::TenantsService;
 use super::watch::WatchService;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
@@ -62,7 +63,10 @@ fn with_request<T: 'static>(answers: AnswerStream<T>, request: CountedRequest) -
 pub(crate) fn message_bytes_max(connection: &Connection, rpc: Rpc) -> usize {
     let most = connection.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
     match (rpc, connection.tenant.limit(TenantLimit::KeyBytes)) {
+        // It has all users and roles, but only the changes enter the log.
+        (Rpc::AccessApply, _) => 3 * most,
         (Rpc::LeaseKeepAlive, _) => SMALL_MESSAGE_BYTES,
+        (Rpc::Reflection | Rpc::ReflectionAlpha, _) => reflection::REQUEST_BYTES_MAX,
         (Rpc::Watch, Some(key)) => {
             most.min(2 * key.min(most as u64) as usize + SMALL_MESSAGE_BYTES)
         }
@@ -258,6 +262,13 @@ pub(crate) fn serve(
                 Err(status) => Err(status),
             };
             AnswerBody::stream(memory, answers.map(message_stream)).map(AnswerBody::urgent)
+        }),
+        Rpc::Reflection | Rpc::ReflectionAlpha => Box::pin(async move {
+            let answers = match read_stream(request, &inbound, max_bytes) {
+                Ok(request) => reflection::open(&connection, rpc, request).await,
+                Err(status) => Err(status),
+            };
+            AnswerBody::stream(memory, answers.map(message_stream))
         }),
         Rpc::Watch => Box::pin(async move {
             let answers = answer!(

@@ -12,6 +12,7 @@ mod import;
 pub(crate) mod kv;
 mod lease;
 mod maintenance;
+mod reflection;
 mod requirements;
 mod tenants;
 mod watch;

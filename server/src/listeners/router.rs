@@ -346,7 +346,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn described() -> BTreeSet<String> {
-        let set = prost_types::FileDescriptorSet::decode(holdfast_proto::FILE_DESCRIPTOR_SET)
+        let served = holdfast_proto::SERVED_DESCRIPTOR_SETS.concat();
+        let set = prost_types::FileDescriptorSet::decode(&served[..])
             .expect("our own descriptors decode");
         let mut paths = BTreeSet::new();
         for file in &set.file {

@@ -354,7 +354,7 @@ async fn unknown_calls_are_unimplemented() {
         "/etcdserverpb.KV/Nothing",
         "/etcdserverpb.Nobody/Nothing",
         "/etcdserverpb.Maintenance/DowngradeInfo",
-        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        "/grpc.channelz.v1.Channelz/GetServers",
     ] {
         let status = call(&raw, path).await.unwrap_err();
         assert_eq!(status.code(), Code::Unimplemented, "{path}");

@@ -18,6 +18,7 @@ pub(crate) mod limits;
 mod login_floods;
 mod long_responses;
 mod metrics;
+mod reflection;
 mod resources;
 mod scale;
 mod slow_snapshots;

@@ -26,7 +26,8 @@ pub(super) struct Api {
 
 impl Api {
     pub(super) fn read() -> Api {
-        let set = FileDescriptorSet::decode(holdfast_proto::FILE_DESCRIPTOR_SET).unwrap();
+        let served = holdfast_proto::SERVED_DESCRIPTOR_SETS.concat();
+        let set = FileDescriptorSet::decode(&served[..]).unwrap();
         let (mut rpcs, mut messages, mut scopes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for file in &set.file {
             for service in &file.service {
