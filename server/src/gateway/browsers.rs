@@ -1,4 +1,5 @@
-//! Keeps web pages from using the data APIs in profile `strict`.
+//! Keeps web pages from using the data APIs in profile `strict`, and Holdfast's own services in
+//! both profiles.
 //!
 //! A page may send a request to any address without asking, and the browser adds its user's client
 //! certificate and cookies (CVE-2018-1098). By DNS rebinding it can also read the response
@@ -53,11 +54,27 @@ pub(crate) fn refuse(
                     host (DNS rebinding): use TLS, or name the host in --host-whitelist";
         return Some(plain_text(StatusCode::MISDIRECTED_REQUEST, text));
     }
+    refuse_origin(&node.settings().cors, &parts.headers)
+}
+
+/// Refuses a request from a page whose origin `--cors` does not name. `*` names none, because it is
+/// the default of profile `etcd`.
+pub(super) fn refuse_unnamed_origin(
+    connection: &Connection,
+    headers: &HeaderMap,
+) -> Option<Response<Bytes>> {
+    match &connection.node().settings().cors {
+        Allowed::Any => refuse_origin(&Allowed::Only(Vec::new()), headers),
+        named => refuse_origin(named, headers),
+    }
+}
+
+fn refuse_origin(cors: &Allowed, headers: &HeaderMap) -> Option<Response<Bytes>> {
     let is_permitted = || {
-        let mut origins = parts.headers.get_all(ORIGIN).iter();
-        allowed_origin(&node.settings().cors, origins.next()).is_some() && origins.next().is_none()
+        let mut origins = headers.get_all(ORIGIN).iter();
+        allowed_origin(cors, origins.next()).is_some() && origins.next().is_none()
     };
-    if is_from_page(&parts.headers) && !is_permitted() {
+    if is_from_page(headers) && !is_permitted() {
         let text = "requests from this web page are not permitted: name its origin in --cors";
         return Some(plain_text(StatusCode::FORBIDDEN, text));
     }

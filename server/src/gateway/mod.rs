@@ -22,7 +22,7 @@ use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::CountedRequest;
 use holdfast_connections::request_body::{CountedBody, Input, RequestBody};
 use holdfast_json_api::{Route, error_body, error_line, http_status};
-use holdfast_proto::Rpc;
+use holdfast_proto::{DENIED_HEADER, FIELD_HEADER, Rpc};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};
@@ -55,7 +55,9 @@ static METADATA: [(HeaderName, HeaderName); 4] = [
 ];
 
 /// The metadata of an error that clients see, and its names in HTTP.
-const DETAILS: [(&str, &str); 2] = [
+const DETAILS: [(&str, &str); 4] = [
+    (DENIED_HEADER, "grpc-metadata-holdfast-denied"),
+    (FIELD_HEADER, "grpc-metadata-holdfast-field"),
     ("holdfast-limit", "grpc-metadata-holdfast-limit"),
     ("retry-after-ms", "grpc-metadata-retry-after-ms"),
 ];
@@ -109,6 +111,11 @@ pub(crate) async fn respond(
         Ok(found) => found,
         Err(response) => return page(*response),
     };
+    if route.request.is_own()
+        && let Some(refusal) = refuse_for_own_service(connection, parts)
+    {
+        return page(refusal);
+    }
     let mut metadata = HeaderMap::new();
     for (name, in_grpc) in &METADATA {
         if let Some(value) = parts.headers.get(name) {
@@ -159,6 +166,17 @@ fn find(parts: &Parts, is_upgrade: bool) -> Result<(Rpc, &'static Route), Box<Re
             Err(failure(&status, error_body(&status)).into())
         }
     }
+}
+
+/// Refuses what etcd's paths accept only for compatibility.
+fn refuse_for_own_service(connection: &Connection, parts: &Parts) -> Option<Response<Bytes>> {
+    // If `?dry_run=true` were ignored, the request would cause a change.
+    if parts.uri.query().is_some() {
+        let status =
+            Status::invalid_argument("this path takes no query: put all fields in the body");
+        return Some(failure(&status, error_body(&status)));
+    }
+    browsers::refuse_unnamed_origin(connection, &parts.headers)
 }
 
 /// Refuses a request that must not act as the user whom its client certificate names.

@@ -98,9 +98,17 @@ impl Reader {
         Ok(Some(message.into()))
     }
 
-    /// The first request. What follows is ignored, and no text at all is the empty message.
+    fn has_more_text(&mut self) -> bool {
+        !matches!(self.splitter.next_object(), Ok(None)) || self.buffered() > 0
+    }
+
+    /// The first request. etcd ignores what follows, and no text at all is the empty message.
     fn only_request(&mut self) -> Result<Bytes, Status> {
         match self.next_request()? {
+            // After a misplaced brace, the ignored text could have `dry_run`.
+            Some(_) if self.route.request.is_own() && self.has_more_text() => Err(
+                Status::invalid_argument("proto: syntax error: text follows the request"),
+            ),
             Some(message) => Ok(message),
             None => self
                 .splitter

@@ -15,6 +15,7 @@ mod encoding;
 mod floods;
 mod locks;
 mod origins;
+mod own_services;
 mod paths;
 mod random_requests;
 mod records;

@@ -90,6 +90,23 @@ async fn profile_etcd_answers_only_the_hosts_of_its_whitelist() {
     assert_eq!(server.raw().await.revision().await, 1);
 }
 
+#[tokio::test]
+async fn own_services_serve_only_pages_whose_origin_is_named() {
+    holdfast_only!();
+    for (cors, status) in [("*", 403), (GOOD, 200)] {
+        let (_server, client) = start_with(ServerOptions::etcd(), &[&format!("--cors={cors}")]);
+        client.ok("tenant/list", "{}").await;
+        let page = client.header("Origin", GOOD);
+        assert_eq!(page.post("tenant/list", "{}").await.status, status);
+        for page in client.header("Origin", FOREIGN[0]).streaming() {
+            for row in rows().iter().filter(|row| row.is_own()) {
+                let answer = page.head(row.path, row.body).await;
+                assert_eq!(answer.status, 403, "{:?} {}", page.transport, row.path);
+            }
+        }
+    }
+}
+
 /// Checks that no path, on no transport, does anything for this client.
 async fn all_get(status: u16, client: &Client) {
     for client in client.streaming() {

@@ -4,7 +4,7 @@ use super::{
     client::{Client, json_of},
     start,
 };
-use holdfast_tests::{all_methods, free_port, holdfast_only};
+use holdfast_tests::{all_methods, free_port, holdfast_only, is_reference};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -53,6 +53,31 @@ election/leader Election/Leader Keys {"name":"ZQ=="}
 election/observe Election/Observe Keys {"name":"ZQ=="}
 election/proclaim Election/Proclaim Keys {"leader":{"name":"ZQ==","key":"ZS8x","rev":1,"lease":1}}
 election/resign Election/Resign Keys {"leader":{"name":"ZQ==","key":"ZS8x","rev":1,"lease":1}}
+access/export Access/AccessExport Root {}
+access/apply Access/AccessApply Root {"spec":{"roles":[{"name":"y","limits":{"weight":2}}]}}
+access/whoami Access/WhoAmI User {}
+access/can-i Access/CanI User {"permission":{"key":"YQ=="}}
+access/who-can Access/WhoCan Root {"permission":{"key":"YQ=="}}
+admin/token-key/rotate Admin/RotateTokenKey Root {}
+admin/token-key/list Admin/ListTokenKeys Root {}
+admin/upgrade-profile Admin/UpgradeProfile Root {"check_only":true}
+admin/user-limits/get Admin/GetUserLimits Root {"name":"root"}
+admin/user-limits/set Admin/SetUserLimits Root {"name":"y","limits":{"weight":3}}
+admin/role-limits/get Admin/GetRoleLimits Root {"name":"y"}
+admin/role-limits/set Admin/SetRoleLimits Root {"name":"y","limits":{"weight":3}}
+admin/top Admin/Top Root {"order":"TOP_ORDER_MEMORY","limit":5}
+admin/health Admin/Health User {}
+tenant/create Tenants/TenantCreate Root {"name":"default"}
+tenant/list Tenants/TenantList Root {}
+tenant/update Tenants/TenantUpdate Root {"name":"x","limits":{"keys":1}}
+tenant/rename Tenants/TenantRename Root {"name":"x","new_name":"y"}
+tenant/set-mode Tenants/TenantSetMode Root {"name":"x","mode":"TENANT_MODE_ACTIVE"}
+tenant/delete Tenants/TenantDelete Root {"name":"x","grace_seconds":0}
+tenant/undelete Tenants/TenantUndelete Root {"name":"x"}
+tenant/register-client-cas Tenants/TenantRegisterClientCas Root {"name":"x"}
+tenant/get-own Tenants/TenantGetOwn Root {}
+tenant/set-client-cas Tenants/TenantSetClientCas Root {"client_ca_pem":"x"}
+tenant/audit Tenants/TenantAudit Root {}
 cluster/member/list Cluster/MemberList User {"linearizable":true}
 cluster/member/add Cluster/MemberAdd Root {"peerURLs":["http://127.0.0.1:1"],"isLearner":true}
 cluster/member/remove Cluster/MemberRemove Root {"ID":404}
@@ -97,10 +122,17 @@ pub(crate) fn rows() -> Vec<Row> {
             body: cells[3],
         }
     };
-    ROWS.trim().lines().map(parse).collect()
+    let all = ROWS.trim().lines().map(parse);
+    all.filter(|row| !(is_reference() && row.is_own()))
+        .collect()
 }
 
 impl Row {
+    /// Whether the method belongs to a service that etcd does not have.
+    pub(crate) fn is_own(&self) -> bool {
+        self.grpc_path().starts_with("/holdfast.")
+    }
+
     /// Whether the method belongs to the Lock or the Election service.
     pub(crate) fn is_recipe(&self) -> bool {
         self.rpc.starts_with("Lock/") || self.rpc.starts_with("Election/")
@@ -111,6 +143,7 @@ impl Row {
         let package = match self.rpc.split_once('/').unwrap().0 {
             "Lock" => "v3lockpb",
             "Election" => "v3electionpb",
+            "Access" | "Admin" | "Tenants" => "holdfast.admin.v1",
             _ => "etcdserverpb",
         };
         format!("/{package}.{}", self.rpc)
@@ -118,9 +151,13 @@ impl Row {
 }
 
 #[test]
-fn every_method_of_etcd_has_a_path_except_range_stream() {
+fn every_method_has_a_path_except_range_stream_and_imports() {
+    let omitted = match is_reference() {
+        true => "/holdfast.",
+        false => "/holdfast.admin.v1.Import/",
+    };
     let mut methods: BTreeSet<_> = all_methods().into_iter().collect();
-    methods.retain(|method| !method.starts_with("/holdfast.") && !method.starts_with("/grpc."));
+    methods.retain(|method| !method.starts_with(omitted) && !method.starts_with("/grpc."));
     methods.remove("/etcdserverpb.KV/RangeStream");
     assert_eq!(methods, rows().iter().map(Row::grpc_path).collect());
 }
@@ -148,7 +185,9 @@ fn check_schema(document: &Value, schema: &Value, value: &Value, place: &str) {
         Value::Object(members) => {
             for (name, member) in members {
                 let place = format!("{place}.{name}");
-                check_schema(document, &schema["properties"][name], member, &place);
+                let of_map = schema.get("additionalProperties");
+                let schema = of_map.unwrap_or(&schema["properties"][name]);
+                check_schema(document, schema, member, &place);
             }
             "object"
         }
@@ -191,7 +230,11 @@ async fn openapi_json_describes_exactly_the_served_paths_and_their_answers() {
             row.path
         );
         let mut stream = client.open(row.path, row.body).await;
-        let answer = stream.next().await.unwrap();
+        let Some(answer) = stream.next().await else {
+            // The first records may not be written yet.
+            assert_eq!(row.path, "tenant/audit");
+            continue;
+        };
         if stream.head().await.status == 200 {
             let schema = schema(&operation["responses"]["200"]);
             check_schema(&document, &schema, &answer, row.path);

@@ -29,7 +29,7 @@ pub(super) struct Tenant {
     ca: TestCa,
     service: TenantsClient<Carrier>,
     pub(super) raw: Raw,
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Tenant {
@@ -108,7 +108,13 @@ async fn each_tenant_sees_its_own_keys_leases_and_events() {
     }
 
     let is_of_platform = |rpc: &str| {
-        rpc.starts_with("Cluster/") && rpc != "Cluster/MemberList" || rpc.ends_with("MoveLeader")
+        let of_tenant = ["TenantGetOwn", "TenantSetClientCas", "TenantAudit"];
+        rpc.strip_prefix("Tenants/")
+            .is_some_and(|method| !of_tenant.contains(&method))
+            || rpc.contains("TokenKey")
+            || rpc.ends_with("UpgradeProfile")
+            || rpc.starts_with("Cluster/") && rpc != "Cluster/MemberList"
+            || rpc.ends_with("MoveLeader")
     };
     for row in rows().iter().filter(|row| is_of_platform(row.rpc)) {
         for client in a.client.transports() {

@@ -70,6 +70,7 @@ pub fn decode(message: &'static MessageType, text: &[u8]) -> Result<Vec<u8>, Inv
         text,
         wire: Vec::with_capacity(text.len()),
         invalid: None,
+        is_strict: message.is_own(),
     };
     let fields = Fields {
         decoder: &mut decoder,
@@ -86,6 +87,9 @@ struct Decoder<'a> {
     wire: Vec<u8>,
     /// The error, if it is about the meaning of valid JSON.
     invalid: Option<InvalidJson>,
+    /// Whether unknown names are errors. etcd ignores them, but a misspelt `dry_run` must not cause
+    /// a change.
+    is_strict: bool,
 }
 
 impl Decoder<'_> {
@@ -138,9 +142,9 @@ impl Decoder<'_> {
             Kind::Enum(index) => match unquoted(token) {
                 Some(name) => {
                     let mut values = Schema::get().enums[index].values.iter();
-                    // An unknown name is ignored like an unknown field.
+                    // An unknown name is treated like an unknown field.
                     let Some((_, value)) = values.find(|(known, _)| *known == name) else {
-                        return Some(());
+                        return (!self.is_strict).then_some(());
                     };
                     *value as u64
                 }
@@ -228,6 +232,9 @@ impl<'a> Visitor<'a> for Fields<'_, 'a> {
             let (key, name) = (key.get(), unquoted(key.get()).unwrap_or_default());
             let is_named = |field: &Field| field.name == name || field.json_name == name;
             let Some(index) = message.fields.iter().position(is_named) else {
+                if decoder.is_strict {
+                    return Err(decoder.refuse(key, format_args!("unknown field {}", shown(key))));
+                }
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
@@ -274,6 +281,9 @@ impl<'a> Visitor<'a> for Nullable<'_, 'a> {
     }
 
     fn visit_some<D: Deserializer<'a>>(self, json: D) -> Result<bool, D::Error> {
+        if let Some(entry) = self.0.field.map_entry() {
+            return json.deserialize_map(Entries(self.0, entry)).map(|()| true);
+        }
         match self.0.field.is_repeated {
             true => json.deserialize_seq(self),
             false => self.0.deserialize(json).map(|()| true),
@@ -284,6 +294,29 @@ impl<'a> Visitor<'a> for Nullable<'_, 'a> {
         let Value { decoder, field } = self.0;
         while items.next_element_seed(Value { decoder, field })?.is_some() {}
         Ok(true)
+    }
+}
+
+/// Visits the entries of a map, which have these two fields. The last value of a key counts, as in
+/// protobuf: finding duplicates would take memory.
+struct Entries<'d, 'a>(Value<'d, 'a>, &'static [Field; 2]);
+
+impl<'a> Visitor<'a> for Entries<'_, 'a> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
+        let Entries(Value { decoder, field }, [key_field, value_field]) = self;
+        while let Some((key, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            let start = decoder.begin(field);
+            decoder.scalar::<A::Error>(key_field, key.get())?;
+            decoder.scalar::<A::Error>(value_field, value.get())?;
+            decoder.end(start);
+        }
+        Ok(())
     }
 }
 

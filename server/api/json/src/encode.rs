@@ -10,6 +10,8 @@ const PREFIX_BYTES: u8 = 5;
 /// Protobuf's wire types.
 const VARINT: u64 = 0;
 const LENGTH_DELIMITED: u64 = 2;
+/// The field number of the key in an entry of a map.
+const MAP_KEY: u32 = 1;
 
 /// A response does not fit its type. The server has encoded it, so this is a bug.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -136,18 +138,27 @@ impl Encoder {
             return Err(InvalidResponse);
         }
         self.state = State::Number(field);
-        match level.last.replace(field) {
+        let last = level.last.replace(field);
+        if level.message.is_map_entry {
+            text.push_str(match (last, field.number) {
+                (_, MAP_KEY) => "",
+                (Some(_), _) => ":",
+                // Protobuf omits an empty key.
+                (None, _) => r#""":"#,
+            });
+            return Ok(());
+        }
+        match last {
             Some(last) if last.is_repeated && last.number == field.number => {
                 text.push(',');
                 return Ok(());
             }
-            Some(last) if last.is_repeated => text.push_str("],"),
-            Some(_) => text.push(','),
+            Some(last) => text.extend([brackets(last).1, ","]),
             None => {}
         }
         text.push('"');
         text.push_str(&field.name);
-        text.push_str(if field.is_repeated { "\":[" } else { "\":" });
+        text.extend(["\":", brackets(field).0]);
         Ok(())
     }
 
@@ -221,7 +232,9 @@ impl Encoder {
     }
 
     fn open(&mut self, message: &'static MessageType, end: u64, text: &mut String) {
-        text.push('{');
+        if !message.is_map_entry {
+            text.push('{');
+        }
         self.state = State::Key;
         self.levels.push(Level {
             message,
@@ -236,10 +249,25 @@ impl Encoder {
             if level.end < self.position {
                 return Err(InvalidResponse);
             }
-            let is_in_array = level.last.is_some_and(|field| field.is_repeated);
-            text.push_str(if is_in_array { "]}" } else { "}" });
+            match (level.message.is_map_entry, level.last) {
+                (false, None) => text.push('}'),
+                (false, Some(last)) => text.extend([brackets(last).1, "}"]),
+                // Protobuf omits an empty key and the value zero.
+                (true, None) => text.push_str(r#""":"0""#),
+                (true, Some(last)) if last.number == MAP_KEY => text.push_str(r#":"0""#),
+                (true, Some(_)) => {}
+            }
         }
         Ok(self.levels.is_empty())
+    }
+}
+
+/// The texts before and after the values of a field.
+fn brackets(field: &Field) -> (&'static str, &'static str) {
+    match field.is_repeated {
+        false => ("", ""),
+        true if field.map_entry().is_some() => ("{", "}"),
+        true => ("[", "]"),
     }
 }
 

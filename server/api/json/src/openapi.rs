@@ -5,7 +5,8 @@ use crate::schema::{Field, Kind, MessageType, Schema};
 use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
-const DESCRIPTION: &str = "etcd's JSON gateway. Every path is also served below /v3beta/. Bytes are \
+const DESCRIPTION: &str = "etcd's JSON gateway, and Holdfast's own services. \
+    Every path is also served below /v3beta/. Bytes are \
     base64, 64-bit integers are strings, and fields with a zero value are omitted. A stream has \
     one JSON object per line. Each path also accepts a WebSocket upgrade.";
 
@@ -19,7 +20,7 @@ fn document() -> Value {
     let schema = Schema::get();
     let paths = ROUTES.iter();
     let paths = paths.map(|(path, route)| (format!("/v3/{path}"), operation(path, route)));
-    let messages = schema.messages.iter();
+    let messages = schema.messages.iter().filter(|of| !of.is_map_entry);
     let mut schemas: Map<_, _> = messages.map(|of| (of.name.clone(), object(of))).collect();
     for of in &schema.enums {
         let names: Vec<_> = of.values.iter().map(|(name, _)| name).collect();
@@ -76,6 +77,9 @@ fn object(message: &MessageType) -> Value {
 }
 
 fn property(field: &Field) -> Value {
+    if let Some([_, value]) = field.map_entry() {
+        return json!({"type": "object", "additionalProperties": property(value)});
+    }
     let item = match field.kind {
         Kind::Bool => json!({"type": "boolean"}),
         Kind::Int64 => json!({"type": "string", "format": "int64"}),

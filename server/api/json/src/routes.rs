@@ -1,4 +1,4 @@
-//! The paths of the gateway. Holdfast's own services have none.
+//! The paths of the gateway.
 
 use crate::schema::{MessageType, Schema};
 use std::collections::BTreeMap;
@@ -81,6 +81,64 @@ const PATHS: &[(&str, &str)] = &[
     ("election/leader", "/v3electionpb.Election/Leader"),
     ("election/observe", "/v3electionpb.Election/Observe"),
     ("election/resign", "/v3electionpb.Election/Resign"),
+    ("access/export", "/holdfast.admin.v1.Access/AccessExport"),
+    ("access/apply", "/holdfast.admin.v1.Access/AccessApply"),
+    ("access/whoami", "/holdfast.admin.v1.Access/WhoAmI"),
+    ("access/can-i", "/holdfast.admin.v1.Access/CanI"),
+    ("access/who-can", "/holdfast.admin.v1.Access/WhoCan"),
+    (
+        "admin/token-key/rotate",
+        "/holdfast.admin.v1.Admin/RotateTokenKey",
+    ),
+    (
+        "admin/token-key/list",
+        "/holdfast.admin.v1.Admin/ListTokenKeys",
+    ),
+    (
+        "admin/upgrade-profile",
+        "/holdfast.admin.v1.Admin/UpgradeProfile",
+    ),
+    (
+        "admin/user-limits/get",
+        "/holdfast.admin.v1.Admin/GetUserLimits",
+    ),
+    (
+        "admin/user-limits/set",
+        "/holdfast.admin.v1.Admin/SetUserLimits",
+    ),
+    (
+        "admin/role-limits/get",
+        "/holdfast.admin.v1.Admin/GetRoleLimits",
+    ),
+    (
+        "admin/role-limits/set",
+        "/holdfast.admin.v1.Admin/SetRoleLimits",
+    ),
+    ("admin/top", "/holdfast.admin.v1.Admin/Top"),
+    ("admin/health", "/holdfast.admin.v1.Admin/Health"),
+    ("tenant/create", "/holdfast.admin.v1.Tenants/TenantCreate"),
+    ("tenant/list", "/holdfast.admin.v1.Tenants/TenantList"),
+    ("tenant/update", "/holdfast.admin.v1.Tenants/TenantUpdate"),
+    ("tenant/rename", "/holdfast.admin.v1.Tenants/TenantRename"),
+    (
+        "tenant/set-mode",
+        "/holdfast.admin.v1.Tenants/TenantSetMode",
+    ),
+    ("tenant/delete", "/holdfast.admin.v1.Tenants/TenantDelete"),
+    (
+        "tenant/undelete",
+        "/holdfast.admin.v1.Tenants/TenantUndelete",
+    ),
+    (
+        "tenant/register-client-cas",
+        "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
+    ),
+    ("tenant/get-own", "/holdfast.admin.v1.Tenants/TenantGetOwn"),
+    (
+        "tenant/set-client-cas",
+        "/holdfast.admin.v1.Tenants/TenantSetClientCas",
+    ),
+    ("tenant/audit", "/holdfast.admin.v1.Tenants/TenantAudit"),
 ];
 
 /// What is served at a path.
@@ -130,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rpc_of_etcd_but_one_has_a_path() {
+    fn every_rpc_of_the_schema_but_one_has_a_path() {
         assert_eq!(ROUTES.len(), PATHS.len());
         let has_path = |rpc: &&str| PATHS.iter().any(|(_, known)| known == rpc);
         let without: Vec<_> = Schema::get().rpcs().filter(|rpc| !has_path(rpc)).collect();

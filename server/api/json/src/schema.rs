@@ -1,4 +1,4 @@
-//! The messages of etcd's API, read from its descriptors.
+//! The messages of the API, read from its descriptors.
 
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -9,14 +9,8 @@ use prost_types::{
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// The packages of etcd's API.
-const PACKAGES: [&str; 5] = [
-    "mvccpb",
-    "authpb",
-    "etcdserverpb",
-    "v3lockpb",
-    "v3electionpb",
-];
+/// Their services have no paths: `/health` replaces one, and only `holdfastctl` drives an import.
+const OMITTED_FILES: [&str; 2] = ["health.proto", "import.proto"];
 /// The decoder notes the fields that it has seen in the bits of one number.
 const FIELDS_MAX: usize = u64::BITS as usize;
 
@@ -45,6 +39,17 @@ pub(crate) struct Field {
     pub(crate) oneof: Option<usize>,
 }
 
+impl Field {
+    /// The key and the value of an entry, if this is a map.
+    pub(crate) fn map_entry(&self) -> Option<&'static [Field; 2]> {
+        let Kind::Message(index) = self.kind else {
+            return None;
+        };
+        let entry = Schema::get().message(index);
+        entry.fields.first_chunk().filter(|_| entry.is_map_entry)
+    }
+}
+
 /// The type of a protobuf message.
 #[derive(Debug)]
 pub struct MessageType {
@@ -52,6 +57,15 @@ pub struct MessageType {
     pub(crate) name: String,
     pub(crate) fields: Vec<Field>,
     pub(crate) oneofs: Vec<String>,
+    /// In protobuf, a map is a repeated field of such messages.
+    pub(crate) is_map_entry: bool,
+}
+
+impl MessageType {
+    /// Whether it belongs to Holdfast's own services, which need not be as lenient as etcd.
+    pub fn is_own(&self) -> bool {
+        self.name.starts_with("holdfast.")
+    }
 }
 
 pub(crate) struct EnumType {
@@ -82,7 +96,7 @@ impl Schema {
         )]
         static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
             Schema::read(holdfast_proto::FILE_DESCRIPTOR_SET)
-                .expect("etcd's API has only field types that the gateway knows")
+                .expect("the API has only field types that the gateway knows")
         });
         &SCHEMA
     }
@@ -102,7 +116,7 @@ impl Schema {
 
     fn read(descriptors: &[u8]) -> Option<Schema> {
         let mut files = FileDescriptorSet::decode(descriptors).ok()?.file;
-        files.retain(|file| PACKAGES.contains(&file.package()));
+        files.retain(|file| !OMITTED_FILES.contains(&file.name()));
         let mut types = Types::default();
         for file in &files {
             types.add(file.package(), &file.message_type, &file.enum_type);
@@ -175,10 +189,18 @@ impl<'a> Types<'a> {
             return None;
         }
         let fields = message.field.iter().map(|field| self.field(field));
+        let fields: Vec<Field> = fields.collect::<Option<_>>()?;
+        let is_map_entry = message.options.as_ref().is_some_and(|it| it.map_entry());
+        // The encoder knows the zero values of only this type of map.
+        let kinds = fields.iter().map(|field| field.kind);
+        if is_map_entry && kinds.ne([Kind::String, Kind::Int64]) {
+            return None;
+        }
         let oneofs = message.oneof_decl.iter();
         Some(MessageType {
             name: name.to_owned(),
-            fields: fields.collect::<Option<_>>()?,
+            fields,
+            is_map_entry,
             oneofs: oneofs.map(|oneof| oneof.name().to_owned()).collect(),
         })
     }

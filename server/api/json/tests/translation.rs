@@ -6,7 +6,7 @@
 )]
 
 use holdfast_json_api::{Encoder, MessageType, Splitter, decode, route};
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{admin, etcdserverpb as pb};
 use prost::Message;
 
 fn request(path: &str) -> &'static MessageType {
@@ -40,6 +40,14 @@ fn responses_come_back_as_they_went_in_pieces_of_any_length() {
     for (path, text) in [
         ("kv/range", &*range),
         ("kv/put", "{}"),
+        (
+            "tenant/list",
+            r#"{"tenants":[{"id":7,"limits":{"a€":"1","b":"-2"},"alarms":["x"]},{"limits":{"c":"3"}}]}"#,
+        ),
+        (
+            "admin/user-limits/get",
+            r#"{"limits":[{"own":"0","used":"1"}]}"#,
+        ),
         ("auth/user/list", r#"{"users":["","a\"\\\u000a€😀"]}"#),
         ("maintenance/hash", r#"{"hash":4294967295}"#),
         (
@@ -119,5 +127,38 @@ fn objects_are_found_in_pieces_of_any_length() {
         }
         assert_eq!(found, objects);
         splitter.finish().unwrap();
+    }
+}
+
+#[test]
+fn an_entry_of_a_map_keeps_an_empty_key_and_the_value_zero() {
+    let message = request("tenant/update");
+    for (key, value) in [("a", 1), ("a", 0), ("", 1), ("", 0)] {
+        let update = admin::TenantUpdateRequest {
+            limits: [(key.to_owned(), value)].into(),
+            ..Default::default()
+        };
+        let text = format!(r#"{{"limits":{{"{key}":"{value}"}}}}"#);
+        assert_eq!(encoded(message, &update.encode_to_vec(), 1), [&*text; 2]);
+        let wire = decode(message, text.as_bytes()).unwrap();
+        assert_eq!(admin::TenantUpdateRequest::decode(&*wire).unwrap(), update);
+    }
+}
+
+#[test]
+fn own_services_refuse_unknown_names_at_any_depth() {
+    assert_eq!(
+        refusal("access/apply", r#"{"dryrun":true}"#),
+        r#"proto: (line 1:2): unknown field "dryrun""#
+    );
+    let long = format!(r#"{{"{}":1}}"#, "é".repeat(100_000));
+    for (path, text) in [
+        ("access/whoami", &*long),
+        ("access/can-i", r#"{"permission":{"rangeend":"AA=="}}"#),
+        ("access/can-i", r#"{"permission":{"permType":"write"}}"#),
+        ("tenant/update", r#"{"limits":[{"key":"a","value":1}]}"#),
+        ("tenant/update", r#"{"limits":{"a":null}}"#),
+    ] {
+        assert!(refusal(path, text).len() < 200);
     }
 }

@@ -2,20 +2,25 @@
 //!
 //! Input: the chunk sizes in which the stream arrives (u8 length), and the stream. The objects must
 //! not depend on the chunk sizes. What is accepted is JSON for another parser, too, and protobuf of
-//! bounded length. A transaction means the same after it is translated back.
+//! bounded length. Transactions and access specs mean the same after they are translated back.
 
 use crate::input::Input;
 use holdfast_json_api::{Encoder, MessageType, Splitter, decode, route};
+use holdfast_proto::admin::AccessApplyRequest;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;
+use std::fmt::Debug;
 
 /// Their requests have every type of field.
-const PATHS: [&str; 5] = [
+const PATHS: [&str; 8] = [
     "kv/txn",
     "kv/range",
     "watch",
     "auth/role/grant",
     "cluster/member/update",
+    "access/apply",
+    "admin/top",
+    "tenant/delete",
 ];
 
 pub(crate) fn run(data: &[u8]) -> bool {
@@ -35,8 +40,10 @@ pub(crate) fn run(data: &[u8]) -> bool {
                 is_accepted = true;
                 assert!(wire.len() <= 4 * object.len());
                 serde_json::from_slice::<&serde_json::value::RawValue>(object).expect("JSON");
-                if path == "kv/txn" {
-                    translate_back(message, &wire, sizes);
+                match path {
+                    "kv/txn" => translate_back::<TxnRequest>(message, &wire, sizes),
+                    "access/apply" => translate_back::<AccessApplyRequest>(message, &wire, sizes),
+                    _ => {}
                 }
             }
             Err(error) => assert!(error.to_string().len() < 1 << 10),
@@ -73,9 +80,13 @@ fn objects(stream: &[u8], sizes: &[u8]) -> Vec<Vec<u8>> {
     found
 }
 
-fn translate_back(message: &'static MessageType, wire: &[u8], sizes: &[u8]) {
-    let txn = TxnRequest::decode(wire).expect("a transaction");
-    let wire = txn.encode_to_vec();
+fn translate_back<M: Message + Default + PartialEq + Debug>(
+    message: &'static MessageType,
+    wire: &[u8],
+    sizes: &[u8],
+) {
+    let request = M::decode(wire).expect("a request");
+    let wire = request.encode_to_vec();
     let framed = [&[0], &(wire.len() as u32).to_be_bytes()[..], &wire].concat();
     let (mut encoder, mut text, mut is_complete) = (Encoder::new(message), String::new(), false);
     for mut piece in pieces(&framed, sizes) {
@@ -85,5 +96,5 @@ fn translate_back(message: &'static MessageType, wire: &[u8], sizes: &[u8]) {
     }
     assert!(is_complete);
     let again = decode(message, text.as_bytes()).expect("our own JSON");
-    assert_eq!(TxnRequest::decode(&*again).expect("a transaction"), txn);
+    assert_eq!(M::decode(&*again).expect("a request"), request);
 }

@@ -195,6 +195,12 @@ fn field(of: &Field, value: &Encoded, count: usize) -> Encoded {
     Encoded {
         protobuf: one.repeat(count),
         json: match of.label() {
+            // A map. Its generated entries have at most a key.
+            Label::Repeated if of.type_name().ends_with("Entry") => {
+                let key = value.split('"').nth(3).unwrap_or_default();
+                let entries = format!(",\"{key}\":0").repeat(count);
+                format!("\"{name}\":{{{}}}", &entries[1..])
+            }
             Label::Repeated => format!(
                 "\"{name}\":[{}{value}]",
                 format!("{value},").repeat(count - 1)
