@@ -59,6 +59,13 @@ pub(crate) const MINIO: Tool = Tool {
         Some("go install github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c"),
     ),
 };
+const GRPCURL: Tool = Tool {
+    check: "hash grpcurl",
+    source: Source::CondaForge(
+        "grpcurl=1.9.3",
+        Some("go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"),
+    ),
+};
 pub(crate) const KUBERNETES: Tool = Tool {
     check: "hash helm kubectl kubeadm kube-apiserver kube-controller-manager kube-scheduler",
     source: Source::CondaForge(
@@ -109,6 +116,7 @@ pub(crate) const TIER_2: &[Tool] = &[
     CHROMIUM,
     ETCD,
     GO,
+    GRPCURL,
     MINIO,
     PROMETHEUS,
     SCRIPTING,
