@@ -45,8 +45,6 @@ pub(crate) enum UserCommand {
     /// Show or change the limits of a user: weight, units-per-second, quota-bytes (Holdfast only).
     ///
     /// A user without a value of its own has the largest of its roles.
-    ///
-    /// With -w simple: limit, own value, effective value, used.
     Limit(LimitArgs),
     /// List all users.
     List,
@@ -107,8 +105,6 @@ pub(crate) enum RoleCommand {
     /// Show or change the limits of a role: weight, units-per-second, quota-bytes (Holdfast only).
     ///
     /// They apply to each of its users separately.
-    ///
-    /// With -w simple: limit, own value, effective value, used.
     Limit(LimitArgs),
     /// List all roles.
     List,
@@ -137,7 +133,7 @@ pub(crate) struct GrantArgs {
 pub(crate) enum TokenKeyCommand {
     /// List the keys whose tokens are accepted.
     ///
-    /// With -w simple: key ID, member ID, creation time, expiry (- while the key is in use).
+    /// A key that is in use has no time at which it retires.
     List,
     /// Sign new tokens with a new key.
     Rotate {

@@ -75,8 +75,7 @@ pub(crate) enum TenantCommand {
     },
     /// List all tenants, ordered by name.
     ///
-    /// With -w simple: name and state, with a space between them, for `while read -r name state`.
-    /// The state is active, read-only, frozen or deleted.
+    /// The state is active, read-only, frozen or deleted. -w table shows more; scripts use -w json.
     List,
     /// Register the first client CAs of a new tenant, or renew CAs that have all expired.
     ///
@@ -131,8 +130,7 @@ pub(crate) enum TenantCommand {
     Update(TenantUpdateArgs),
     /// Show what one tenant or all tenants use, on the member that answers.
     ///
-    /// With -w simple: name, keys, size, revision, leases, watch streams, users, connections,
-    /// requests, received, sent, units. The last four count from the start of the member on.
+    /// The last four columns count from the start of the member on.
     Usage { name: Option<String> },
 }
 

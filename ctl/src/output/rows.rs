@@ -1,5 +1,4 @@
-//! Endpoints, members, tenants and the like as rows, for the formats `simple` (comma-separated) and
-//! `table`.
+//! Endpoints, members, tenants and the like as rows, for the formats `simple` and `table`.
 
 use holdfast_proto::{
     admin::{Limit, TokenKey},

@@ -12,7 +12,7 @@ use holdfast_proto::{
 
 use super::{
     Answer, EndpointAnswer, EndpointHealth, Printed, Style, access, alarm_name, audit, event_name,
-    printable, rows, tenant, utc,
+    printable, rows, table, tenant, utc,
 };
 use crate::shell;
 
@@ -81,9 +81,7 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
             Some(said) => out.write_all(said.as_bytes()),
             None => tenant::print(tenant, out),
         },
-        Answer::Tenants(tenants) => tenants.iter().try_for_each(|each| {
-            writeln!(out, "{} {}", printable(&each.name), tenant::state(each))
-        }),
+        Answer::Tenants(tenants) => tenant::print_states(tenants, out),
         Answer::Discovery { flags, .. } => writeln!(out, "{}", command_line(flags)),
         Answer::ClientCertificate(certificate) => writeln!(
             out,
@@ -94,13 +92,12 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
             certificate.key_file
         ),
         Answer::MemberChange(change) => writeln!(out, "{}", change.said),
-        Answer::Members(_)
-        | Answer::Status(_)
-        | Answer::HashKv(_)
-        | Answer::Limits(_)
-        | Answer::TokenKeys(_)
-        | Answer::TenantUsage(_)
-        | Answer::Backup(_) => {
+        Answer::Limits(_) | Answer::TokenKeys(_) | Answer::TenantUsage(_) => {
+            let (header, rows) = rows::of(answer).unwrap_or_default();
+            table::print_plain(header, &rows, out)
+        }
+        // etcdctl prints these without a header.
+        Answer::Members(_) | Answer::Status(_) | Answer::HashKv(_) | Answer::Backup(_) => {
             let (_, rows) = rows::of(answer).unwrap_or_default();
             rows.iter()
                 .try_for_each(|row| writeln!(out, "{}", printable(&row.join(", "))))

@@ -28,3 +28,28 @@ pub(super) fn print_within(
         .collect();
     out.write_all(holdfast_terminal::table(&header, &rows, width).as_bytes())
 }
+
+/// Formats aligned columns without a frame. Each row stays on one line, for `grep` and `sort`.
+pub(super) fn print_plain(
+    header: &[&str],
+    rows: &[Vec<String>],
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
+    let mut lines: Vec<Vec<String>> = vec![header.iter().map(|name| name.to_uppercase()).collect()];
+    for row in rows {
+        lines.push(row.iter().map(|cell| super::printable(cell)).collect());
+    }
+    let mut widths = vec![0_usize; header.len()];
+    for line in &lines {
+        for (width, cell) in widths.iter_mut().zip(line) {
+            *width = cell.len().max(*width);
+        }
+    }
+    for line in &lines {
+        let padded =
+            |(cell, width): (&String, &usize)| cell.clone() + &" ".repeat(width - cell.len());
+        let cells: Vec<String> = line.iter().zip(&widths).map(padded).collect();
+        writeln!(out, "{}", cells.join("  ").trim_end())?;
+    }
+    Ok(())
+}

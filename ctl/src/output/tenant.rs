@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_proto::admin::{Tenant, TenantMode};
 
-use super::{go_json::Object, printable, utc};
+use super::{go_json::Object, printable, table, utc};
 use crate::go_syntax::human_size;
 
 pub(super) const COLUMNS: &[&str] = &[
@@ -98,6 +98,13 @@ pub(super) fn usage_row(tenant: &Tenant) -> Vec<String> {
         size(usage.sent_bytes),
         usage.units.to_string(),
     ]
+}
+
+/// Prints a list of tenants in the format `simple`.
+pub(super) fn print_states(tenants: &[Tenant], out: &mut Vec<u8>) -> io::Result<()> {
+    let cells = |tenant: &Tenant| vec![tenant.name.clone(), state(tenant).into_owned()];
+    let rows: Vec<_> = tenants.iter().map(cells).collect();
+    table::print_plain(&["name", "state"], &rows, out)
 }
 
 /// Prints one tenant in the format `simple`: a line for each column of both tables, and its

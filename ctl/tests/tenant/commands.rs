@@ -114,7 +114,12 @@ fn lists_are_read_page_by_page() {
     let server = Server::start(Rule::Executes, None);
     let flags = ["--endpoints", &server.address, "tenant"];
     let output = run(&[&flags[..], &["list"]].concat());
-    check(&output, 0, "a active\nb active\nc active\n", "");
+    check(
+        &output,
+        0,
+        "NAME  STATE\na     active\nb     active\nc     active\n",
+        "",
+    );
     let page = |name: &str, after: &str| {
         Seen::List(TenantListRequest {
             name: name.to_owned(),
@@ -125,7 +130,11 @@ fn lists_are_read_page_by_page() {
     assert_eq!(server.requests(), [page("", ""), page("", "b")]);
 
     let output = run(&[&flags[..], &["usage", "b"]].concat());
-    check(&output, 0, "b, 0, 0 B, 0, 0, 0, 0, 0, 0, 0 B, 0 B, 0\n", "");
+    let table = "\
+NAME  KEYS  SIZE  REVISION  LEASES  WATCH STREAMS  USERS  CONNECTIONS  REQUESTS  RECEIVED  SENT  UNITS
+b     0     0 B   0         0       0              0      0            0         0 B       0 B   0
+";
+    check(&output, 0, table, "");
     assert_eq!(server.requests().last(), Some(&page("b", "")));
 
     let output = run(&[&flags[..], &["get", "x"]].concat());

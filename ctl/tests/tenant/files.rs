@@ -124,7 +124,8 @@ fn the_files_of_a_new_tenant_can_be_used_at_once() {
         .envs(crate::LONG_TIMEOUTS)
         .output()
         .expect("a shell");
-    let said = format!("https://{address} 3 \na active\nb active\nc active\n");
+    let said =
+        format!("https://{address} 3 \nNAME  STATE\na     active\nb     active\nc     active\n");
     check(&output, 0, &said, "");
 }
 
