@@ -234,9 +234,9 @@ fn bad_command_lines() {
             "Error: --out creates a new client CA, so --client-ca cannot be given, too",
         ),
         (
-            &["tenant", "create", "a", "--limit", "bytes=2G"],
+            &["tenant", "create", "a", "--limit", "bytes=2X"],
             128,
-            "Error: --limit \"bytes=2G\": expected name=value with an integer",
+            "Error: --limit \"bytes=2X\": expected name=value with a size such as 4096, 500M or 2Gi",
         ),
         (
             &["tenant", "create", "a", "--client-ca=/nonexistent"],

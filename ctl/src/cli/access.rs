@@ -84,6 +84,7 @@ pub(crate) struct UserAddArgs {
 #[derive(Args)]
 pub(crate) struct LimitArgs {
     pub(crate) name: String,
+    /// Such as weight=50 or quota-bytes=2Gi.
     #[arg(value_name = "LIMIT=VALUE")]
     pub(crate) limits: Vec<String>,
     /// Name of a limit to remove. Can be repeated.

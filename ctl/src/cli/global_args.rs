@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args};
 
-use crate::go_syntax::parse_duration;
+use crate::go_syntax::{parse_duration, parse_size};
 
 #[derive(Args)]
 pub(crate) struct GlobalArgs {
@@ -46,11 +46,13 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_parser = parse_duration)]
     #[arg(hide_short_help = true, default_value = "6s")]
     pub(crate) keepalive_timeout: Duration,
-    /// Maximum size of a request in bytes; 0 for 2 MiB.
+    /// Maximum size of a request, such as 4Mi; 0 for 2 MiB.
     #[arg(long, global = true, hide_short_help = true, default_value_t)]
+    #[arg(value_parser = parse_size)]
     pub(crate) max_request_bytes: i64,
-    /// Maximum size of a response in bytes; 0 for 2 GiB.
+    /// Maximum size of a response, such as 4Mi; 0 for 2 GiB.
     #[arg(long, global = true, hide_short_help = true, default_value_t)]
+    #[arg(value_parser = parse_size)]
     pub(crate) max_recv_bytes: i64,
     /// Plaintext for endpoints without a scheme, if no TLS file is given; default: true.
     #[arg(long, global = true, hide_short_help = true, default_value_t = true)]

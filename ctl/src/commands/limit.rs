@@ -9,7 +9,7 @@ use crate::{
     Failure,
     cli::LimitArgs,
     connect::Retry,
-    go_syntax::{parse_int, quote},
+    go_syntax::{parse_int, parse_size, quote},
     output::Answer,
 };
 
@@ -56,14 +56,16 @@ pub(super) fn parse<'a>(
 ) -> Result<HashMap<String, i64>, Failure> {
     let mut limits = HashMap::new();
     for limit in given {
-        let parsed = limit.split_once('=').and_then(|(name, value)| {
-            let value = parse_int(value.trim(), 10).ok()?;
-            Some((name.trim(), value))
-        });
+        let (name, value) = limit.split_once('=').unwrap_or((limit, ""));
+        let (name, value) = (name.trim(), value.trim());
+        let (value, expected) = match name.ends_with("bytes") {
+            true => (parse_size(value), "a size such as 4096, 500M or 2Gi"),
+            false => (parse_int(value, 10), "an integer"),
+        };
         let shown = quote(limit.as_bytes());
-        let Some((name, value)) = parsed.filter(|(name, _)| !name.is_empty()) else {
+        let Some(value) = value.ok().filter(|_| !name.is_empty()) else {
             return bad_arguments(format!(
-                "{what} {shown}: expected name=value with an integer"
+                "{what} {shown}: expected name=value with {expected}"
             ));
         };
         if limits.insert(name.to_owned(), value).is_some() {

@@ -384,15 +384,18 @@ mod tests {
             let args = args_of(flags).unwrap();
             limits(&args).map_err(|failure| failure.to_string())
         };
-        let limits = parsed(&["--limit", "bytes=2", "--limit=keys=-1,leases = 3"]).unwrap();
-        let expected = [("bytes", 2), ("keys", -1), ("leases", 3)];
+        let limits = parsed(&["--limit", "bytes=2Ki", "--limit=keys=-1,leases = 3"]).unwrap();
+        let expected = [("bytes", 2048), ("keys", -1), ("leases", 3)];
         assert_eq!(limits, expected.map(|(k, v)| (k.to_owned(), v)).into());
         assert!(parsed(&[]).unwrap().is_empty());
         for (flag, error) in [
-            ("bytes", "\"bytes\": expected name=value with an integer"),
             (
-                "bytes=2G",
-                "\"bytes=2G\": expected name=value with an integer",
+                "bytes",
+                "\"bytes\": expected name=value with a size such as 4096, 500M or 2Gi",
+            ),
+            (
+                "keys=2G",
+                "\"keys=2G\": expected name=value with an integer",
             ),
             ("=2", "\"=2\": expected name=value with an integer"),
             ("a=1,a=2", "\"a=2\": this limit is given twice"),

@@ -17,9 +17,62 @@ pub fn human_size(bytes: u64) -> String {
     }
 }
 
+/// Parses a number of bytes. As in Kubernetes, `2G` is decimal and `2Gi` is binary. A `B` may
+/// follow, so that the output of [`human_size`] is valid. A part of a byte is dropped.
+///
+/// # Errors
+///
+/// The text is no size, or the size does not fit into an `int64`.
+pub fn parse_size(text: &str) -> Result<i64, String> {
+    let bytes = text.parse::<i64>().ok().or_else(|| with_unit(text));
+    bytes.ok_or_else(|| "expected a size such as 4096, 500M or 2Gi".to_owned())
+}
+
+fn with_unit(text: &str) -> Option<i64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let unit = unit.trim_start();
+    let unit = unit.strip_suffix('B').unwrap_or(unit);
+    let (base, prefix) = match unit.strip_suffix('i') {
+        Some(prefix) => (1024_u128, prefix),
+        None => (1000, unit),
+    };
+    let exponent = match prefix {
+        "" if unit.is_empty() => 0,
+        "k" | "K" => 1,
+        "M" => 2,
+        "G" => 3,
+        "T" => 4,
+        "P" => 5,
+        "E" => 6,
+        _ => return None,
+    };
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = [whole, fraction].concat().parse().ok()?;
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    i64::try_from(digits.checked_mul(base.pow(exponent))? / divisor).ok()
+}
+
 #[cfg(test)]
 mod tests {
-    use super::human_size;
+    use super::{human_size, parse_size};
+
+    #[test]
+    fn a_size_may_have_a_decimal_or_a_binary_unit() {
+        for (text, bytes) in [
+            ("-1", -1),
+            ("9223372036854775807", i64::MAX),
+            ("7B", 7),
+            ("500M", 500_000_000),
+            ("2.1 GB", 2_100_000_000),
+            ("2Gi", 2 << 30),
+            ("1.5KiB", 1536),
+        ] {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "Gi", "1.5", "1i", "1m", "-1G", "1.2.3G", "8Ei", "2Gé"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn sizes_are_decimal() {
