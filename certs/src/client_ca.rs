@@ -77,6 +77,18 @@ impl ClientCa {
         };
         self.0.issue(&request)
     }
+
+    /// Issues a client certificate that names no user, for clients with a password or a token.
+    ///
+    /// # Errors
+    ///
+    /// `validity` is zero or longer than 100 years.
+    pub fn issue_without_user(&self, validity: Duration) -> Result<Issued, IssueError> {
+        self.0.issue(&LeafRequest {
+            validity,
+            ..LeafRequest::client("")
+        })
+    }
 }
 
 impl fmt::Debug for ClientCa {

@@ -268,7 +268,7 @@ fn bad_command_lines() {
         (
             &["cert", "create-client", "--tenant=a", "--out=."],
             128,
-            "Error: cert create-client needs --tenant, --user and --out, and no arguments",
+            "Error: cert create-client needs --tenant, --out, either --user or --no-user, and no arguments",
         ),
         (
             &["completion", "tcsh"],

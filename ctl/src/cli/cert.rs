@@ -91,7 +91,7 @@ pub(crate) struct MemberCertArgs {
 #[derive(Args)]
 pub(crate) struct CreateClientArgs {
     pub(crate) users: Vec<String>,
-    /// Create client-anyone.crt, for clients that log in with a password.
+    /// Create client-anyone.crt, for clients that log in with a password or a token.
     #[arg(long)]
     pub(crate) no_user: bool,
     /// Name of the tenant, which must be that in the CA's subject.

@@ -148,7 +148,7 @@ pub struct MemberChange<'a> {
 /// A new client certificate.
 #[derive(Debug, Clone)]
 pub struct ClientCertificate {
-    /// The user that it identifies.
+    /// The user that it identifies; empty for none.
     pub user: String,
     /// Its file.
     pub cert_file: String,

@@ -86,7 +86,10 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
         Answer::ClientCertificate(certificate) => writeln!(
             out,
             "Certificate of {} until {}: {} and {}",
-            certificate.user,
+            match certificate.user.as_str() {
+                "" => "no user",
+                user => user,
+            },
             utc::text(certificate.expires_at_unix.cast_signed()),
             certificate.cert_file,
             certificate.key_file

@@ -66,7 +66,8 @@ fn wrong_names_and_existing_files_are_refused() {
     write_ca(dir);
     fs::write(dir.join("client-old.key"), "old").expect("a new file");
     let before = listing(dir);
-    let missing = "cert create-client needs --tenant, --user and --out, and no arguments";
+    let missing =
+        "cert create-client needs --tenant, --out, either --user or --no-user, and no arguments";
     let exists = format!(
         "{}/client-old.key already exists; use another directory, or move the file away",
         text(dir)
@@ -83,6 +84,7 @@ fn wrong_names_and_existing_files_are_refused() {
     let validity = "the validity of a certificate must be between 1 second and 100 years";
     for (flags, code, error) in [
         (&["--tenant=acme"][..], 128, missing),
+        (&["--tenant=acme", "--user=a", "--no-user"], 128, missing),
         (&["--user=a"], 128, &of_tenant),
         (&["--tenant=acme", "--user=a", "b"], 128, missing),
         (&["--tenant=acme", "--user=a/b"], 128, slash),

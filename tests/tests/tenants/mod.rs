@@ -6,6 +6,7 @@ mod admission;
 mod audit_floods;
 mod ca_commands;
 mod client_cas;
+mod command_line;
 mod compaction;
 mod fair_shares;
 mod hostnames;

@@ -113,7 +113,7 @@ fn users(args: &CreateClientArgs) -> Result<Vec<String>, Failure> {
     Ok(users)
 }
 
-fn file_stem(user: &str) -> String {
+pub(super) fn file_stem(user: &str) -> String {
     match user {
         "" => "client-anyone".to_owned(),
         user => format!("client-{user}"),

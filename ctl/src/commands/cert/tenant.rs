@@ -4,7 +4,7 @@ use std::{path::Path, time::SystemTime};
 
 use holdfast_certs::{ClientCa, IssueError, Issued, utc};
 
-use super::{failed, files::Plan};
+use super::{cluster::file_stem, failed, files::Plan};
 use crate::{
     Exit, Failure,
     cli::{CreateCaArgs, CreateClientArgs},
@@ -42,13 +42,14 @@ pub(super) fn create_client(
 ) -> Result<(), Failure> {
     let user = args.user.as_deref().unwrap_or_default();
     let out = args.issue.out.as_deref().unwrap_or_default();
-    if tenant.is_empty() || user.is_empty() || out.is_empty() || !args.users.is_empty() {
+    if tenant.is_empty()
+        || user.is_empty() != args.no_user
+        || out.is_empty()
+        || !args.users.is_empty()
+    {
         return bad_arguments(
-            "cert create-client needs --tenant, --user and --out, and no arguments",
+            "cert create-client needs --tenant, --out, either --user or --no-user, and no arguments",
         );
-    }
-    if args.no_user {
-        return bad_arguments("--no-user cannot be combined with --tenant");
     }
     if user.eq_ignore_ascii_case("ca") && args.issue.renew {
         return bad_arguments("--renew for a user \"ca\" would replace the files of the CA");
@@ -65,11 +66,16 @@ pub(super) fn create_client(
         dir => Path::new(dir),
     };
     let ca = own_ca(ca_dir, tenant)?;
-    let issued = ca.issue(user, args.issue.validity).map_err(failed)?;
+    let issued = match args.no_user {
+        true => ca.issue_without_user(args.issue.validity),
+        false => ca.issue(user, args.issue.validity),
+    };
+    let issued = issued.map_err(failed)?;
 
-    let (cert, key) = (format!("client-{user}.crt"), format!("client-{user}.key"));
+    let name = file_stem(user);
+    let (cert, key) = (format!("{name}.crt"), format!("{name}.key"));
     let mut plan = Plan::new(args.issue.renew);
-    plan.pair(Path::new(out), &format!("client-{user}"), &issued);
+    plan.pair(Path::new(out), &name, &issued);
     plan.write("use another directory, or move the file away")?;
 
     show(style, Path::new(out), user, &issued, [&cert, &key])
