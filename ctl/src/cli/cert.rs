@@ -36,8 +36,11 @@ pub(crate) enum CertCommand {
     },
     /// Create certificates for users.
     ///
-    /// The files are `client-<user>.crt` and `client-<user>.key`. With --tenant, --user and --out,
-    /// it signs with the CA that `tenant create --out` has written.
+    /// The files are `client-<user>.crt` and `client-<user>.key`. With --tenant and --out, it signs
+    /// with the CA that `tenant create --out` has written.
+    ///
+    /// If there is no client-ca.crt, it signs with the ca.crt of the quick start or of
+    /// `dev-cluster`. Without --ca-dir, it also looks for that in holdfast-data/certs.
     CreateClient(CreateClientArgs),
     /// Show whom certificates identify, and when they end.
     ///

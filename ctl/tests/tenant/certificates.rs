@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Output};
 
-use holdfast_certs::{ClientCa, certificates_in};
+use holdfast_certs::{ClientCa, DevCa, certificates_in};
 
 use super::{check, holdfastctl, listing, run, text};
 
@@ -96,4 +96,27 @@ fn wrong_names_and_existing_files_are_refused() {
         check(&output, code, "", &format!("Error: {error}\n"));
     }
     assert_eq!(listing(dir), before);
+}
+
+#[test]
+fn the_ca_of_the_quick_start_signs_unless_there_is_another() {
+    let root = tempfile::tempdir().expect("a directory");
+    fs::create_dir(root.path().join("holdfast-data")).expect("a new directory");
+    DevCa::open_or_create(&root.path().join("holdfast-data/certs")).expect("a CA");
+    for (line, expected) in [
+        ("create-client a", "holdfast-data/certs/ca.crt"),
+        ("show certs/client-a.crt", "Holdfast development CA"),
+        ("create-client b --ca-dir=holdfast-data/certs", "Wrote"),
+        ("create-client c --ca-dir=other", "does not exist"),
+        ("create-ca", "Wrote"),
+        ("create-client c", "certs/server-ca.crt"),
+        ("show certs/client-c.crt", "Holdfast client CA"),
+    ] {
+        let mut command = holdfastctl(&["cert"]);
+        command.args(line.split(' ')).current_dir(root.path());
+        let output = command.output().expect("the binary runs");
+        let said = [output.stdout, output.stderr].concat();
+        let said = String::from_utf8_lossy(&said);
+        assert!(said.contains(expected), "{line}: {said}");
+    }
 }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::{CreateCaArgs, CreateClientArgs},
+    cli::{CreateCaArgs, CreateClientArgs, IssueArgs},
     commands::bad_arguments,
     go_syntax::quote,
     output::Style,
@@ -18,6 +18,9 @@ use crate::{
 };
 
 pub(super) const RENEW_ADVICE: &str = "give --renew to replace it";
+
+/// Where `holdfast` without flags creates its CA.
+const QUICK_START_DIR: &str = "holdfast-data/certs";
 
 pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
     let (out, validity) = (out_dir(&args.out)?, args.validity);
@@ -51,7 +54,11 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
 
 pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(), Failure> {
     let (users, out) = (users(args)?, out_dir(&args.issue.out)?);
-    let ca = open_ca(ca_dir(&args.issue)?, "client-ca")?;
+    let (dir, client_ca, server_ca) = match single_ca_dir(&args.issue)? {
+        Some(dir) => (dir, "ca", "ca.crt"),
+        None => (ca_dir(&args.issue)?, "client-ca", "server-ca.crt"),
+    };
+    let ca = open_ca(dir, client_ca)?;
     let mut plan = Plan::new(args.issue.renew);
     let mut said = format!("Wrote to {}:\n", out.display());
     for user in &users {
@@ -63,13 +70,23 @@ pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(),
     }
     plan.write(RENEW_ADVICE)?;
     if let Some(user) = users.first() {
-        said.push_str(&next_step(args, user, ca_dir(&args.issue)?));
+        said.push_str(&next_step(args, user, &dir.join(server_ca)));
     }
     plan.report(style, &said)
 }
 
-fn next_step(args: &CreateClientArgs, user: &str, ca_dir: &Path) -> String {
-    let ca = ca_dir.join("server-ca.crt");
+/// Without a client CA, finds the one CA that the quick start and `dev-cluster` use for both sides.
+fn single_ca_dir(args: &IssueArgs) -> Result<Option<&Path>, Failure> {
+    let given = ca_dir(args)?;
+    if !matches!(given.join("client-ca.crt").try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+    let quick_start = args.ca_dir.is_empty().then_some(Path::new(QUICK_START_DIR));
+    let mut dirs = std::iter::once(given).chain(quick_start);
+    Ok(dirs.find(|dir| dir.join("ca.key").exists()))
+}
+
+fn next_step(args: &CreateClientArgs, user: &str, ca: &Path) -> String {
     let files = format!("A client needs its two files and {}.\n", ca.display());
     match user {
         "" => format!("{files}It then logs in with --user.\n"),
