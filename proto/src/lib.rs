@@ -90,7 +90,9 @@ pub mod health {
     include!(concat!(env!("OUT_DIR"), "/messages/grpc.health.v1.rs"));
 }
 
-/// The Holdfast administration API.
+pub use holdfast::admin::v1 as admin;
+
+/// Nested like the package, because generated code finds `authpb` by a relative path.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -99,8 +101,13 @@ pub mod health {
     clippy::too_many_lines,
     reason = "generated code"
 )]
-pub mod admin {
-    include!(concat!(env!("OUT_DIR"), "/messages/holdfast.admin.v1.rs"));
+mod holdfast {
+    pub mod admin {
+        /// The Holdfast administration API.
+        pub mod v1 {
+            include!(concat!(env!("OUT_DIR"), "/messages/holdfast.admin.v1.rs"));
+        }
+    }
 }
 
 /// The messages of the peer protocol. Both ends implement the framing themselves.
@@ -152,6 +159,9 @@ pub const SERVED_DESCRIPTOR_SETS: [&[u8]; 3] = [
 /// The header of reads and watches that want the state of one side of a migration, although the
 /// other side may have later writes. It grants no access.
 pub const MIGRATION_HEADER: &str = "holdfast-migration";
+
+/// The header of a refusal that says whose limit is reached. The message must stay etcd's.
+pub const LIMIT_HEADER: &str = "holdfast-limit";
 
 /// The header of a denial that says what the caller lacks. The message must stay etcd's.
 pub const DENIED_HEADER: &str = "holdfast-denied";

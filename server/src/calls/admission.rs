@@ -3,7 +3,7 @@
 
 use super::connection::Connection;
 use super::errors::refuse;
-use super::quota::Quota;
+use super::quota::{Quota, limit_exceeded};
 use super::work::{Estimator, returns_rows};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_config::{Config, ProfileSettings};
@@ -104,12 +104,13 @@ impl<'a> WriteAdmission<'a> {
         // A lease needs free space, as in etcd, but does not add to the size.
         let space = space.filter(|_| !matches!(command, Command::LeaseGrant { .. }));
         self.validate(command).map_err(refuse)?;
-        let keys = tenant.check_request_limits(command).map_err(refuse)?;
+        let exceeded = |refusal: Refusal| limit_exceeded(tenant, &refusal);
+        let keys = tenant.check_request_limits(command).map_err(exceeded)?;
         let lease_keys = match tenant.deleted_keys_max(self.settings.max_deleted_keys) {
             Some(limit) => tenant.reserve_lease_keys(command, limit).map_err(refuse)?,
             None => None,
         };
-        let leases = self.reserve_leases(caller, command).map_err(refuse)?;
+        let leases = self.reserve_leases(caller, command).map_err(exceeded)?;
         let auth_change = match command {
             Command::Auth(change) => {
                 Box::pin(self.traffic.admit_auth_change(tenant, account, change)).await

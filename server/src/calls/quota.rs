@@ -7,14 +7,14 @@ use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::worker::Worker;
+use holdfast_proto::LIMIT_HEADER;
 use holdfast_shares::Account;
-use holdfast_state::{Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation, Tenant};
+use holdfast_state::{
+    Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation, Tenant, TenantLimit,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
-
-/// The header that says whose quota is used up. Clients compare the message with etcd's.
-const LIMIT_HEADER: &str = "holdfast-limit";
 
 /// The first delay of a command that depends on commands in flight. It doubles with each attempt.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
@@ -111,7 +111,7 @@ impl<'a> Quota<'a> {
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
         self.check_disk_space()?;
         if self.tenant.is_alarmed(AlarmKind::NoSpace) {
-            return Err(status::refused(&Refusal::NoSpace));
+            return Err(alarm_raised(self.tenant));
         }
         Ok(())
     }
@@ -137,16 +137,50 @@ impl<'a> Quota<'a> {
             kind: AlarmKind::NoSpace,
         });
         match self.worker.propose_internal(self.tenant, &raise).await {
-            Ok(_) => status::refused(&Refusal::NoSpace),
+            Ok(_) => alarm_raised(self.tenant),
             Err(error) => self.connection.unanswered(error),
         }
     }
 }
 
 fn user_quota_exceeded(name: &str, stored: u64, quota: u64) -> Status {
-    let mut status = status::refused(&Refusal::NoSpace);
-    let name = name.as_bytes().escape_ascii();
-    if let Ok(text) = format!("user {name} holds {stored} of {quota} bytes").parse() {
+    let text = format!("user {name} holds {stored} of {quota} bytes");
+    with_limit(status::refused(&Refusal::NoSpace), &text)
+}
+
+fn alarm_raised(tenant: &Tenant) -> Status {
+    let (name, size) = (tenant.name(), tenant.size_bytes());
+    let quota = tenant
+        .quota_bytes()
+        .map(|quota| format!(" of {quota}"))
+        .unwrap_or_default();
+    let text = format!("tenant {name} has the alarm NOSPACE, and holds {size}{quota} bytes");
+    with_limit(status::refused(&Refusal::NoSpace), &text)
+}
+
+/// The error for a refusal of [`Tenant::check_request_limits`] or [`Tenant::reserve_lease`].
+pub(super) fn limit_exceeded(tenant: &Tenant, refusal: &Refusal) -> Status {
+    let status = status::refused(refusal);
+    let limit = match refusal {
+        Refusal::NoSpace => TenantLimit::Keys,
+        Refusal::KeyTooLong { .. } => TenantLimit::KeyBytes,
+        Refusal::RequestTooLarge => TenantLimit::ValueBytes,
+        Refusal::TooManyOps => TenantLimit::TxnOperations,
+        Refusal::TooManyLeases => TenantLimit::Leases,
+        _ => return status,
+    };
+    let Some(value) = tenant.limit(limit) else {
+        return status;
+    };
+    let (name, limit) = (tenant.name(), limit.name());
+    with_limit(
+        status,
+        &format!("tenant {name} has the limit {limit}={value}"),
+    )
+}
+
+fn with_limit(mut status: Status, text: &str) -> Status {
+    if let Ok(text) = text.as_bytes().escape_ascii().to_string().parse() {
         status.metadata_mut().insert(LIMIT_HEADER, text);
     }
     status
