@@ -4,7 +4,7 @@ use std::{error::Error as StdError, io, sync::Arc};
 
 use tonic::{Code, Status};
 
-use crate::output::printable;
+use crate::{output::printable, refusal};
 
 /// The exit codes of etcdctl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub enum Exit {
 pub struct Failure {
     exit: Exit,
     text: Option<String>,
+    /// Whole lines that follow the text, which thus stays that of etcdctl.
+    advice: String,
     /// The exit code of a command that this program has run. It replaces `exit`.
     child_code: Option<u8>,
 }
@@ -48,6 +50,7 @@ impl Failure {
         Failure {
             exit,
             text: Some(printable_lines(&text.into())),
+            advice: String::new(),
             child_code: None,
         }
     }
@@ -57,6 +60,7 @@ impl Failure {
         Failure {
             exit,
             text: None,
+            advice: String::new(),
             child_code: None,
         }
     }
@@ -80,11 +84,20 @@ impl Failure {
             true => Exit::BadConnection,
             false => exit,
         };
-        let text = status_text(status);
-        match text.ends_with("certificate and token name different users") {
-            true => Failure::new(exit, format!("{text}\n{TWO_USERS}")),
-            false => Failure::new(exit, text),
+        Failure::new(exit, status_text(status)).with_advice(refusal::advice(status))
+    }
+
+    /// The same error, followed by these whole lines.
+    pub(crate) fn with_advice(self, advice: impl Into<String>) -> Failure {
+        Failure {
+            advice: advice.into(),
+            ..self
         }
+    }
+
+    /// The lines to print after the text, if any.
+    pub(crate) fn advice(&self) -> &str {
+        &self.advice
     }
 
     /// The exit code of the process.
@@ -181,7 +194,3 @@ fn printable_lines(text: &str) -> String {
 
 /// etcdctl's message for an exceeded command timeout.
 pub(crate) const DEADLINE: &str = "context deadline exceeded";
-
-/// Advice for a login with a certificate that names another user.
-const TWO_USERS: &str = "With --user, give --cert a certificate that names no user, such as client-anyone.crt. \
-     In the quick start: . holdfast-data/certs/login.env";

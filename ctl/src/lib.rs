@@ -18,6 +18,7 @@ mod login;
 mod new_files;
 pub mod output;
 mod part_file;
+mod refusal;
 mod server_program;
 mod signals;
 mod terminal;
@@ -55,7 +56,7 @@ pub fn main() -> ExitCode {
         Err(failure) => {
             if let Some(text) = failure.text() {
                 // If stderr is closed, the exit code still reports the error.
-                output::write_stderr(format!("Error: {text}\n").as_bytes());
+                output::write_stderr(format!("Error: {text}\n{}", failure.advice()).as_bytes());
             }
             ExitCode::from(failure.code())
         }

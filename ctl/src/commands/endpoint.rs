@@ -174,7 +174,10 @@ where
         match answer {
             Ok(response) => answers.push(EndpointAnswer { endpoint, response }),
             Err(failure) => {
-                let line = format!("Failed to get the {what} of endpoint {endpoint} ({failure})\n");
+                let line = format!(
+                    "Failed to get the {what} of endpoint {endpoint} ({failure})\n{}",
+                    failure.advice()
+                );
                 output::write_stderr(line.as_bytes());
                 failed = Some(failure.with_exit(Exit::Error));
             }

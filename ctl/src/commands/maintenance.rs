@@ -74,7 +74,8 @@ pub(super) async fn defrag(context: &Context<'_>, cluster: bool) -> Result<(), F
                 failed = true;
                 output::write_stderr(
                     format!(
-                        "Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})\n"
+                        "Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})\n{}",
+                        failure.advice()
                     )
                     .as_bytes(),
                 );

@@ -12,6 +12,7 @@ use crate::{
     failure::{DEADLINE, status_text},
     output,
     part_file::PartFile,
+    refusal,
     signals::until_interrupted,
 };
 
@@ -51,7 +52,8 @@ async fn save_file(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
 
 /// Writes the stream to the file and returns the storage version of the server.
 async fn receive(context: &Context<'_>, part: &mut PartFile) -> Result<String, Failure> {
-    let refused = |status: &Status| interrupted(status_text(status));
+    let refused =
+        |status: &Status| interrupted(status_text(status)).with_advice(refusal::advice(status));
     let link = context.client.any_link().await?;
     let opened = context.client.with_token(link, open).await;
     let (mut first, mut stream) = opened.map_err(|status| refused(&status))?;

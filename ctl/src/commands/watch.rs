@@ -32,6 +32,7 @@ use crate::{
     go_syntax::{quote, split_arguments},
     login::{is_stale, is_stale_reason},
     output::{self, Answer},
+    refusal,
 };
 
 /// Delay before a broken stream is reopened.
@@ -100,7 +101,11 @@ pub(super) async fn run(context: &Context<'_>, args: &WatchArgs) -> Result<(), F
             }
         }
         if let Some(status) = ended.filter(|status| session.is_final(status)) {
-            let text = format!("watch was canceled ({})\n", status_text(&status));
+            let text = format!(
+                "watch was canceled ({})\n{}",
+                status_text(&status),
+                refusal::advice(&status)
+            );
             output::write_stderr(text.as_bytes());
             return Err(Failure::new(
                 Exit::Interrupted,
@@ -317,7 +322,8 @@ impl Session<'_> {
             &response.cancel_reason
         };
         let reason = output::printable(reason);
-        output::write_stderr(format!("watch was canceled ({reason})\n").as_bytes());
+        let step = refusal::next_step(&reason);
+        output::write_stderr(format!("watch was canceled ({reason})\n{step}").as_bytes());
         // As in etcd's client, only a compaction error includes the header and all other fields.
         if response.compact_revision == 0 {
             response = WatchResponse {

@@ -27,7 +27,10 @@ fn run(server: &Server, arguments: &[&str]) -> Output {
     let said = [&output.stdout[..], &output.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     assert!(!said.contains(PASSWORD), "{said}");
-    assert!(!said.contains("token-"), "{said}");
+    assert!(
+        !said.replace("--token-file", "").contains("token-"),
+        "{said}"
+    );
     output
 }
 
@@ -85,7 +88,9 @@ fn a_token_that_is_not_taken_is_replaced_once() {
     // Other errors do not cause a new login.
     let server = Server::start(Rule::RefusesFirst("etcdserver: permission denied"));
     let output = run(&server, &[USER, "put", "k", "v"]);
-    check(&output, 1, "", "Error: etcdserver: permission denied");
+    let error = "Error: etcdserver: permission denied\n\
+        `holdfastctl whoami` shows your user and roles, and `holdfastctl can-i` checks a key.";
+    check(&output, 1, "", error);
     assert_eq!(server.requests(), ["token-1"]);
 }
 

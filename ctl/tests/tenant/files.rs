@@ -159,7 +159,8 @@ fn nothing_remains_if_the_server_refuses() {
         (
             Rule::RefusesAll,
             0,
-            "Error: etcdserver: permission denied\n",
+            "Error: etcdserver: permission denied\n\
+             `holdfastctl whoami` shows your user and roles, and `holdfastctl can-i` checks a key.\n",
         ),
     ] {
         let setup = Setup::new(rule);

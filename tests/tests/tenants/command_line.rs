@@ -50,6 +50,17 @@ impl<'a> Acme<'a> {
         }
     }
 
+    /// Creates a user with a role, and returns it as a caller.
+    fn user(&self, name: &str, role: &str) -> String {
+        self.says(ROOT, &format!("user add {name} --no-password"));
+        self.says(ROOT, &format!("user grant-role {name} {role}"));
+        self.says(
+            ROOT,
+            &format!("cert create-client --tenant=acme --user={name} --out=acme"),
+        );
+        format!("acme/client-{name}")
+    }
+
     fn anyone(&self) -> &'static str {
         self.says(
             ROOT,
@@ -68,4 +79,65 @@ fn a_tenants_certificate_without_a_user_permits_a_login() {
     acme.says(ROOT, "user add alice:long-enough-password");
     acme.says(anyone, "--user=alice:long-enough-password user get alice");
     acme.refuses(anyone, "user get alice", &["user name is empty"]);
+}
+
+#[test]
+fn a_client_without_a_user_is_told_how_to_log_in() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "");
+    let anyone = acme.anyone();
+    for command in [
+        "get a",
+        "watch a",
+        "lock a",
+        "snapshot save a.db",
+        "defrag",
+        "endpoint status",
+    ] {
+        acme.refuses(anyone, command, &["--cert", "--user", "--token-file"]);
+    }
+}
+
+#[test]
+fn a_denial_names_the_missing_permission() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "");
+    acme.says(ROOT, "role add app");
+    let alice = acme.user("alice", "app");
+    for (command, reason) in [
+        ("put x 1", "alice lacks the permission to write \"x\""),
+        ("snapshot save a.db", "holdfast:backup"),
+        ("defrag", "holdfast:maintenance"),
+        ("watch x", "permission denied"),
+    ] {
+        acme.refuses(&alice, command, &[reason, "whoami", "can-i"]);
+    }
+}
+
+#[test]
+fn a_refusal_says_whose_limit_is_reached() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "--limit=bytes=8Ki,keys=1,value-bytes=1k,leases=0");
+    let put = |bytes: usize| format!("put a {}", "v".repeat(bytes));
+    acme.says(ROOT, "put a 1 --max-request-bytes=1Ki --max-recv-bytes=1M");
+    for (command, limit) in [
+        ("put b 1", "keys=1"),
+        (put(1001).as_str(), "value-bytes=1000"),
+        ("lease grant 60", "leases=0"),
+    ] {
+        let reason = format!("\nReason: tenant acme has the limit {limit}\n");
+        acme.refuses(ROOT, command, &[&reason, "tenant update"]);
+    }
+    let alice = acme.user("alice", "root");
+    acme.says(ROOT, "user limit alice quota-bytes=0.5Ki");
+    let of_user = ["user alice holds 0 of 512 bytes", "user limit"];
+    acme.refuses(&alice, &put(600), &of_user);
+    // The first put raises the alarm, which refuses the second.
+    for bytes in [9000, 1] {
+        let of_tenant = ["tenant acme", "of 8192 bytes", "alarm disarm"];
+        acme.refuses(ROOT, &put(bytes), &of_tenant);
+    }
 }

@@ -167,8 +167,9 @@ async fn a_signal_reaches_the_command_which_keeps_the_lock_until_it_ends() {
     assert_eq!(exit_code(&mut holder).await, Some(0));
     assert_eq!(ctl.says(get), "");
 
-    let denied = (1, "Error: etcdserver: permission denied\n".to_owned());
-    assert_eq!(failure(&mut ctl.command("lock b")), denied);
+    let (code, said) = failure(&mut ctl.command("lock b"));
+    let denied = (1, Some("Error: etcdserver: permission denied"));
+    assert_eq!((code, said.lines().next()), denied);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
