@@ -23,6 +23,10 @@ use crate::{
     output::Answer,
 };
 
+/// Scripts for etcd begin with `role add root`.
+const BUILT_IN: &str =
+    "Leave this step out: the role is built in. Grant it with `holdfastctl user grant-role`.\n";
+
 pub(super) async fn run(context: &Context<'_>, command: &RoleCommand) -> Result<(), Failure> {
     match command {
         RoleCommand::Add { name } => add(context, name).await,
@@ -46,7 +50,14 @@ async fn add(context: &Context<'_>, name: &str) -> Result<(), Failure> {
             };
             async move { link.auth().role_add(request).await }
         })
-        .await?;
+        .await
+        .map_err(|failure| {
+            let exists = failure.text() == Some("etcdserver: role name already exists");
+            match exists && (name == "root" || name.starts_with("holdfast:")) {
+                true => failure.with_advice(BUILT_IN),
+                false => failure,
+            }
+        })?;
     changed(context, response.header, format!("Role {name} created\n"))
 }
 

@@ -31,6 +31,10 @@ use crate::{
 /// has less than 300.
 const MAX_HASH_BYTES: usize = 1024;
 
+/// Scripts for etcd begin with `user add root`.
+const ROOT_EXISTS: &str = "Leave this step out: tenants and strict clusters begin with the user root.\n\
+    To give it a password, run `holdfastctl user passwd root`.\n";
+
 pub(super) async fn run(context: &Context<'_>, command: &UserCommand) -> Result<(), Failure> {
     match command {
         UserCommand::Add(args) => add(context, args).await,
@@ -52,7 +56,13 @@ async fn add(context: &Context<'_>, args: &UserAddArgs) -> Result<(), Failure> {
             let request = request.clone();
             async move { link.auth().user_add(request).await }
         })
-        .await?;
+        .await
+        .map_err(|failure| match (request.name.as_str(), failure.text()) {
+            ("root", Some("etcdserver: user name already exists")) => {
+                failure.with_advice(ROOT_EXISTS)
+            }
+            _ => failure,
+        })?;
     let said = format!("User {} created\n", request.name);
     changed(context, response.header, said)
 }

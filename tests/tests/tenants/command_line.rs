@@ -141,3 +141,17 @@ fn a_refusal_says_whose_limit_is_reached() {
         acme.refuses(ROOT, &put(bytes), &of_tenant);
     }
 }
+
+#[test]
+fn adding_root_says_what_to_do_instead() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "");
+    acme.refuses(ROOT, "user add root --no-password", &["user passwd root"]);
+    for command in ["role add root", "role add holdfast:backup"] {
+        acme.refuses(ROOT, command, &["Leave this step out", "grant-role"]);
+    }
+    acme.says(ROOT, "role add app");
+    let said = acme.run(ROOT, "role add app").unwrap_err();
+    assert!(said.ends_with("role name already exists\n"), "{said}");
+}
