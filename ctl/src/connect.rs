@@ -15,7 +15,8 @@ use holdfast_certs::{ClientTls, ClientTlsSettings, ConnectError, Target, TlsConn
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::{
     admin::{
-        admin_client::AdminClient, import_client::ImportClient, tenants_client::TenantsClient,
+        access_client::AccessClient, admin_client::AdminClient, import_client::ImportClient,
+        tenants_client::TenantsClient,
     },
     etcdserverpb::{
         StatusRequest, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
@@ -403,6 +404,25 @@ pub(crate) fn is_outage(code: Code) -> bool {
     )
 }
 
+/// Whether the server has certainly not executed the request. If not, it may be executed even after
+/// the error.
+pub(crate) fn is_refusal(status: &Status) -> bool {
+    // An error of the connection has a source, whatever its code is.
+    let is_answer = status.source().is_none();
+    is_answer
+        && matches!(
+            status.code(),
+            Code::InvalidArgument
+                | Code::NotFound
+                | Code::AlreadyExists
+                | Code::PermissionDenied
+                | Code::ResourceExhausted
+                | Code::FailedPrecondition
+                | Code::Unimplemented
+                | Code::Unauthenticated
+        )
+}
+
 /// Why connecting to an endpoint failed.
 #[derive(Debug)]
 pub(crate) enum LinkError {
@@ -481,6 +501,7 @@ impl Link {
         cluster: ClusterClient,
         maintenance: MaintenanceClient,
         auth: AuthClient,
+        access: AccessClient,
         admin: AdminClient,
         import: ImportClient,
         tenants: TenantsClient

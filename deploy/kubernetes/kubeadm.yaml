@@ -12,5 +12,5 @@ etcd:
       - https://holdfast.example:2379
     # Every machine of the control plane needs these three files.
     caFile: /etc/kubernetes/pki/acme/server-ca.crt
-    certFile: /etc/kubernetes/pki/acme/client.crt
-    keyFile: /etc/kubernetes/pki/acme/client.key
+    certFile: /etc/kubernetes/pki/acme/client-kube-apiserver.crt
+    keyFile: /etc/kubernetes/pki/acme/client-kube-apiserver.key

@@ -16,7 +16,7 @@ import (
 // The prefix of all keys of a Kubernetes API server.
 const registry = "/registry/"
 
-// newStore connects etcd's official client with the same files as the API server.
+// newStore connects etcd's official client as the tenant's root. The API server is not root.
 func newStore(ctx context.Context, dir string) *clientv3.Client {
 	files := transport.TLSInfo{
 		TrustedCAFile: filepath.Join(dir, "server-ca.crt"),

@@ -40,7 +40,7 @@ pub(crate) enum TenantCommand {
     },
     /// Create a tenant.
     ///
-    /// Authentication is enabled in it. Its only user is `root`, who has no password.
+    /// Authentication is enabled in it. Its first user is `root`, who has no password.
     ///
     /// With --out, also creates a client CA for the tenant and a client certificate of its `root`,
     /// and writes to the directory:
@@ -54,7 +54,9 @@ pub(crate) enum TenantCommand {
     ///
     /// etcdctl.env: variables for etcdctl and holdfastctl, to be read by a shell.
     ///
-    /// kube-apiserver.flags: flags for a Kubernetes API server.
+    /// kube-apiserver.flags, client-kube-apiserver.crt and .key: for a Kubernetes API server. Their
+    /// user `kube-apiserver` is created, too. It uses all keys and compacts, but cannot change
+    /// access.
     ///
     /// With --client-ca but no --ca-key, the tenant accepts no client until `tenant
     /// register-client-ca`.

@@ -9,6 +9,7 @@ mod console;
 mod discovery;
 mod endpoint;
 mod formats;
+mod kubernetes_user;
 pub(crate) mod kv;
 mod lease;
 mod limit;

@@ -7,10 +7,10 @@ use holdfast_proto::admin::{
     TenantMode, TenantRenameRequest, TenantSetModeRequest, TenantUndeleteRequest,
     TenantUpdateRequest,
 };
-use tonic::{Code, Response, Status};
+use tonic::{Code, Response};
 
 use super::{
-    Context, bad_arguments, items,
+    Context, bad_arguments, items, kubernetes_user,
     tenant_cas::{self, GivenCas},
     tenant_files::{CA_KEY, TenantFiles, certificates_pem},
     tenant_lookup::{all, one, own, show},
@@ -21,7 +21,7 @@ use crate::{
         AuditFilter, TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits,
         TenantUpdateArgs,
     },
-    connect::{Link, Retry},
+    connect::{Link, Retry, is_refusal},
     go_syntax::quote,
     import,
     output::{self, Answer, utc_text},
@@ -127,6 +127,8 @@ async fn finish_creation(
 ) -> Result<(), Failure> {
     let name = &args.name;
     let mut said = format!("Tenant {name} created\n");
+    let globals = context.client.globals();
+    let as_root = files.as_ref().map(|files| files.root_globals(globals));
     if let Some(files) = files {
         cas.key_files.push(format!("{}/{CA_KEY}", files.dir()));
         let (files_said, notes) = files.keep();
@@ -142,10 +144,19 @@ async fn finish_creation(
     let hint = format!(
         "The tenant was created. If `holdfastctl tenant get {name}` shows no client CA, run `holdfastctl tenant register-client-ca`."
     );
-    match cas.register(context, &tenant).await {
-        Ok(tenant) => show(context, tenant, &said),
-        Err(failure) => Err(failure.wrapped(|text| format!("{text}\n{hint}"))),
+    let registered = cas.register(context, &tenant).await;
+    let tenant = registered.map_err(|failure| failure.wrapped(|text| format!("{text}\n{hint}")))?;
+    // All other clients can use the tenant without this user.
+    if let Some(as_root) = &as_root
+        && let Err(failure) = Box::pin(kubernetes_user::create(as_root, name)).await
+    {
+        let text = format!(
+            "warning: cannot create the user {}: {failure}. If you need it, see docs/operations/control-planes.md\n",
+            kubernetes_user::NAME
+        );
+        output::write_stderr(text.as_bytes());
     }
+    show(context, tenant, &said)
 }
 
 /// A connection on which the server has already answered this client.
@@ -169,25 +180,6 @@ async fn answering_link(context: &Context<'_>, name: &str) -> Result<Link, Failu
             }
         })
         .await
-}
-
-/// Whether the server has certainly not executed the request. If not, it may be executed even after
-/// the error.
-fn is_refusal(status: &Status) -> bool {
-    // An error of the connection has a source, whatever its code is.
-    let is_answer = std::error::Error::source(status).is_none();
-    is_answer
-        && matches!(
-            status.code(),
-            Code::InvalidArgument
-                | Code::NotFound
-                | Code::AlreadyExists
-                | Code::PermissionDenied
-                | Code::ResourceExhausted
-                | Code::FailedPrecondition
-                | Code::Unimplemented
-                | Code::Unauthenticated
-        )
 }
 
 async fn get(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
@@ -377,6 +369,7 @@ fn limits(given: &TenantLimits) -> Result<HashMap<String, i64>, Failure> {
 mod tests {
     use super::*;
     use crate::cli::args_of;
+    use tonic::Status;
 
     #[test]
     fn limits_can_be_repeated_and_joined() {

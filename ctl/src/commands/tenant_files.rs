@@ -5,7 +5,7 @@ use std::{fmt::Write, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_certs::{ClientCa, IssueError, Target, certificates_in};
 
-use super::bad_arguments;
+use super::{bad_arguments, kubernetes_user};
 use crate::{
     Exit, Failure,
     cli::Globals,
@@ -20,10 +20,13 @@ pub(super) const ROOT_CERT: &str = "client.crt";
 pub(super) const ROOT_KEY: &str = "client.key";
 const SERVER_CA: &str = "server-ca.crt";
 const VARIABLES: &str = "etcdctl.env";
+/// The names that `cert create-client` uses, so that it can renew these files.
+const KUBERNETES_CERT: &str = "client-kube-apiserver.crt";
+const KUBERNETES_KEY: &str = "client-kube-apiserver.key";
 const KUBERNETES_FLAGS: &str = "kube-apiserver.flags";
 
 /// One year, as in `cert create-client`.
-pub(super) const ROOT_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
+const VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The files of a new tenant. They are removed on drop, unless they are kept.
 pub(super) struct TenantFiles {
@@ -44,6 +47,8 @@ impl TenantFiles {
             ROOT_KEY,
             SERVER_CA,
             VARIABLES,
+            KUBERNETES_CERT,
+            KUBERNETES_KEY,
             KUBERNETES_FLAGS,
         ];
         let files = NewFiles::begin(dir.as_ref(), &names)?;
@@ -59,16 +64,35 @@ impl TenantFiles {
         &self.dir
     }
 
-    /// Creates the client CA and a certificate of the user `root`, writes all files, and returns
+    /// The settings with which the tenant's root connects to those endpoints that use TLS.
+    pub(super) fn root_globals(&self, globals: &Globals) -> Globals {
+        let [cert, key] = [ROOT_CERT, ROOT_KEY].map(|name| format!("{}/{name}", self.dir));
+        let ca = globals.tls.ca.as_deref().unwrap_or_default();
+        let mut root =
+            globals.of_other_cluster(&globals.endpoints.join(","), [ca, &cert, &key], "");
+        root.tls.insecure_skip_verify = globals.tls.insecure_skip_verify;
+        root.tls.is_of_other_cluster = false;
+        root.endpoints.retain(|endpoint| {
+            Target::parse(endpoint, globals.tls.is_default()).is_ok_and(|target| target.is_tls())
+        });
+        root
+    }
+
+    /// Creates the client CA and the certificates of both users, writes all files, and returns
     /// the CA's certificate in PEM.
     pub(super) fn write(&mut self, tenant: &str, globals: &Globals) -> Result<String, Failure> {
         let (ca, own) = ClientCa::create(tenant).map_err(failed)?;
-        let root = ca.issue("root", ROOT_VALIDITY).map_err(failed)?;
+        let root = ca.issue("root", VALIDITY).map_err(failed)?;
         self.files.add(CA_KEY, &own.key_pem, Access::Owner)?;
         self.files.add(CA_CERT, &own.cert_pem, Access::Everyone)?;
         self.files.add(ROOT_KEY, &root.key_pem, Access::Owner)?;
         self.files
             .add(ROOT_CERT, &root.cert_pem, Access::Everyone)?;
+        let api_server = ca.issue(kubernetes_user::NAME, VALIDITY).map_err(failed)?;
+        self.files
+            .add(KUBERNETES_KEY, &api_server.key_pem, Access::Owner)?;
+        self.files
+            .add(KUBERNETES_CERT, &api_server.cert_pem, Access::Everyone)?;
         let has_server_ca = match &globals.tls.ca {
             Some(path) => {
                 let pem = certificates_pem(path)?;
@@ -174,7 +198,7 @@ fn failed(error: IssueError) -> Failure {
 /// A script that sets the variables of etcdctl, which holdfastctl uses, too.
 fn variables(endpoints: &str, dir: &str, has_server_ca: bool) -> String {
     // A user name and a password of the shell's owner would be sent, too, and are not the tenant's.
-    let mut text = "unset ETCDCTL_USER ETCDCTL_PASSWORD\n".to_owned();
+    let mut text = "unset ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_TOKEN_FILE\n".to_owned();
     if !has_server_ca {
         text.push_str("unset ETCDCTL_CACERT\n");
     }
@@ -197,7 +221,7 @@ fn kubernetes_flags(endpoints: &str, dir: &str, has_server_ca: bool) -> String {
     if has_server_ca {
         let _ = writeln!(text, "--etcd-cafile={dir}/{SERVER_CA}");
     }
-    let _ = writeln!(text, "--etcd-certfile={dir}/{ROOT_CERT}");
-    let _ = writeln!(text, "--etcd-keyfile={dir}/{ROOT_KEY}");
+    let _ = writeln!(text, "--etcd-certfile={dir}/{KUBERNETES_CERT}");
+    let _ = writeln!(text, "--etcd-keyfile={dir}/{KUBERNETES_KEY}");
     text
 }

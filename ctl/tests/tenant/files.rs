@@ -16,9 +16,11 @@ use super::{
     text,
 };
 
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 9] = [
     "client-ca.crt",
     "client-ca.key",
+    "client-kube-apiserver.crt",
+    "client-kube-apiserver.key",
     "client.crt",
     "client.key",
     "etcdctl.env",
@@ -89,7 +91,8 @@ fn the_files_of_a_new_tenant_can_be_used_at_once() {
         .mode();
     assert_eq!(mode & 0o777, 0o700);
 
-    let [Seen::Create(_), Seen::Register(request)] = &setup.server.changes()[..] else {
+    let [Seen::Create(_), Seen::Register(request), Seen::Apply(_)] = &setup.server.changes()[..]
+    else {
         panic!("{:?}", setup.server.changes());
     };
     assert_eq!(request.client_ca_pem, read(&dir.join("client-ca.crt")));
@@ -106,7 +109,8 @@ fn the_files_of_a_new_tenant_can_be_used_at_once() {
         read(&dir.join("kube-apiserver.flags")),
         format!(
             "--etcd-servers=https://{address}\n--etcd-cafile={path}/server-ca.crt\n\
-             --etcd-certfile={path}/client.crt\n--etcd-keyfile={path}/client.key\n"
+             --etcd-certfile={path}/client-kube-apiserver.crt\n\
+             --etcd-keyfile={path}/client-kube-apiserver.key\n"
         )
     );
 
@@ -127,6 +131,20 @@ fn the_files_of_a_new_tenant_can_be_used_at_once() {
     let said =
         format!("https://{address} 3 \nNAME  STATE\na     active\nb     active\nc     active\n");
     check(&output, 0, &said, "");
+}
+
+#[test]
+fn the_user_of_an_api_server_is_not_created_in_another_tenant() {
+    let setup = Setup::new(Rule::Executes);
+    let output = holdfastctl(&["tenant", "create", "other", "--out", text(&setup.dir())])
+        .args(["--endpoints", &setup.server.address])
+        .args(["--cacert", text(&setup.ca.ca_cert)])
+        .output()
+        .expect("the binary runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("leads to tenant acme"), "{said}");
+    let changes = setup.server.changes();
+    assert!(matches!(changes[..], [Seen::Create(_), Seen::Register(_)]));
 }
 
 #[test]
@@ -256,7 +274,8 @@ fn without_tls_or_a_ca_the_files_say_so() {
     assert!(said.contains("there is no server-ca.crt"), "{said}");
     let plain = format!("{} does not use TLS", server.address);
     assert!(said.contains(&plain), "{said}");
-    assert_eq!(said.lines().count(), 2, "{said}");
+    assert!(said.contains("cannot create the user"), "{said}");
+    assert_eq!(said.lines().count(), 3, "{said}");
     assert!(output.stdout.starts_with(b"{\"name\":\"acme\""));
 
     let dir = root.path().join("new");

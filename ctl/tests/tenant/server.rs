@@ -46,6 +46,7 @@ pub(crate) enum Seen {
     Delete(TenantDeleteRequest),
     Undelete(TenantUndeleteRequest),
     SetClientCas(TenantSetClientCasRequest),
+    Apply(AccessApplyRequest),
 }
 
 impl Server {
@@ -98,6 +99,9 @@ struct Calls {
 impl Calls {
     async fn answer(&self, request: http::Request<Incoming>) -> io::Result<http::Response<Body>> {
         let path = request.uri().path().to_owned();
+        if let Some(method) = path.strip_prefix("/holdfast.admin.v1.Access/") {
+            return Ok(self.access(method, request).await);
+        }
         let method = path.strip_prefix("/holdfast.admin.v1.Tenants/Tenant");
         let answer = match method.expect("a method of tenants") {
             "List" => unary(request, |request| self.list(request)).await,
@@ -168,6 +172,22 @@ impl Calls {
             }
             _ => Ok(answer),
         }
+    }
+
+    /// Every caller belongs to the tenant `acme`.
+    async fn access(&self, method: &str, request: http::Request<Incoming>) -> http::Response<Body> {
+        if method == "WhoAmI" {
+            let caller = WhoAmIResponse {
+                tenant: "acme".to_owned(),
+                ..WhoAmIResponse::default()
+            };
+            return unary(request, |_: WhoAmIRequest| Ok(caller)).await;
+        }
+        unary(request, |request: AccessApplyRequest| {
+            self.change("acme", Seen::Apply(request))?;
+            Ok(AccessApplyResponse::default())
+        })
+        .await
     }
 
     fn register(

@@ -56,6 +56,8 @@ impl<'a> Quota<'a> {
         let tenant = self.tenant;
         let (caller, command) = (command.caller(), command.request());
         let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
+        // The largest quota only overrides the default, so it is not worth counting bytes for.
+        let quota = quota.filter(|bytes| *bytes < i64::MAX.cast_unsigned());
         if quota.is_some() && !tenant.auth().records_writers() {
             Box::pin(self.record_writers()).await?;
         }

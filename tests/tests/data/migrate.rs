@@ -214,7 +214,7 @@ async fn users_move_with_the_changes_made_during_the_migration() {
     run(&site, &target, "acme", "user add operator --no-password");
     assert_eq!(
         run(&site, &target, "acme", "user list"),
-        "alice\nbob\noperator\nroot\n"
+        "alice\nbob\nkube-apiserver\noperator\nroot\n"
     );
     let state = std::fs::read_to_string(site.path("holdfast-migrate-acme/state")).unwrap();
     assert!(
@@ -237,7 +237,7 @@ async fn users_move_with_the_changes_made_during_the_migration() {
     assert!(finish.process.wait().unwrap().success());
     assert_eq!(
         run(&site, &target, "acme", "user list"),
-        "alice\noperator\nroot\n"
+        "alice\nkube-apiserver\noperator\nroot\n"
     );
     run(
         &site,

@@ -144,7 +144,10 @@ fn only_a_tenants_root_rolls_it_back_and_only_to_its_own_part_of_a_snapshot() {
         let refused = outcome(&mut ctl_of(&site, &server, caller, &arguments)).unwrap_err();
         assert!(refused.contains(reason), "{refused}");
     }
-    for (flag, users) in [("", "later\nroot\n"), ("--with-users", "earlier\nroot\n")] {
+    for (flag, users) in [
+        ("", "kube-apiserver\nlater\nroot\n"),
+        ("--with-users", "earlier\nkube-apiserver\nroot\n"),
+    ] {
         run("acme", &format!("{rollback} {flag}"));
         assert_eq!(run("acme", "get k"), "k\ngood\n");
         assert_eq!(run("acme", "user list"), users);

@@ -155,3 +155,36 @@ fn adding_root_says_what_to_do_instead() {
     let said = acme.run(ROOT, "role add app").unwrap_err();
     assert!(said.ends_with("role name already exists\n"), "{said}");
 }
+
+#[test]
+fn the_user_of_an_api_server_uses_all_keys_but_cannot_change_access() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "--limit=user-quota-bytes=1");
+    let api_server = "acme/client-kube-apiserver";
+    let granted = acme.says(api_server, "lease grant 900");
+    let lease = granted.split(' ').nth(1).unwrap();
+    acme.says(api_server, &format!("put /registry/a 1 --lease={lease}"));
+    for command in [
+        "put compact_rev_key 2",
+        "compaction 2",
+        "get / --prefix",
+        "endpoint status",
+    ] {
+        acme.says(api_server, command);
+    }
+    for command in [
+        "user add other --no-password",
+        "user grant-role kube-apiserver root",
+        "auth disable",
+        "snapshot save a.db",
+    ] {
+        acme.refuses(api_server, command, &["permission denied"]);
+    }
+    assert!(!acme.says(PLATFORM, "user list").contains("kube-apiserver"));
+
+    acme.says(ROOT, "snapshot save a.db");
+    acme.says(ROOT, "tenant rollback acme --snapshot=a.db --with-users");
+    acme.says(api_server, "put /registry/b 1");
+    acme.says(api_server, "defrag");
+}
