@@ -132,7 +132,7 @@ pub(crate) enum TenantCommand {
     Update(TenantUpdateArgs),
     /// Show what one tenant or all tenants use, on the member that answers.
     ///
-    /// The last four columns count from the start of the member on.
+    /// The last four columns count from the start of the member on. Within a tenant, give no name.
     Usage { name: Option<String> },
 }
 

@@ -195,7 +195,13 @@ async fn get(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
 
 async fn usage(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
     let tenants = match name {
-        None => all(context).await?,
+        None => match all(context).await {
+            // Only the platform's users may list tenants.
+            Err(failure) if failure.text() == Some("etcdserver: permission denied") => {
+                vec![own(context).await?]
+            }
+            listed => listed?,
+        },
         Some(name) => vec![one(context, name).await?],
     };
     context.show(Answer::TenantUsage(&tenants))

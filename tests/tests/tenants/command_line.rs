@@ -188,3 +188,43 @@ fn the_user_of_an_api_server_uses_all_keys_but_cannot_change_access() {
     acme.says(api_server, "put /registry/b 1");
     acme.says(api_server, "defrag");
 }
+
+#[test]
+fn the_commands_of_a_job_need_only_its_built_in_role() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "");
+    acme.says(ROOT, "put a 1");
+    for (duty, commands) in [
+        ("backup", "snapshot save a.db,endpoint hashkv"),
+        (
+            "maintenance",
+            "endpoint status,compaction 2,defrag,alarm disarm",
+        ),
+        (
+            "monitoring",
+            "top --once,tenant get,tenant usage,alarm list",
+        ),
+    ] {
+        let job = acme.user(duty, &format!("holdfast:{duty}"));
+        for command in commands.split(',') {
+            acme.says(&job, command);
+        }
+        acme.refuses(&job, "get a", &["permission denied"]);
+    }
+}
+
+#[test]
+fn the_platforms_monitoring_user_sees_the_alarms_of_tenants() {
+    holdfast_only!();
+    let site = Site::new();
+    let acme = Acme::create(&site, "--limit=bytes=1k");
+    acme.refuses(ROOT, &format!("put a {}", "v".repeat(1000)), &["NOSPACE"]);
+    site.client("job").write(&site.path(""), "job").unwrap();
+    acme.says(PLATFORM, "user add job --no-password");
+    acme.says(PLATFORM, "user grant-role job holdfast:monitoring");
+    assert!(acme.says("job", "tenant list").contains("NOSPACE"));
+    assert!(acme.says("job", "tenant usage").contains("acme"));
+    acme.says("job", "top --once");
+    acme.refuses("job", "alarm list", &["acme"]);
+}
