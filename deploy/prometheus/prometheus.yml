@@ -1,16 +1,13 @@
 # Scrapes three members with TLS and a client certificate. Copy rules.yml and the three files of
 # `tls_config` to /etc/prometheus/holdfast/, and let only Prometheus read the key.
 #
-# The certificate names a user without a role, who can read /metrics but no key:
+# The certificate names a user who can read the metrics of all tenants, but no key:
 #
 #   holdfastctl cert create-client prometheus
 #   holdfastctl user add prometheus --no-password
+#   holdfastctl user grant-role prometheus holdfast:monitoring
 #
 # Start the members with --metrics=extensive, or they do not measure the latency of requests.
-#
-# That user does not get the series holdfast_tenant_*. To monitor tenants, start the members with
-# --listen-metrics-urls=https://0.0.0.0:2381, and scrape that port with the same certificate. It
-# serves no RPC and needs no user, so let only Prometheus connect to it.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
