@@ -264,7 +264,7 @@ impl<'a> Client<'a> {
 
     /// Whether a rejected token can be renewed.
     pub(crate) fn can_renew(&self) -> bool {
-        self.login.has_password()
+        self.login.can_renew()
     }
 
     /// The same connection with a new token.

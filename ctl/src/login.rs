@@ -1,6 +1,11 @@
-//! Authentication: the token comes from the command line, or is requested with a password.
+//! Authentication: the token is given, read from a file, or requested with a password.
 
-use std::{cell::RefCell, fmt};
+use std::{
+    cell::RefCell,
+    fmt,
+    fs::File,
+    io::{self, Read},
+};
 
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
@@ -10,7 +15,10 @@ use tonic::{
     transport::Channel,
 };
 
-use crate::{Exit, Failure, cli::Credentials, terminal};
+use crate::{Exit, Failure, cli::Credentials, failure::misconfigured, terminal};
+
+/// Servers refuse headers that are far smaller.
+const MAX_TOKEN_FILE_BYTES: u64 = 1 << 20;
 
 /// Server errors for an invalid token, and for a missing token when authentication is enabled.
 const STALE: [&str; 3] = [
@@ -43,6 +51,15 @@ impl Token {
         Some(Token(value))
     }
 
+    fn read(path: &str) -> Result<Token, String> {
+        let text = File::open(path)
+            .and_then(|file| io::read_to_string(file.take(MAX_TOKEN_FILE_BYTES)))
+            .map_err(|error| format!("cannot read --token-file {path}: {error}"))?;
+        let line = Some(text.trim()).filter(|line| !line.is_empty());
+        line.and_then(Token::parse)
+            .ok_or_else(|| format!("--token-file {path} must contain a token on one line"))
+    }
+
     pub(crate) fn value(&self) -> MetadataValue<Ascii> {
         self.0.clone()
     }
@@ -70,7 +87,7 @@ struct State {
 impl<'a> Login<'a> {
     /// # Errors
     ///
-    /// The given token is not a valid header value.
+    /// The given token cannot be read, or is not a valid header value.
     pub(crate) fn new(credentials: Option<&'a Credentials>) -> Result<Login<'a>, Failure> {
         let token = match credentials {
             Some(Credentials::Token(token)) => Some(Token::parse(token).ok_or_else(|| {
@@ -79,6 +96,9 @@ impl<'a> Login<'a> {
                     "the token has characters that are not allowed in a header",
                 )
             })?),
+            Some(Credentials::TokenFile(path)) => {
+                Some(Token::read(path).map_err(|text| Failure::new(Exit::BadArguments, text))?)
+            }
             _ => None,
         };
         Ok(Login {
@@ -101,9 +121,12 @@ impl<'a> Login<'a> {
         Ok(())
     }
 
-    /// Whether there is a password, so that an expired token can be replaced.
-    pub(crate) fn has_password(&self) -> bool {
-        matches!(self.credentials, Some(Credentials::Password { .. }))
+    /// Whether an expired token can be replaced.
+    pub(crate) fn can_renew(&self) -> bool {
+        matches!(
+            self.credentials,
+            Some(Credentials::Password { .. } | Credentials::TokenFile(_))
+        )
     }
 
     /// The current token, or a new one if there is none yet. `None` without credentials, or if the
@@ -129,6 +152,12 @@ impl<'a> Login<'a> {
     }
 
     async fn authenticate(&self, channel: &Channel) -> Result<Option<Token>, Status> {
+        if let Some(Credentials::TokenFile(path)) = self.credentials {
+            let token =
+                Token::read(path).map_err(|text| misconfigured(Code::Unauthenticated, text))?;
+            self.state.borrow_mut().token = Some(token.clone());
+            return Ok(Some(token));
+        }
         let Some(Credentials::Password { name, password }) = self.credentials else {
             return Ok(None);
         };

@@ -67,6 +67,9 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_name = "TOKEN")]
     #[arg(hide_short_help = true, default_value_t)]
     pub(crate) auth_jwt_token: String,
+    /// Authenticate with the token in this file instead of --user; read again if it is refused.
+    #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
+    pub(crate) token_file: Option<String>,
     /// Print keys, values and ids in hexadecimal.
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) hex: bool,

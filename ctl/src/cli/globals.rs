@@ -39,6 +39,8 @@ pub struct TlsFiles {
 pub enum Credentials {
     /// A token given by the user.
     Token(String),
+    /// The path of a file with a token, which another program may replace.
+    TokenFile(String),
     /// A user name and a password, which are exchanged for a token. Without a password, the user is
     /// prompted for it.
     Password {
@@ -53,6 +55,7 @@ impl std::fmt::Debug for Credentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Credentials::Token(_) => f.write_str("Token(..)"),
+            Credentials::TokenFile(path) => write!(f, "TokenFile({path:?})"),
             Credentials::Password { name, .. } => write!(f, "Password({name:?}, ..)"),
         }
     }
@@ -212,6 +215,9 @@ fn size(given: i64, default: usize) -> usize {
 fn credentials(args: &GlobalArgs) -> Option<Credentials> {
     if !args.auth_jwt_token.is_empty() {
         return Some(Credentials::Token(args.auth_jwt_token.to_owned()));
+    }
+    if let Some(path) = &args.token_file {
+        return Some(Credentials::TokenFile(path.clone()));
     }
     with_password(args.user.as_deref()?, &args.password)
 }

@@ -120,6 +120,9 @@ pub(super) fn settings(client: &Client<'_>, link: &Link) -> Settings {
     let user = match &globals.credentials {
         Some(Credentials::Password { name, .. }) => Some(name.clone()),
         Some(Credentials::Token(token)) => holdfast_console::user_of_token(token),
+        Some(Credentials::TokenFile(_)) => {
+            (link.token()).and_then(|token| holdfast_console::user_of_token(token.to_str().ok()?))
+        }
         None => (own.into_iter().next()).and_then(|leaf| Some(leaf.user.ok()??.user)),
     };
     // `Client::new` has checked the endpoints.
