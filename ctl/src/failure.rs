@@ -25,6 +25,10 @@ pub enum Exit {
     NotAllSigned = 7,
     /// `status` found problems, none of which is critical.
     Warnings = 8,
+    /// `access diff` found differences.
+    Differences = 9,
+    /// The answer of `can-i` is no.
+    NotAllowed = 10,
     /// Wrong number or type of arguments.
     BadArguments = 128,
     /// The reader of standard output has closed it. Shells report this code for a program killed by

@@ -6,6 +6,7 @@
 //! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast-backup-file`,
 //! and starts the server binary (`server_program`) with flags only.
 
+mod access_file;
 mod advice;
 pub mod cli;
 mod commands;

@@ -1,8 +1,8 @@
 //! Commands for authentication, users, roles, token keys and the profile.
 
-use std::time::Duration;
+use std::{num::NonZeroU64, path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use super::keys::KeyRange;
 use crate::go_syntax::parse_duration;
@@ -123,11 +123,54 @@ pub(crate) enum RoleCommand {
 #[derive(Args)]
 pub(crate) struct GrantArgs {
     pub(crate) role: String,
+    #[command(flatten)]
+    pub(crate) permission: PermissionArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct PermissionArgs {
     /// One of read, write and readwrite.
     #[arg(value_name = "TYPE")]
     pub(crate) kind: String,
     #[command(flatten)]
     pub(crate) keys: KeyRange,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum AccessCommand {
+    /// Print the roles, users and issuers of your tenant, without passwords.
+    Export,
+    /// Show what apply would change, and the auth revision.
+    ///
+    /// The exit code is 0 without differences, and 9 with differences.
+    Diff(AccessFileArgs),
+    /// Create or replace the roles, users and issuers of a file in one atomic change.
+    Apply {
+        #[command(flatten)]
+        args: AccessFileArgs,
+        /// Refuse changes unless the auth revision is still this one, which diff prints.
+        #[arg(long, value_name = "N")]
+        auth_revision: Option<NonZeroU64>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct CanIArgs {
+    #[command(flatten)]
+    pub(crate) permission: PermissionArgs,
+    /// Ask about this user; needs the role root.
+    #[arg(long = "as", value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) as_user: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct AccessFileArgs {
+    /// The YAML file; - for standard input.
+    #[arg(short, long, required = true)]
+    pub(crate) file: Vec<PathBuf>,
+    /// Delete the roles, users and issuers that are not in the file.
+    #[arg(long)]
+    pub(crate) prune: bool,
 }
 
 #[derive(Subcommand)]

@@ -163,6 +163,17 @@ pub(crate) enum Command {
     /// Manage roles, which are named sets of permissions on keys.
     #[command(subcommand)]
     Role(access::RoleCommand),
+    /// Manage all roles, users and token issuers as a YAML file (Holdfast only).
+    #[command(subcommand)]
+    Access(access::AccessCommand),
+    /// Show your tenant, user and roles (Holdfast only).
+    Whoami,
+    /// Show whether you may read or write a key or range, and why (Holdfast only).
+    ///
+    /// The exit code is 0 for yes, and 10 for no.
+    CanI(access::CanIArgs),
+    /// List who may read or write a key or all of a range (Holdfast only).
+    WhoCan(access::PermissionArgs),
     /// Manage authentication.
     ///
     /// While it is disabled, every client has full access.

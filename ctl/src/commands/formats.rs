@@ -23,6 +23,10 @@ fn has_fields(command: &Command) -> bool {
     match command {
         Command::Auth(AuthCommand::Status)
         | Command::User(UserCommand::List | UserCommand::Get { detail: false, .. })
+        | Command::Access(_)
+        | Command::Whoami
+        | Command::CanI(_)
+        | Command::WhoCan(_)
         | Command::Audit(_)
         | Command::DevCluster(_)
         | Command::Snapshot(SnapshotCommand::Verify(_) | SnapshotCommand::Restore(_))

@@ -1,5 +1,7 @@
 //! The commands: they send requests and print the responses.
 
+mod access;
+mod access_query;
 mod audit;
 mod auth;
 mod backup;
@@ -113,6 +115,10 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
         }
         Command::User(command) => user::run(&context()?, command).await,
         Command::Role(command) => role::run(&context()?, command).await,
+        Command::Access(command) => Box::pin(access::run(&context()?, command)).await,
+        Command::Whoami => access_query::whoami(&context()?).await,
+        Command::CanI(args) => access_query::can_i(&context()?, args).await,
+        Command::WhoCan(args) => access_query::who_can(&context()?, args).await,
         Command::Auth(command) => auth::run(&context()?, command).await,
         Command::Cert(command) => cert::run(command, style),
         Command::Tenant(command) => tenant::run(&context()?, command).await,

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::{GrantArgs, KeyRange, RoleCommand},
+    cli::{GrantArgs, KeyRange, PermissionArgs, RoleCommand},
     connect::Retry,
     output::Answer,
 };
@@ -115,6 +115,13 @@ async fn grant_permission(context: &Context<'_>, args: &GrantArgs) -> Result<(),
 }
 
 fn grant_request(args: &GrantArgs) -> Result<AuthRoleGrantPermissionRequest, Failure> {
+    Ok(AuthRoleGrantPermissionRequest {
+        name: args.role.clone(),
+        perm: Some(permission(&args.permission)?),
+    })
+}
+
+pub(super) fn permission(args: &PermissionArgs) -> Result<Permission, Failure> {
     let kind = match args.kind.to_ascii_lowercase().as_str() {
         "read" => Type::Read,
         "write" => Type::Write,
@@ -122,13 +129,10 @@ fn grant_request(args: &GrantArgs) -> Result<AuthRoleGrantPermissionRequest, Fai
         _ => return bad_arguments(format!("invalid permission type: {}", args.kind)),
     };
     let (key, range_end) = range(&args.keys)?;
-    Ok(AuthRoleGrantPermissionRequest {
-        name: args.role.clone(),
-        perm: Some(Permission {
-            perm_type: kind.into(),
-            key,
-            range_end,
-        }),
+    Ok(Permission {
+        perm_type: kind.into(),
+        key,
+        range_end,
     })
 }
 

@@ -1,0 +1,193 @@
+//! access export, diff and apply.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, Read},
+    num::NonZeroU64,
+};
+
+use holdfast_proto::{
+    FIELD_HEADER,
+    admin::{AccessApplyRequest, AccessApplyResponse, AccessExportRequest, AccessSpec},
+};
+use serde_json::{Value, json};
+use similar::TextDiff;
+use tonic::Response;
+
+use super::{Context, bad_arguments};
+use crate::{
+    Exit, Failure,
+    access_file::{AccessFile, write},
+    cli::{AccessCommand, AccessFileArgs},
+    connect::{Link, Retry},
+    output::{self, Format},
+};
+
+/// Far more than fits into a request.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+
+pub(super) async fn run(context: &Context<'_>, command: &AccessCommand) -> Result<(), Failure> {
+    let (args, dry_run, auth_revision) = match command {
+        AccessCommand::Export => return export(context).await,
+        AccessCommand::Diff(args) => (args, true, 0),
+        AccessCommand::Apply {
+            args,
+            auth_revision,
+        } => (args, false, auth_revision.map_or(0, NonZeroU64::get)),
+    };
+    let (name, text) = read(args)?;
+    let file =
+        AccessFile::parse(&name, &text).map_err(|text| Failure::new(Exit::InvalidInput, text))?;
+    let request = AccessApplyRequest {
+        spec: Some(file.spec.clone()),
+        prune: args.prune,
+        dry_run,
+        auth_revision,
+    };
+    let response = apply(context, &file, &request).await?;
+    let (tenant, revision) = (response.tenant, response.auth_revision);
+    let before = response.before.unwrap_or_default();
+    let after = response.after.unwrap_or_default();
+    let changes = changes(&before, &after);
+    let text = if context.style.format == Format::Json {
+        let json = json!({
+            "tenant": tenant,
+            "auth_revision": revision,
+            "changes": changes.iter().map(Change::json).collect::<Value>(),
+            "before": write::to_json(&write::file(&before))?,
+            "after": write::to_json(&write::file(&after))?,
+        });
+        format!("{json}\n")
+    } else {
+        let lines: String = changes.iter().map(|change| change.text(dry_run)).collect();
+        let summary = match (dry_run, changes.is_empty()) {
+            (true, true) => "No differences from",
+            (true, false) => "Compared with",
+            (false, true) => "Nothing changed in",
+            (false, false) => "Applied to",
+        };
+        format!("{lines}{summary} tenant {tenant} at auth revision {revision}\n")
+    };
+    output::write_stdout(text.as_bytes())?;
+    match dry_run && !changes.is_empty() {
+        true => Err(Failure::reported(Exit::Differences)),
+        false => Ok(()),
+    }
+}
+
+async fn export(context: &Context<'_>) -> Result<(), Failure> {
+    let call =
+        |link: Link| async move { link.access().access_export(AccessExportRequest {}).await };
+    let response = context.client.call(Retry::Safe, call).await?;
+    let mut text = write::file(&response.spec.unwrap_or_default());
+    if context.style.format == Format::Json {
+        let json = json!({
+            "tenant": response.tenant,
+            "auth_revision": response.auth_revision,
+            "spec": write::to_json(&text)?,
+        });
+        text = format!("{json}\n");
+    }
+    output::write_stdout(text.as_bytes())
+}
+
+/// Returns the name and the text of the file.
+fn read(args: &AccessFileArgs) -> Result<(String, String), Failure> {
+    // kubectl merges repeated files. If the last one won, --prune would delete the others' contents.
+    let [path] = args.file.as_slice() else {
+        return bad_arguments("--file can be given only once: merge the files");
+    };
+    let (name, text) = if path.as_os_str() == "-" {
+        let text = io::read_to_string(io::stdin().take(MAX_FILE_BYTES));
+        ("<stdin>".to_owned(), text)
+    } else {
+        let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
+        (path.display().to_string(), text)
+    };
+    match text {
+        Ok(text) if (text.len() as u64) < MAX_FILE_BYTES => Ok((name, text)),
+        Ok(_) => bad_arguments(format!("{name} must be below {MAX_FILE_BYTES} bytes")),
+        Err(error) => bad_arguments(format!("cannot read {name}: {error}")),
+    }
+}
+
+async fn apply(
+    context: &Context<'_>,
+    file: &AccessFile<'_>,
+    request: &AccessApplyRequest,
+) -> Result<AccessApplyResponse, Failure> {
+    let call = |link: Link| async move {
+        // Members accept more than for other requests, and name their limit.
+        let mut client = link.access().max_encoding_message_size(usize::MAX);
+        let status = match client.access_apply(request.clone()).await {
+            Ok(response) => return Ok(response.map(Ok)),
+            Err(status) => status,
+        };
+        let Some(path) = status.metadata().get(FIELD_HEADER) else {
+            return Err(status);
+        };
+        let place = file.locate(path.to_str().unwrap_or_default());
+        let text = format!("{place}: {}", status.message());
+        Ok(Response::new(Err(Failure::new(Exit::InvalidInput, text))))
+    };
+    // A repeated apply would report that nothing changed, or undo another client's change.
+    let retry = if request.dry_run {
+        Retry::Safe
+    } else {
+        Retry::Unsafe
+    };
+    context.client.call(retry, call).await?
+}
+
+/// A role, user or issuer with its old and new YAML, which is empty if it does not exist.
+struct Change<'a> {
+    kind: &'static str,
+    name: &'a str,
+    old: String,
+    new: String,
+}
+
+fn changes<'a>(before: &'a AccessSpec, after: &'a AccessSpec) -> Vec<Change<'a>> {
+    let mut changes = Vec::new();
+    let sections = write::sections(before)
+        .into_iter()
+        .zip(write::sections(after));
+    for ((kind, mut old), (_, mut new)) in sections {
+        let names: BTreeSet<&str> = old.keys().chain(new.keys()).copied().collect();
+        changes.extend(names.into_iter().map(|name| Change {
+            kind,
+            name,
+            old: old.remove(name).unwrap_or_default(),
+            new: new.remove(name).unwrap_or_default(),
+        }));
+    }
+    changes
+}
+
+impl Change<'_> {
+    fn action(&self) -> &'static str {
+        match (self.old.is_empty(), self.new.is_empty()) {
+            (true, _) => "created",
+            (_, true) => "deleted",
+            _ => "changed",
+        }
+    }
+
+    fn json(&self) -> Value {
+        json!({"kind": self.kind, "name": self.name, "action": self.action()})
+    }
+
+    fn text(&self, dry_run: bool) -> String {
+        let (kind, name, action) = (self.kind, write::scalar(self.name), self.action());
+        if !dry_run {
+            return format!("{kind} {name} {action}\n");
+        }
+        let mut text = format!("{kind} {name} would be {action}\n");
+        let diff = TextDiff::from_lines(self.old.as_str(), self.new.as_str());
+        for line in diff.iter_all_changes() {
+            text += &format!("{} {line}", line.tag());
+        }
+        text
+    }
+}
