@@ -180,8 +180,10 @@ pub(crate) async fn search(
     found: impl FnMut(Record),
 ) -> Result<Vec<String>, Problem> {
     let rights = app.rights.get(&app.cluster).await?;
-    if !rights.is_admin {
-        return Err("Only users with the role root may read the audit log.".into());
+    if !rights.is_auditor() {
+        return Err(
+            "Only users with the role root or holdfast:auditor may read the audit log.".into(),
+        );
     }
     let _turn = app.audit_turn.lock().await;
     let history = app.samples.history(SEARCH_TIME).await;

@@ -9,7 +9,9 @@ use std::{
 use holdfast_certs::{Target, TlsConnector};
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::{
-    admin::{admin_client::AdminClient, tenants_client::TenantsClient},
+    admin::{
+        access_client::AccessClient, admin_client::AdminClient, tenants_client::TenantsClient,
+    },
     etcdserverpb::{
         auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
         lease_client::LeaseClient, maintenance_client::MaintenanceClient,
@@ -27,6 +29,8 @@ use crate::{Settings, Token, names};
 
 /// Maximum size of a response: ten times the largest value of a default server.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// Twice the 32 MiB that the users and roles of a tenant may take.
+const MAX_EXPORT_BYTES: usize = 64 << 20;
 /// Detects a dead connection below a watch. etcd refuses pings that are less than 5 s apart.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -265,6 +269,11 @@ impl Link {
         admin: AdminClient,
         tenants: TenantsClient
     );
+
+    pub(crate) fn access(&self) -> AccessClient<InterceptedService<WithoutDetails<Channel>, Link>> {
+        AccessClient::with_interceptor(WithoutDetails(self.channel.clone()), self.clone())
+            .max_decoding_message_size(MAX_EXPORT_BYTES)
+    }
 }
 
 /// Why something cannot be shown or done, as sentences for the page.

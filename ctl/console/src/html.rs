@@ -2,7 +2,7 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::{cluster::Cluster, names::shown, span::Span};
+use crate::{cluster::Cluster, names::shown, rights::Rights, span::Span};
 
 /// The parts of the navigation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,13 @@ impl Section {
     }
 }
 
-pub(crate) fn layout(cluster: &Cluster, current: Section, title: &str, content: &Markup) -> Markup {
+pub(crate) fn layout(
+    cluster: &Cluster,
+    rights: &Rights,
+    current: Section,
+    title: &str,
+    content: &Markup,
+) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -66,7 +72,11 @@ pub(crate) fn layout(cluster: &Cluster, current: Section, title: &str, content: 
                         }
                     }
                     span.who {
-                        @if let Some(user) = &cluster.settings.user { b { (shown(user)) } " at " }
+                        @if let Some(user) = rights.user(cluster) { b { (shown(user)) } " " }
+                        @if let Some(tenant) = rights.tenant() {
+                            "in tenant " b { (shown(tenant)) } " "
+                        }
+                        "at "
                         (cluster.endpoints[cluster.preferred()].target.to_string())
                     }
                 }

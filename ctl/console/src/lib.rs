@@ -72,7 +72,7 @@ pub struct Settings {
     pub endpoints: Vec<Target>,
     /// The CA and the user's certificate.
     pub tls: Option<ClientTls>,
-    /// The user's name, if the credentials tell it.
+    /// The user's name, if the credentials tell it. It is needed for etcd, which has no WhoAmI.
     pub user: Option<String>,
     /// The token of the first login.
     pub token: Option<Token>,

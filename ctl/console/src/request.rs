@@ -137,7 +137,9 @@ impl Context {
                 Err(problem) => { h1 { (title) } (html::note(&problem.0)) }
             }
         };
-        Html(html::layout(self.cluster(), section, title, &content).into_string()).into_response()
+        let rights = self.app.rights.last().unwrap_or_default();
+        let page = html::layout(self.cluster(), &rights, section, title, &content);
+        Html(page.into_string()).into_response()
     }
 
     /// The response to a form: the next page, or why the change failed.

@@ -1,7 +1,7 @@
 //! What the console's user may do, as far as the server tells him.
 //!
 //! Pages use this to ask only for what they will get. Probing would fill the audit log with
-//! denials, and raise alerts.
+//! denials, and raise alerts. Holdfast answers WhoAmI and CanI. For etcd, the roles are read.
 
 use std::{
     sync::Arc,
@@ -10,6 +10,7 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_proto::{
+    admin::{CanIRequest, WhoAmIRequest, WhoAmIResponse},
     authpb::{Permission, permission::Type},
     etcdserverpb as pb,
 };
@@ -23,6 +24,9 @@ use crate::{
 
 pub(crate) const ROOT_ROLE: &str = "root";
 pub(crate) const PLATFORM_ROLE: &str = "holdfast:platform-admin";
+pub(crate) const AUDITOR_ROLE: &str = "holdfast:auditor";
+pub(crate) const MONITORING_ROLE: &str = "holdfast:monitoring";
+pub(crate) const DEFAULT_TENANT: &str = "default";
 
 /// How long the rights are used before they are read again.
 const MAX_AGE: Duration = Duration::from_secs(3);
@@ -30,12 +34,16 @@ const MAX_AGE: Duration = Duration::from_secs(3);
 const MAX_ROLES: usize = 1_000;
 /// Maximum ranges of one user that are kept.
 const MAX_RANGES: usize = 10_000;
+/// The uncovered ranges in one response of CanI.
+const RANGES_PER_RESPONSE: usize = 100;
 /// Requests in flight for a list of users, roles or leases.
 pub(crate) const CONCURRENT_REQUESTS: usize = 8;
 
 /// The rights of one user.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rights {
+    /// `None` on etcd, and for other users than the console's.
+    pub(crate) identity: Option<WhoAmIResponse>,
     /// The user has the role `root`, or authentication is off.
     pub(crate) is_admin: bool,
     pub(crate) is_auth_off: bool,
@@ -62,7 +70,29 @@ impl Rights {
         }
     }
 
-    /// Reads the roles of a user, and their permissions.
+    /// Asks Holdfast for the ranges of a user with these roles. An empty name means the caller.
+    pub(crate) async fn ask(
+        cluster: &Cluster,
+        user: &str,
+        roles: Vec<String>,
+    ) -> Result<Self, Status> {
+        if roles.iter().any(|role| role == ROOT_ROLE) {
+            return Ok(Self {
+                roles,
+                ..Self::admin()
+            });
+        }
+        let readable = permitted(cluster, user, Type::Read).await?;
+        let writable = permitted(cluster, user, Type::Write).await?;
+        Ok(Self {
+            roles,
+            readable,
+            writable,
+            ..Self::default()
+        })
+    }
+
+    /// Reads the roles of a user, and their permissions, for callers that cannot use CanI.
     pub(crate) async fn of(cluster: &Cluster, user: &str) -> Result<Self, Status> {
         let name = user.to_owned();
         let mut roles = read!(cluster, auth.user_get, pb::AuthUserGetRequest { name })
@@ -112,10 +142,66 @@ impl Rights {
         spans.filter_map(|span| span.intersect(range)).collect()
     }
 
-    /// Whether the user administers his tenant or the platform.
-    pub(crate) fn is_operator(&self) -> bool {
-        self.is_admin || self.roles.iter().any(|role| role == PLATFORM_ROLE)
+    /// `None` on etcd.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        Some(self.identity.as_ref()?.tenant.as_str())
     }
+
+    /// The name of the console's user.
+    pub(crate) fn user<'a>(&'a self, cluster: &'a Cluster) -> Option<&'a str> {
+        match &self.identity {
+            Some(identity) => Some(identity.user.as_str()).filter(|user| !user.is_empty()),
+            None => cluster.settings.user.as_deref(),
+        }
+    }
+
+    fn has_role(&self, name: &str) -> bool {
+        self.roles.iter().any(|role| role == name)
+    }
+
+    /// Whether the user may see the usage of its tenant, or in `default` that of all tenants.
+    pub(crate) fn is_operator(&self) -> bool {
+        self.is_admin || self.has_role(PLATFORM_ROLE) || self.has_role(MONITORING_ROLE)
+    }
+
+    /// Whether the user may read the audit log, and all users and roles.
+    pub(crate) fn is_auditor(&self) -> bool {
+        self.is_admin || self.has_role(AUDITOR_ROLE)
+    }
+}
+
+/// The ranges that a user may read or write: all keys but those that CanI reports as uncovered.
+async fn permitted(cluster: &Cluster, user: &str, kind: Type) -> Result<Vec<Span>, Status> {
+    let mut spans = Vec::new();
+    // No key is empty, so this is the first one.
+    let mut start = vec![0_u8];
+    for _ in 0..MAX_RANGES / RANGES_PER_RESPONSE {
+        let request = CanIRequest {
+            permission: Some(Permission {
+                perm_type: kind.into(),
+                key: start.clone().into(),
+                range_end: vec![0_u8].into(),
+            }),
+            user: user.to_owned(),
+        };
+        let answer = read!(cluster, access.can_i, request).await?;
+        for part in answer.uncovered.iter().take(RANGES_PER_RESPONSE) {
+            let uncovered = Span::from_wire(&part.key, &part.range_end);
+            spans.push(Span {
+                start,
+                end: Some(uncovered.start),
+            });
+            match uncovered.end {
+                Some(end) => start = end,
+                None => return Ok(merge(spans)),
+            }
+        }
+        if !answer.more {
+            spans.push(Span::from_wire(&start, &[0]));
+            break;
+        }
+    }
+    Ok(merge(spans))
 }
 
 /// Whether a permission is for reading, and whether it is for writing.
@@ -139,6 +225,22 @@ pub(crate) async fn permissions(
 }
 
 async fn own_rights(cluster: &Cluster) -> Result<Rights, Status> {
+    let identity = match read!(cluster, access.who_am_i, WhoAmIRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => None,
+        answer => Some(answer?),
+    };
+    let rights = match &identity {
+        None => Box::pin(own_rights_on_etcd(cluster)).await?,
+        Some(own) if own.auth_enabled => Rights::ask(cluster, "", own.roles.clone()).await?,
+        Some(_) => Rights {
+            is_auth_off: true,
+            ..Rights::admin()
+        },
+    };
+    Ok(Rights { identity, ..rights })
+}
+
+async fn own_rights_on_etcd(cluster: &Cluster) -> Result<Rights, Status> {
     // etcd 3.4 lacks AuthStatus, and 3.5 permits it only to root.
     let is_auth_on = match read!(cluster, auth.auth_status, pb::AuthStatusRequest {}).await {
         Ok(status) if !status.enabled => {

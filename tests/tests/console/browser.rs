@@ -228,6 +228,18 @@ impl Browser {
         self.open(url.as_str().unwrap());
     }
 
+    /// Opens a page until it shows a text. Audit records reach their file after the response.
+    #[track_caller]
+    pub(crate) fn reload_until(&mut self, page: &str, text: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        self.go(page);
+        while !self.text().contains(text) {
+            assert!(Instant::now() < deadline, "no {text} in {}", self.text());
+            thread::sleep(POLL_INTERVAL);
+            self.go(page);
+        }
+    }
+
     /// Follows a link, or sends a form.
     #[track_caller]
     pub(crate) fn click(&mut self, text: &str) {

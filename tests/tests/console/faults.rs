@@ -53,11 +53,7 @@ async fn the_overview_has_the_alarms_and_the_size_of_all_tenants() {
         alarm: AlarmType::Corrupt.into(),
     };
     cluster.raw(0).alarm(alarm).await.unwrap();
-    let mut command = Console::command(&cluster.member(0).endpoint(), "", "");
-    command
-        .env_remove("ETCDCTL_USER")
-        .args(cluster.certificates().client_flags(Tenant::Default, "root"));
-    let console = Console::start(&mut command);
+    let console = Console::with_certificate(&cluster, Tenant::Default, "root");
     let session = console.sign_in();
     let text = "CORRUPT is raised in tenant inside";
     let sampled = async || Some(session.get("overview")).filter(|page| page.contains(text));

@@ -3,6 +3,7 @@
 //!
 //! `UPDATE_SCREENSHOTS=1` writes the pictures of the documentation.
 
+mod access;
 mod attacks;
 mod audit;
 mod browser;
@@ -16,7 +17,9 @@ use browser::Browser;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use holdfast_tests::{
-    Guarded, PATIENCE, ROOT_PASSWORD, Raw, Running, Server, ServerOptions, reference_etcd,
+    Guarded, PATIENCE, ROOT_PASSWORD, Raw, Running, Server, ServerOptions,
+    cluster::{Cluster, Tenant},
+    reference_etcd,
     security::holdfastctl,
 };
 use std::{
@@ -65,6 +68,13 @@ impl Console {
             "root",
             ROOT_PASSWORD,
         ))
+    }
+
+    /// Connects to the first member with the certificate of a user.
+    fn with_certificate(cluster: &Cluster, tenant: Tenant, user: &str) -> Self {
+        let mut command = Self::command(&cluster.member(0).endpoint(), "", "");
+        let flags = cluster.certificates().client_flags(tenant, user);
+        Self::start(command.env_remove("ETCDCTL_USER").args(flags))
     }
 
     /// Sends a request as a program would, and returns the whole response.

@@ -216,7 +216,7 @@ async fn a_user_with_one_range_lands_in_it_and_sees_nothing_else() {
             ("keys?prefix=&flat=on", "/teams/a/mine"),
             (
                 "overview",
-                "Only users with the role root may read the audit log",
+                "Only users with the role root or holdfast:auditor may read the audit log",
             ),
             ("access", "Read prefix /teams/a/ Write prefix /teams/a/"),
             ("who?key=/teams/a/mine", "Only users with the role root"),

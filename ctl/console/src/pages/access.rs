@@ -1,10 +1,19 @@
 //! Users: who they are, what one may do, and who may read a key.
+//!
+//! etcd lacks the Access service. There, each user and role costs a request.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::response::Response;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_proto::{admin::GetLimitsRequest, authpb, etcdserverpb as pb};
+use holdfast_proto::{
+    admin::{
+        AccessExportRequest, AccessSpec, GetLimitsRequest, IssuerSpec, RoleSpec, UserSpec,
+        WhoCanRequest,
+    },
+    authpb::{self, permission::Type},
+    etcdserverpb as pb,
+};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -15,11 +24,11 @@ use crate::{
     html::{self, Section, card, field, note, table},
     names::{escape, shown},
     request::{Context, link},
-    rights::{CONCURRENT_REQUESTS, PLATFORM_ROLE, ROOT_ROLE, Rights, permissions, verbs},
+    rights::{CONCURRENT_REQUESTS, ROOT_ROLE, Rights, permissions, verbs},
     span::Span,
 };
 
-/// Users and roles in the lists. Each costs a request, which etcd writes to its log.
+/// Users, roles, issuers, and subjects or groups of one issuer in the lists.
 const LISTED_NAMES: usize = 50;
 /// The search for those who may read a key ends after this many roles or users, or this time.
 const SEARCHED_NAMES: usize = 10_000;
@@ -83,11 +92,11 @@ async fn all_names(cluster: &Cluster) -> Result<(Vec<String>, Vec<String>), Stat
 pub(super) async fn show(context: Context) -> Response {
     let content = async {
         let rights = context.rights().await?;
-        match &context.cluster().settings.user {
-            _ if rights.is_admin => directory(&context, &rights).await,
+        match rights.user(context.cluster()) {
+            _ if rights.is_auditor() => directory(&context, &rights).await,
             Some(user) if !rights.is_unknown => Ok(html! {
                 h1 { "Access" }
-                (note("Only users with the role root may see others. These are your own rights."))
+                (note("Only administrators and auditors see others. These are your own rights."))
                 (abilities(&context, user, &rights).await)
             }),
             _ => Err("The server shows your user neither its own roles nor other users.".into()),
@@ -96,24 +105,82 @@ pub(super) async fn show(context: Context) -> Response {
     context.page(Section::Access, "Access", content.await)
 }
 
-async fn directory(context: &Context, rights: &Rights) -> Result<Markup, Problem> {
-    let cluster = context.cluster();
-    let filter = context.name("filter");
+/// The first users and roles whose names contain a text, and the issuers.
+struct Listed {
+    spec: AccessSpec,
+    has_all_users: bool,
+    has_all_roles: bool,
+}
+
+async fn listed(cluster: &Cluster, filter: &str) -> Result<Listed, Status> {
+    let export = read!(cluster, access.access_export, AccessExportRequest {}).await?;
+    let mut spec = export.spec.unwrap_or_default();
+    spec.users.retain(|user| user.name.contains(filter));
+    spec.roles.retain(|role| role.name.contains(filter));
+    let has_all_users = spec.users.len() <= LISTED_NAMES;
+    let has_all_roles = spec.roles.len() <= LISTED_NAMES;
+    spec.users.truncate(LISTED_NAMES);
+    spec.roles.truncate(LISTED_NAMES);
+    spec.issuers.truncate(LISTED_NAMES);
+    Ok(Listed {
+        spec,
+        has_all_users,
+        has_all_roles,
+    })
+}
+
+async fn listed_on_etcd(cluster: &Cluster, filter: &str) -> Result<Listed, Status> {
     let (mut users, mut roles) = all_names(cluster).await?;
-    users.retain(|name| name.contains(&filter));
-    roles.retain(|name| name.contains(&filter));
-    let (users, roles) = tokio::try_join!(
+    users.retain(|name| name.contains(filter));
+    roles.retain(|name| name.contains(filter));
+    let ((users, has_all_users), (roles, has_all_roles)) = tokio::try_join!(
         each(users, LISTED_NAMES, |name| roles_of(cluster, name)),
         each(roles, LISTED_NAMES, |name| permissions(cluster, name)),
     )?;
+    let users = users.into_iter().map(|(name, roles)| UserSpec {
+        name,
+        roles,
+        ..Default::default()
+    });
+    let roles = roles.into_iter().map(|(name, permissions)| RoleSpec {
+        name,
+        permissions,
+        ..Default::default()
+    });
+    let spec = AccessSpec {
+        users: users.collect(),
+        roles: roles.collect(),
+        issuers: Vec::new(),
+    };
+    Ok(Listed {
+        spec,
+        has_all_users,
+        has_all_roles,
+    })
+}
+
+async fn directory(context: &Context, rights: &Rights) -> Result<Markup, Problem> {
+    let filter = context.name("filter");
+    let found = match rights.identity {
+        Some(_) => listed(context.cluster(), &filter).await?,
+        None => Box::pin(listed_on_etcd(context.cluster(), &filter)).await?,
+    };
     let user_rows = html! {
-        @for (name, roles) in &users.0 {
-            tr { th scope="row" { (user_link(name)) } td { (role_links(roles)) } }
+        @for user in &found.spec.users {
+            tr { th scope="row" { (user_link(&user.name)) } td { (role_links(&user.roles)) } }
         }
     };
     let role_rows = html! {
-        @for (name, granted) in &roles.0 {
-            tr { th scope="row" { (roles::anchor(name)) } td { (roles::summary(name, granted)) } }
+        @for role in &found.spec.roles {
+            tr {
+                th scope="row" { (roles::anchor(&role.name)) }
+                td { (roles::summary(&role.name, &role.permissions)) }
+            }
+        }
+    };
+    let built_in_rows = html! {
+        @for (name, sentence) in roles::grantable(rights) {
+            tr { th scope="row" { (name) } td { (sentence) } }
         }
     };
     let new_user = html! { div.row {
@@ -125,31 +192,60 @@ async fn directory(context: &Context, rights: &Rights) -> Result<Markup, Problem
         button { "Add user" }
     } };
     let new_role = html! { div.row { (field("New role", "name", "")) button { "Add role" } } };
-    let list = |title, headings: &[&str], rows, count, is_complete: bool| {
-        html! {
-            @if count == 0 { (note("There are none.")) } @else { (table(title, headings, rows)) }
-            @if !is_complete { (note("There are more. Search for a part of the name.")) }
-        }
-    };
     Ok(html! {
         h1 { "Access" }
         @if rights.is_auth_off { (note("Authentication is off, so these rights have no effect.")) }
         div.columns {
-            (question(""))
+            @if rights.is_admin { (question("")) }
             form.row action="access" role="search" {
                 (field("Users and roles whose name contains", "filter", context.text("filter")))
                 button { "Search" }
             }
         }
         (card("Users", &html! {
-            (list("Users", &["User", "Roles"], &user_rows, users.0.len(), users.1))
-            (context.form("user", &[("change", "add")], &new_user))
+            (list("Users", &["User", "Roles"], &user_rows, found.has_all_users))
+            @if rights.is_admin { (context.form("user", &[("change", "add")], &new_user)) }
         }))
         (card("Roles", &html! {
-            (list("Roles", &["Role", "Permissions"], &role_rows, roles.0.len(), roles.1))
-            (context.form("role", &[("change", "add")], &new_role))
+            (list("Roles", &["Role", "Permissions"], &role_rows, found.has_all_roles))
+            @if rights.is_admin { (context.form("role", &[("change", "add")], &new_role)) }
         }))
+        (card("Built-in roles", &table("Built-in roles", &["Role", "Purpose"], &built_in_rows)))
+        @for one in &found.spec.issuers { (issuer(one, &filter)) }
     })
+}
+
+fn list(title: &str, headings: &[&str], rows: &Markup, is_complete: bool) -> Markup {
+    html! {
+        @if rows.0.is_empty() { (note("There are none.")) } @else { (table(title, headings, rows)) }
+        @if !is_complete { (note("There are more. Search for a part of the name.")) }
+    }
+}
+
+/// An OpenID Connect provider, with its groups and subjects whose names contain `filter`.
+fn issuer(issuer: &IssuerSpec, filter: &str) -> Markup {
+    let groups = issuer.groups.iter().map(|binding| ("group", binding));
+    let subjects = issuer.subjects.iter().map(|binding| ("subject", binding));
+    let mut bindings = Vec::from_iter(groups.chain(subjects));
+    bindings.retain(|(_, binding)| binding.name.contains(filter));
+    let rows = html! {
+        @for (kind, binding) in bindings.iter().take(LISTED_NAMES) {
+            tr {
+                th scope="row" { (kind) " " (shown(&binding.name)) }
+                td { (role_links(&binding.roles)) }
+            }
+        }
+    };
+    let title = format!("Issuer {}", shown(&issuer.name));
+    let content = html! {
+        p.note {
+            "Tokens of " code { (shown(&issuer.url)) }
+            " for the audience " code { (shown(&issuer.audience)) }
+            ". To change it: " code { "holdfastctl access apply -f FILE" }
+        }
+        (list(&title, &["Group or subject", "Roles"], &rows, bindings.len() <= LISTED_NAMES))
+    };
+    card(&title, &content)
 }
 
 fn question(key: &str) -> Markup {
@@ -163,17 +259,42 @@ pub(super) async fn who(context: Context) -> Response {
     context.page(Section::Access, "Who may read this key?", content)
 }
 
-async fn readers(context: &Context) -> Result<Markup, Problem> {
-    let (cluster, key, rights) = (
-        context.cluster(),
-        context.key("key")?,
-        context.rights().await?,
-    );
-    if !rights.is_admin {
-        return Err("Only users with the role root may see the rights of others.".into());
+/// What one user, group or subject may do with a key, and through which roles.
+#[derive(Default)]
+struct Grant {
+    may_read: bool,
+    may_write: bool,
+    roles: Vec<String>,
+}
+
+/// By kind and name, as in the response of WhoCan.
+type Grants = BTreeMap<(String, String), Grant>;
+
+/// This and the next function also say whether the list is complete.
+async fn grants(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status> {
+    let (mut grants, mut is_complete) = (Grants::new(), true);
+    for kind in [Type::Read, Type::Write] {
+        let permission = Some(authpb::Permission {
+            perm_type: kind.into(),
+            key: key.to_vec().into(),
+            ..Default::default()
+        });
+        let answer = read!(cluster, access.who_can, WhoCanRequest { permission }).await?;
+        is_complete &= answer.grantees.len() <= SEARCHED_NAMES;
+        for grantee in answer.grantees.into_iter().take(SEARCHED_NAMES) {
+            let grant = grants.entry((grantee.kind, grantee.name)).or_default();
+            grant.may_read |= kind == Type::Read;
+            grant.may_write |= kind == Type::Write;
+            grant.roles.extend(grantee.roles);
+            grant.roles.sort();
+            grant.roles.dedup();
+        }
     }
+    Ok((grants, is_complete))
+}
+
+async fn grants_on_etcd(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status> {
     let (users, roles) = all_names(cluster).await?;
-    let key = &key;
     let verbs_of = |role| async move {
         let granted = permissions(cluster, role).await?;
         let covers = |p: &&authpb::Permission| Span::from_wire(&p.key, &p.range_end).contains(key);
@@ -190,29 +311,53 @@ async fn readers(context: &Context) -> Result<Markup, Problem> {
         Ok(held)
     };
     let (users, has_all_users) = each(users, SEARCHED_NAMES, relevant).await?;
+    let mut grants = Grants::new();
+    for (user, held) in users.into_iter().filter(|(_, held)| !held.is_empty()) {
+        let grant = grants.entry(("user".to_owned(), user)).or_default();
+        for (may_read, may_write) in held.iter().filter_map(|role| roles.get(role)) {
+            grant.may_read |= *may_read;
+            grant.may_write |= *may_write;
+        }
+        grant.roles = held;
+    }
+    Ok((grants, has_all_roles && has_all_users))
+}
+
+async fn readers(context: &Context) -> Result<Markup, Problem> {
+    let (key, rights) = (context.key("key")?, context.rights().await?);
+    if !rights.is_admin {
+        return Err("Only users with the role root may ask who may read a key.".into());
+    }
+    let (grants, is_complete) = match rights.identity {
+        _ if rights.is_auth_off => (Grants::new(), true),
+        Some(_) => grants(context.cluster(), &key).await?,
+        None => Box::pin(grants_on_etcd(context.cluster(), &key)).await?,
+    };
     let word = |is_so: bool| if is_so { "yes" } else { "no" };
     let rows = html! {
-        @for (user, held) in users.iter().filter(|(_, held)| !held.is_empty()) {
-            @let verbs = || held.iter().filter_map(|role| roles.get(role));
+        @for ((kind, name), grant) in &grants {
             tr {
-                th scope="row" { (user_link(user)) }
-                td { (word(verbs().any(|verbs| verbs.0))) }
-                td { (word(verbs().any(|verbs| verbs.1))) }
-                td { (role_links(held)) }
+                th scope="row" {
+                    @if kind == "user" { (user_link(name)) }
+                    @else { (shown(kind)) " " (shown(name)) }
+                }
+                td { (word(grant.may_read)) }
+                td { (word(grant.may_write)) }
+                td { (role_links(&grant.roles)) }
             }
         }
     };
     Ok(html! {
-        (heading(context, key, "who"))
-        @if rights.is_auth_off {
-            (note("Authentication is off: whoever can connect may read and write it."))
-        }
+        (heading(context, &key, "who"))
         section.card {
-            @if rows.0.is_empty() { (note("No user has a permission for this key.")) }
-            @else {
+            @if rights.is_auth_off {
+                (note("Authentication is off: whoever can connect may read and write it."))
+            } @else if grants.is_empty() {
+                (note("No user has a permission for this key."))
+            } @else {
                 (table("Users", &["User", "May read", "May write", "Through the roles"], &rows))
             }
-            @if !(has_all_roles && has_all_users) {
+            @if !is_complete {
                 p.problem { "This list is incomplete: there are too many users or roles to read." }
             }
         }
@@ -220,8 +365,7 @@ async fn readers(context: &Context) -> Result<Markup, Problem> {
     })
 }
 
-/// What a user may do.
-async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
+async fn user_limits(context: &Context, name: &str) -> Markup {
     let name = name.to_owned();
     let limits = read!(
         context.cluster(),
@@ -230,7 +374,7 @@ async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
     )
     .await;
     let amount = |value: Option<i64>| value.map_or("–".to_owned(), format::number);
-    let limits = match limits {
+    match limits {
         Ok(limits) => table(
             "Limits",
             &["Limit", "#In effect", "#Used"],
@@ -244,7 +388,17 @@ async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
             },
         ),
         Err(status) => note(&Problem::from(status).0),
+    }
+}
+
+/// What a user may do.
+async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
+    let limits = match &rights.identity {
+        Some(own) if own.method == "oidc" => note("Callers of an issuer have no user to show."),
+        _ => user_limits(context, name).await,
     };
+    let mut duties = rights.roles.clone();
+    duties.retain(|role| roles::built_in(role).is_some());
     let abilities = html! {
         dl.fields {
             dt { "Read" } dd { (html::spans(&rights.readable, SHOWN_RANGES)) }
@@ -252,10 +406,8 @@ async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
             dt { "Administer" }
             dd {
                 @if rights.is_admin { "users, roles and maintenance" }
-                @else if rights.roles.iter().any(|role| role == PLATFORM_ROLE) {
-                    "members and tenants"
-                }
-                @else { "nothing" }
+                @else if duties.is_empty() { "nothing" }
+                @else { "as " (role_links(&duties)) }
             }
             dt { "Roles" } dd { (role_links(&rights.roles)) }
         }
@@ -266,18 +418,25 @@ async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
 pub(super) async fn user(context: Context) -> Response {
     let content = async {
         let name = context.name("name");
-        let is_admin = context.rights().await?.is_admin;
-        let rights = Rights::of(context.cluster(), &name).await?;
+        let (cluster, own) = (context.cluster(), context.rights().await?);
+        // Only root may use CanI for others. Without authentication, it would ignore the roles.
+        let rights = if own.identity.is_some() && own.is_admin && !own.is_auth_off {
+            let request = pb::AuthUserGetRequest { name: name.clone() };
+            let held = read!(cluster, auth.user_get, request).await?.roles;
+            Rights::ask(cluster, &name, held).await?
+        } else {
+            Rights::of(cluster, &name).await?
+        };
         Ok(html! {
             h1 { "User " (shown(&name)) }
             (abilities(&context, &name, &rights).await)
-            @if is_admin { (user_forms(&context, &escape(&name), &rights.roles)) }
+            @if own.is_admin { (user_forms(&context, &own, &escape(&name), &rights.roles)) }
         })
     };
     context.page(Section::Access, "User", content.await)
 }
 
-fn user_forms(context: &Context, name: &str, held: &[String]) -> Markup {
+fn user_forms(context: &Context, own: &Rights, name: &str, held: &[String]) -> Markup {
     let rows = html! {
         @for role in held {
             @let hidden = [("change", "revoke"), ("name", name), ("role", &escape(role))];
@@ -294,7 +453,15 @@ fn user_forms(context: &Context, name: &str, held: &[String]) -> Markup {
             }
         }
     };
-    let grant = html! { div.row { (field("Role", "role", "")) button { "Grant role" } } };
+    let grant = html! { div.row {
+        label.grow { "Role" input type="text" name="role" list="suggestions" spellcheck="false"; }
+        datalist id="suggestions" {
+            @for (role, sentence) in roles::grantable(own) {
+                option value=(role) { (role) " – " (sentence) }
+            }
+        }
+        button { "Grant role" }
+    } };
     let consequence = "The user can no longer log in. This cannot be undone.";
     html! {
         (card("Roles", &html! {

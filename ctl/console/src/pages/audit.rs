@@ -98,8 +98,8 @@ impl Writers {
 
 async fn records(context: &Context) -> Result<Markup, Problem> {
     let key = context.key("key")?;
-    let is_admin = context.rights().await?.is_admin;
-    let current = match key.is_empty() || !is_admin {
+    let rights = context.rights().await?;
+    let current = match key.is_empty() || !rights.is_auditor() || !rights.may_read(&key) {
         true => None,
         false => get(context, &key, 0).await?.map(|found| found.mod_revision),
     };

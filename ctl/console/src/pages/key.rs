@@ -61,11 +61,10 @@ fn link_at(context: &Context, page: &str, key: &[u8], revision: i64) -> String {
 
 /// The heading of all pages about one key, with the links between them.
 pub(super) fn heading(context: &Context, key: &[u8], current: &str) -> Markup {
-    let is_admin = context.app.rights.last().is_some_and(|r| r.is_admin);
+    let rights = context.app.rights.last().unwrap_or_default();
     let mut tabs = vec![("key", "Value"), ("history", "History"), ("watch", "Watch")];
-    if is_admin {
-        tabs.extend([("who", "Who may read it?"), ("audit", "Who changed it?")]);
-    }
+    tabs.extend(rights.is_admin.then_some(("who", "Who may read it?")));
+    tabs.extend(rights.is_auditor().then_some(("audit", "Who changed it?")));
     html! {
         (crumbs(context, super::keys::folder_of(key)))
         h1.key { (shown(key)) }

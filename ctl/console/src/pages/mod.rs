@@ -71,15 +71,17 @@ fn asset(kind: &'static str, content: &'static str) -> MethodRouter<Arc<App>> {
     get(move || async move { ([(header::CONTENT_TYPE, kind)], content) })
 }
 
-/// Administrators begin at the overview, and other users at their keys.
+/// Operators begin at the overview, auditors at the audit log, and other users at their keys.
 async fn start(context: Context) -> Redirect {
     if context.app.rights.last().is_none() {
         // Without a quorum they do not come, and then the overview is the right page.
         let _ = tokio::time::timeout(FIRST_PAGE_WAIT, context.rights()).await;
     }
     match context.app.rights.last() {
-        Some(rights) if !rights.is_operator() => Redirect::to("keys"),
-        _ => Redirect::to("overview"),
+        None => Redirect::to("overview"),
+        Some(rights) if rights.is_operator() => Redirect::to("overview"),
+        Some(rights) if rights.is_auditor() => Redirect::to("audit"),
+        Some(_) => Redirect::to("keys"),
     }
 }
 

@@ -273,7 +273,7 @@ fn busiest(sample: &Sample, rights: Option<&Rights>, kind: &str) -> Markup {
         return match answers().next() {
             Some(Err(problem)) => note(&problem.0),
             _ if rights.is_some_and(|rights| !rights.is_operator()) => {
-                note("Only administrators may see who uses the cluster.")
+                note("Only administrators and holdfast:monitoring may see who uses the cluster.")
             }
             _ => note("This comes with the next answer of a member."),
         };

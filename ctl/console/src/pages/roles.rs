@@ -13,13 +13,33 @@ use crate::{
     html::{self, Section, card, choice, field, note, table},
     names::{escape, shown},
     request::{Context, link},
-    rights::{PLATFORM_ROLE, ROOT_ROLE, verbs},
+    rights::{
+        AUDITOR_ROLE, DEFAULT_TENANT, MONITORING_ROLE, PLATFORM_ROLE, ROOT_ROLE, Rights, verbs,
+    },
     span::Span,
 };
 
 /// Permissions in the list of roles, and on the page of one. The second is Holdfast's limit.
 const SUMMARY_PERMISSIONS: usize = 3;
 const SHOWN_PERMISSIONS: usize = 1_000;
+
+const BUILT_IN: [(&str, &str); 6] = [
+    (ROOT_ROLE, "This role permits everything."),
+    (
+        AUDITOR_ROLE,
+        "This role reads the audit log, users and roles.",
+    ),
+    (
+        "holdfast:backup",
+        "This role takes snapshots, which contain all keys.",
+    ),
+    (
+        "holdfast:maintenance",
+        "This role compacts, defragments, and raises and clears alarms.",
+    ),
+    (MONITORING_ROLE, "This role sees usage and health."),
+    (PLATFORM_ROLE, "This role administers members and tenants."),
+];
 
 const VERBS: [(&str, &str); 3] = [
     ("READ", "read"),
@@ -46,12 +66,20 @@ fn in_words(permission: &Permission) -> Markup {
     html! { (verb) (html::span(&Span::from_wire(&permission.key, &permission.range_end))) }
 }
 
-fn built_in(name: &str) -> Option<&'static str> {
-    match name {
-        ROOT_ROLE => Some("This role permits everything."),
-        PLATFORM_ROLE => Some("This role administers members and tenants."),
-        _ => None,
-    }
+/// What a built-in role permits.
+pub(super) fn built_in(name: &str) -> Option<&'static str> {
+    let found = BUILT_IN.into_iter().find(|(role, _)| *role == name);
+    found.map(|(_, sentence)| sentence)
+}
+
+/// The built-in roles that can be granted in the user's tenant, with what they permit.
+pub(super) fn grantable(rights: &Rights) -> Vec<(&'static str, &'static str)> {
+    let mut roles = BUILT_IN.to_vec();
+    roles.retain(|(role, _)| match rights.tenant() {
+        Some(tenant) => *role != PLATFORM_ROLE || tenant == DEFAULT_TENANT,
+        None => *role == ROOT_ROLE,
+    });
+    roles
 }
 
 /// The first permissions of a role.
