@@ -11,6 +11,7 @@ mod editing;
 mod faults;
 mod pages;
 mod size;
+mod tenants;
 mod tour;
 
 use browser::Browser;

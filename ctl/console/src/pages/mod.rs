@@ -50,7 +50,8 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         .route("/role", get(roles::show).post(roles::change))
         .route("/leases", get(leases::list))
         .route("/lease", get(leases::show).post(leases::revoke))
-        .route("/tenants", get(tenants::show))
+        .route("/tenants", get(tenants::list))
+        .route("/tenant", get(tenants::show))
         .route("/audit", get(audit::show))
         .route("/console.css", asset("text/css; charset=utf-8", style))
         .route(
