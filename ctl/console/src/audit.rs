@@ -1,9 +1,11 @@
-//! Searches the audit records of all members. Each member has those of its own clients.
+//! Searches the audit records of all members. The member that is asked collects them.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use futures::future::join_all;
 use holdfast_proto::admin::TenantAuditRequest;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -11,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::{
     App,
-    cluster::{Endpoint, Problem, ask},
+    cluster::{Problem, read},
     format,
     names::{self, MAX_LINK_KEY_BYTES},
     span::Span,
@@ -19,6 +21,8 @@ use crate::{
 
 /// A member reads all its audit files for a search, about half a million lines per second.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
+/// More warnings than a cluster has members.
+const MAX_GAPS: usize = 32;
 /// Longer lines are not from Holdfast, whose records have at most 56 KiB.
 const MAX_RECORD_BYTES: usize = 64 << 10;
 /// The overview shows this many records of this period, and reuses them for some time.
@@ -186,37 +190,15 @@ pub(crate) async fn search(
         );
     }
     let _turn = app.audit_turn.lock().await;
-    let history = app.samples.history(SEARCH_TIME).await;
-    let members = history.latest().map_or(&[][..], |sample| &sample.members);
-    let found = Mutex::new(found);
-    let outcomes = join_all(members.iter().map(|member| async {
-        let endpoint = member.endpoint.as_ref().ok_or("It does not answer.")?;
-        let reading = read_member(app, endpoint, request.clone(), &found);
-        match tokio::time::timeout(SEARCH_TIME, reading).await {
-            Ok(outcome) => outcome.map(|()| true).map_err(explain),
-            Err(_) => Ok(false),
-        }
-    }))
-    .await;
-    if let Some(Err(problem)) = outcomes.first()
-        && outcomes.iter().all(Result::is_err)
-    {
-        return Err(problem.clone());
+    let mut gaps = BTreeSet::new();
+    let reading = read_records(app, request, found, &mut gaps);
+    let outcome = tokio::time::timeout(SEARCH_TIME, reading).await;
+    let mut gaps = Vec::from_iter(gaps);
+    match outcome {
+        Ok(outcome) => outcome.map_err(explain)?,
+        Err(_) => gaps.push("The search ended after 10 seconds, before the newest records.".into()),
     }
-    let gaps = members
-        .iter()
-        .zip(outcomes)
-        .filter_map(|(member, outcome)| {
-            let reason = match outcome {
-                Ok(true) => return None,
-                Ok(false) => {
-                    "The search ended after 10 seconds, before the newest records.".to_owned()
-                }
-                Err(problem) => problem.0,
-            };
-            Some(format!("Records of {} are missing. {reason}", member.name))
-        });
-    Ok(gaps.collect())
+    Ok(gaps)
 }
 
 fn explain(status: Status) -> Problem {
@@ -229,17 +211,26 @@ fn explain(status: Status) -> Problem {
     }
 }
 
-async fn read_member(
+async fn read_records(
     app: &App,
-    endpoint: &Endpoint,
-    request: TenantAuditRequest,
-    found: &Mutex<impl FnMut(Record)>,
+    mut request: TenantAuditRequest,
+    mut found: impl FnMut(Record),
+    gaps: &mut BTreeSet<String>,
 ) -> Result<(), Status> {
-    let mut stream = ask!(app.cluster, endpoint, tenants.tenant_audit, request).await?;
+    request.allow_partial = true;
+    let mut stream = read!(app.cluster, tenants.tenant_audit, request).await?;
     while let Some(page) = stream.message().await? {
+        for member in page.unanswered.iter().take(MAX_GAPS - gaps.len()) {
+            let name = match member.name.is_empty() {
+                true => format!("{:x}", member.member_id),
+                false => names::shown(&member.name),
+            };
+            let reason = names::message(&member.reason);
+            gaps.insert(format!("Records of {name} are missing: {reason}."));
+        }
         let lines = page.records.iter().filter(|l| l.len() <= MAX_RECORD_BYTES);
         let records = lines.filter_map(|line| serde_json::from_str::<Record>(line).ok());
-        (records.filter(|record| record.stage == "end")).for_each(&mut *found.lock());
+        (records.filter(|record| record.stage == "end")).for_each(&mut found);
         // A quick server must not keep the other pages, and the timeout, from running.
         tokio::task::yield_now().await;
     }

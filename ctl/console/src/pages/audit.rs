@@ -138,6 +138,7 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
             (choice("Period", "period", &PERIODS, &period.to_string()))
             button { "Search" }
         }
+        @for gap in &gaps { p.problem role="alert" { (gap) } }
         (writers.verdict(is_unfiltered && gaps.is_empty()))
         section.card {
             (list("Records", &mut newest))
@@ -145,7 +146,6 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
                 p.problem { "These calls may have changed it too: their records omit some keys." }
                 (list("Records that omit keys", &mut truncated))
             }
-            @for gap in &gaps { p.problem { (gap) } }
             (note(match key.is_empty() {
                 true => "Successful calls of Status, MemberList, Top and Health are left out.",
                 false => "A transaction is listed if it names the key, even only to compare it. \
@@ -229,7 +229,7 @@ pub(super) async fn activity(context: Context) -> Response {
         Ok(mut found) => (
             html! {
                 (brief("Denied requests", &mut found.denied, "#Time (UTC)", clock))
-                @for gap in &found.gaps { (note(gap)) }
+                @for gap in &found.gaps { p.problem { (gap) } }
                 p.note { a href="audit?outcome=denied" { "All denied requests" } }
             },
             brief("Slowest requests", &mut found.slowest, "#Took", duration),
