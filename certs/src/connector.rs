@@ -3,6 +3,7 @@
 
 use std::{
     future::Future,
+    net::SocketAddr,
     pin::Pin,
     task::{Context, Poll},
     time::SystemTime,
@@ -109,6 +110,18 @@ impl Service<Uri> for TlsConnector {
 pub type ClientIo = MaybeTls<AlertStream<ClientStream<TcpOrUnix>>>;
 
 impl ClientIo {
+    /// The address of this end; `None` for a Unix socket.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        let socket = match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => stream.inner().get_ref().0,
+        };
+        match socket {
+            TcpOrUnix::Left(tcp) => tcp.local_addr().ok(),
+            TcpOrUnix::Right(_) => None,
+        }
+    }
+
     /// Whether a TLS handshake has selected HTTP/2 (ALPN).
     pub fn chose_http2(&self) -> bool {
         self.tls()

@@ -16,6 +16,7 @@ use crate::{
     cluster::{Problem, read},
     format,
     names::{self, MAX_LINK_KEY_BYTES},
+    sources::Sources,
     span::Span,
 };
 
@@ -41,6 +42,32 @@ const WAITING_RPCS: [&str; 9] = [
     "Maintenance/Snapshot",
     "Tenants/TenantAudit",
     "Import/ImportFollow",
+];
+
+/// Monitors, and the console itself, ask for these every few seconds.
+const STATUS_RPCS: [&str; 4] = [
+    "Maintenance/Status",
+    "Cluster/MemberList",
+    "Admin/Top",
+    "Admin/Health",
+];
+
+/// The console's other calls that cannot change anything.
+const READING_RPCS: [&str; 14] = [
+    "Access/AccessExport",
+    "Access/CanI",
+    "Access/WhoAmI",
+    "Access/WhoCan",
+    "Admin/GetUserLimits",
+    "Auth/RoleGet",
+    "Auth/UserGet",
+    "KV/Range",
+    "Lease/LeaseLeases",
+    "Lease/LeaseTimeToLive",
+    "Tenants/TenantAudit",
+    "Tenants/TenantGetOwn",
+    "Tenants/TenantList",
+    "Watch/Watch",
 ];
 
 /// A name or a key in a record.
@@ -110,6 +137,18 @@ impl Record {
         );
         let may_name = self.keys.is_empty() || self.keys_truncated || self.names(key);
         can_store && may_name && self.class == "ok" && self.revision == Some(revision)
+    }
+
+    /// Whether it is a successful status check, or a successful read of this console as `user`.
+    pub(crate) fn is_routine(&self, user: Option<&str>, sources: &Sources) -> bool {
+        let rpc = self.rpc.as_str();
+        let is_own = || {
+            let principal = self.principal.as_ref().map(Text::bytes);
+            principal.as_deref() == user.map(str::as_bytes)
+                && sources.contains(self.source.as_deref().unwrap_or_default(), &self.time)
+        };
+        self.class == "ok"
+            && (STATUS_RPCS.contains(&rpc) || READING_RPCS.contains(&rpc) && is_own())
     }
 
     pub(crate) fn is_put(&self) -> bool {
@@ -280,4 +319,34 @@ pub(crate) async fn activity(app: &App) -> Result<Activity, Problem> {
 pub(crate) fn user_of(record: &Record) -> String {
     let name = record.principal.as_ref();
     name.map_or("(no user)".to_owned(), |name| names::shown(name.bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_successful_reads_of_the_own_user_and_connection_are_routine() {
+        let sources = Sources::default();
+        sources.add("10.0.0.7:4000".parse().unwrap());
+        for (field, value, expected) in [
+            ("rpc", "KV/Range", true),
+            ("source", "[::ffff:10.0.0.7]:4000", true),
+            ("source", "10.0.0.7:4001", false),
+            ("principal", "eve", false),
+            ("time", "2001-01-01T00:00:00Z", false),
+            ("class", "denied", false),
+            ("rpc", "KV/Txn", false),
+            ("rpc", "Auth/UserGrantRole", false),
+        ] {
+            let mut line = serde_json::json!({
+                "time": "2999-01-01T00:00:00Z", "principal": "ada", "source": "10.0.0.7:4000",
+                "rpc": "KV/Range", "class": "ok",
+            });
+            line[field] = value.into();
+            let record: Record = serde_json::from_value(line).unwrap();
+            let is_routine = record.is_routine(Some("ada"), &sources);
+            assert_eq!(is_routine, expected, "{field}: {value}");
+        }
+    }
 }

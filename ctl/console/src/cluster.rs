@@ -25,7 +25,10 @@ use tonic::{
     transport::{self, Channel},
 };
 
-use crate::{Settings, Token, names};
+use crate::{
+    Settings, Token, names,
+    sources::{RecordingConnector, Sources},
+};
 
 /// Maximum size of a response: ten times the largest value of a default server.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -94,6 +97,7 @@ struct Login {
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) sources: Sources,
     /// Index of the endpoint that gets the next request.
     preferred: AtomicUsize,
     login: Mutex<Login>,
@@ -102,9 +106,13 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(mut settings: Settings, logins: mpsc::Sender<LoginRequest>) -> Self {
+        let sources = Sources::default();
         let given = settings.endpoints.iter();
         Self {
-            endpoints: given.map(|to| endpoint(&settings, to, true)).collect(),
+            endpoints: given
+                .map(|to| endpoint(&settings, &sources, to, true))
+                .collect(),
+            sources,
             preferred: AtomicUsize::new(0),
             login: Mutex::new(Login {
                 token: settings.token.take(),
@@ -121,7 +129,7 @@ impl Cluster {
         let target = Target::parse(url, false).ok()?;
         let needs_tls = self.settings.endpoints.iter().any(Target::is_tls);
         let is_safe = matches!(target, Target::Tcp { .. }) && (target.is_tls() || !needs_tls);
-        is_safe.then(|| endpoint(&self.settings, &target, false))
+        is_safe.then(|| endpoint(&self.settings, &self.sources, &target, false))
     }
 
     /// Makes the given endpoint with this index the first for further requests.
@@ -210,8 +218,11 @@ impl Cluster {
     }
 }
 
-fn endpoint(settings: &Settings, target: &Target, is_given: bool) -> Endpoint {
-    let connector = TlsConnector::fixed(settings.tls.clone(), target.clone());
+fn endpoint(settings: &Settings, sources: &Sources, target: &Target, is_given: bool) -> Endpoint {
+    let connector = RecordingConnector {
+        inner: TlsConnector::fixed(settings.tls.clone(), target.clone()),
+        sources: sources.clone(),
+    };
     Endpoint {
         target: target.clone(),
         channel: transport::Endpoint::from(target.dial_uri())

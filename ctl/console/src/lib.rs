@@ -28,6 +28,7 @@ mod request;
 mod rights;
 mod sampler;
 mod session;
+mod sources;
 mod span;
 mod status;
 mod value;

@@ -1,8 +1,12 @@
-//! "Who changed it?" names the writer of a key, and nobody else.
+//! "Who changed it?" names the writer of a key, and nobody else. Own reads are hidden.
 
-use super::{Console, Session, put};
+use super::{Browser, Console, Session, put};
 use holdfast_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
-use holdfast_tests::{Guarded, Kind, PATIENCE, ServerOptions, eventually, wire};
+use holdfast_tests::{
+    Guarded, Kind, PATIENCE, ServerOptions,
+    cluster::{Cluster, ClusterOptions},
+    eventually, holdfast_only, wire,
+};
 use std::fs;
 
 fn puts(keys: &[&str]) -> Vec<RequestOp> {
@@ -58,4 +62,31 @@ async fn a_writer_cannot_hide_behind_many_keys_and_a_bystander_is_not_blamed() {
     let page = page_with(&session, "key=/k", "<b>bob</b> wrote the current value").await;
     let (_, truncated) = page.split_once("may have changed it").unwrap();
     assert!(truncated.contains("<td>eve</td>"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
+async fn the_console_hides_its_own_reads_but_no_change_and_no_other_console() {
+    holdfast_only!();
+    let cluster = Cluster::start(1, ClusterOptions::new().steady());
+    let start = || Console::with_certificate(&cluster, cluster.tenants()[0], "root");
+    let (mut browser, console) = (Browser::start(), start());
+    browser.open(&console.link);
+    browser.click("Access");
+    browser.fill("New role", "readers");
+    browser.click("Add role");
+    // Leaving a page can cancel a read, and failures are never hidden.
+    browser.reload_until("audit?outcome=ok", "root Auth/RoleAdd");
+    browser.sees(&["Hidden records"]);
+    browser.does_not_see("Access/");
+    browser.evaluate("document.querySelector('main [type=checkbox]').click()");
+    browser.click("Search");
+    browser.sees(&["root Access/WhoAmI"]);
+    browser.does_not_see("Hidden records");
+
+    // This client has the same program, user and machine.
+    let other = start();
+    other.sign_in().get("access");
+    browser.reload_until("audit", "root Access/AccessExport");
+    assert_eq!(browser.errors, [""; 0]);
 }

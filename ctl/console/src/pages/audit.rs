@@ -107,17 +107,14 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
     let is_unfiltered = period == 0 && request.principal.is_none();
     let (mut newest, mut truncated) = (Best::newest(SHOWN_RECORDS), Best::newest(SHOWN_RECORDS));
     let mut writers = Writers::default();
+    let (user, sources) = (rights.user(context.cluster()), &context.cluster().sources);
+    let (shows_all, mut hidden) = (context.has("all"), 0_u64);
     let search = audit::search(&context.app, request, |record| {
         if key.is_empty() {
-            // Monitors, and the console itself, ask for these every few seconds.
-            let polls = [
-                "Maintenance/Status",
-                "Cluster/MemberList",
-                "Admin/Top",
-                "Admin/Health",
-            ];
-            if record.class != "ok" || !polls.contains(&record.rpc.as_str()) {
+            if shows_all || !record.is_routine(user, sources) {
                 newest.add(record);
+            } else {
+                hidden += 1;
             }
         } else if current.is_some_and(|revision| record.may_have_stored(&key, revision)) {
             writers.add(&record);
@@ -136,6 +133,10 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
             (field("User", "user", context.text("user")))
             (choice("Outcome", "outcome", &OUTCOMES, context.text("outcome")))
             (choice("Period", "period", &PERIODS, &period.to_string()))
+            label.check {
+                input type="checkbox" name="all" checked[shows_all];
+                "Show this console's reads and status checks"
+            }
             button { "Search" }
         }
         @for gap in &gaps { p.problem role="alert" { (gap) } }
@@ -146,11 +147,18 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
                 p.problem { "These calls may have changed it too: their records omit some keys." }
                 (list("Records that omit keys", &mut truncated))
             }
-            (note(match key.is_empty() {
-                true => "Successful calls of Status, MemberList, Top and Health are left out.",
-                false => "A transaction is listed if it names the key, even only to compare it. \
-                          Records have keys only at the audit level keys, as in profile strict.",
-            }))
+            @if hidden > 0 {
+                p.note {
+                    "Hidden records: " (format::number(hidden)) ". They are successful reads of "
+                    "this console, and successful calls of Status, MemberList, Top and Health."
+                }
+            }
+            @if !key.is_empty() {
+                p.note {
+                    "A transaction is listed if it names the key, even only to compare it. "
+                    "Records have keys only at the audit level keys, as in profile strict."
+                }
+            }
         }
     })
 }
