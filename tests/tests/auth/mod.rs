@@ -9,6 +9,7 @@ mod management;
 mod permissions;
 mod races;
 mod revocation;
+mod rpc_table;
 mod rpcs;
 mod switch;
 mod tokens;
