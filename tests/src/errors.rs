@@ -11,6 +11,14 @@ pub fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: 
     }
 }
 
+/// Asserts that the request failed with this code, and returns the error.
+#[track_caller]
+pub fn fails<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code) -> Status {
+    let status = answer.expect_err("the request must fail");
+    assert_eq!(status.code(), code, "{status:?}");
+    status
+}
+
 /// Like [`refused`], for requests through the `etcd-client` crate.
 #[track_caller]
 pub fn refused_by<T: std::fmt::Debug>(

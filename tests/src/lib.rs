@@ -37,6 +37,7 @@ mod unread;
 mod users;
 mod watching;
 
+pub mod access;
 mod clock;
 pub mod cluster;
 pub mod crash_load;
@@ -55,7 +56,7 @@ pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;
 pub use cpu::{cpu_time, put_delay};
 pub use disk::{SmallDisk, ThinDisk, copy_folder};
-pub use errors::{bad_token, denied, refused, refused_by, turned_away, unidentified};
+pub use errors::{bad_token, denied, fails, refused, refused_by, turned_away, unidentified};
 pub use go::go_build;
 pub use http::{HttpAnswer, http_get, http_request};
 pub use log::Log;

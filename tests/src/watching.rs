@@ -1,6 +1,6 @@
 //! A watch stream that gives access to every request and response.
 
-use crate::{PATIENCE, Raw};
+use crate::{PATIENCE, Raw, reason, soon, turned_away};
 use holdfast_proto::{etcdserverpb as pb, mvccpb};
 use pb::watch_request::RequestUnion;
 use std::time::Duration;
@@ -131,6 +131,19 @@ impl RawWatch {
             Responses::Open(stream) => stream.message().await,
             Responses::Opening(_) => unreachable!("opened above"),
         }
+    }
+
+    /// Waits until the watch or its stream ends for lack of access. No event may come before.
+    pub async fn loses_access(&mut self) {
+        let status = match soon("the end of a watch", self.message()).await {
+            Ok(answer) => {
+                let answer = answer.expect("a reason");
+                assert!(answer.canceled && answer.events.is_empty(), "{answer:?}");
+                reason(&answer.cancel_reason)
+            }
+            Err(status) => status,
+        };
+        turned_away::<()>(Err(status));
     }
 
     /// Closes the client's side of the stream.

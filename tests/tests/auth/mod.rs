@@ -1,5 +1,6 @@
 //! Tests of users, roles and permissions through the client API.
 
+mod access_apply;
 mod access_file;
 mod etcdctl;
 mod identity;

@@ -74,7 +74,7 @@ async fn local_state(raw: &Raw) -> RangeResponse {
 }
 
 /// `HOLDFAST_SEED`, or a random one.
-fn random() -> rand::rngs::StdRng {
+pub(crate) fn random() -> rand::rngs::StdRng {
     let seed = std::env::var("HOLDFAST_SEED")
         .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     eprintln!("HOLDFAST_SEED={seed}");
