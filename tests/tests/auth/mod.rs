@@ -2,6 +2,7 @@
 
 mod access_apply;
 mod access_file;
+mod can_i;
 mod etcdctl;
 mod identity;
 mod leases;
