@@ -2,6 +2,7 @@
 
 mod access_apply;
 mod access_file;
+mod built_in_roles;
 mod can_i;
 mod etcdctl;
 mod identity;

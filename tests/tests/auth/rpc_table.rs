@@ -5,10 +5,24 @@ use holdfast_proto::{
     admin, authpb, etcdserverpb as pb, health, v3electionpb as election, v3lockpb as lock,
 };
 use holdfast_tests::{
-    Kind, is_reference, watch_key,
+    Kind,
+    access::{merging, permission, spec, user},
+    is_reference, watch_key,
     wire::{IntoOp, always, b, del, get, put},
 };
 use prost::Message;
+
+pub(super) const REFLECTION: [&str; 2] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
+
+/// The `ServerReflectionRequest` that lists the services.
+#[derive(Message)]
+struct ListServices {
+    #[prost(string, tag = "7")]
+    pattern: String,
+}
 
 /// Who may call a method with the request in its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -497,6 +511,33 @@ pub(super) fn rows() -> Vec<Row> {
         Root,
         admin::TenantAuditRequest::default(),
     ));
+    let read = || Some(permission((Kind::Read, "a", "")));
+    rows.extend([
+        row("/holdfast.admin.v1.Access/AccessExport", Root, ()),
+        row(
+            "/holdfast.admin.v1.Access/AccessApply",
+            Root,
+            merging(spec(vec![], vec![user(&name(), &[])])),
+        ),
+        row("/holdfast.admin.v1.Access/WhoAmI", User, ()),
+        row(
+            "/holdfast.admin.v1.Access/CanI",
+            User,
+            admin::CanIRequest {
+                permission: read(),
+                user: String::new(),
+            },
+        ),
+        row(
+            "/holdfast.admin.v1.Access/WhoCan",
+            Root,
+            admin::WhoCanRequest { permission: read() },
+        ),
+    ]);
+    for path in REFLECTION {
+        let pattern = "*".to_owned();
+        rows.push(row(path, User, ListServices { pattern }));
+    }
     rows.push(row(
         "/etcdserverpb.Auth/AuthDisable",
         Root,

@@ -6,7 +6,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use super::rpc_table::{Need, Row, observe, refusable, rows};
+use super::rpc_table::{Need, REFLECTION, Row, observe, refusable, rows};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     Guarded, Kind, Raw, all_methods, bad_token, denied, is_reference, reason, unidentified,
@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 /// Calls the method of `row`. A watch that cannot be created returns the status in its cancel
 /// reason.
-async fn call(raw: &Raw, row: &Row) -> Result<(), Status> {
+pub(super) async fn call(raw: &Raw, row: &Row) -> Result<(), Status> {
     let answer = raw.call_anything(row.path, row.message.clone()).await?;
     if row.path.ends_with("Watch/Watch") {
         let answer = pb::WatchResponse::decode(answer.unwrap()).unwrap();
@@ -31,7 +31,7 @@ async fn call(raw: &Raw, row: &Row) -> Result<(), Status> {
 /// Whether the server does not implement the method, so that it fails for all users.
 fn is_missing(row: &Row, answer: &Result<(), Status>) -> bool {
     let services: &[&str] = if is_reference() {
-        &["/holdfast."]
+        &["/holdfast.", "/grpc.reflection."]
     } else {
         &["/etcdserverpb.Cluster/"]
     };
@@ -42,7 +42,7 @@ fn is_missing(row: &Row, answer: &Result<(), Status>) -> bool {
 
 /// Restores the status code of an error. etcd's lock and election services call their own server as
 /// clients and lose the code. Holdfast's return the same errors.
-fn with_code(row: &Row, answer: Result<(), Status>) -> Result<(), Status> {
+pub(super) fn with_code(row: &Row, answer: Result<(), Status>) -> Result<(), Status> {
     let recipe = row.path.starts_with("/v3lockpb.") || row.path.starts_with("/v3electionpb.");
     answer.map_err(|status| match status.message() {
         _ if !recipe || status.code() != Code::Unknown => status,
@@ -64,7 +64,7 @@ fn is_about_the_caller(status: &Status) -> bool {
 
 /// Asserts that the request was not denied because of the caller. `what` describes it.
 #[track_caller]
-fn permitted(what: &str, answer: Result<(), Status>) {
+pub(super) fn permitted(what: &str, answer: Result<(), Status>) {
     if let Err(status) = answer {
         assert!(!is_about_the_caller(&status), "{what}: {status:?}");
     }
@@ -76,7 +76,9 @@ fn every_method_of_the_wire_protocol_has_a_row() {
     rows.push(observe());
     let listed: BTreeSet<_> = rows.iter().map(|row| row.path.to_owned()).collect();
     assert_eq!(listed.len(), rows.len(), "a method with two rows");
-    assert_eq!(listed, all_methods().into_iter().collect());
+    let mut methods: BTreeSet<_> = all_methods().into_iter().collect();
+    methods.extend(REFLECTION.map(str::to_owned));
+    assert_eq!(listed, methods);
 }
 
 #[tokio::test]
