@@ -6,6 +6,7 @@ mod http;
 mod identity;
 mod issuer;
 mod login;
+mod oidc;
 mod races;
 mod rotation;
 mod secrets;

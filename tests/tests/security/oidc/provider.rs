@@ -1,0 +1,138 @@
+//! An HTTPS server with any number of issuers, whose responses the test chooses.
+
+use holdfast_certs::{ServerTls, ServerTlsSettings, accept};
+use holdfast_tests::security::{Site, TokenKey, jwt::now};
+use serde_json::{Value, json};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
+
+/// The paths below an issuer's URL.
+pub(super) const DISCOVERY: &str = ".well-known/openid-configuration";
+pub(super) const KEYS: &str = "keys";
+
+/// After a response without this header, the connection hangs.
+pub(super) const CLOSE: &str = "Connection: close\r\n";
+
+/// For each path, the response and the number of requests that got it.
+type Pages = Arc<Mutex<HashMap<String, (String, usize)>>>;
+
+pub(super) struct Provider {
+    pub(super) origin: String,
+    pub(super) key: TokenKey,
+    site: Site,
+    pages: Pages,
+}
+
+impl Provider {
+    pub(super) async fn start() -> Self {
+        let site = Site::new();
+        let mut settings = ServerTlsSettings::new(site.path("server.crt"), site.path("server.key"));
+        settings.alpn = vec!["http/1.1".to_owned()];
+        let tls = Arc::new(ServerTls::load(settings).unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let provider = Self {
+            origin: format!("https://{}", listener.local_addr().unwrap()),
+            key: TokenKey::generate(),
+            site,
+            pages: Pages::default(),
+        };
+        let pages = provider.pages.clone();
+        tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                tokio::spawn(serve(tls.clone(), tcp, pages.clone()));
+            }
+        });
+        provider
+    }
+
+    /// The flags with which a member may fetch from here.
+    pub(super) fn flags(&self) -> [String; 2] {
+        super::flags(&self.origin, &self.site.path("ca.crt"))
+    }
+
+    /// Serves a correct issuer with the key id `known`. Returns its URL.
+    pub(super) fn add(&self, name: &str) -> String {
+        let url = format!("{}/{name}", self.origin);
+        let document = discovery(&url, &format!("{url}/{KEYS}"));
+        self.set(&url, DISCOVERY, &ok(&document));
+        self.set(&url, KEYS, &ok(&self.keys()));
+        url
+    }
+
+    pub(super) fn keys(&self) -> Value {
+        json!({ "keys": [self.key.jwk("known")] })
+    }
+
+    fn path(&self, url: &str, page: &str) -> String {
+        format!("{}/{page}", &url[self.origin.len()..])
+    }
+
+    /// Replaces a response of the issuer at `url`.
+    pub(super) fn set(&self, url: &str, page: &str, response: &str) {
+        let mut pages = self.pages.lock().unwrap();
+        pages.insert(self.path(url, page), (response.to_owned(), 0));
+    }
+
+    /// Whether a member has asked for the page since it was set.
+    pub(super) fn was_fetched(&self, url: &str, page: &str) -> bool {
+        self.pages.lock().unwrap()[&self.path(url, page)].1 > 0
+    }
+
+    /// A token with [`claims`].
+    pub(super) fn token(&self, url: &str, key_id: &str) -> String {
+        let header = json!({ "alg": "EdDSA", "kid": key_id });
+        self.key.sign(&header, &claims(url))
+    }
+}
+
+/// The claims of `alice` in the group `developers`.
+pub(super) fn claims(url: &str) -> Value {
+    json!({
+        "iss": url,
+        "aud": "holdfast",
+        "sub": "alice",
+        "groups": ["developers", "unbound"],
+        "iat": now(),
+        "exp": now() + 600,
+    })
+}
+
+pub(super) fn discovery(url: &str, keys_url: &str) -> Value {
+    json!({ "issuer": url, "jwks_uri": keys_url })
+}
+
+/// A complete response. Like Vault's, it does not announce its length.
+pub(super) fn ok(body: &Value) -> String {
+    let body = body.to_string();
+    format!(
+        "HTTP/1.1 200 OK\r\n{CLOSE}Content-Type: application/json\r\n\
+         Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n",
+        body.len()
+    )
+}
+
+async fn serve(tls: Arc<ServerTls>, tcp: TcpStream, pages: Pages) -> Option<()> {
+    let (mut io, _) = accept(&tls, tcp).await.ok()?;
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(char::from(io.read_u8().await.ok()?));
+    }
+    let response = {
+        let mut pages = pages.lock().unwrap();
+        let (response, requests) = pages.get_mut(head.split(' ').nth(1)?)?;
+        *requests += 1;
+        response.clone()
+    };
+    io.write_all(response.as_bytes()).await.ok()?;
+    io.flush().await.ok()?;
+    if !response.contains(CLOSE) {
+        io.read_u8().await.ok()?;
+    }
+    io.shutdown().await.ok()
+}
