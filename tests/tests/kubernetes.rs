@@ -9,9 +9,12 @@
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
-    Proxy, Route, Running, Server, ServerOptions, free_port, go_build, holdfast_only, outcome,
-    reference_etcd, require_program,
+    Guarded, PATIENCE, Proxy, Route, Running, Server, ServerOptions,
+    access::{binding, merging, trusting},
+    bad_token, denied, eventually, free_port, go_build, holdfast_only, outcome, reference_etcd,
+    require_program,
     security::{Secured, Site, holdfastctl},
+    wire::put,
 };
 use std::{
     env, fs,
@@ -238,4 +241,67 @@ fn an_api_server_moves_from_etcd_without_a_relist() {
     ] {
         assert!(!api_server.errors.contains(text), "{text}");
     }
+}
+
+/// Starts a real `kube-apiserver` that issues tokens under its own URL, and returns it with the URL.
+fn serve_tokens(site: &Site, store: &Server) -> (Running, String) {
+    let port = free_port();
+    let url = format!("https://127.0.0.1:{port}");
+    let flags = format!(
+        "--etcd-servers={} --authorization-mode=RBAC --endpoint-reconciler-type=none \
+         --service-account-issuer={url} --service-account-jwks-uri={url}/openid/v1/jwks \
+         --service-account-key-file=server.crt --service-account-signing-key-file=server.key \
+         --service-cluster-ip-range=10.0.0.0/24 --bind-address=127.0.0.1 --secure-port={port} \
+         --client-ca-file=ca.crt --tls-cert-file=server.crt --tls-private-key-file=server.key",
+        store.endpoint()
+    );
+    let mut command = Command::new(require_program("kube-apiserver"));
+    command.current_dir(site.path("")).args(flags.split(' '));
+    (Running::start(&mut command), url)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite kubernetes"]
+async fn the_token_of_a_service_account_has_the_roles_of_its_binding() {
+    holdfast_only!();
+    let (site, store) = (Site::new(), Server::start());
+    let (_api_server, url) = serve_tokens(&site, &store);
+    let administrator = site.issue(&TestLeaf {
+        organization: "system:masters".to_owned(),
+        ..TestLeaf::client("administrator")
+    });
+    administrator.write(&site.path(""), "admin").unwrap();
+    let kubectl = |arguments: &str| {
+        let mut command = Command::new(require_program("kubectl"));
+        command
+            .env_clear()
+            .env("HOME", site.path(""))
+            .current_dir(site.path(""))
+            .args(["--server", &url, "--certificate-authority=ca.crt"])
+            .args(["--client-certificate=admin.crt", "--client-key=admin.key"]);
+        outcome(command.args(arguments.split(' ')))
+    };
+    for arguments in [
+        "get --raw=/readyz",
+        "create serviceaccount app",
+        // Members fetch the keys without credentials.
+        "create clusterrolebinding discovery --group=system:unauthenticated \
+         --clusterrole=system:service-account-issuer-discovery",
+        "get --raw=/openid/v1/jwks --as=system:anonymous",
+    ] {
+        eventually(6 * PATIENCE, arguments, async || kubectl(arguments).ok()).await;
+    }
+    let options = ServerOptions::new()
+        .flag(format!("--oidc-allowed-origins={url}"))
+        .flag(format!("--oidc-ca-file={}", site.path("ca.crt").display()));
+    let guarded = Guarded::start_with(options).await;
+    let mut spec = trusting("kubernetes", &url);
+    spec.issuers[0].subjects = vec![binding("system:serviceaccount:default:app", "app")];
+    guarded.root.access_apply(merging(spec)).await.unwrap();
+    let client = |arguments: &str| guarded.root.with_token(kubectl(arguments).unwrap().trim());
+    let app = client("create token app --audience=holdfast");
+    app.put(put("a", "1")).await.unwrap();
+    denied(app.put(put("b", "1")).await);
+    // By default, the audience is the API server.
+    bad_token(client("create token app").put(put("a", "2")).await);
 }

@@ -162,8 +162,8 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "kubernetes/api-server",
-        about: "API servers in tenants, and their migration from etcd",
-        tools: &[&[ETCD, GO]],
+        about: "API servers in tenants, their tokens, and their migration from etcd",
+        tools: &[&[ETCD, GO, KUBERNETES]],
         action: Ignored(blackbox("kubernetes::")),
         variable: None,
     },

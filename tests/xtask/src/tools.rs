@@ -73,6 +73,10 @@ pub(crate) const KUBERNETES: Tool = Tool {
         None,
     ),
 };
+const VAULT: Tool = Tool {
+    check: "hash vault",
+    source: Source::CondaForge("vault=2.0", None),
+};
 pub(crate) const BBOLT: Tool = Tool {
     check: "hash bbolt",
     source: Source::Build("go install go.etcd.io/bbolt/cmd/bbolt@v1.4.3"),
@@ -120,6 +124,7 @@ pub(crate) const TIER_2: &[Tool] = &[
     MINIO,
     PROMETHEUS,
     SCRIPTING,
+    VAULT,
     debian("e2fsprogs", "hash mkfs.ext4"),
     debian("faketime", "hash faketime"),
     debian("fish zsh", "hash fish zsh"),

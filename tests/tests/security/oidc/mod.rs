@@ -1,6 +1,7 @@
 //! OpenID Connect for each tenant, with correct and with hostile issuers.
 
 mod provider;
+mod vault;
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::{
