@@ -200,7 +200,7 @@ pub(crate) struct RollbackArgs {
     /// The id of a timeline from `backup list`, unless the newest one continues all others.
     #[arg(long)]
     pub(crate) timeline: Option<String>,
-    /// Afterwards, also replace all users and roles but root.
+    /// Afterwards, also replace all issuers, and all users and roles but root.
     #[arg(long)]
     pub(crate) with_users: bool,
     #[command(flatten)]

@@ -77,6 +77,7 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
     ))?;
     if args.with_users {
         let restored = backup.contents.users_for(tenant == "default");
+        say("Replacing users, roles and issuers. Do not interrupt this step.")?;
         let replaced = users::replace(&target, &restored).await;
         let advice = "Users and roles are restored only in part. Run the command again";
         replaced.map_err(|failure| failure.wrapped(|text| format!("{text}. {advice}")))?;

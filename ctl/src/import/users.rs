@@ -5,17 +5,19 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use holdfast_backup_file::{Role, User, Users};
+use holdfast_backup_file::{User, Users};
 use holdfast_proto::{
-    admin::{AccessApplyRequest, AccessExportRequest, AccessSpec, SetLimitsRequest},
-    authpb::UserAddOptions,
+    admin::{AccessApplyRequest, AccessExportRequest, AccessSpec, RoleSpec, UserSpec},
     etcdserverpb as pb,
 };
+use prost::Message;
 
 use super::{failed, say, side::Side};
 use crate::Failure;
 
 const ROOT: &str = "root";
+/// Small, because a tenant may have a low limit of the size of requests.
+const PART_BYTES: usize = 32 << 10;
 
 /// Sends a request of the service `$service` to `$side`. After a timeout it is repeated, so the
 /// refusals in `$done` count as success.
@@ -126,24 +128,67 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
     let existing = names(target).await?;
     let users: HashMap<_, _> = source.users.iter().map(|user| (&user.name, user)).collect();
     let roles: HashMap<_, _> = source.roles.iter().map(|role| (&role.name, role)).collect();
-    for name in &own.roles {
-        match roles.get(name) {
-            Some(role) => copy_role(target, role).await?,
-            None => {
-                let request = pb::AuthRoleDeleteRequest { role: name.clone() };
-                change!(target, auth.role_delete, request, "role name not found");
-            }
-        }
+    for name in own.roles.iter().filter(|name| !roles.contains_key(name)) {
+        let request = pb::AuthRoleDeleteRequest { role: name.clone() };
+        change!(target, auth.role_delete, request, "role name not found");
     }
-    for name in &own.users {
-        let user = users.get(name);
+    for name in own.users.intersection(&existing.users) {
         // No call removes a password.
-        if existing.users.contains(name) && user.is_none_or(|user| user.password_hash.is_none()) {
+        if users
+            .get(name)
+            .is_none_or(|user| user.password_hash.is_none())
+        {
             let request = pb::AuthUserDeleteRequest { name: name.clone() };
             change!(target, auth.user_delete, request, "user name not found");
         }
-        if let Some(user) = user {
-            copy_user(target, user, existing.users.contains(name)).await?;
+    }
+    let users: Vec<&User> = own
+        .users
+        .iter()
+        .filter_map(|name| users.get(name).copied())
+        .collect();
+    let roles = own
+        .roles
+        .iter()
+        .filter_map(|name| roles.get(name))
+        .map(|role| RoleSpec {
+            name: role.name.clone(),
+            permissions: role.permissions.clone(),
+            limits: by_name(&role.limits),
+        });
+    for roles in in_parts(roles) {
+        apply(
+            target,
+            AccessSpec {
+                roles,
+                ..Default::default()
+            },
+        )
+        .await?;
+    }
+    let specs = users.iter().map(|user| UserSpec {
+        name: user.name.clone(),
+        roles: user.roles.clone(),
+        limits: by_name(&user.limits),
+    });
+    for users in in_parts(specs) {
+        apply(
+            target,
+            AccessSpec {
+                users,
+                ..Default::default()
+            },
+        )
+        .await?;
+    }
+    for user in users {
+        if let Some(hashed_password) = user.password_hash.clone() {
+            let request = pb::AuthUserChangePasswordRequest {
+                name: user.name.clone(),
+                password: String::new(),
+                hashed_password,
+            };
+            change!(target, auth.user_change_password, request, NEVER);
         }
     }
     Ok(())
@@ -180,123 +225,47 @@ pub(super) async fn replace(target: &Side<'_>, source: &Users) -> Result<(), Fai
 
 /// Gives the target the issuers of the source. They replace those of the same names.
 pub(super) async fn copy_issuers(target: &Side<'_>, source: &Users) -> Result<(), Failure> {
-    for issuer in &source.issuers {
-        let spec = AccessSpec {
-            issuers: vec![issuer.clone()],
-            ..Default::default()
-        };
-        let request = AccessApplyRequest {
-            spec: Some(spec),
-            ..Default::default()
-        };
-        change!(target, access.access_apply, request, NEVER);
+    for issuers in in_parts(source.issuers.iter().cloned()) {
+        apply(
+            target,
+            AccessSpec {
+                issuers,
+                ..Default::default()
+            },
+        )
+        .await?;
     }
     Ok(())
 }
 
-async fn copy_role(target: &Side<'_>, role: &Role) -> Result<(), Failure> {
-    let name = || role.name.clone();
-    let request = pb::AuthRoleAddRequest { name: name() };
-    change!(target, auth.role_add, request, "already exists");
-    let request = &pb::AuthRoleGetRequest { role: name() };
-    let found = target.call(|link| async move { link.auth().role_get(request.clone()).await });
-    let found = found.await?.perm;
-    for extra in found.iter().filter(|one| !role.permissions.contains(one)) {
-        let request = pb::AuthRoleRevokePermissionRequest {
-            role: name(),
-            key: extra.key.clone(),
-            range_end: extra.range_end.clone(),
-        };
-        change!(
-            target,
-            auth.role_revoke_permission,
-            request,
-            "not granted to the role"
-        );
-    }
-    for missing in role.permissions.iter().filter(|one| !found.contains(one)) {
-        let request = pb::AuthRoleGrantPermissionRequest {
-            name: name(),
-            perm: Some(missing.clone()),
-        };
-        change!(target, auth.role_grant_permission, request, NEVER);
-    }
-    if !role.limits.is_empty() {
-        change!(
-            target,
-            admin.set_role_limits,
-            limits(name(), &role.limits),
-            NEVER
-        );
-    }
+async fn apply(target: &Side<'_>, spec: AccessSpec) -> Result<(), Failure> {
+    let request = AccessApplyRequest {
+        spec: Some(spec),
+        ..Default::default()
+    };
+    change!(target, access.access_apply, request, NEVER);
     Ok(())
 }
 
-async fn copy_user(target: &Side<'_>, user: &User, existed: bool) -> Result<(), Failure> {
-    let name = || user.name.clone();
-    match user.password_hash.clone() {
-        Some(hashed_password) if existed => {
-            let request = pb::AuthUserChangePasswordRequest {
-                name: name(),
-                password: String::new(),
-                hashed_password,
-            };
-            change!(target, auth.user_change_password, request, NEVER);
-        }
-        hash => {
-            let no_password = hash.is_none();
-            let request = pb::AuthUserAddRequest {
-                name: name(),
-                password: String::new(),
-                options: Some(UserAddOptions { no_password }),
-                hashed_password: hash.unwrap_or_default(),
-            };
-            change!(target, auth.user_add, request, "already exists");
+/// Splits items into lists of one, or of at most [`PART_BYTES`].
+fn in_parts<T: Message>(items: impl Iterator<Item = T>) -> Vec<Vec<T>> {
+    let (mut parts, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        bytes += item.encoded_len();
+        match parts.last_mut() {
+            Some(part) if bytes <= PART_BYTES => part.push(item),
+            _ => {
+                bytes = item.encoded_len();
+                parts.push(vec![item]);
+            }
         }
     }
-    let request = &pb::AuthUserGetRequest { name: name() };
-    let found = target.call(|link| async move { link.auth().user_get(request.clone()).await });
-    let found = found.await?.roles;
-    for role in found
-        .iter()
-        .filter(|role| !user.roles.contains(role))
-        .cloned()
-    {
-        let request = pb::AuthUserRevokeRoleRequest { name: name(), role };
-        change!(
-            target,
-            auth.user_revoke_role,
-            request,
-            "not granted to the user"
-        );
-    }
-    for role in user
-        .roles
-        .iter()
-        .filter(|role| !found.contains(role))
-        .cloned()
-    {
-        let request = pb::AuthUserGrantRoleRequest { user: name(), role };
-        change!(target, auth.user_grant_role, request, NEVER);
-    }
-    if !user.limits.is_empty() {
-        change!(
-            target,
-            admin.set_user_limits,
-            limits(name(), &user.limits),
-            NEVER
-        );
-    }
-    Ok(())
+    parts
 }
 
-fn limits(name: String, limits: &[(&str, i64)]) -> SetLimitsRequest {
-    let limits = limits
+fn by_name(limits: &[(&str, i64)]) -> HashMap<String, i64> {
+    limits
         .iter()
-        .map(|(limit, value)| ((*limit).to_owned(), *value));
-    SetLimitsRequest {
-        name,
-        limits: limits.collect(),
-        reset_limits: Vec::new(),
-    }
+        .map(|(limit, value)| ((*limit).to_owned(), *value))
+        .collect()
 }
