@@ -7,6 +7,7 @@
 pub mod backend;
 pub mod datadir;
 pub mod disk;
+pub mod keyring;
 pub mod lease;
 pub mod log;
 pub mod mvcc;
