@@ -64,19 +64,23 @@ impl<D: Disk> Files for D {
             self.create(name)?
         };
         let end = bytes.len() as u64;
+        let length = file.len()?.min(FILE_BYTES_MAX);
+        if length < end + RESERVE_BYTES
+            && let Err(error) = file
+                .write_zeros(length, end + 2 * RESERVE_BYTES)
+                .and_then(|()| file.sync_data())
+        {
+            // If the first write of a block fails, ext4 loses later ones without an error.
+            file.set_len(length)?;
+            if length < end || !is_disk_full(&error) {
+                return Err(error);
+            }
+        }
         file.write_at(bytes, 0)?;
         // Removed keys must not stay behind the end.
-        let length = file.len()?.min(FILE_BYTES_MAX);
         file.write_zeros(end, length)?;
         file.sync_data()?;
-        self.sync_dir()?;
-        if length < end + RESERVE_BYTES {
-            // If the disk is full, the next change tries again.
-            let _ = file
-                .write_zeros(length, end + 2 * RESERVE_BYTES)
-                .and_then(|()| file.sync_data());
-        }
-        Ok(())
+        self.sync_dir()
     }
 
     fn path_of(&self, name: &str) -> PathBuf {
@@ -173,6 +177,13 @@ impl Copies {
     }
 
     pub(super) fn replace(&mut self, payload: Vec<u8>) -> Result<(), KeyringError> {
+        // A longer file could not be read again.
+        if payload.len() as u64 + RESERVE_BYTES > FILE_BYTES_MAX {
+            return Err(KeyringError::Io {
+                path: self.path(),
+                source: io::ErrorKind::FileTooLarge.into(),
+            });
+        }
         self.settle()?;
         let next = Version {
             sequence: self.newest.sequence + 1,

@@ -56,6 +56,8 @@ struct Keys {
     last_id: u32,
     by_id: BTreeMap<KeyId, (KeyOwner, Arc<DataKey>)>,
     newest: BTreeMap<KeyOwner, Arc<DataKey>>,
+    /// Owners whose removal has failed, so that the files may lack their keys.
+    unsynced: BTreeSet<KeyOwner>,
 }
 
 impl Keys {
@@ -66,6 +68,7 @@ impl Keys {
             last_id: 0,
             by_id: BTreeMap::new(),
             newest: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
         }
     }
 
@@ -133,6 +136,32 @@ fn decode_wrapping(rest: &mut &[u8]) -> Option<Wrapping> {
         wrapped_keys: wrapped_keys.collect::<Option<_>>()?,
         rotated_at,
     })
+}
+
+/// Compares a keyring with the fingerprint in a file, which a plain file lacks.
+pub(crate) fn check_fingerprint(
+    keyring: Option<&Keyring>,
+    found: Option<u64>,
+) -> Result<(), &'static str> {
+    match (keyring.map(Keyring::fingerprint), found) {
+        (expected, found) if expected == found => Ok(()),
+        (None, _) => Err("it is encrypted, but there is no keyring"),
+        (_, None) => Err("it is not encrypted, but the data directory has a keyring"),
+        _ => Err("it is encrypted with another keyring"),
+    }
+}
+
+/// A new keyring in memory.
+#[cfg(test)]
+pub(crate) fn for_test() -> Arc<Keyring> {
+    Arc::new(
+        Keyring::create(
+            crate::disk::MemDisk::new(),
+            Secret::default(),
+            Wrapping::default(),
+        )
+        .unwrap(),
+    )
 }
 
 /// A keyring whose key is not known yet.
@@ -261,6 +290,15 @@ impl Keyring {
         }
     }
 
+    /// Identifies the keyring for its whole life. It is no secret.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let hash = self
+            .key_of(KeyOwner::Member)
+            .map(|key| key.hash(b"\0fingerprint"))
+            .unwrap_or_default();
+        hash.as_slice().get_u64_le()
+    }
+
     /// All data keys, the oldest first.
     pub fn list(&self) -> Vec<(KeyId, KeyOwner)> {
         self.keys
@@ -298,7 +336,10 @@ impl Keyring {
     ) -> Result<(), KeyringError> {
         let owners = tenants.into_iter().map(KeyOwner::Tenant);
         let mut missing: BTreeSet<_> = owners
-            .filter(|owner| self.key_of(*owner).is_err())
+            .filter(|owner| {
+                let keys = self.keys.load();
+                !keys.newest.contains_key(owner) || keys.unsynced.contains(owner)
+            })
             .collect();
         if missing.is_empty() {
             return Ok(());
@@ -371,7 +412,17 @@ impl Keyring {
         let mut copies = self.copies.lock();
         let mut keys = Keys::clone(&self.keys.load());
         change(&mut keys)?;
-        copies.replace(keys.encode()?)?;
+        if let Err(error) = copies.replace(keys.encode()?) {
+            let mut old = Keys::clone(&self.keys.load());
+            let removed = old
+                .newest
+                .keys()
+                .filter(|owner| !keys.newest.contains_key(*owner));
+            old.unsynced.extend(removed);
+            self.keys.store(Arc::new(old));
+            return Err(error);
+        }
+        keys.unsynced.clear();
         self.keys.store(Arc::new(keys));
         Ok(())
     }

@@ -143,3 +143,30 @@ fn one_damaged_file_is_repaired_but_only_with_the_right_key() {
         .for_each(|name| disk.replace(name, Vec::new()));
     assert!(matches!(start(&disk), Err(KeyringError::Damaged(_))));
 }
+
+#[test]
+fn a_key_whose_removal_has_failed_is_synced_before_its_next_use() {
+    for nth in 1..=2 {
+        let (disk, mut promises) = (MemDisk::new(), Promises::default());
+        let keyring = start(&disk).unwrap();
+        promises.change(&keyring, 0, 1).unwrap();
+        disk.fail_sync(nth);
+        promises.change(&keyring, 3, 2).unwrap_err();
+        promises.change(&keyring, 0, 1).unwrap();
+        promises.check(&disk);
+    }
+}
+
+#[test]
+fn both_files_are_durable_although_an_earlier_sync_has_failed() {
+    for nth in 1..=6 {
+        let disk = MemDisk::new();
+        disk.fail_sync(nth);
+        let _may_fail = start(&disk);
+        start(&disk).unwrap().add_tenants([TenantId(1)]).unwrap();
+        let contents = || KEYRING_FILES.map(|name| disk.contents(name));
+        let visible = contents();
+        disk.crash(&mut |_| 0);
+        assert!(contents() == visible, "sync {nth}");
+    }
+}
