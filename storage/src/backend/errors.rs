@@ -1,6 +1,7 @@
 //! Errors of the store, one enum per operation.
 
 use super::anchor::shown;
+use crate::keyring::CipherError;
 use crate::types::{Revision, TenantId};
 use std::{
     io,
@@ -34,6 +35,14 @@ pub enum OpenError {
         /// The newest format this program knows.
         supported: u32,
     },
+    /// The keyring does not fit the store, which is never set aside for that.
+    #[error("store {}: {reason}; put back this member's own keyring files, or replace the member", path.display())]
+    Key {
+        /// The file or directory.
+        path: PathBuf,
+        /// What does not fit.
+        reason: &'static str,
+    },
     /// The store is damaged where no repair is safe, and the options forbid setting it aside.
     /// Nothing was changed.
     #[error("store is damaged: {}: {reason}", path.display())]
@@ -50,6 +59,7 @@ impl OpenError {
     pub(super) fn shown(mut self) -> OpenError {
         let (OpenError::Io { path, .. }
         | OpenError::Locked { path }
+        | OpenError::Key { path, .. }
         | OpenError::NewerFormat { path, .. }
         | OpenError::Damaged { path, .. }) = &mut self;
         *path = shown(path);
@@ -65,6 +75,15 @@ impl OpenError {
 
     /// Tells a missing or invalid file from a failure to read it.
     pub(super) fn unreadable(path: &Path, error: io::Error) -> OpenError {
+        if let Some(cause) = error
+            .get_ref()
+            .and_then(|cause| cause.downcast_ref::<CipherError>())
+        {
+            return OpenError::Key {
+                path: path.to_owned(),
+                reason: cause.reason(),
+            };
+        }
         match error.kind() {
             io::ErrorKind::NotFound => OpenError::damaged(path, "is missing"),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {

@@ -10,6 +10,7 @@ use super::{
     persist::Writer,
 };
 use crate::disk::Purpose;
+use parking_lot::Mutex;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -23,6 +24,8 @@ pub(super) struct Home {
     place: Place,
     /// The highest generation number assigned.
     newest: AtomicU64,
+    /// The number of generations that are being received. They may use any key in the keyring.
+    pub(super) incoming: Mutex<usize>,
 }
 
 enum Place {
@@ -44,6 +47,7 @@ impl Home {
                 anchor,
             },
             newest: AtomicU64::new(newest),
+            incoming: Mutex::new(0),
         }
     }
 
@@ -51,6 +55,7 @@ impl Home {
         Home {
             place: Place::Memory { store, holder },
             newest: AtomicU64::new(newest),
+            incoming: Mutex::new(0),
         }
     }
 
@@ -81,8 +86,8 @@ impl Home {
             Place::Directory { dir, anchor } => {
                 let path = generations::home(dir, generation);
                 // The directory's name must be durable before anything refers to it.
-                let created =
-                    files::create(&path, anchor).and_then(|()| holdfast_files::sync_dir(dir));
+                let created = files::create(&path, options, anchor)
+                    .and_then(|()| holdfast_files::sync_dir(dir));
                 created.map_err(OpenError::io(shown(&path)))?;
                 let (mut writer, _) =
                     files::open(&path, generation, options, anchor).map_err(OpenError::shown)?;

@@ -43,6 +43,7 @@ pub use scan::{RowHeaders, RowScan, StoreView};
 pub(crate) use record::{decode as decode_record, encode as encode_record};
 pub(crate) use replace::IncomingGeneration;
 
+use crate::keyring::{KeyOwner, Keyring};
 use crate::types::{Change, LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use cache::RowCache;
@@ -79,6 +80,9 @@ pub struct StoreOptions {
     /// if the raft log does not begin with its first entry and no peer or snapshot can rebuild the
     /// store. Damage is then an error, and nothing is changed.
     pub may_set_aside: bool,
+    /// Encrypts the files. A store opens only with the keyring that it was created with. It removes
+    /// the keys of erased tenants, so two stores must not share a keyring.
+    pub keyring: Option<Arc<Keyring>>,
 }
 
 impl Default for StoreOptions {
@@ -90,6 +94,7 @@ impl Default for StoreOptions {
             max_batch_bytes: 8 << 20,
             reserve_bytes: None,
             may_set_aside: true,
+            keyring: None,
         }
     }
 }
@@ -384,6 +389,24 @@ impl Store {
     pub fn view(&self) -> StoreView {
         let (capture, snapshot) = self.staged.capture();
         StoreView::new(snapshot, capture)
+    }
+
+    /// See [`StoreOptions::keyring`].
+    pub fn keyring(&self) -> Option<&Arc<Keyring>> {
+        self.options.keyring.as_ref()
+    }
+
+    /// The tenants in the keyring. After a snapshot, a key may be all that is left of one.
+    pub fn tenants_with_keys(&self) -> Vec<TenantId> {
+        let keys = self
+            .keyring()
+            .into_iter()
+            .flat_map(|keyring| keyring.list());
+        keys.filter_map(|(_, owner)| match owner {
+            KeyOwner::Tenant(tenant) => Some(tenant),
+            _ => None,
+        })
+        .collect()
     }
 
     /// The sum of [`Store::space`].

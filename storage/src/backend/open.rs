@@ -45,7 +45,7 @@ fn attempt_at(
 ) -> Result<Parts, OpenError> {
     let current = match Current::read(dir) {
         Ok(Some(current)) => current,
-        Ok(None) => begin_first(dir, anchor)?,
+        Ok(None) => begin_first(dir, options, anchor)?,
         Err(Unreadable::Io(e)) => return Err(OpenError::io(Current::path(dir))(e)),
         Err(Unreadable::Damaged) => {
             return Err(OpenError::damaged(&Current::path(dir), "is malformed"));
@@ -76,13 +76,17 @@ fn attempt_at(
 }
 
 /// Creates generation 0, unless an interrupted start has done that, and makes it the current one.
-fn begin_first(dir: &Path, anchor: &Arc<Anchor>) -> Result<Current, OpenError> {
+fn begin_first(
+    dir: &Path,
+    options: &StoreOptions,
+    anchor: &Arc<Anchor>,
+) -> Result<Current, OpenError> {
     match generations::list(dir).map_err(OpenError::io(dir))?[..] {
         [] => {
             // It gets its name when it is complete.
             let new = dir.join("generation.new");
             generations::remove_if_exists(&new)
-                .and_then(|()| files::create(&new, anchor))
+                .and_then(|()| files::create(&new, options, anchor))
                 .and_then(|()| holdfast_files::rename_synced(&new, &generations::home(dir, 0)))
                 .map_err(OpenError::io(&new))?;
         }

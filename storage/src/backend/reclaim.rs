@@ -45,9 +45,14 @@ impl Store {
     }
 
     /// The tenants of [`crate::Change::EraseTenant`] whose last file was removed since the last call.
-    /// After a crash, one may be reported again.
+    /// It removes their keys. After a crash, one may be reported again.
     pub fn take_erased(&self) -> Vec<TenantId> {
         let persister = &mut *self.persister.lock();
+        // Held, so that no snapshot begins to use a key during its removal.
+        let incoming = self.home.incoming.lock();
+        if *incoming > 0 && self.keyring().is_some() {
+            return Vec::new();
+        }
         match &mut persister.writer {
             Writer::Files(writer) if persister.retired.is_empty() => writer.take_erased(),
             _ => Vec::new(),

@@ -93,12 +93,14 @@ impl Drop for GenerationGuard {
         if !self.in_use {
             self.home.discard(self.generation);
         }
+        *self.home.incoming.lock() -= 1;
     }
 }
 
 impl IncomingGeneration {
     fn begin(home: &Arc<Home>, options: &StoreOptions) -> Result<IncomingGeneration, OpenError> {
         let generation = home.reserve();
+        *home.incoming.lock() += 1;
         // From here on, the guard removes the files if anything fails.
         let guard = GenerationGuard {
             home: Arc::clone(home),
@@ -206,6 +208,15 @@ impl Store {
             "store replaced by a snapshot"
         );
         Ok(())
+    }
+
+    /// Sets [`Opened::installed`] for the next start, in a copy of a store that has it set.
+    pub(crate) fn note_installed(&self) -> io::Result<()> {
+        let current = Current {
+            generation: self.staged.generation(),
+            installed: true,
+        };
+        self.home.switch(current).map_err(|failure| failure.source)
     }
 
     /// Clears the note that the contents came as a snapshot, because the raft log has durably

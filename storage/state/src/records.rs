@@ -120,3 +120,16 @@ pub(crate) fn revision_record(
         None => Ok(None),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenants_key_encrypts_exactly_the_records_that_its_erasure_removes() {
+        assert_eq!(
+            [&OF_TENANT[..], &OF_TENANT_IN_CLUSTER].concat(),
+            TenantId::RECORD_KINDS
+        );
+    }
+}

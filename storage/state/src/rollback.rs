@@ -10,7 +10,7 @@ use holdfast_storage::{Row, TenantId};
 
 /// Staged parts are rows of the tenant's number with this bit, which no tenant has. As state
 /// records, they would all be in memory at startup.
-pub(crate) const STAGING_BIT: u32 = 1 << 31;
+pub(crate) const STAGING_BIT: u32 = TenantId::STAGING_BIT;
 
 /// The number under which the store has the staged parts of a tenant.
 pub fn staging_id(tenant: TenantId) -> TenantId {

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     backend::record,
+    keyring::Keyring,
     types::{Revision, Row},
 };
 use bytes::BufMut;
@@ -22,6 +23,7 @@ const HEADER_BLOCK_BYTES: usize = 64 << 10;
 /// Rows in memory that continue a segment.
 pub(super) struct Append {
     pub(super) id: SegmentId,
+    keyring: Option<Arc<Keyring>>,
     /// The segment's rows before, and the lengths of its files.
     rows_before: usize,
     row_offset: u32,
@@ -34,9 +36,10 @@ pub(super) struct Append {
 }
 
 impl Append {
-    pub(super) fn to(segment: &Segment) -> Append {
+    pub(super) fn to(segment: &Segment, keyring: Option<Arc<Keyring>>) -> Append {
         Append {
             id: *segment.id,
+            keyring,
             rows_before: segment.entries.len(),
             row_offset: segment.row_bytes(),
             header_offset: segment.header_bytes,
@@ -61,18 +64,32 @@ impl Append {
     pub(super) fn push(&mut self, row: &Row) -> Result<(), &'static str> {
         let (revision, record) = (row.revision, &record::encode(row));
         let (header, start) = (record::without_value(record)?, self.rows.len());
-        block::encode(Place::Row(self.id.tenant, revision), record, &mut self.rows);
-        self.push_header(revision, header, self.rows.len() - start);
-        Ok(())
+        block::encode(
+            self.keyring.as_deref(),
+            Place::Row(self.id.tenant, revision),
+            record,
+            &mut self.rows,
+        )?;
+        self.push_header(revision, header, self.rows.len() - start)
     }
 
     /// Adds a row of another segment. If its block is damaged, it stays so.
-    pub(super) fn push_block(&mut self, revision: Revision, header: &[u8], block: &[u8]) {
+    pub(super) fn push_block(
+        &mut self,
+        revision: Revision,
+        header: &[u8],
+        block: &[u8],
+    ) -> Result<(), &'static str> {
         self.rows.extend_from_slice(block);
-        self.push_header(revision, header, block.len());
+        self.push_header(revision, header, block.len())
     }
 
-    fn push_header(&mut self, revision: Revision, header: &[u8], block_bytes: usize) {
+    fn push_header(
+        &mut self,
+        revision: Revision,
+        header: &[u8],
+        block_bytes: usize,
+    ) -> Result<(), &'static str> {
         self.entries.push(Entry::new(
             revision,
             self.row_offset + self.rows.len() as u32,
@@ -83,24 +100,26 @@ impl Append {
         self.open_block.put_u32_le(header.len() as u32);
         self.open_block.put_slice(header);
         if self.open_block.len() >= HEADER_BLOCK_BYTES {
-            self.end_block();
+            self.end_block()?;
         }
+        Ok(())
     }
 
     /// Must follow the last row.
-    pub(super) fn end_block(&mut self) {
+    pub(super) fn end_block(&mut self) -> Result<(), &'static str> {
         if self.open_block.is_empty() {
-            return;
+            return Ok(());
         }
         let offset = self.header_offset + self.headers.len() as u32;
         let (place, mut block) = (
             Place::Headers(self.id.tenant, self.id.number, offset),
             Vec::new(),
         );
-        block::encode(place, &self.open_block, &mut block);
+        block::encode(self.keyring.as_deref(), place, &self.open_block, &mut block)?;
         self.headers.put_u32_le(block.len() as u32);
         self.headers.put_slice(&block);
         self.open_block.clear();
+        Ok(())
     }
 
     /// What is to be written to each file, and at which offset.

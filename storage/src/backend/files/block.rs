@@ -1,8 +1,10 @@
 //! The stored form of a row, or of some headers: `crc32c u32 LE | compression u8 | payload`.
+//! With a keyring, all behind the checksum is encrypted.
 //! All keys and values reach a segment through [`encode`], and leave it through [`decode`].
 
+use crate::keyring::{CipherError, KeyOwner, Keyring};
 use crate::types::{Revision, TenantId};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use crc32c::crc32c_append;
 
 const PLAIN: u8 = 0;
@@ -23,37 +25,77 @@ pub(super) enum Place {
 }
 
 impl Place {
-    fn checksum(self, body: &[u8]) -> u32 {
+    fn owner(self) -> KeyOwner {
+        let (Place::Row(tenant, _) | Place::Headers(tenant, ..)) = self;
+        KeyOwner::Tenant(tenant.owner())
+    }
+
+    fn bytes(self) -> [u8; 17] {
         let (kind, tenant, major, minor) = match self {
             Place::Row(tenant, revision) => (0, tenant, revision.main as u64, revision.sub),
             Place::Headers(tenant, segment, offset) => (1, tenant, segment, offset),
         };
         let place = u128::from(tenant.0) << 96 | u128::from(major) << 32 | u128::from(minor);
-        crc32c_append(crc32c_append(kind, &place.to_le_bytes()), body)
+        let mut bytes = [kind; 17];
+        bytes[1..].copy_from_slice(&place.to_le_bytes());
+        bytes
+    }
+
+    fn checksum(self, body: &[u8]) -> u32 {
+        let [kind, place @ ..] = self.bytes();
+        crc32c_append(crc32c_append(kind.into(), &place), body)
     }
 }
 
 /// Appends the block of `plain` to `out`.
-pub(super) fn encode(place: Place, plain: &[u8], out: &mut Vec<u8>) {
+pub(super) fn encode(
+    keyring: Option<&Keyring>,
+    place: Place,
+    plain: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), &'static str> {
     let compressed = (plain.len() >= COMPRESSED_BYTES_MIN)
         .then(|| lz4_flex::compress_prepend_size(plain))
         .filter(|compressed| compressed.len() < plain.len() / 8 * 7);
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
-    out.push(if compressed.is_some() { LZ4 } else { PLAIN });
-    out.extend_from_slice(compressed.as_deref().unwrap_or(plain));
+    let compression = [if compressed.is_some() { LZ4 } else { PLAIN }];
+    let parts = [&compression[..], compressed.as_deref().unwrap_or(plain)];
+    match keyring {
+        Some(keyring) => keyring
+            .key_of(place.owner())
+            .and_then(|key| key.seal(&place.bytes(), &parts, out))
+            .map_err(CipherError::reason)?,
+        None => parts.iter().for_each(|part| out.extend_from_slice(part)),
+    }
     let (checksum, body) = out[start..].split_at_mut(4);
     checksum.copy_from_slice(&place.checksum(body).to_le_bytes());
+    Ok(())
 }
 
 /// The contents of a block, which may share its memory. The error says what is wrong with it.
-pub(super) fn decode(place: Place, block: &Bytes) -> Result<Bytes, &'static str> {
+pub(super) fn decode(
+    keyring: Option<&Keyring>,
+    place: Place,
+    block: &Bytes,
+) -> Result<Bytes, &'static str> {
     let (checksum, body) = block.split_first_chunk().ok_or("block is truncated")?;
     if u32::from_le_bytes(*checksum) != place.checksum(body) {
         return Err("checksum does not match");
     }
-    match body {
-        [PLAIN, plain @ ..] => Ok(block.slice_ref(plain)),
+    let mut body = match keyring {
+        Some(keyring) => Bytes::from(
+            keyring
+                .open(place.owner(), &place.bytes(), body)
+                .map_err(CipherError::reason)?,
+        ),
+        None => block.slice_ref(body),
+    };
+    match &body[..] {
+        [PLAIN, ..] => {
+            body.advance(1);
+            Ok(body)
+        }
         [LZ4, payload @ ..] => lz4_flex::block::uncompressed_size(payload)
             .ok()
             .filter(|(length, _)| length / EXPANSION_MAX <= payload.len())
@@ -69,21 +111,57 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_repaired_checksum_does_not_hide_a_changed_moved_or_plain_block() {
+        let keyring = crate::keyring::for_test();
+        keyring.add_tenants([1, 2].map(TenantId)).unwrap();
+        let row = |tenant, main| Place::Row(TenantId(tenant), Revision::first(main));
+        let repaired = |place: Place, body: &[u8]| {
+            let block = [&place.checksum(body).to_le_bytes()[..], body].concat();
+            decode(Some(&*keyring), place, &block.into())
+        };
+        let mut block = Vec::new();
+        encode(Some(&*keyring), row(1, 2), &[7; 5_000], &mut block).unwrap();
+        let body = &block[4..];
+        assert!(body.len() < 200);
+        assert_eq!(repaired(row(1, 2), body).unwrap(), vec![7_u8; 5_000]);
+        for other in [
+            row(2, 2),
+            row(1, 3),
+            row(1 | TenantId::STAGING_BIT, 2),
+            Place::Headers(TenantId(1), 2, 0),
+        ] {
+            assert_eq!(
+                repaired(other, body),
+                Err(CipherError::NotAuthentic.reason())
+            );
+        }
+        for at in 0..body.len() {
+            let mut changed = body.to_vec();
+            changed[at] ^= 4;
+            assert!(repaired(row(1, 2), &changed).is_err());
+        }
+        assert!(repaired(row(1, 2), &[PLAIN; 100]).is_err());
+    }
+
+    #[test]
     fn a_block_is_valid_only_unchanged_and_in_its_place() {
         let row = |tenant, main| Place::Row(TenantId(tenant), Revision::first(main));
         for plain in [Vec::new(), vec![7; 100], vec![0; 1 << 20]] {
             let mut block = Vec::new();
-            encode(row(1, 2), &plain, &mut block);
+            encode(None, row(1, 2), &plain, &mut block).unwrap();
             assert!(block.len() < 5_000);
-            assert_eq!(decode(row(1, 2), &block.clone().into()).unwrap(), plain);
+            assert_eq!(
+                decode(None, row(1, 2), &block.clone().into()).unwrap(),
+                plain
+            );
             for other in [row(2, 2), row(1, 3), Place::Headers(TenantId(1), 2, 0)] {
-                assert!(decode(other, &block.clone().into()).is_err());
+                assert!(decode(None, other, &block.clone().into()).is_err());
             }
             for at in 0..block.len() {
                 let mut changed = block.clone();
                 changed[at] ^= 4;
-                assert!(decode(row(1, 2), &changed.into()).is_err());
-                assert!(decode(row(1, 2), &block[..at].to_vec().into()).is_err());
+                assert!(decode(None, row(1, 2), &changed.into()).is_err());
+                assert!(decode(None, row(1, 2), &block[..at].to_vec().into()).is_err());
             }
         }
     }

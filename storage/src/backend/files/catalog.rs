@@ -1,7 +1,9 @@
 //! The LSM tree with all small records. Changes stay in memory until a flush writes all or none.
 
 use super::manifests::{CURRENT_FILE, TABLES_DIR};
+use super::sealed_record;
 use crate::backend::anchor::Anchor;
+use crate::keyring::{CipherError, Keyring};
 use bytes::Bytes;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo,
@@ -55,6 +57,7 @@ fn io_error(error: lsm_tree::Error) -> io::Error {
 #[derive(Clone)]
 pub(super) struct CatalogView {
     tree: AnyTree,
+    keyring: Option<Arc<Keyring>>,
     /// The tree keeps its state at this sequence number while a clone exists.
     before: Arc<SeqNo>,
     /// See [`Catalog::anchor`].
@@ -66,24 +69,37 @@ impl CatalogView {
         &self.tree.tree_config().path
     }
 
-    /// The records whose key begins with `prefix`.
+    /// The records whose key begins with `prefix`. With a keyring, it reads all state records of the
+    /// same kind and tenant.
     pub(super) fn records(&self, kind: Kind, prefix: &[u8]) -> io::Result<BTreeMap<Bytes, Bytes>> {
-        let found = self.tree.prefix(kind.key(prefix), *self.before, None);
+        let mut stored_prefix = kind.key(prefix);
+        if self.keyring.is_some() {
+            stored_prefix.truncate(sealed_record::visible(&stored_prefix).len());
+        }
+        let found = self.tree.prefix(stored_prefix, *self.before, None);
         // Copies, because a slice would keep its whole block in memory.
-        let copies = found.map(|record| {
+        let copies = found.map(|record| -> io::Result<(Bytes, Bytes)> {
             let (key, value) = record.into_inner().map_err(io_error)?;
+            if let Some(keyring) = &self.keyring {
+                return sealed_record::open(keyring, &key, &value).map_err(io::Error::other);
+            }
             Ok((
                 Bytes::copy_from_slice(&key[1..]),
                 Bytes::copy_from_slice(&value),
             ))
         });
-        copies.collect()
+        copies
+            .filter(|record| !matches!(record, Ok((key, _)) if !key.starts_with(prefix)))
+            .collect()
     }
 }
 
 /// The writing side.
 pub(super) struct Catalog {
     tree: AnyTree,
+    keyring: Option<Arc<Keyring>>,
+    /// Why a record could not be encrypted. No flush may follow.
+    failure: Option<CipherError>,
     sequence: SequenceNumberCounter,
     /// The oldest first.
     views: Vec<Weak<SeqNo>>,
@@ -95,7 +111,11 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Opens the tree, or creates it.
-    pub(super) fn open(path: &Path, anchor: &Arc<Anchor>) -> io::Result<Catalog> {
+    pub(super) fn open(
+        path: &Path,
+        keyring: Option<Arc<Keyring>>,
+        anchor: &Arc<Anchor>,
+    ) -> io::Result<Catalog> {
         let sequence = SequenceNumberCounter::default();
         let tree = Config::new(path, sequence.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
@@ -108,6 +128,8 @@ impl Catalog {
         sequence.set(tree.get_highest_seqno().unwrap_or(0) + 1);
         Ok(Catalog {
             tree,
+            keyring,
+            failure: None,
             sequence,
             views: Vec::new(),
             buffered_bytes: 0,
@@ -117,10 +139,29 @@ impl Catalog {
 
     /// `None` removes the record.
     pub(super) fn set(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) {
-        (_, self.buffered_bytes) = match value {
-            Some(value) => self.tree.insert(kind.key(key), value, self.sequence.next()),
-            None => self.tree.remove(kind.key(key), self.sequence.next()),
+        let (key, now) = (kind.key(key), self.sequence.next());
+        (_, self.buffered_bytes) = match (&self.keyring, value) {
+            (None, Some(value)) => self.tree.insert(key, value, now),
+            (None, None) => self.tree.remove(key, now),
+            (Some(keyring), Some(value)) => match sealed_record::seal(keyring, &key, value) {
+                Ok((key, value)) => self.tree.insert(key, value, now),
+                Err(error) => {
+                    self.failure = Some(error);
+                    return;
+                }
+            },
+            (Some(keyring), None) => match sealed_record::stored_key(keyring, &key) {
+                Ok(key) => self.tree.remove(key, now),
+                // A tenant without a key has no records.
+                Err(_) => return,
+            },
         };
+    }
+
+    /// Fails if any [`Catalog::set`] has failed.
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.failure
+            .map_or(Ok(()), |error| Err(io::Error::other(error)))
     }
 
     /// A number above those of all changes, flushes and merges so far.
@@ -134,6 +175,7 @@ impl Catalog {
         self.views.push(Arc::downgrade(&before));
         CatalogView {
             tree: self.tree.clone(),
+            keyring: self.keyring.clone(),
             before,
             _anchor: Arc::clone(&self.anchor),
         }
@@ -154,6 +196,7 @@ impl Catalog {
 
     /// Makes all changes durable.
     pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.check()?;
         if self.tree.l0_run_count() >= UNMERGED_FLUSHES_MAX {
             self.merge_all()?;
         }

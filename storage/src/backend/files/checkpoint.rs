@@ -9,6 +9,7 @@ use super::{
 use crate::{
     backend::errors::PersistError,
     disk::{Purpose, is_disk_full},
+    keyring::SEALED_OVERHEAD_BYTES,
     types::{LogPosition, TenantId},
 };
 use std::{collections::BTreeSet, io, ops::Range, panic::resume_unwind, sync::Arc, thread};
@@ -167,10 +168,13 @@ impl FileWriter {
         let least = self.checkpoint_ballast_bytes() + for_segment;
         self.ballast.grow_to(least);
         let contents = Arc::clone(&self.engine.contents.read());
+        let per_row = self.keyring().map_or(0, |_| SEALED_OVERHEAD_BYTES);
         let tombstones = contents.tenants.values().map(|segments| {
             segments
                 .iter()
-                .map(|segment| 2 * u64::from(segment.header_bytes))
+                .map(|segment| {
+                    2 * u64::from(segment.header_bytes) + (per_row * segment.entries.len()) as u64
+                })
                 .sum::<u64>()
         });
         let most = tombstones.clone().max().unwrap_or(0) + TOMBSTONE_BYTES_MAX;
@@ -233,12 +237,16 @@ impl FileWriter {
         let mut erased = self.erasures();
         erased
             .retain(|tenant| matches!(self.erasures[tenant], Erasure::Unlinked(at) if at < oldest));
+        let Some(in_use) = self.remove_keys(&erased) else {
+            return Vec::new();
+        };
         for tenant in &erased {
             self.erasures.remove(tenant);
             self.catalog
                 .set(Kind::Erasure, &tenant.0.to_be_bytes(), None);
             self.publish();
         }
+        erased.retain(|tenant| !in_use.contains(tenant));
         erased
     }
 }

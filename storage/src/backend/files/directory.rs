@@ -1,6 +1,7 @@
 //! The folder of the segments, each of which is `<tenant>-<number>.rows` and `….headers`.
 
 use super::segment::SegmentId;
+use crate::keyring::Keyring;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 use rustix::fs::{Advice, Mode, OFlags, fadvise, openat};
@@ -40,14 +41,16 @@ impl Part {
 
 pub(super) struct Directory {
     pub(super) path: PathBuf,
+    pub(super) keyring: Option<Arc<Keyring>>,
     handle: File,
     open_files: Cache<u64, Arc<File>>,
 }
 
 impl Directory {
-    pub(super) fn open(path: PathBuf) -> io::Result<Directory> {
+    pub(super) fn open(path: PathBuf, keyring: Option<Arc<Keyring>>) -> io::Result<Directory> {
         Ok(Directory {
             handle: File::open(&path)?,
+            keyring,
             path,
             open_files: Cache::new(OPEN_FILES_MAX),
         })

@@ -18,7 +18,9 @@ mod manifests;
 mod open;
 mod read;
 mod reclaim;
+mod sealed_record;
 mod segment;
+mod tenant_keys;
 mod writer;
 
 pub(super) use catalog::KEY_BYTES_MAX;

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     backend::{StoreOptions, anchor::Anchor, errors::OpenError},
     disk::Purpose,
+    keyring::{Keyring, check_fingerprint},
     types::{LogPosition, TenantId},
 };
 use bit_vec::BitVec;
@@ -29,11 +30,23 @@ use std::{
 const CATALOG_DIR: &str = "catalog";
 const SEGMENTS_DIR: &str = "segments";
 const BALLAST_FILE: &str = "ballast";
+/// Only if encrypted: the keyring's fingerprint, and its complement to detect damage.
+const FINGERPRINT_FILE: &str = "fingerprint";
 
 /// Creates and syncs the files of an empty store.
-pub(in crate::backend) fn create(path: &Path, anchor: &Arc<Anchor>) -> io::Result<()> {
+pub(in crate::backend) fn create(
+    path: &Path,
+    options: &StoreOptions,
+    anchor: &Arc<Anchor>,
+) -> io::Result<()> {
     fs::create_dir_all(path.join(SEGMENTS_DIR))?;
-    let mut catalog = Catalog::open(&path.join(CATALOG_DIR), anchor)?;
+    if let Some(keyring) = &options.keyring {
+        let bytes = [keyring.fingerprint(), !keyring.fingerprint()]
+            .map(u64::to_le_bytes)
+            .concat();
+        holdfast_files::write_synced(&path.join(FINGERPRINT_FILE), &bytes, 0o600)?;
+    }
+    let mut catalog = Catalog::open(&path.join(CATALOG_DIR), options.keyring.clone(), anchor)?;
     set_position(&mut catalog, LogPosition::default());
     catalog.flush()?;
     sync_dir(path)
@@ -49,10 +62,12 @@ pub(in crate::backend) fn open(
 ) -> Result<(FileWriter, LogPosition), OpenError> {
     let (catalog_path, segments_path) = (path.join(CATALOG_DIR), path.join(SEGMENTS_DIR));
     let in_catalog = |error| OpenError::unreadable(&catalog_path, error);
+    check_keyring(path, options.keyring.as_deref())?;
     check_manifest(&catalog_path)?;
     // The last process may have ended before it synced the checkpoint that is visible now.
     sync_dir(&catalog_path).map_err(in_catalog)?;
-    let mut catalog = Catalog::open(&catalog_path, anchor).map_err(in_catalog)?;
+    let mut catalog =
+        Catalog::open(&catalog_path, options.keyring.clone(), anchor).map_err(in_catalog)?;
     let view = catalog.view();
     let applied = read_position(&view)?;
     let erasure = |mut key: Bytes| {
@@ -65,7 +80,7 @@ pub(in crate::backend) fn open(
         .records(Kind::Erasure, &[])
         .and_then(|all| all.into_keys().map(erasure).collect());
     let erasures = erasures.map_err(in_catalog)?;
-    let directory = Directory::open(segments_path.clone());
+    let directory = Directory::open(segments_path.clone(), options.keyring.clone());
     let directory = directory.map_err(|error| OpenError::unreadable(&segments_path, error))?;
     let segments = read_segments(&view, &directory)?;
     discard_unsynced(&directory, &segments).map_err(OpenError::io(&segments_path))?;
@@ -111,6 +126,24 @@ pub(in crate::backend) fn open(
     writer.renew_ballast();
     writer.publish();
     Ok((writer, applied))
+}
+
+/// Comes before the catalog is opened, because that removes files.
+fn check_keyring(generation: &Path, keyring: Option<&Keyring>) -> Result<(), OpenError> {
+    let path = generation.join(FINGERPRINT_FILE);
+    let found = match fs::read(&path).map(Bytes::from) {
+        Ok(mut bytes) => match (bytes.try_get_u64_le(), bytes.try_get_u64_le()) {
+            (Ok(found), Ok(complement)) if found == !complement => Some(found),
+            _ => return Err(OpenError::damaged(&path, "is malformed")),
+        },
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(OpenError::io(path)(error));
+        }
+        // The caller reports the missing catalog.
+        Err(_) if !generation.join(CATALOG_DIR).exists() => return Ok(()),
+        Err(_) => None,
+    };
+    check_fingerprint(keyring, found).map_err(|reason| OpenError::Key { path, reason })
 }
 
 fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
@@ -240,7 +273,8 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let mut catalog = Catalog::open(dir.path(), &Anchor::take(dir.path()).unwrap()).unwrap();
+        let mut catalog =
+            Catalog::open(dir.path(), None, &Anchor::take(dir.path()).unwrap()).unwrap();
         catalog.set(Kind::Checkpoint, &[], Some(&3u32.to_be_bytes()));
         assert!(matches!(
             read_position(&catalog.view()),

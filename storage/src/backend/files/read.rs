@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     backend::{anchor::shown, errors::ReadError},
+    keyring::Keyring,
     types::{Revision, TenantId},
 };
 use bytes::{Buf, Bytes};
@@ -27,6 +28,7 @@ pub(super) struct Header {
 /// All headers of a segment, also those of dropped rows.
 pub(super) struct Headers {
     id: SegmentId,
+    keyring: Option<Arc<Keyring>>,
     file_bytes: u32,
     /// What remains of the file, and of its current block.
     file: Bytes,
@@ -49,6 +51,7 @@ impl Headers {
     pub(super) fn read(directory: &Directory, segment: &Segment) -> io::Result<Headers> {
         Ok(Headers {
             id: *segment.id,
+            keyring: directory.keyring.clone(),
             file_bytes: segment.header_bytes,
             file: directory.read(*segment.id, Part::Headers, 0..segment.header_bytes)?,
             block: Bytes::new(),
@@ -64,8 +67,9 @@ impl Headers {
         if self.block.is_empty() {
             let offset = self.file_bytes - self.file.len() as u32;
             let place = Place::Headers(self.id.tenant, self.id.number, offset);
-            let block = take_sized(&mut self.file)
-                .and_then(|block| block::decode(place, &block).map_err(invalid));
+            let block = take_sized(&mut self.file).and_then(|block| {
+                block::decode(self.keyring.as_deref(), place, &block).map_err(invalid)
+            });
             self.block = block.map_err(|error| invalid(&format!("at offset {offset}: {error}")))?;
         }
         Ok(Header {
@@ -115,7 +119,8 @@ impl FileEngine {
         block: &Bytes,
     ) -> Result<Bytes, ReadError> {
         let tenant = id.tenant;
-        block::decode(Place::Row(tenant, revision), block).map_err(|reason| {
+        let keyring = self.directory.keyring.as_deref();
+        block::decode(keyring, Place::Row(tenant, revision), block).map_err(|reason| {
 if self.reported.lock().insert(id.number) {
 let path = shown(&self.directory.path_of(id, Part::Rows));
 tracing::error!(path = %path.display(), offset, reason, "a row in the store is damaged; replace the member");

@@ -140,7 +140,7 @@ impl FileWriter {
         };
         let replaced = self.with_neighbours(&segments, at);
         let mut new = self.new_segment(id.tenant);
-        let mut append = Append::to(&new);
+        let mut append = Append::to(&new, self.keyring());
         for segment in &segments[replaced.clone()] {
             if let Err(error) = self.copy(segment, &mut append) {
                 let path = shown(
@@ -199,7 +199,9 @@ impl FileWriter {
         for row in (0..segment.entries.len()).filter(|row| !segment.is_dropped(*row)) {
             let (revision, extent) = (segment.entries[row].revision(), segment.extent(row));
             let block = &rows[extent.start as usize..extent.end as usize];
-            append.push_block(revision, &headers.take_record(revision)?, block);
+            append
+                .push_block(revision, &headers.take_record(revision)?, block)
+                .map_err(io::Error::other)?;
             yielder.tick();
         }
         Ok(())

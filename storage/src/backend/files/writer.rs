@@ -81,6 +81,7 @@ impl FileWriter {
         batch: &Batch<'_>,
         options: &StoreOptions,
     ) -> Result<(), PersistError> {
+        let tenants = self.add_keys(batch)?;
         let mut appends = Vec::new();
         let mut yielder = CpuYielder::default();
         for rows in batch.rows.chunk_by(|a, b| a.0 == b.0) {
@@ -114,6 +115,13 @@ impl FileWriter {
             self.catalog.set(Kind::State, key, value.as_deref());
         }
         batch.erased.iter().for_each(|tenant| self.erase(*tenant));
+        for tenant in tenants {
+            // The last checkpoint and older views may need its key for what this batch has dropped.
+            if self.erasures.contains_key(&tenant) {
+                self.begin_erasure(tenant);
+            }
+        }
+        self.catalog.check().map_err(|error| self.stop(error))?;
         self.publish();
         Ok(())
     }
@@ -131,13 +139,14 @@ impl FileWriter {
         let segment_bytes = self.segment_bytes;
         let mut open = tail
             .as_ref()
-            .map(Append::to)
+            .map(|tail| Append::to(tail, self.keyring()))
             .filter(|open| !open.is_full(segment_bytes));
         for (_, row) in rows {
             if last.replace(row.revision) >= Some(row.revision) {
                 return Err("a tenant's rows are not in revision order");
             }
-            let append = open.get_or_insert_with(|| Append::to(&self.new_segment(tenant)));
+            let append =
+                open.get_or_insert_with(|| Append::to(&self.new_segment(tenant), self.keyring()));
             append.push(row)?;
             appends.extend(open.take_if(|open| open.is_full(segment_bytes)));
             yielder.tick();
@@ -159,7 +168,10 @@ impl FileWriter {
         reserve_bytes: Option<u64>,
         frees_space: bool,
     ) -> Result<(), PersistError> {
-        appends.iter_mut().for_each(Append::end_block);
+        appends
+            .iter_mut()
+            .try_for_each(Append::end_block)
+            .map_err(|reason| self.stop(reason))?;
         let bytes: u64 = appends.iter().map(Append::bytes).sum();
         let writes = || {
             appends

@@ -1,6 +1,7 @@
 //! Tests of the store's public interface.
 
 mod damage;
+mod encryption;
 mod filling;
 mod memory;
 mod reclaiming;

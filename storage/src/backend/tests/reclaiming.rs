@@ -4,16 +4,16 @@ use super::{damage::files_in, *};
 use proptest::prelude::*;
 
 /// Without repetitions, so that compression leaves it as it is.
-const SECRET: &[u8] = b"Zq8#Lw2!Xv5%Jk7";
+pub(super) const SECRET: &[u8] = b"Zq8#Lw2!Xv5%Jk7";
 
-fn has_secret(dir: &Path) -> bool {
+pub(super) fn has_secret(dir: &Path) -> bool {
     let has = |bytes: Vec<u8>| bytes.windows(SECRET.len()).any(|part| part == SECRET);
     files_in(dir)
         .iter()
         .any(|file| has(std::fs::read(file).unwrap()))
 }
 
-fn put_secret(tenant: TenantId, main: i64) -> Change {
+pub(super) fn put_secret(tenant: TenantId, main: i64) -> Change {
     Change::PutRow(
         tenant,
         Row {
@@ -33,7 +33,7 @@ fn segment_bytes(dir: &Path) -> u64 {
 }
 
 /// Makes the checkpoints that the store asks for, and returns the erased tenants.
-fn settle(store: &Store) -> Vec<TenantId> {
+pub(super) fn settle(store: &Store) -> Vec<TenantId> {
     sync(store);
     while store.wants_checkpoint() {
         store.checkpoint().unwrap();
@@ -213,14 +213,16 @@ fn change(model: &mut Model, tenant: TenantId, index: u64, seed: u8) -> Vec<Chan
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(crate::quick_or_full(12, 500)))]
+    #![proptest_config(ProptestConfig::with_cases(crate::quick_or_full(16, 700)))]
 
     #[test]
     fn reclaiming_and_kills_change_no_view_and_lose_nothing_of_a_checkpoint(
         steps in prop::collection::vec((0..12u8, 0..3u32, any::<u8>()), 20..120),
+        is_encrypted in any::<bool>(),
     ) {
         let dir = tempfile::tempdir().unwrap();
-        let options = StoreOptions { segment_bytes: 2 << 10, cache_bytes: 0, ..small() };
+        let keyring = is_encrypted.then(crate::keyring::for_test);
+        let options = StoreOptions { segment_bytes: 2 << 10, cache_bytes: 0, keyring, ..small() };
         let open = || Store::open(dir.path(), options.clone()).unwrap().0;
         let (mut store, mut view) = (open(), None);
         let [mut staged, mut persisted, mut synced] = <[Model; 3]>::default();

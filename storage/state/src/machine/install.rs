@@ -194,10 +194,11 @@ impl Machine {
                 }
             }
         }
+        let with_keys = tenants.store.tenants_with_keys();
         tenants
             .purged
             .lock()
-            .replace([&state.purged[..], &gone].concat(), &registry);
+            .replace([&state.purged[..], &gone, &with_keys].concat(), &registry);
         for id in gone {
             let Some(tenant) = tenants.by_id.write().remove(&id) else {
                 continue;

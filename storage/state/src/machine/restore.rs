@@ -85,6 +85,7 @@ impl Machine {
         }
         tenants.share_lease_ownership();
         *tenants.registry.write() = registry;
+        let purged = [purged, store.tenants_with_keys()].concat();
         tenants.purged.lock().replace(purged, &tenants.registry());
         let given_up = stored_given_up(&view)?;
         // The view would keep staged changes in memory.
