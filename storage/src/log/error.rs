@@ -21,6 +21,16 @@ pub enum LogError {
         /// What is wrong there.
         reason: String,
     },
+    /// The keyring does not fit the log.
+    #[error(
+        "raft log {file}: {reason}; the log was not changed. Put back this member's own keyring files, or replace the member"
+    )]
+    Key {
+        /// The segment.
+        file: PathBuf,
+        /// What does not fit.
+        reason: &'static str,
+    },
     /// The file was written by a newer program.
     #[error(
         "raft log {file}: format version {found} is newer than {supported}, the newest this program reads"

@@ -3,10 +3,12 @@
 use super::HardState;
 use crate::LogPosition;
 
-/// The version of the segment format that this program writes, and the newest it reads. Every
+/// The version of encrypted segments, and the newest that this program reads. Every
 /// version keeps the first 16 bytes of the segment header and its checksum in bytes 60 to 64, so
 /// that an older program can refuse a newer file.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
+/// Plain segments stay readable for programs without encryption.
+const PLAIN_VERSION: u32 = 1;
 
 pub(super) const MAGIC: [u8; 8] = *b"HFRAFTLG";
 pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
@@ -40,6 +42,8 @@ pub struct SegmentHeader {
     pub previous_end: u32,
     /// The chain at that end; 0 in the first segment.
     pub previous_chain: u32,
+    /// Identifies the keyring, if the entries are encrypted.
+    pub fingerprint: Option<u64>,
     /// The checksum of the header, which starts the segment's chain.
     pub chain: u32,
 }
@@ -58,13 +62,15 @@ impl SegmentHeader {
     pub(super) fn encode(&mut self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[0..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let version = self.fingerprint.map_or(PLAIN_VERSION, |_| FORMAT_VERSION);
+        bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.capacity.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.first_index.to_le_bytes());
         bytes[32..40].copy_from_slice(&self.seed.to_le_bytes());
         bytes[40..44].copy_from_slice(&self.previous_end.to_le_bytes());
         bytes[44..48].copy_from_slice(&self.previous_chain.to_le_bytes());
+        bytes[48..56].copy_from_slice(&self.fingerprint.unwrap_or(0).to_le_bytes());
         self.chain = crc32c::crc32c(&bytes[..60]);
         bytes[60..64].copy_from_slice(&self.chain.to_le_bytes());
         bytes
@@ -86,6 +92,7 @@ impl SegmentHeader {
                 seed: fields.u64()?,
                 previous_end: fields.u32()?,
                 previous_chain: fields.u32()?,
+                fingerprint: (version != PLAIN_VERSION).then_some(fields.u64()?),
                 chain: Fields(bytes.get(60..)?).u32()?,
             };
             Some((magic, version, header))
@@ -104,7 +111,7 @@ impl SegmentHeader {
             ));
         }
         match version {
-            FORMAT_VERSION => Ok(header),
+            PLAIN_VERSION | FORMAT_VERSION => Ok(header),
             0 => Err(HeaderFault::Damaged("the segment header's version is zero")),
             newer => Err(HeaderFault::Newer(newer)),
         }

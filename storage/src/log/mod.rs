@@ -14,7 +14,7 @@
 //! ```text
 //! segment  = header, batch, batch, ..., 8 zero bytes, anything
 //! header   = magic "HFRAFTLG", version u32, capacity u32, sequence u64, first index u64, seed u64,
-//!            previous end u32, previous chain u32, 12 zeros,
+//!            previous end u32, previous chain u32, keyring's fingerprint u64, 4 zeros,
 //!            CRC32C of the 60 bytes before: 64 bytes
 //! frame    = length u32, CRC32C u32, type u8, payload of that length
 //! batch    = one frame of type 1 (40 bytes), frames of other types (none: a barrier),
@@ -100,6 +100,7 @@ mod format;
 mod raft_log;
 mod recovery;
 mod scan;
+mod sealed_entry;
 mod segment;
 mod spares;
 mod state;
@@ -112,8 +113,10 @@ pub use raft_log::RaftLog;
 pub use scan::{Placed, Scan, Tail, scan_segment};
 pub use spares::SparePool;
 
+use crate::keyring::Keyring;
 use bytes::Bytes;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// The maximum length of a segment, and so of a batch. Recovery may hold that much in memory.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -121,6 +124,13 @@ pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 /// The maximum size of a configuration in a mark or snapshot record. A raft configuration has a few
 /// bytes per member.
 pub const MAX_CONF_STATE_BYTES: usize = 1 << 20;
+
+/// Whether a file in the log's directory belongs to the log.
+pub(crate) fn is_log_file(name: &str) -> bool {
+    segment::segment_sequence(name).is_some()
+        || name.starts_with("spare-")
+        || name == sync_note::NAME
+}
 
 /// One raft entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -174,6 +184,8 @@ pub struct LogOptions {
     pub cache_bytes: usize,
     /// The base of the segment seeds; `None` means random. Only repeatable runs set it.
     pub seed: Option<u64>,
+    /// Encrypts the entries. A log opens only with the keyring that it was created with.
+    pub keyring: Option<Arc<Keyring>>,
 }
 
 impl Default for LogOptions {
@@ -184,6 +196,7 @@ impl Default for LogOptions {
             sync: true,
             cache_bytes: 32 * 1024 * 1024,
             seed: None,
+            keyring: None,
         }
     }
 }

@@ -2,12 +2,14 @@
 
 use super::cache::Cache;
 use super::format::{Record, decode_frame};
+use super::sealed_entry;
 use super::spares::SparePool;
 use super::state::{LogState, Place};
 use super::writer::Writer;
 use super::{Entry, HardState, LogBatch, LogError, MAX_CONF_STATE_BYTES};
 use crate::LogPosition;
 use crate::disk::{Disk, DiskFile, Purpose, RealDisk};
+use crate::keyring::{KeyId, KeyOwner};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -25,6 +27,9 @@ pub struct RaftLog<D: Disk = RealDisk> {
     pub(super) cache: Cache,
     pub(super) writer: Writer<D>,
     pub(super) sync: bool,
+    /// The oldest key of an entry that recovery could find. It rises only with a synced cut, because
+    /// a crash can bring back replaced entries.
+    pub(super) oldest_key: Option<KeyId>,
 }
 
 impl<D: Disk> RaftLog<D> {
@@ -39,7 +44,25 @@ impl<D: Disk> RaftLog<D> {
             return Ok(());
         }
         let hard_state = batch.hard_state.map(Record::HardState);
-        let entries = batch.entries.iter().map(Record::from);
+        let keyring = self
+            .writer
+            .keyring
+            .as_deref()
+            .filter(|_| !batch.entries.is_empty());
+        let sealed = keyring
+            .map(|keyring| sealed_entry::seal(keyring, batch.entries))
+            .transpose();
+        let (key, sealed) = sealed
+            .map_err(|error| {
+                LogError::io(
+                    self.writer.disk.path(""),
+                    "encrypt",
+                    std::io::Error::other(error),
+                )
+            })?
+            .unzip();
+        self.oldest_key = self.oldest_key.or(key);
+        let entries = sealed_entry::records(batch.entries, sealed.as_deref());
         // A hard state alone is tiny, and without it this member could not take part in elections.
         let purpose = if batch.entries.is_empty() {
             Purpose::Reclaim
@@ -62,6 +85,7 @@ impl<D: Disk> RaftLog<D> {
                 Place {
                     term: entry.term,
                     sequence,
+                    key,
                     placement,
                 },
             );
@@ -156,6 +180,18 @@ impl<D: Disk> RaftLog<D> {
         self.writer.note.sync(&*self.writer.disk)
     }
 
+    /// The log will never need an older key, even after a crash. `None` in a plain log.
+    pub fn oldest_needed_key(&self) -> Option<KeyId> {
+        let newest = self.writer.keyring.as_ref()?.key_of(KeyOwner::Log).ok()?;
+        Some(self.oldest_key.unwrap_or(newest.id()))
+    }
+
+    /// The position for a cut that removes the entries of all keys before `key`.
+    pub fn last_index_before_key(&self, key: KeyId) -> u64 {
+        let first_kept = self.state.keys().find(|(used, _)| *used >= key);
+        first_kept.map_or(self.last_index(), |(_, index)| index - 1)
+    }
+
     /// The pool of spare segments, for the thread that maintains it.
     pub fn spares(&self) -> Arc<SparePool<D>> {
         Arc::clone(&self.writer.spares)
@@ -239,8 +275,9 @@ impl<D: Disk> RaftLog<D> {
         at
     }
 
-    /// The entries `low..high`, as many as fit `max_bytes` (context, data and 30 bytes each) but at
-    /// least one. `Compacted` or `Unavailable` if not all of the range is in the log. What is read
+    /// The entries `low..high`, as many as fit `max_bytes` (context, data and 30 bytes each, or 70
+    /// if encrypted) but at least one.
+    /// `Compacted` or `Unavailable` if not all of the range is in the log. What is read
     /// from disk is verified again; `Damaged` if it changed.
     pub fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
         self.writer.check()?;
@@ -305,9 +342,14 @@ impl<D: Disk> RaftLog<D> {
         let bytes = Bytes::from(bytes);
         for (index, place, reach) in places {
             let start = reach - place.placement.bytes as usize;
+            let damaged = |reason| LogError::Damaged {
+                file: file(),
+                offset: place.placement.offset.into(),
+                reason,
+            };
             match decode_frame(&bytes[start..reach], place.placement.seed) {
                 Ok((
-                    Record::Entry {
+                    record @ Record::Entry {
                         index: found,
                         term,
                         kind,
@@ -316,20 +358,22 @@ impl<D: Disk> RaftLog<D> {
                     },
                     ..,
                 )) if found == index && term == place.term => {
-                    entries.push(Entry {
-                        index,
-                        term,
-                        kind,
-                        data: bytes.slice_ref(data),
-                        context: bytes.slice_ref(context),
+                    entries.push(match &self.writer.keyring {
+                        Some(keyring) => sealed_entry::open(keyring, record)
+                            .map_err(|error| damaged(format!("entry {index}: {error}")))?,
+                        None => Entry {
+                            index,
+                            term,
+                            kind,
+                            data: bytes.slice_ref(data),
+                            context: bytes.slice_ref(context),
+                        },
                     });
                 }
                 _ => {
-                    return Err(LogError::Damaged {
-                        file: file(),
-                        offset: place.placement.offset.into(),
-                        reason: format!("entry {index} does not match its checksum or position"),
-                    });
+                    return Err(damaged(format!(
+                        "entry {index} does not match its checksum or position"
+                    )));
                 }
             }
         }
@@ -365,7 +409,9 @@ impl<D: Disk> RaftLog<D> {
         Ok(())
     }
 
+    /// Follows a sync.
     fn retire_segments(&mut self) {
+        self.oldest_key = self.state.oldest_key();
         let needed = self.state.oldest_sequence();
         self.writer
             .retire_before(needed.unwrap_or(self.writer.newest.sequence));

@@ -4,9 +4,10 @@
 use super::cache::Cache;
 use super::format::{
     BATCH_HEADER_BYTES, BatchHeader, HeaderFault, SEGMENT_HEADER_BYTES, SegmentHeader,
-    TERMINATOR_BYTES, encode_batch,
+    TERMINATOR_BYTES, decode_frame, encode_batch,
 };
 use super::scan::{Scan, Tail, scan_segment};
+use super::sealed_entry;
 use super::segment::{FreshSegment, Segment, begin_segment, segment_name, segment_sequence};
 use super::spares::SparePool;
 use super::state::LogState;
@@ -14,6 +15,7 @@ use super::sync_note::{self, SyncNote, Synced};
 use super::writer::{Seeds, Writer};
 use super::{FORMAT_VERSION, LogError, LogOptions, MAX_SEGMENT_BYTES, RaftLog, Recovered, TailCut};
 use crate::disk::{Disk, DiskFile, Purpose};
+use crate::keyring::{CipherError, Keyring, check_fingerprint};
 use crate::types::LogPosition;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -35,6 +37,7 @@ fn begin_log<D: Disk>(
     spares: &SparePool<D>,
     segment_bytes: u32,
     seeds: &Seeds,
+    keyring: Option<&Keyring>,
     state: &LogState,
 ) -> Result<FreshSegment<D::File>, LogError> {
     let header = SegmentHeader {
@@ -44,6 +47,7 @@ fn begin_log<D: Disk>(
         seed: seeds.seed(1),
         previous_end: 0,
         previous_chain: 0,
+        fingerprint: keyring.map(Keyring::fingerprint),
         chain: 0,
     };
     let purpose = (Purpose::Accepted, 0);
@@ -67,13 +71,11 @@ impl<D: Disk> RaftLog<D> {
         let disk = Arc::new(disk);
         let names = list(&*disk)?;
         let (sequences, run) = sequences(&names);
-        let Recovery {
-            state,
-            older,
-            newest,
-            ..
-        } = Recovery::run(&*disk, &sequences[run.clone()])?;
-        let state = state.unwrap_or_else(|| LogState::starting_at(1));
+        let keyring = options.keyring.as_deref();
+        let found = Recovery::run(&*disk, &sequences[run.clone()])?;
+        found.check_keys(keyring)?;
+        let (older, newest) = (found.older, found.newest);
+        let state = found.state.unwrap_or_else(|| LogState::starting_at(1));
 
         let spares = Arc::new(SparePool::new(
             Arc::clone(&disk),
@@ -107,7 +109,7 @@ impl<D: Disk> RaftLog<D> {
                     segment,
                     position,
                     chain,
-                } = begin_log(&*disk, &spares, segment_bytes, &seeds, &state)?;
+                } = begin_log(&*disk, &spares, segment_bytes, &seeds, keyring, &state)?;
                 (segment, position, chain, None)
             }
         };
@@ -123,6 +125,7 @@ impl<D: Disk> RaftLog<D> {
             spares,
             segment_bytes,
             seeds,
+            keyring: options.keyring,
             older,
             newest,
             position,
@@ -141,6 +144,7 @@ impl<D: Disk> RaftLog<D> {
             entries: state.len(),
         };
         let log = RaftLog {
+            oldest_key: state.oldest_key(),
             state,
             cache: Cache::new(options.cache_bytes),
             writer,
@@ -150,7 +154,7 @@ impl<D: Disk> RaftLog<D> {
     }
 
     /// The end of the log in the directory of `disk`, as [`RaftLog::open`] would find it. Changes
-    /// nothing.
+    /// nothing, and needs no key.
     ///
     /// # Errors
     /// Those of [`RaftLog::open`].
@@ -273,6 +277,12 @@ impl<'a, D: Disk> Recovery<'a, D> {
         }
         if let Some(previous) = self.newest.take() {
             self.check_end_of(&previous, &header)?;
+            if previous.scan.header.fingerprint != header.fingerprint {
+                return Err(damaged(
+                    48,
+                    "the segment before it has another keyring".to_owned(),
+                ));
+            }
             self.older.push_back(previous.segment);
         }
         let state = self
@@ -293,7 +303,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
         let mut impossible = None;
         let scan = scan_segment(&bytes, |placed| {
             if impossible.is_none()
-                && let Err(reason) = state.replay(placed.record, sequence, placed.placement)
+                && let Err(reason) = state.replay(placed.record, &header, placed.placement)
             {
                 impossible = Some(damaged(placed.placement.offset.into(), reason));
             }
@@ -316,6 +326,37 @@ impl<'a, D: Disk> Recovery<'a, D> {
             scan,
             bytes,
         });
+        Ok(())
+    }
+
+    /// Checks the keyring, and tries each key on an entry. Removed entries need no key.
+    fn check_keys(&self, keyring: Option<&Keyring>) -> Result<(), LogError> {
+        let (Some(state), Some(newest)) = (&self.state, &self.newest) else {
+            return Ok(());
+        };
+        let refused = |name: &str, reason| LogError::Key {
+            file: self.disk.path(name),
+            reason,
+        };
+        check_fingerprint(keyring, newest.scan.header.fingerprint)
+            .map_err(|reason| refused(&newest.segment.name, reason))?;
+        let Some(keyring) = keyring else {
+            return Ok(());
+        };
+        for place in state.keys().filter_map(|(_, index)| state.place(index)) {
+            let older = self
+                .older
+                .iter()
+                .find(|segment| segment.sequence == place.sequence);
+            let Segment { name, file, .. } = older.unwrap_or(&newest.segment);
+            let mut frame = vec![0; place.placement.bytes as usize];
+            file.read_at(&mut frame, place.placement.offset.into())
+                .map_err(|source| LogError::io(self.disk.path(name), "read", source))?;
+            decode_frame(&frame, place.placement.seed)
+                .map_err(|_| CipherError::NotAuthentic)
+                .and_then(|(record, ..)| sealed_entry::open(keyring, record))
+                .map_err(|error| refused(name, error.reason()))?;
+        }
         Ok(())
     }
 

@@ -2,8 +2,9 @@
 //! to records read back.
 
 use super::HardState;
-use super::format::{Placement, Record};
+use super::format::{Placement, Record, SegmentHeader};
 use crate::LogPosition;
+use crate::keyring::KeyId;
 use crate::planted::{Defect, is_planted};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -13,6 +14,8 @@ use std::collections::VecDeque;
 pub(super) struct Place {
     pub(super) term: u64,
     pub(super) sequence: u64,
+    /// `None` in a plain log. Later entries never have older keys.
+    pub(super) key: Option<KeyId>,
     pub(super) placement: Placement,
 }
 
@@ -23,6 +26,7 @@ struct Run {
     first: u64,
     term: u64,
     sequence: u64,
+    key: Option<KeyId>,
 }
 
 /// The log without the entries' content.
@@ -76,6 +80,7 @@ impl LogState {
         Some(Place {
             term: run.term,
             sequence: run.sequence,
+            key: run.key,
             placement,
         })
     }
@@ -97,6 +102,17 @@ impl LogState {
     /// The oldest segment that still holds an entry.
     pub(super) fn oldest_sequence(&self) -> Option<u64> {
         self.runs.front().map(|run| run.sequence)
+    }
+
+    /// The keys of the entries, in order, each with the first index. A key may be repeated.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (KeyId, u64)> {
+        self.runs
+            .iter()
+            .filter_map(|run| Some((run.key?, run.first.max(self.first))))
+    }
+
+    pub(super) fn oldest_key(&self) -> Option<KeyId> {
+        self.runs.front()?.key
     }
 
     /// The range of entries that is missing between the mark and the first known entry, if any.
@@ -132,13 +148,17 @@ impl LogState {
         }
         while self.runs.pop_back_if(|run| run.first >= index).is_some() {}
         self.places.push_back(place.placement);
-        let (term, sequence) = (place.term, place.sequence);
-        let last = self.runs.back().map(|run| (run.term, run.sequence));
-        if last != Some((term, sequence)) {
+        let (term, sequence, key) = (place.term, place.sequence, place.key);
+        let last = self
+            .runs
+            .back()
+            .map(|run| (run.term, run.sequence, run.key));
+        if last != Some((term, sequence, key)) {
             self.runs.push_back(Run {
                 first: index,
                 term,
                 sequence,
+                key,
             });
         }
     }
@@ -173,16 +193,18 @@ impl LogState {
         self.hard_state = hard_state;
     }
 
-    /// Applies a record read from segment `sequence`. Returns an error text if the record
+    /// Applies a record read from a segment. Returns an error text if the record
     /// contradicts the log.
     pub(super) fn replay(
         &mut self,
         record: Record<'_>,
-        sequence: u64,
+        segment: &SegmentHeader,
         placement: Placement,
     ) -> Result<(), String> {
         match record {
-            Record::Entry { index, term, .. } => {
+            Record::Entry {
+                index, term, data, ..
+            } => {
                 let next = self.next_index();
                 if index <= self.mark.index || index > next || index == u64::MAX {
                     return Err(format!(
@@ -201,7 +223,8 @@ impl LogState {
                     index,
                     Place {
                         term,
-                        sequence,
+                        sequence: segment.sequence,
+                        key: segment.fingerprint.and(KeyId::of(data)),
                         placement,
                     },
                 );

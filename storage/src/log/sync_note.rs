@@ -6,7 +6,7 @@ use crate::disk::{Disk, DiskFile};
 use std::io;
 
 /// The file's name.
-const NAME: &str = "synced";
+pub(super) const NAME: &str = "synced";
 /// Includes the format's version: a file of another version is ignored.
 const MAGIC: [u8; 8] = *b"HFSYNC01";
 const NOTE_BYTES: usize = 32;

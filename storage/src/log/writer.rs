@@ -10,6 +10,7 @@ use super::spares::SparePool;
 use super::state::LogState;
 use super::sync_note::{SyncNote, Synced};
 use crate::disk::{Disk, DiskFile, Purpose};
+use crate::keyring::Keyring;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(super) struct Writer<D: Disk> {
     pub(super) spares: Arc<SparePool<D>>,
     pub(super) segment_bytes: u32,
     pub(super) seeds: Seeds,
+    pub(super) keyring: Option<Arc<Keyring>>,
     /// The segments before the newest one, with consecutive sequence numbers.
     pub(super) older: VecDeque<Segment<D::File>>,
     pub(super) newest: Segment<D::File>,
@@ -212,6 +214,7 @@ impl<D: Disk> Writer<D> {
             seed: self.seeds.seed(sequence),
             previous_end: self.position,
             previous_chain: self.chain,
+            fingerprint: self.keyring.as_deref().map(Keyring::fingerprint),
             chain: 0,
         };
         let begun = begin_segment(

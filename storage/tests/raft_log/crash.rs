@@ -1,12 +1,16 @@
 //! Random programs with crashes, kills and failing disks. Synced data must survive. Of the unsynced
 //! appends the first ones may survive, and never anything else.
 
-use super::view::{Chance, View, at, batch, blank_entry, entry, hard_state, open};
+use super::view::{
+    Chance, View, at, batch, blank_entry, entry, hard_state, new_keyring, open, open_with,
+};
 use bytes::Bytes;
 use holdfast_storage::disk::MemDisk;
+use holdfast_storage::keyring::Keyring;
 use holdfast_storage::log::{Entry, LogBatch, LogError, RaftLog};
 use proptest::prelude::*;
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -70,15 +74,17 @@ fn step() -> impl Strategy<Value = Step> {
 struct Run {
     disk: MemDisk,
     log: RaftLog<MemDisk>,
+    keyring: Option<Arc<Keyring>>,
     allowed: Vec<View>,
     term: u64,
 }
 
 impl Run {
-    fn new() -> Run {
+    fn new(keyring: Option<Arc<Keyring>>) -> Run {
         let disk = MemDisk::new();
-        let (log, _) = open(&disk).expect("open");
+        let (log, _) = open_with(&disk, keyring.clone()).expect("open");
         Run {
+            keyring,
             disk,
             log,
             allowed: vec![View::default()],
@@ -112,17 +118,19 @@ impl Run {
         }
         // A pending fault may hit the recovery, which then fails, too.
         let (log, _) = (0..3)
-            .find_map(|attempt| match open(&self.disk) {
-                Ok(opened) => Some(opened),
-                Err(LogError::Io { .. } | LogError::NoSpace { .. }) if attempt < 2 => {
-                    if let Some(seed) = crash {
-                        let mut chance = Chance(seed ^ 1);
-                        self.disk.crash(&mut |bound| chance.below(bound));
+            .find_map(
+                |attempt| match open_with(&self.disk, self.keyring.clone()) {
+                    Ok(opened) => Some(opened),
+                    Err(LogError::Io { .. } | LogError::NoSpace { .. }) if attempt < 2 => {
+                        if let Some(seed) = crash {
+                            let mut chance = Chance(seed ^ 1);
+                            self.disk.crash(&mut |bound| chance.below(bound));
+                        }
+                        None
                     }
-                    None
-                }
-                Err(error) => panic!("an honest disk is never damaged: {error}"),
-            })
+                    Err(error) => panic!("an honest disk is never damaged: {error}"),
+                },
+            )
             .expect("at most two faults wait");
         self.log = log;
         let view = View::of(&self.log);
@@ -148,6 +156,15 @@ impl Run {
                 self.stop();
             }
             Err(error) => panic!("{error}"),
+        }
+    }
+
+    /// Adds a key, and removes all that the log gives up.
+    fn rotate_key(&self) {
+        if let Some(keyring) = &self.keyring {
+            keyring.add_log_key().expect("add");
+            let needed = self.log.oldest_needed_key().expect("encrypted");
+            keyring.remove_log_keys_before(needed).expect("remove");
         }
     }
 
@@ -236,12 +253,13 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(500, 5000), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::quick_or_full(600, 6000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_crash_takes_nothing_that_was_synced(steps in prop::collection::vec(step(), 1..80), last in any::<u64>()) {
-        let mut run = Run::new();
+        let mut run = Run::new(last.is_multiple_of(5).then(new_keyring));
         for step in &steps {
+            run.rotate_key();
             run.step(step);
         }
         run.reopen(Some(last));

@@ -301,17 +301,17 @@ fn a_newer_format_is_refused_by_name() {
     let (disk, _) = sample();
     let name = segment_names(&disk).pop().expect("newest");
     let mut bytes = disk.contents(&name).expect("there");
-    bytes[8..12].copy_from_slice(&2_u32.to_le_bytes());
+    bytes[8..12].copy_from_slice(&3_u32.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..60]);
     bytes[60..64].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(scan_segment(&bytes, |_| {}), Err(HeaderFault::Newer(2)));
+    assert_eq!(scan_segment(&bytes, |_| {}), Err(HeaderFault::Newer(3)));
     disk.replace(&name, bytes);
     let error = open(&disk).expect_err("newer");
     assert!(matches!(
         error,
         LogError::Newer {
-            found: 2,
-            supported: 1,
+            found: 3,
+            supported: 2,
             ..
         }
     ));

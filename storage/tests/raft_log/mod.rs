@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod disks;
+mod encryption;
 mod log;
 mod remains;
 mod view;

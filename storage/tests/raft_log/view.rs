@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_storage::keyring::Keyring;
 use holdfast_storage::log::{Entry, HardState, LogBatch, LogError, LogOptions, RaftLog, Recovered};
+use std::sync::Arc;
 
 /// Everything that a log can return.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,11 +59,31 @@ pub(crate) fn options() -> LogOptions {
         sync: true,
         cache_bytes: 0,
         seed: Some(7),
+        keyring: None,
     }
 }
 
 pub(crate) fn open(disk: &MemDisk) -> Result<(RaftLog<MemDisk>, Recovered), LogError> {
-    RaftLog::open(disk.clone(), options())
+    open_with(disk, None)
+}
+
+pub(crate) fn open_with(
+    disk: &MemDisk,
+    keyring: Option<Arc<Keyring>>,
+) -> Result<(RaftLog<MemDisk>, Recovered), LogError> {
+    RaftLog::open(
+        disk.clone(),
+        LogOptions {
+            keyring,
+            ..options()
+        },
+    )
+}
+
+pub(crate) fn new_keyring() -> Arc<Keyring> {
+    Arc::new(
+        Keyring::create(MemDisk::new(), Default::default(), Default::default()).expect("keyring"),
+    )
 }
 
 pub(crate) fn entry(index: u64, term: u64, bytes: usize) -> Entry {

@@ -418,6 +418,7 @@ fn own_files() -> Vec<u8> {
         sync: true,
         cache_bytes: 0,
         seed: Some(7),
+        keyring: None,
     };
     let (mut log, _) = RaftLog::open(disk.clone(), options).expect("an empty directory");
     for index in 1..=3 {

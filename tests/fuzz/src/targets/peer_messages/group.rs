@@ -169,6 +169,7 @@ fn open(id: u64) -> Member {
         sync: true,
         cache_bytes: 4096,
         seed: Some(7),
+        keyring: None,
     };
     let (log, _) = RaftLog::open(MemDisk::new(), log_options).expect("an empty disk");
     let machine = Machine {

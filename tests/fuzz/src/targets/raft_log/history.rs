@@ -38,7 +38,7 @@ pub(super) fn run(input: &mut Input<'_>) -> bool {
             goes_on(&disk, log, &recovered);
             true
         }
-        Err(LogError::Damaged { .. } | LogError::Newer { .. }) => false,
+        Err(LogError::Damaged { .. } | LogError::Newer { .. } | LogError::Key { .. }) => false,
         Err(error) => panic!("damage is reported as {error}"),
     }
 }

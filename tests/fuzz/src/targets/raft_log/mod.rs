@@ -45,6 +45,7 @@ fn open(disk: &MemDisk) -> Result<(RaftLog<MemDisk>, Recovered), LogError> {
         sync: true,
         cache_bytes: 0,
         seed: Some(7),
+        keyring: None,
     };
     RaftLog::open(disk.clone(), options)
 }
