@@ -15,6 +15,7 @@ use crate::status::Status;
 use crate::submission::{Submission, Ticket, pack};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::keyring::KeyId;
 use holdfast_storage::log::SparePool;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
@@ -427,6 +428,23 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             self.give_up(&mut core);
         }
         Ok(cut?)
+    }
+
+    /// See [`Core::expire_log_keys`].
+    ///
+    /// # Errors
+    /// [`CoreError`]: the process must stop.
+    pub fn expire_log_keys(
+        &self,
+        checkpointed: holdfast_storage::LogPosition,
+        kept: KeyId,
+    ) -> Result<Option<KeyId>, CoreError> {
+        let mut core = self.core.lock();
+        let needed = core.expire_log_keys(checkpointed, kept);
+        if needed.is_err() {
+            self.give_up(&mut core);
+        }
+        Ok(needed?)
     }
 
     /// The log's spare segments, for the thread that maintains them.

@@ -5,6 +5,7 @@ pub(crate) mod backlogs;
 pub(crate) mod compaction;
 pub(crate) mod continuous_backup;
 pub(crate) mod idle_tenants;
+mod log_keys;
 pub(crate) mod persister;
 pub(crate) mod quota_alarms;
 mod reclaimer;

@@ -1,6 +1,7 @@
 //! The thread that moves applied rows from memory to the store, syncs it, and truncates the raft
 //! log. A full disk does not stop the process: work resumes when there is free space again.
 
+use super::log_keys::LogKeys;
 use super::reclaimer::{Reclaimer, report_erasures};
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
@@ -57,6 +58,7 @@ impl Persister {
         let mut offered_at = None;
         let (mut interval, begun) = (PERSIST_INTERVAL, Instant::now());
         let (store, mut reclaimer) = (node.state.tenants.store(), Reclaimer::new());
+        let mut log_keys = LogKeys::new(begun);
         loop {
             let pause = if reclaimer.is_busy() {
                 BUSY_INTERVAL
@@ -73,11 +75,11 @@ impl Persister {
                 .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
             reclaimer.step(store, bytes.map(|_| persisted_at.elapsed()))?;
             let (is_early, checkpointed_at) = (reclaimer.wants_checkpoint(store), Instant::now());
-            checkpoint(node, &mut checkpointer, stopped || is_early)?;
+            checkpoint(node, &mut checkpointer, &mut log_keys, stopped || is_early)?;
             if is_early {
                 reclaimer.checkpointed(checkpointed_at.elapsed());
             }
-            report_erasures(node);
+            log_keys.has_erased |= report_erasures(node);
             store.adapt_cache(begun.elapsed());
             report(node, &checkpointer);
             node.store.measure_disks();
@@ -113,6 +115,7 @@ fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<Option<usize>
 fn checkpoint(
     node: &Node,
     checkpointer: &mut Checkpointer,
+    log_keys: &mut LogKeys,
     at_once: bool,
 ) -> Result<(), CheckpointError> {
     let (store, now) = (node.state.tenants.store(), node.state.clock.now());
@@ -130,6 +133,13 @@ fn checkpoint(
                 .catch_up_bytes_max
                 .store(cut.allowance.after_snapshot / 2, Ordering::Relaxed);
             node.raft.group.cut_log(cut.position, cut.allowance)?;
+if let Some(keyring) = store.keyring() {
+let kept = log_keys.rotate(keyring, cut.entries > 0, Instant::now());
+if let Some(needed) = node.raft.group.expire_log_keys(cut.position, kept)?
+&& let Err(error) = keyring.remove_log_keys_before(needed) {
+tracing::warn!(%error, "cannot remove old keys of the raft log; retrying later");
+}
+}
             if cut.entries > 0 {
                 tracing::debug!(index = cut.position.index, "saved snapshot");
             }

@@ -110,9 +110,11 @@ impl Reclaimer {
     }
 }
 
-/// Logs the erasures that are finished.
-pub(super) fn report_erasures(node: &Node) {
-    for tenant in node.state.tenants.store().take_erased() {
+/// Logs the erasures that are finished. Returns whether there are any.
+pub(super) fn report_erasures(node: &Node) -> bool {
+    let erased = node.state.tenants.store().take_erased();
+    for tenant in &erased {
         tracing::info!(%tenant, "erased a removed tenant from the store's files");
     }
+    !erased.is_empty()
 }

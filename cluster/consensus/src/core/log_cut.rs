@@ -4,6 +4,7 @@ use super::{Core, encoded};
 use crate::machine::StateMachine;
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::keyring::KeyId;
 use holdfast_storage::log::LogError;
 use raft::StateRole;
 use std::sync::atomic::Ordering;
@@ -73,6 +74,27 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             );
             index = index.min(keep);
         }
+        self.compact_log(index)
+    }
+
+    /// Cuts the entries of keys before `kept`, up to `checkpointed`. Only a member that catches up
+    /// after a snapshot delays that. Returns the oldest key that an encrypted log still needs.
+    ///
+    /// # Errors
+    /// As [`Core::cut_log`].
+    pub fn expire_log_keys(
+        &mut self,
+        checkpointed: LogPosition,
+        kept: KeyId,
+    ) -> Result<Option<KeyId>, LogError> {
+        let expired = self.node.store().log.last_index_before_key(kept);
+        let applied = checkpointed.index.min(self.node.raft.raft_log.applied);
+        self.compact_log(expired.min(applied).min(self.transfers.least()))?;
+        Ok(self.node.store().log.oldest_needed_key())
+    }
+
+    fn compact_log(&mut self, index: u64) -> Result<(), LogError> {
+        let log = &self.node.store().log;
         if index <= log.mark().index {
             return Ok(());
         }

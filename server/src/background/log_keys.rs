@@ -1,0 +1,95 @@
+//! Decides when the raft log gets a new key, and when the entries of old keys must go. An idle log
+//! would otherwise keep a removed tenant's entries for ever, as would recycled segments.
+
+use holdfast_storage::keyring::{KeyId, KeyOwner, Keyring};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+const ROTATION_INTERVAL: Duration = Duration::from_secs(3_600);
+/// How long the entries of a replaced key are kept for other members. Later these need a snapshot.
+const RETENTION: Duration = Duration::from_secs(600);
+
+pub(super) struct LogKeys {
+    /// Whether a tenant was erased since the last rotation.
+    pub(super) has_erased: bool,
+    is_used: bool,
+    rotated_at: Instant,
+    /// The keys that were added within [`RETENTION`], and when.
+    recent: VecDeque<(KeyId, Instant)>,
+    kept: KeyId,
+}
+
+impl LogKeys {
+    pub(super) fn new(now: Instant) -> LogKeys {
+        LogKeys {
+            has_erased: false,
+            // The previous process may have used the key.
+            is_used: true,
+            rotated_at: now,
+            recent: VecDeque::new(),
+            kept: KeyId(0),
+        }
+    }
+
+    /// Adds a key if one is due. Returns the oldest key whose entries may stay in the log.
+    pub(super) fn rotate(
+        &mut self,
+        keyring: &Keyring,
+        has_new_entries: bool,
+        now: Instant,
+    ) -> KeyId {
+        self.is_used |= has_new_entries;
+        if self.has_erased || (self.is_used && now >= self.rotated_at + ROTATION_INTERVAL) {
+            match keyring
+                .add_log_key()
+                .and_then(|()| Ok(keyring.key_of(KeyOwner::Log)?))
+            {
+                Ok(key) => {
+                    (self.has_erased, self.is_used, self.rotated_at) = (false, false, now);
+                    self.recent.push_back((key.id(), now));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot add a key for the raft log; retrying later");
+                }
+            }
+        }
+        while let Some((key, _)) = self.recent.pop_front_if(|(_, at)| now >= *at + RETENTION) {
+            self.kept = key;
+        }
+        self.kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_storage::disk::MemDisk;
+
+    #[test]
+    fn a_key_expires_after_an_erasure_or_after_use_but_not_while_idle() {
+        let keyring =
+            Keyring::create(MemDisk::new(), Default::default(), Default::default()).unwrap();
+        let begun = Instant::now();
+        let mut keys = LogKeys::new(begun);
+        keys.has_erased = true;
+        // The first key of the log is 2.
+        for (minute, has_entries, kept) in [
+            (0, true, 0),
+            (9, false, 0),
+            (10, false, 3),
+            (100, false, 3),
+            (200, true, 3),
+            (210, true, 4),
+            (259, false, 4),
+            (260, false, 4),
+            (270, false, 5),
+        ] {
+            let now = begun + Duration::from_secs(60 * minute);
+            assert_eq!(
+                keys.rotate(&keyring, has_entries, now),
+                KeyId(kept),
+                "{minute}"
+            );
+        }
+    }
+}
