@@ -21,7 +21,9 @@ const HARMLESS: [&str; 9] = [
 ];
 
 /// Files that a member reads. Without `FORMAT`, they are the remains of another member.
-const OF_A_MEMBER: [&str; 8] = [
+const OF_A_MEMBER: [&str; 10] = [
+    crate::keyring::KEYRING_FILES[0],
+    crate::keyring::KEYRING_FILES[1],
     super::IDENTITY_FILE,
     super::LOG_DIR_FILE,
     super::FORCED_FILE,

@@ -95,6 +95,12 @@ pub enum DataDirError {
         /// The subdirectory that holds data.
         path: PathBuf,
     },
+    /// The files are being replaced by their encrypted copies.
+    #[error("data directory {}: its encryption was interrupted; start the member to finish it", path.display())]
+    Encrypting {
+        /// The directory.
+        path: PathBuf,
+    },
     /// The directory belongs to etcd.
     #[error("data directory: {} was made by etcd, whose files are not read here; give a directory of its own and copy the keys", path.display())]
     Etcd {

@@ -12,12 +12,16 @@
 //! ```
 
 mod checks;
+mod encryption;
+#[cfg(test)]
+mod encryption_tests;
 mod errors;
 mod identity;
 mod locks;
 #[cfg(test)]
 mod tests;
 
+pub use encryption::{EncryptError, encrypt};
 pub use errors::{DataDirError, LookError};
 pub use identity::{Identity, IdentityError, Profile};
 
@@ -99,6 +103,7 @@ impl DataDir {
     pub fn look(path: &Path) -> Result<(Identity, PathBuf), LookError> {
         Self::check_free(path)?;
         Self::check_format(path)?;
+        encryption::refuse_unfinished(path)?;
         let identity = Identity::read(&path.join(IDENTITY_FILE))?;
         let identity = identity.ok_or_else(|| LookError::Nobodys {
             path: path.to_owned(),
@@ -112,6 +117,7 @@ impl DataDir {
     /// never change for this data directory.
     ///
     /// Permissions of group and others are removed, with a warning (see [`DataDir::warnings`]).
+    /// An interrupted [`encrypt`] is finished or undone, so the keyring must be read afterwards.
     ///
     /// # Errors
     /// See [`DataDirError`]. A directory that is not a data directory is then unchanged.
@@ -178,13 +184,15 @@ impl DataDir {
         }
         locks.take_inner(&path.join("store"))?;
         let places = [place(path)?, place(&log)?];
-        Ok(DataDir {
+        let dir = DataDir {
             root: path.to_owned(),
             log,
             warnings,
             places,
             _locks: locks,
-        })
+        };
+        encryption::recover(&dir, &mut || Ok(())).map_err(io_error(path))?;
+        Ok(dir)
     }
 
     /// Checks that directory and log are still the ones that were opened. If another directory has
