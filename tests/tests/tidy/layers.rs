@@ -44,6 +44,7 @@ const ARROWS: &[&str] = &[
     // storage/
     "backup-file: auth proto state storage threads",
     "continuous-backup: auth backup-file metrics state storage threads",
+    "kms: config",
     "state: auth shares storage",
     "storage: files threads",
     // cluster/
@@ -92,12 +93,12 @@ const OWNERS: &[&str] = &[
     "prometheus: metrics",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: bench bootstrap certs connections console continuous-backup ctl fuzz login node peer \
-     server streams tests traces v2-api",
-    "tonic: bootstrap connections console ctl fuzz grpc-api json-api node peer proto server tests \
-     v2-api",
+    "tokio: bench bootstrap certs connections console continuous-backup ctl fuzz kms login node \
+     peer server streams tests traces v2-api",
+    "tonic: bootstrap connections console ctl fuzz grpc-api json-api kms node peer proto server \
+     tests v2-api",
     "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
-     peer proto server tests",
+     kms peer proto server tests",
 ];
 
 /// The name before the colon of each row, and the names after it.

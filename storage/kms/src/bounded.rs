@@ -1,0 +1,52 @@
+//! Input and output with limits on size and time.
+
+use crate::error::KmsError;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::{path::Path, thread, time::Duration};
+use zeroize::Zeroizing;
+
+/// For files and responses. The longest are bundles of CAs, and Vault's list of key versions.
+pub(crate) const INPUT_BYTES_MAX: usize = 1 << 20;
+/// For a connection and its few requests. kube-apiserver gives a plugin 3 seconds for each.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Follows links and accepts any mode, because Kubernetes and systemd choose both.
+pub(crate) fn read_file(path: &Path) -> io::Result<Zeroizing<String>> {
+    // Opening a pipe could block for ever.
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > INPUT_BYTES_MAX as u64 {
+        return Err(io::Error::other("expected a regular file of at most 1 MiB"));
+    }
+    // A growing buffer would leave copies in freed memory.
+    let mut text = Zeroizing::new(String::with_capacity(metadata.len() as usize + 1));
+    File::open(path)?
+        .take(INPUT_BYTES_MAX as u64)
+        .read_to_string(&mut text)?;
+    Ok(text)
+}
+
+/// Runs `call` on a new thread, because the caller's thread may already run a tokio runtime.
+pub(crate) fn block_on<T: Send, F: Future<Output = Result<T, KmsError>>>(
+    call: impl FnOnce() -> F + Send,
+) -> Result<T, KmsError> {
+    let run = move || -> Result<T, KmsError> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(KmsError::transient)?;
+        let outcome = runtime.block_on(async { tokio::time::timeout(TIMEOUT, call()).await });
+        // Dropping the runtime would wait for a name resolution that hangs.
+        runtime.shutdown_background();
+        outcome.map_err(|_| KmsError::transient(format!("no answer in {} s", TIMEOUT.as_secs())))?
+    };
+    thread::scope(|scope| {
+        let builder = thread::Builder::new().name("hf-kms".to_owned());
+        let thread = builder
+            .spawn_scoped(scope, run)
+            .map_err(KmsError::transient)?;
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}

@@ -1,0 +1,158 @@
+//! Kubernetes KMS v2 plugins (`apis/v2/api.proto` of the Go module `k8s.io/kms`).
+//!
+//! The payload is the plugin's `EncryptResponse` without its key id.
+
+use crate::bounded::INPUT_BYTES_MAX;
+use crate::error::{KmsError, printable};
+use crate::wrapped::{Provider, Wrapped};
+use http::uri::PathAndQuery;
+use prost::Message;
+use std::{collections::BTreeMap, error::Error, mem, path::Path};
+use tonic::{Code, Request, Status, client::Grpc, transport::Endpoint};
+use tonic_prost::ProstCodec;
+
+const STATUS: &str = "/v2.KeyManagementService/Status";
+const ENCRYPT: &str = "/v2.KeyManagementService/Encrypt";
+const DECRYPT: &str = "/v2.KeyManagementService/Decrypt";
+
+#[derive(Message)]
+struct StatusResponse {
+    #[prost(string, tag = "1")]
+    version: String,
+    #[prost(string, tag = "2")]
+    healthz: String,
+    #[prost(string, tag = "3")]
+    key_id: String,
+}
+
+#[derive(Message)]
+#[prost(skip_debug)]
+struct EncryptRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    plaintext: Vec<u8>,
+    #[prost(string, tag = "2")]
+    uid: String,
+}
+
+#[derive(Message)]
+struct EncryptResponse {
+    #[prost(bytes = "vec", tag = "1")]
+    ciphertext: Vec<u8>,
+    #[prost(string, tag = "2")]
+    key_id: String,
+    #[prost(btree_map = "string, bytes", tag = "3")]
+    annotations: BTreeMap<String, Vec<u8>>,
+}
+
+#[derive(Message)]
+struct DecryptRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    ciphertext: Vec<u8>,
+    #[prost(string, tag = "2")]
+    uid: String,
+    #[prost(string, tag = "3")]
+    key_id: String,
+    #[prost(btree_map = "string, bytes", tag = "4")]
+    annotations: BTreeMap<String, Vec<u8>>,
+}
+
+#[derive(Message)]
+#[prost(skip_debug)]
+struct DecryptResponse {
+    #[prost(bytes = "vec", tag = "1")]
+    plaintext: Vec<u8>,
+}
+
+pub(crate) async fn current_id(socket: &Path) -> Result<String, KmsError> {
+    let status: StatusResponse = call(socket, STATUS, ()).await?;
+    if status.healthz != "ok" {
+        return Err(
+            KmsError::transient(printable(&status.healthz)).context("the plugin is unhealthy")
+        );
+    }
+    // kube-apiserver accepts both names.
+    if !matches!(status.version.as_str(), "v2" | "v2beta1") || status.key_id.is_empty() {
+        return Err(KmsError::permanent(
+            "the plugin must report version v2 and a key id",
+        ));
+    }
+    Ok(status.key_id)
+}
+
+pub(crate) async fn wrap(socket: &Path, key: &[u8; 32]) -> Result<Wrapped, KmsError> {
+    current_id(socket).await?;
+    let request = EncryptRequest {
+        plaintext: key.to_vec(),
+        uid: request_id()?,
+    };
+    let mut response: EncryptResponse = call(socket, ENCRYPT, request).await?;
+    let key_id = mem::take(&mut response.key_id);
+    if key_id.is_empty() || response.ciphertext.is_empty() {
+        return Err(KmsError::permanent(
+            "the plugin must return a ciphertext and a key id",
+        ));
+    }
+    Ok(Wrapped {
+        provider: Provider::Plugin,
+        key_id,
+        payload: response.encode_to_vec(),
+    })
+}
+
+pub(crate) async fn unwrap_key(socket: &Path, wrapped: &Wrapped) -> Result<Vec<u8>, KmsError> {
+    let stored =
+        EncryptResponse::decode(wrapped.payload.as_slice()).map_err(|_| KmsError::damaged())?;
+    let request = DecryptRequest {
+        ciphertext: stored.ciphertext,
+        uid: request_id()?,
+        key_id: wrapped.key_id.clone(),
+        annotations: stored.annotations,
+    };
+    // Plugins report both an outage and a wrong key as `Unknown`. Only their health tells which.
+    let health = current_id(socket).await;
+    let response = call::<_, DecryptResponse>(socket, DECRYPT, request).await;
+    response
+        .map(|response| response.plaintext)
+        .map_err(|error| health.err().unwrap_or(error))
+}
+
+/// Plugins write it to their logs.
+fn request_id() -> Result<String, KmsError> {
+    let mut random = [0_u8; 8];
+    aws_lc_rs::rand::fill(&mut random)?;
+    Ok(format!("holdfast-{}", hex::encode(random)))
+}
+
+async fn call<Q, R>(socket: &Path, method: &'static str, request: Q) -> Result<R, KmsError>
+where
+    Q: Message + 'static,
+    R: Message + Default + 'static,
+{
+    let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display()));
+    let endpoint = endpoint.map_err(KmsError::permanent)?;
+    let channel = endpoint.connect().await.map_err(KmsError::connection)?;
+    let mut client = Grpc::new(channel).max_decoding_message_size(INPUT_BYTES_MAX);
+    client.ready().await.map_err(KmsError::connection)?;
+    let (path, codec) = (
+        PathAndQuery::from_static(method),
+        ProstCodec::<Q, R>::default(),
+    );
+    let response = client.unary(Request::new(request), path, codec).await;
+    Ok(response
+        .map_err(|status| refusal(method, &status))?
+        .into_inner())
+}
+
+fn refusal(method: &str, status: &Status) -> KmsError {
+    let is_transient = match status.code() {
+        Code::Unimplemented => false,
+        Code::Unavailable
+        | Code::DeadlineExceeded
+        | Code::Cancelled
+        | Code::ResourceExhausted
+        | Code::Unauthenticated => true,
+        // Only `Decrypt` can meet a wrong key. A status with a source is a transport error.
+        _ => method != DECRYPT || status.source().is_some(),
+    };
+    KmsError::new(is_transient, printable(status.message())).context(method)
+}
