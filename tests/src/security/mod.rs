@@ -6,6 +6,7 @@ pub mod dial;
 pub mod jwt;
 pub mod search;
 pub mod site;
+mod vault;
 
 pub use crate::binary::holdfastctl;
 pub use audit::AuditFile;
@@ -13,3 +14,4 @@ pub use dial::{Answer, Dial, Io, ask, get, sample};
 pub use jwt::{TokenKey, dies};
 pub use search::{holds, snapshot};
 pub use site::{Secured, Site};
+pub use vault::Vault;

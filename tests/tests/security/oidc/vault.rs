@@ -2,60 +2,28 @@
 
 use super::{apply, flags, read, start};
 use holdfast_tests::{
-    RawWatch, Running,
+    RawWatch,
     access::trusting,
     bad_token,
     cluster::{Cluster, Tenant},
-    denied, free_port, holdfast_only, outcome, require_program,
-    security::jwt::take_apart,
+    denied, free_port, holdfast_only,
+    security::{Vault, jwt::take_apart},
     watch_key,
     wire::{get, put},
 };
 use serde_json::Value;
-use std::{fs, path::Path, process::Command};
-use tempfile::TempDir;
 
-/// A Vault in development mode, with a user in the group `developers`.
-struct Vault {
-    _server: Running,
-    folder: TempDir,
-    origin: String,
-}
+/// A Vault with a user in the group `developers`.
+struct Issuer(Vault);
 
 const LOGIN: &str = "write -format=json auth/userpass/login/alice password=secret";
 
-fn command(folder: &Path, arguments: &str) -> Command {
-    let mut command = Command::new(require_program("vault"));
-    command.env_clear().env("HOME", folder).current_dir(folder);
-    command.args(arguments.split(' '));
-    command
-}
-
-impl Vault {
+impl Issuer {
     fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        // Otherwise Vault also listens on the next port, which another test may have.
-        fs::write(
-            folder.path().join("server.hcl"),
-            "disable_clustering = true",
-        )
-        .unwrap();
+        let vault = Self(Vault::start(free_port()));
         let policy = r#"path "identity/oidc/token/*" { capabilities = ["read"] }"#;
-        fs::write(folder.path().join("policy.hcl"), policy).unwrap();
-        let address = format!("127.0.0.1:{}", free_port());
-        let arguments = format!(
-            "server -config=server.hcl -dev-tls -dev-tls-cert-dir=. -dev-no-store-token \
-             -dev-root-token-id=root -dev-listen-address={address}"
-        );
-        let server = Running::start(&mut command(folder.path(), &arguments));
-        server.wait_says("Root Token");
-        let vault = Self {
-            _server: server,
-            folder,
-            origin: format!("https://{address}"),
-        };
+        vault.0.write_policy("tokens", policy);
         vault.run("auth enable userpass");
-        vault.run("policy write tokens policy.hcl");
         vault.run("write auth/userpass/users/alice password=secret policies=tokens");
         let id = vault.login("entity_id");
         vault.run(&format!(
@@ -68,17 +36,8 @@ impl Vault {
         vault
     }
 
-    fn run_as(&self, token: &str, arguments: &str) -> String {
-        let mut command = command(self.folder.path(), arguments);
-        command
-            .env("VAULT_ADDR", &self.origin)
-            .env("VAULT_CACERT", "vault-ca.pem")
-            .env("VAULT_TOKEN", token);
-        outcome(&mut command).unwrap().trim().to_owned()
-    }
-
     fn run(&self, arguments: &str) -> String {
-        self.run_as("root", arguments)
+        self.0.run(arguments)
     }
 
     /// Logs in as the user, and returns a field of the response.
@@ -90,17 +49,18 @@ impl Vault {
     /// A new identity token of the user.
     fn token(&self) -> String {
         let session = self.login("client_token");
-        self.run_as(&session, "read -field=token identity/oidc/token/app")
+        self.0
+            .run_as(&session, "read -field=token identity/oidc/token/app")
     }
 
     fn url(&self) -> String {
-        format!("{}/v1/identity/oidc", self.origin)
+        format!("{}/v1/identity/oidc", self.0.origin)
     }
 
     /// Starts a cluster whose tenant `inside` accepts the tokens.
     async fn cluster(&self, size: usize) -> Cluster {
-        let ca_file = self.folder.path().join("vault-ca.pem");
-        let cluster = start(size, flags(&self.origin, &ca_file));
+        let ca_file = self.0.ca_file();
+        let cluster = start(size, flags(&self.0.origin, &ca_file));
         apply(&cluster, Tenant::Inside, trusting("vault", &self.url())).await;
         cluster.wait_healthy().await;
         cluster
@@ -128,7 +88,7 @@ async fn check_on_all_members(cluster: &Cluster, token: &str) {
 #[ignore = "needs vault"]
 async fn tokens_work_across_restarts_and_rotations_until_their_key_is_withdrawn() {
     holdfast_only!();
-    let vault = Vault::start();
+    let vault = Issuer::start();
     let mut cluster = vault.cluster(3).await;
     let old = vault.token();
     check_on_all_members(&cluster, &old).await;
@@ -149,10 +109,22 @@ async fn tokens_work_across_restarts_and_rotations_until_their_key_is_withdrawn(
 
     vault.run("write identity/oidc/key/second allowed_client_ids=* algorithm=ES256");
     vault.run("write identity/oidc/role/app key=second");
-    vault.run("delete identity/oidc/key/first");
-    let new = vault.token();
+    let mut watches = Vec::new();
     for client in cluster.clients(Tenant::Inside, "") {
-        let (mut watch, _) = RawWatch::on(&client.with_token(&old), watch_key("a")).await;
+        watches.push((
+            RawWatch::on(&client.with_token(&old), watch_key("a"))
+                .await
+                .0,
+            client,
+        ));
+    }
+    vault.run("delete identity/oidc/key/first");
+    // A member may have fetched the set just before the deletion.
+    for _ in 0..2 {
+        vault.run("write -f identity/oidc/key/second/rotate");
+    }
+    let new = vault.token();
+    for (mut watch, client) in watches {
         // The unknown key makes this member fetch the set, which lacks the old one.
         client.with_token(&new).range(get("a")).await.unwrap();
         watch.loses_access().await;
@@ -164,7 +136,7 @@ async fn tokens_work_across_restarts_and_rotations_until_their_key_is_withdrawn(
 #[ignore = "needs vault"]
 async fn tokens_for_another_tenant_audience_or_issuer_are_refused() {
     holdfast_only!();
-    let vault = Vault::start();
+    let vault = Issuer::start();
     let cluster = vault.cluster(1).await;
     let ours = vault.token();
     read(&cluster, Tenant::Inside, &ours).await.unwrap();
