@@ -26,7 +26,7 @@ use std::{
 /// The API server that is built here. Its module has the same version as Kubernetes.
 const API_SERVER: &str = "k8s.io/apiextensions-apiserver";
 /// Without optimisation and debug information, Go needs two thirds of the time.
-const BUILD_FLAGS: [&str; 2] = ["-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"];
+pub(crate) const BUILD_FLAGS: [&str; 2] = ["-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"];
 
 /// `API_SERVER` is an extension of a `kube-apiserver`, and needs credentials for one. It does not
 /// use them, because its flags switch off everything that would.

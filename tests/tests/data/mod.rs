@@ -24,7 +24,7 @@ use holdfast_tests::{
 use std::{path::Path, process::Command};
 
 /// `holdfastctl` with these arguments, which are separated by spaces, in `directory`.
-fn ctl(directory: &Path, arguments: &str) -> Command {
+pub(crate) fn ctl(directory: &Path, arguments: &str) -> Command {
     let mut command = Command::new(holdfastctl());
     command
         .envs(holdfast_tests::CTL_TIMEOUTS)
@@ -34,7 +34,7 @@ fn ctl(directory: &Path, arguments: &str) -> Command {
 }
 
 /// The same with the credentials of a tenant's root, in the directory of a site.
-fn ctl_of(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> Command {
+pub(crate) fn ctl_of(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> Command {
     let files = match tenant {
         "default" => "root".to_owned(),
         tenant => format!("{tenant}/client"),
@@ -51,7 +51,7 @@ fn ctl_of(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> C
 
 /// Runs [`ctl_of`], which must succeed.
 #[track_caller]
-fn run(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> String {
+pub(crate) fn run(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> String {
     outcome(&mut ctl_of(site, server, tenant, arguments)).unwrap()
 }
 

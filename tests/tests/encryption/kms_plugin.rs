@@ -1,0 +1,51 @@
+//! Root keys of a plugin that is built on Kubernetes' own module.
+
+use super::key_service::{Member, wait_until};
+use crate::kubernetes::BUILD_FLAGS;
+use holdfast_tests::{Running, go_build, holdfast_only, security::Site};
+use std::{os::unix::net::UnixStream, process::Command};
+
+fn start_plugin(site: &Site, key_ids: &[&str]) -> Running {
+    let (program, socket) = (site.path("kms-plugin"), site.path("kms.sock"));
+    let plugin = Running::start(Command::new(program).arg(&socket).args(key_ids));
+    wait_until("the plugin listens", || {
+        UnixStream::connect(&socket).is_ok()
+    });
+    plugin
+}
+
+#[test]
+#[ignore = "needs go"]
+fn a_member_survives_outages_of_its_plugin_and_rotates_to_its_new_key() {
+    holdfast_only!();
+    let site = Site::new();
+    let arguments = [&BUILD_FLAGS[..], &["./kms-plugin"]].concat();
+    go_build("kubernetes-client", &arguments, &site.path(""));
+    let plugin = start_plugin(&site, &["old"]);
+    let flag = format!("--encryption-key=kms:{}", site.path("kms.sock").display());
+    let mut member = Member::start(&site, &[&flag]);
+
+    drop(plugin);
+    member.add_tenant("stopped");
+    let plugin = member.restart_during(|says| {
+        says("Connection refused");
+        start_plugin(&site, &["old"])
+    });
+
+    drop(plugin);
+    let plugin = start_plugin(&site, &["new", "old"]);
+    member.rotate_to("kms key new");
+
+    drop(plugin);
+    let unhealthy = start_plugin(&site, &[]);
+    let plugin = member.restart_during(|says| {
+        says("the cloud is down");
+        drop(unhealthy);
+        start_plugin(&site, &["new"])
+    });
+
+    member.secured.server.kill();
+    drop(plugin);
+    let _plugin = start_plugin(&site, &["other"]);
+    member.fails_to_restart("kms key new", "no such key");
+}
