@@ -65,6 +65,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
             .path(Key::DataDir)
             .ok_or_else(|| settings.invalid(Key::DataDir, "a directory is needed".to_owned()))?,
         wal_dir: settings.path(Key::WalDir),
+        encryption: crate::encryption::build(settings, quick_start)?,
         snapshot_count: settings.number_or_default(Key::SnapshotCount)?,
         snapshot_catchup_bytes: settings.number(Key::SnapshotCatchupBytes)?,
         snapshot_catchup_entries: settings.number_or_default(Key::SnapshotCatchupEntries)?,

@@ -10,6 +10,7 @@ use crate::audit::AuditConfig;
 use crate::backup::BackupConfig;
 use crate::bootstrap::{DiscoverySrv, InitialMember};
 use crate::discovery_service::DiscoveryService;
+use crate::encryption::EncryptionConfig;
 use crate::feature::FeatureGates;
 use crate::issuer::{ExternalIssuerConfig, OidcConfig};
 use crate::print;
@@ -156,6 +157,8 @@ pub struct Config {
     pub external_issuer: Option<ExternalIssuerConfig>,
     /// The tenants' issuers.
     pub oidc: OidcConfig,
+    /// The encryption of the data directory.
+    pub encryption: EncryptionConfig,
     /// The audit log. Its sinks are in [`Config::for_profile`].
     pub audit: AuditConfig,
     /// The continuous backup, if there is one.

@@ -64,6 +64,7 @@ const COMMON: [(&str, &[Summary]); 6] = [
         (Key::PeerTrustedCaFile, "FILE", "CA of the members' certificates"),
     ]),
     ("Data", &[
+        (Key::EncryptionKey, "SOURCE", "key that encrypts the data directory"),
         (Key::QuotaBackendBytes, "BYTES", "storage per tenant (default 2 GiB)"),
         (Key::AutoCompactionRetention, "TIME", "history to keep"),
         (Key::BackupUrl, "URL", "continuous backup to file:// or s3://"),

@@ -72,6 +72,11 @@ rows! {
         "Permit http:// URLs on addresses that other machines can reach.");
     CoreFiles = Row::new(Holdfast, "core-files", Bool, "false",
         "Permit core files. A core file contains keys, values and private keys.");
+    EncryptionKey = Row::new(Holdfast, "encryption-key", List, "",
+        "Root keys that encrypt the data directory: a file outside of it, vault:URL, kms:SOCKET or recovery:FILE. The first \
+         encrypts, and all decrypt. An unencrypted directory is converted at the start, which cannot be undone.");
+    EncryptionRecoveryKeyFile = Row::new(Holdfast, "encryption-recovery-key-file", Text, "",
+        "RSA public key (PEM). If the root key is lost, its private key opens the data directory.");
     TlsHandshakeTimeout = Row::new(Holdfast, "tls-handshake-timeout", Time(100, 600_000), "5s",
         "Timeout for the TLS handshake of a new connection.");
     MaxConnections = Row::new(Holdfast, "max-connections", Int(1, 10_000_000), "10000",
