@@ -134,6 +134,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/holdfast.admin.v1.Access/WhoAmI", Policy::Authenticated),
     ("/holdfast.admin.v1.Access/WhoCan", Policy::TenantAdmin),
     (
+        "/holdfast.admin.v1.Admin/EncryptionStatus",
+        Policy::PlatformMonitor,
+    ),
+    (
         "/holdfast.admin.v1.Admin/GetRoleLimits",
         Policy::Authenticated,
     ),
@@ -145,6 +149,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/holdfast.admin.v1.Admin/Health", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/ListTokenKeys",
+        Policy::PlatformAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Admin/RotateRootKey",
         Policy::PlatformAdmin,
     ),
     (

@@ -353,7 +353,10 @@ impl Settings {
     pub(crate) fn invalid(&self, key: Key, reason: String) -> ConfigError {
         ConfigError::InvalidValue {
             name: key.row().name,
-            value: self.text(key).to_owned(),
+            value: String::from(match self.text(key) {
+                text if text.split([',', ':']).any(crate::key_source::is_key) => "***",
+                text => text,
+            }),
             origin: self.origin(key),
             reason,
         }

@@ -144,6 +144,8 @@ mod table {
         SetRoleLimits = Unary "holdfast.admin.v1.Admin" "SetRoleLimits";
         Top = Unary "holdfast.admin.v1.Admin" "Top";
         Health = Unary "holdfast.admin.v1.Admin" "Health";
+        EncryptionStatus = Unary "holdfast.admin.v1.Admin" "EncryptionStatus";
+        RotateRootKey = Unary "holdfast.admin.v1.Admin" "RotateRootKey";
         TenantCreate = Unary "holdfast.admin.v1.Tenants" "TenantCreate";
         TenantList = Unary "holdfast.admin.v1.Tenants" "TenantList";
         TenantUpdate = Unary "holdfast.admin.v1.Tenants" "TenantUpdate";

@@ -1,20 +1,13 @@
 //! The node's audit key. It signs checkpoints; a secret derived from it hashes keys in records.
 
-use std::{
-    fmt,
-    fs::{File, OpenOptions},
-    io::{self, Read},
-    path::{Path, PathBuf},
-    str::FromStr,
-    sync::Arc,
-};
+use std::{fmt, str::FromStr, sync::Arc};
 
 use aws_lc_rs::{
     digest, hmac,
     signature::{self, Ed25519KeyPair, KeyPair, UnparsedPublicKey},
 };
 
-use crate::{hex, sink::private_file};
+use crate::hex;
 
 /// The node's audit key. `Debug` shows only its ID.
 #[derive(Clone)]
@@ -107,74 +100,9 @@ impl FromStr for PublicKey {
     }
 }
 
-/// Reads the node's key from `path`. If the file does not exist, creates it (mode 0600) with
-/// `seed`, which must be random.
-///
-/// # Errors
-///
-/// The file cannot be read or created, is not a regular file of this user with mode 0600, or does
-/// not contain a key.
-pub fn load_or_create(path: &Path, seed: [u8; 32]) -> Result<NodeKey, KeyError> {
-    let failed = |source| KeyError::File {
-        path: path.to_owned(),
-        source,
-    };
-    match private_file::open(path, OpenOptions::new().read(true)) {
-        Ok(file) => {
-            let mode = private_file::mode(&file).map_err(failed)?;
-            if mode & 0o077 != 0 {
-                let path = path.to_owned();
-                return Err(KeyError::Permissions { path, mode });
-            }
-            NodeKey::from_seed(read(file).map_err(failed)?)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            create(path, &seed).map_err(failed)?;
-            NodeKey::from_seed(seed)
-        }
-        Err(error) => Err(failed(error)),
-    }
-}
-
-/// Reads 64 hexadecimal digits and a newline.
-fn read(file: File) -> io::Result<[u8; 32]> {
-    let mut text = String::new();
-    file.take(100).read_to_string(&mut text)?;
-    let digits = text.strip_suffix('\n').unwrap_or(&text);
-    hex::parse(digits).ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            "expected 64 hexadecimal digits and nothing else",
-        )
-    })
-}
-
-/// Creates the file atomically: after a crash, a partial key would prevent the next start.
-fn create(path: &Path, seed: &[u8; 32]) -> io::Result<()> {
-    let text = hex::encode(seed) + "\n";
-    let temporary = path.with_added_extension("new");
-    holdfast_files::replace(path, &temporary, text.as_bytes(), 0o600)
-}
-
 /// Why the key cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The file cannot be read or created.
-    #[error("audit key {}: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What failed.
-        source: io::Error,
-    },
-    /// Other users can read the key.
-    #[error("audit key {} is open to others (mode {mode:03o}, expected 600)", path.display())]
-    Permissions {
-        /// The file.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
     /// The seed cannot be used as a key.
     #[error("the audit key's seed cannot be used")]
     Unusable,

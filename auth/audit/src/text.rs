@@ -52,9 +52,15 @@ pub(crate) fn name(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Writes a message of the server, truncated to `limit` bytes. Escapes unprintable characters.
 pub(crate) fn message(out: &mut Vec<u8>, text: &str, limit: usize) {
-    let kept = &text[..text.floor_char_boundary(limit)];
+    /// Escapes can make a text six times as long.
+    const WRITTEN_BYTES_MAX: usize = 4 << 10;
+    let (mut kept, start) = (&text[..text.floor_char_boundary(limit)], out.len());
     out.push(b'"');
-    for character in kept.chars() {
+    for (at, character) in kept.char_indices() {
+        if out.len() - start > WRITTEN_BYTES_MAX {
+            kept = &kept[..at];
+            break;
+        }
         match character {
             '"' | '\\' => out.extend_from_slice(&[b'\\', character as u8]),
             _ if is_printable(character) => {

@@ -39,7 +39,7 @@ fn check(output: &Output, code: i32, stdout: &str, error: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     let said: Vec<&str> = said
         .lines()
-        .filter(|line| !line.starts_with("ETCDCTL_"))
+        .filter(|line| !line.starts_with("ETCDCTL_") && !line.starts_with("Log in with"))
         .collect();
     assert_eq!(said.join("\n"), error);
     assert_eq!(String::from_utf8_lossy(&output.stdout), stdout);

@@ -7,7 +7,7 @@
 
 use crate::key_in_use::{KeyInUse, KeysInUse};
 use crate::oidc::OidcKeys;
-use crate::seed_file::{self, SeedFileError};
+use crate::seed_file::{SeedFile, SeedFileError, SeedKind};
 use crate::token_uses::{LIFE_SECONDS_MAX, TokenUse, TokenUses};
 use holdfast_auth::token::{
     CLOCK_LEEWAY_SECONDS, Claims, ExternalIssuer, FlagError, KeyError, PublicKey, Signer,
@@ -16,6 +16,7 @@ use holdfast_auth::token::{
 use holdfast_config::{Config, ExternalIssuerConfig, Profile, parse_duration};
 use holdfast_peer::MemberClocks;
 use holdfast_state::{Membership, Tenants, TokenKeyRecord};
+use holdfast_storage::keyring::Keyring;
 use parking_lot::{Mutex, RwLock};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,10 +24,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// File in the data directory that only this member may read.
-const KEY_FILE: &str = "token-key";
-/// First line of the file.
-const KEY_FILE_HEADER: &str = "holdfast-token-key 1";
 /// Maximum size of a key set or PEM file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -101,7 +98,7 @@ pub struct Tokens {
     audience: String,
     ttl: Duration,
     member: u64,
-    key_file: PathBuf,
+    key_file: SeedFile,
     tenants: Arc<Tenants>,
     clocks: MemberClocks,
     external: Option<ExternalIssuerConfig>,
@@ -181,13 +178,14 @@ impl Tokens {
         scope: TokenScope,
         tenants: Arc<Tenants>,
         clocks: MemberClocks,
+        keyring: Option<Arc<Keyring>>,
     ) -> Result<Tokens, TokensError> {
         let options = parse_auth_token_flag(&config.auth_token, |text| parse_duration(text).ok())?;
-        let key_file = config.data_dir.join(KEY_FILE);
+        let key_file = SeedFile::new(&config.data_dir, SeedKind::Token, keyring);
         let (signing, configured, ttl) = match options {
             TokenOptions::None => (Signing::Configured(None), None, config.auth_token_ttl),
             TokenOptions::Simple => {
-                let seed = seed_file::load_or_make(&key_file, KEY_FILE_HEADER)?;
+                let seed = key_file.load_or_make()?;
                 let signer = Signer::generate(*seed)?;
                 let own = Signing::Own(RwLock::new(Arc::new(signer)));
                 (own, None, config.auth_token_ttl)
@@ -466,7 +464,7 @@ impl Tokens {
             Some(key) if key.retires_at.is_none() => return Ok(None),
             // A rotation was interrupted: the retired key must not sign again.
             Some(_) => {
-                let seed = seed_file::make(&self.key_file, KEY_FILE_HEADER)?;
+                let seed = self.key_file.make()?;
                 signer = Arc::new(Signer::generate(*seed)?);
                 *own.write() = signer.clone();
             }
@@ -501,7 +499,7 @@ impl Tokens {
             return Ok(None);
         }
         let mut next = self.next.lock();
-        let seed = seed_file::keep_new(&self.next_file(), KEY_FILE_HEADER)?;
+        let seed = self.key_file.make_next()?;
         let signer = Signer::generate(*seed)?;
         let record = self.record(&signer, now);
         *next = Some(signer);
@@ -522,13 +520,9 @@ impl Tokens {
         let keys = self.tenants.token_keys();
         if let Some(signer) = next.take_if(|next| keys.iter().any(|key| key.kid == next.kid())) {
             *own.write() = Arc::new(signer);
-            seed_file::replace(&self.next_file(), &self.key_file)?;
+            self.key_file.take_next()?;
         }
         Ok(())
-    }
-
-    fn next_file(&self) -> PathBuf {
-        self.key_file.with_extension("next")
     }
 
     fn record(&self, signer: &Signer, now: u64) -> Option<TokenKeyRecord> {

@@ -75,7 +75,14 @@ fn a_token_is_refused_by_another_tenant() {
         profile: Profile::Strict,
     };
     let config = config(data_dir.path());
-    let tokens = Tokens::open(&config, scope, tenants.clone(), MemberClocks::default()).unwrap();
+    let tokens = Tokens::open(
+        &config,
+        scope,
+        tenants.clone(),
+        MemberClocks::default(),
+        None,
+    )
+    .unwrap();
     let key = tokens.unpublished(unix_now()).unwrap().unwrap();
     let user = |name: &str| AuthChange::UserAdd {
         name: name.to_owned(),

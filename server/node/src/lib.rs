@@ -4,6 +4,7 @@
 pub mod admission;
 pub mod audit;
 pub mod cluster;
+pub mod encryption;
 pub mod lifecycle;
 pub mod metrics;
 pub mod raft;
@@ -15,6 +16,7 @@ pub mod version;
 
 use admission::Admission;
 use cluster::state::Cluster;
+use encryption::Encryption;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
 use holdfast_state::{Tenant, TenantLimit};
@@ -43,6 +45,8 @@ pub struct Node {
     pub cluster: Cluster,
     /// Tokens, passwords and the audit log.
     pub security: Security,
+    /// `None` if the data directory is not encrypted.
+    pub encryption: Option<Arc<Encryption>>,
     /// The shares and limits of clients.
     pub admission: Admission,
     /// Readiness and shutdown.

@@ -43,6 +43,11 @@ fn add_identity(sampler: &mut Sampler<Node>) {
         "version",
         |_| Some(env!("CARGO_PKG_VERSION").to_owned()),
     );
+    sampler.gauge(
+        "holdfast_encryption_enabled",
+        "1 if this member's data directory is encrypted.",
+        |node| node.encryption.is_some(),
+    );
 }
 
 fn add_raft(sampler: &mut Sampler<Node>) {

@@ -1,16 +1,20 @@
 //! Opens a member's files: the data directory, the raft log and the store.
 
 use super::errors::BootError;
+use super::keyring::{KeyringKey, open_keyring};
 use holdfast_bootstrap as bootstrap;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{ClusterState, Config, Profile};
+use holdfast_login::seed_file::{SeedFile, SeedKind};
 use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};
 use holdfast_storage::disk::RealDisk;
+use holdfast_storage::keyring::Keyring;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
+use std::sync::Arc;
 
 /// Length of a log segment: a few seconds of heavy writes. The first start zeroes one in well under
 /// a second.
@@ -27,9 +31,14 @@ pub(super) struct Directory {
     pub(super) known: Option<datadir::Identity>,
     /// The cluster's profile, which was fixed when the cluster was created.
     pub(super) profile: Profile,
+    /// `None` if the directory is not encrypted.
+    pub(super) keyring: Option<Arc<Keyring>>,
 }
 
-pub(super) fn open_directory(config: &Config) -> Result<Directory, BootError> {
+pub(super) fn open_directory(
+    config: &Config,
+    key: Option<KeyringKey>,
+) -> Result<Directory, BootError> {
     if !DataDir::is_founded(&config.data_dir) {
         // Validate the configuration before creating any file.
         config.check_founding(config.profile)?;
@@ -64,6 +73,7 @@ pub(super) fn open_directory(config: &Config) -> Result<Directory, BootError> {
     }
     config.check_profile(profile)?;
     Ok(Directory {
+        keyring: open_keyring(&config.encryption, &data_dir, key)?,
         data_dir,
         known,
         profile,
@@ -71,6 +81,10 @@ pub(super) fn open_directory(config: &Config) -> Result<Directory, BootError> {
 }
 
 impl Directory {
+    pub(super) fn seed_file(&self, kind: SeedKind) -> SeedFile {
+        SeedFile::new(self.data_dir.root(), kind, self.keyring.clone())
+    }
+
     pub(super) fn open_log(&self, config: &Config) -> Result<RaftLog<RealDisk>, BootError> {
         let log_dir = self.data_dir.log_dir();
         let disk = RealDisk::open(log_dir).map_err(|source| BootError::LogDir {
@@ -83,6 +97,7 @@ impl Directory {
                 segment_bytes: SEGMENT_BYTES,
                 sync: !config.unsafe_no_fsync,
                 cache_bytes: LOG_CACHE_BYTES,
+                keyring: self.keyring.clone(),
                 ..LogOptions::default()
             },
         )?;
@@ -118,6 +133,7 @@ impl Directory {
             grown_cache_bytes: config.value_cache_max_bytes,
             // The store can be rebuilt only from a log that starts at the first entry.
             may_set_aside: log.mark().index <= 1 && is_alone,
+            keyring: self.keyring.clone(),
             ..StoreOptions::default()
         };
         let store_dir = self.data_dir.store_dir();

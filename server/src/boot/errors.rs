@@ -1,5 +1,6 @@
 //! Startup errors.
 
+use super::keyring::UnlockError;
 use crate::security::tls::TlsSetupError;
 use holdfast_bootstrap::BootstrapError;
 use holdfast_config::ConfigError;
@@ -61,7 +62,9 @@ pub(crate) enum BootError {
     #[error(transparent)]
     Tokens(#[from] TokensError),
     #[error(transparent)]
-    MemberKeyFile(#[from] SeedFileError),
+    Unlock(#[from] UnlockError),
+    #[error(transparent)]
+    SeedFile(#[from] SeedFileError),
     #[error(
         "the data directory {} was created with profile {stored}, which --profile={asked} cannot change. Remove the flag, or create a new cluster and copy \
          the data",

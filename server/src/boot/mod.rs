@@ -2,6 +2,7 @@
 
 mod disk;
 mod errors;
+pub(crate) mod keyring;
 mod state;
 
 pub(crate) use disk::FOUNDING_INDEX;
@@ -19,12 +20,14 @@ use holdfast_config::{AuditSink, Config, Profile};
 use holdfast_consensus::{CoreOptions, GroupOptions};
 use holdfast_grpc_api::to_wire::encode_event;
 use holdfast_login::login::{LoginOptions, Logins};
-use holdfast_login::{TokenScope, Tokens, seed_file};
+use holdfast_login::seed_file::SeedKind;
+use holdfast_login::{TokenScope, Tokens};
 use holdfast_node::Node;
 use holdfast_node::admission::Admission;
 use holdfast_node::audit::PeerAudit;
 use holdfast_node::cluster::state::Cluster;
 use holdfast_node::cluster::{Links, peer_version};
+use holdfast_node::encryption::Encryption;
 use holdfast_node::lifecycle::Lifecycle;
 use holdfast_node::raft::mailbox::Mailboxes;
 use holdfast_node::raft::observer::LogObserver;
@@ -44,6 +47,7 @@ use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
+use keyring::KeyringKey;
 use state::Beginning;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -60,15 +64,6 @@ const QUEUE_BYTES: usize = 64 << 20;
 const INLINE_COMMANDS: usize = 16;
 /// Maximum sync duration for this: a sync blocks the thread's other connections.
 const INLINE_SYNC: Duration = Duration::from_micros(400);
-
-/// The key that signs the audit log's checkpoints, in the data directory and readable only by this
-/// member.
-const AUDIT_KEY_FILE: &str = "audit-key";
-
-/// The key that proves the member's identity to other members, in the data directory and readable
-/// only by this member.
-const MEMBER_KEY_FILE: &str = "member-key";
-const MEMBER_KEY_HEADER: &str = "holdfast-member-key 1";
 
 /// Long-term share of CPU time for password hashing: about ten logins per second on two cores,
 /// after a burst of about 250.
@@ -88,6 +83,7 @@ pub(crate) struct Booted {
 /// password hashing threads run already.
 pub(crate) fn boot(
     config: Arc<Config>,
+    key: Option<KeyringKey>,
     metrics: &Metrics,
     workers: usize,
     removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
@@ -102,15 +98,21 @@ pub(crate) fn boot(
         opened,
         clock,
         audit: (auditor, audit_key),
-    } = restore(&config)?;
+    } = restore(&config, key)?;
     let traces = start_traces(&config, &identity, metrics)?;
     let machine_options = machine.options().clone();
     let tenants = machine.tenants().clone();
     let logins = start_logins(&config, metrics)?;
     let peer_tls = security.tls.clone();
-    let is_new = directory.known.is_none();
-    let net = start_peer_net(&config, &identity, is_new, security, metrics)?;
-    let tokens = Tokens::open(&config, scope(&identity), tenants.clone(), net.clocks())?;
+    let net = start_peer_net(&config, &identity, &directory, security, metrics)?;
+    let keyring = directory.keyring;
+    let tokens = Tokens::open(
+        &config,
+        scope(&identity),
+        tenants.clone(),
+        net.clocks(),
+        keyring.clone(),
+    )?;
     let compaction = Arc::new(Compaction::default());
     let observer = observer(&config, &tenants, metrics, clock, &compaction);
     let state = State::new(&machine, &observer).ok_or(BootError::NoDefaultTenant)?;
@@ -164,6 +166,7 @@ pub(crate) fn boot(
             removed_tx,
         ),
         security: holdfast_node::security::Security::new(tokens, logins, auditor, audit_key),
+        encryption: keyring.map(|keyring| Encryption::new(&config.encryption, keyring)),
         admission: Admission::new(&config, workers),
         lifecycle: Lifecycle::default(),
         traces,
@@ -231,8 +234,8 @@ struct Restored {
 }
 
 /// Opens the data directory, determines the member's identity and restores its state.
-fn restore(config: &Config) -> Result<Restored, BootError> {
-    let directory = disk::open_directory(config)?;
+fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootError> {
+    let directory = disk::open_directory(config, key)?;
     let security = peer_security(config, directory.profile)?;
     let Bootstrap {
         identity,
@@ -250,7 +253,7 @@ fn restore(config: &Config) -> Result<Restored, BootError> {
     let (store, opened) = directory.open_store(config, &identity, &log, is_alone)?;
     // Start the audit log first: if it fails, no cluster may have been created and no member
     // removed.
-    let audit = start_audit(config, &identity)?;
+    let audit = start_audit(config, &identity, &directory)?;
     let clock = Clock::start();
     let beginning = Beginning {
         identity: &identity,
@@ -303,15 +306,15 @@ fn start_logins(config: &Config, metrics: &Metrics) -> Result<Arc<Logins>, BootE
     .map_err(BootError::Threads)
 }
 
-/// `is_new`: this is the member's first start.
 fn start_peer_net(
     config: &Config,
     identity: &Identity,
-    is_new: bool,
+    directory: &Directory,
     security: Security,
     metrics: &Metrics,
 ) -> Result<PeerNet, BootError> {
-    let seed = seed_file::load_or_make(&config.data_dir.join(MEMBER_KEY_FILE), MEMBER_KEY_HEADER)?;
+    let seed = directory.seed_file(SeedKind::Member).load_or_make()?;
+    let is_new = directory.known.is_none();
     PeerNet::new(PeerOptions {
         me: Me {
             begins_strict: is_new.then_some(identity.profile == Profile::Strict),
@@ -381,9 +384,12 @@ fn replica_options(config: &Config, identity: &Identity) -> ReplicaOptions {
     }
 }
 
-fn start_audit(config: &Config, identity: &Identity) -> Result<(Auditor, NodeKey), BootError> {
-    let key_file = config.data_dir.join(AUDIT_KEY_FILE);
-    let key = holdfast_audit::keys::load_or_create(&key_file, rand::random())?;
+fn start_audit(
+    config: &Config,
+    identity: &Identity,
+    directory: &Directory,
+) -> Result<(Auditor, NodeKey), BootError> {
+    let key = NodeKey::from_seed(*directory.seed_file(SeedKind::Audit).load_or_make()?)?;
     // The strict profile's default folder is created here; others must exist.
     let own = config.data_dir.join("audit");
     for sink in &config.for_profile(identity.profile).audit_sinks {

@@ -217,6 +217,8 @@ pub(crate) fn serve(
         Rpc::SetRoleLimits => unary!(AdminService::set_role_limits),
         Rpc::Top => unary!(AdminService::top),
         Rpc::Health => unary!(AdminService::health_report),
+        Rpc::EncryptionStatus => unary!(AdminService::encryption_status),
+        Rpc::RotateRootKey => unary!(AdminService::rotate_root_key),
         Rpc::TenantCreate => unary!(TenantsService::tenant_create),
         Rpc::TenantList => unary!(TenantsService::tenant_list),
         Rpc::TenantUpdate => unary!(TenantsService::tenant_update),

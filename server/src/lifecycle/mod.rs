@@ -184,13 +184,14 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let archive = continuous_backup::open_archive(&config)?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
-    let early_stop = EarlyStop::during_discovery(&config)?;
+    let early_stop = EarlyStop::while_waiting(&config)?;
+    let key = startup::wait_for_root_key(&config, &notifier)?;
     let Booted {
         node,
         data_dir,
         hub,
         checkpointer,
-    } = boot::boot(config.clone(), &metrics, workers, removed_tx)?;
+    } = boot::boot(config.clone(), key, &metrics, workers, removed_tx)?;
     let banner = quick_start.as_ref().map(|quick_start| {
         quick_start.write_variable_files();
         quick_start.banner(holdfast_terminal::width_of(std::io::stdout()))
@@ -273,6 +274,9 @@ fn start_tasks(
     let limit = holdfast_node::request_timeout(&node.config);
     tokio::spawn(node.raft.mailbox.clone().serve(limit));
     tokio::spawn(crate::background::tasks::review_accounts(node.clone()));
+    if let Some(encryption) = &node.encryption {
+        tokio::spawn(encryption.clone().probe_periodically());
+    }
     for task in tasks(node) {
         tokio::spawn(task);
     }

@@ -4,6 +4,9 @@
 use sd_notify::NotifyState;
 use std::time::Duration;
 
+/// The time that the startup has after a wait: `TimeoutStartSec` of the packaged unit.
+const START_TIMEOUT_MICROS: u32 = 15 * 60 * 1_000_000;
+
 /// Notifies the supervisor, if any. Errors of its socket are logged and never stop the server.
 #[derive(Debug)]
 pub(crate) struct Notifier {
@@ -21,6 +24,13 @@ impl Notifier {
     /// `sd_watchdog_enabled(3)` recommends.
     pub(crate) fn watchdog_interval(&self) -> Option<Duration> {
         self.watchdog.map(|limit| limit / 2)
+    }
+
+    /// Shows what the startup waits for, and keeps it from timing out. An empty text removes it.
+    pub(crate) fn waiting(&self, reason: &str) {
+        // A provider's error must not add lines, which would be further notifications.
+        send(NotifyState::Status(&reason.replace('\n', " ")));
+        send(NotifyState::ExtendTimeoutUsec(START_TIMEOUT_MICROS));
     }
 
     /// Reports that clients are served.

@@ -1,8 +1,10 @@
-//! Startup of a member, from its restored state to serving clients, with log messages about what it
+//! Startup of a member, from its root key to serving clients, with log messages about what it
 //! waits for.
 
 use super::initial_setup;
-use holdfast_config::Feature;
+use super::notify::Notifier;
+use crate::boot::keyring::{KeyringKey, UnlockError};
+use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, waits_for, wants_vote};
 use std::convert::Infallible;
@@ -18,6 +20,33 @@ const TELL_AGAIN: Duration = Duration::from_secs(5);
 /// How long startup waits for the log's reserved segment. A slow disk may complete it later.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESERVE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const ROOT_KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Repeats [`KeyringKey::obtain`] for as long as the provider is unavailable.
+pub(super) fn wait_for_root_key(
+    config: &Config,
+    notifier: &Notifier,
+) -> Result<Option<KeyringKey>, UnlockError> {
+    let mut told_at: Option<Instant> = None;
+    loop {
+        match KeyringKey::obtain(config) {
+            Err(error) if error.is_transient() => {
+                if told_at.is_none_or(|at| at.elapsed() >= TELL_AGAIN) {
+                    told_at = Some(Instant::now());
+                    tracing::warn!(%error, "waiting for the root key");
+                    notifier.waiting(&format!("waiting for the root key: {error}"));
+                }
+                std::thread::sleep(ROOT_KEY_RETRY_INTERVAL);
+            }
+            result => {
+                if told_at.is_some() {
+                    notifier.waiting("");
+                }
+                return result;
+            }
+        }
+    }
+}
 
 /// Waits until this member belongs to a working cluster, and has applied all entries that were
 /// committed when it started. Only then may clients read.

@@ -1,6 +1,6 @@
-//! SIGTERM and SIGINT, also while a new member waits at the discovery service.
+//! SIGTERM and SIGINT, also while a member waits for a discovery service or a key service.
 
-use holdfast_config::Config;
+use holdfast_config::{Config, KeySource};
 use holdfast_storage::datadir::DataDir;
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -36,11 +36,14 @@ pub(crate) struct EarlyStop {
 }
 
 impl EarlyStop {
-    /// `None` if this start does not use a discovery service. The wait there has no time limit, and
-    /// the first process of a container ignores signals without a handler. A first start may end at
-    /// any point.
-    pub(super) fn during_discovery(config: &Config) -> io::Result<Option<Self>> {
-        if config.discovery_service.is_none() || DataDir::is_founded(&config.data_dir) {
+    /// `None` if this start uses neither a discovery service nor a key service. The wait for them has
+    /// no time limit, and the first process of a container ignores signals without a handler. A start
+    /// may end at any point.
+    pub(super) fn while_waiting(config: &Config) -> io::Result<Option<Self>> {
+        let discovers =
+            config.discovery_service.is_some() && !DataDir::is_founded(&config.data_dir);
+        let is_file = |source: &KeySource| matches!(source, KeySource::File(_));
+        if !discovers && config.encryption.keys.iter().all(is_file) {
             return Ok(None);
         }
         EarlyStop::after(false, || 0).map(Some)

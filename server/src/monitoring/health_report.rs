@@ -161,10 +161,21 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             "There are tenants, but no backup key",
             lacks_key,
         ),
+        root_key(node),
     ];
     all.extend(transfers(&tenants));
     all.extend(of_leader(node));
     all
+}
+
+/// The member goes on serving, but could not start again.
+fn root_key(node: &Node) -> pb::HealthProblem {
+    let fails = node
+        .encryption
+        .as_ref()
+        .is_some_and(|keys| keys.has_probe_failed());
+    let summary = format!("The root key of member {} is unavailable", node.config.name);
+    problem("root_key_unavailable", &summary, fails)
 }
 
 /// The problems of the tasks that only a leader runs.

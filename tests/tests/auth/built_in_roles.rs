@@ -66,7 +66,8 @@ async fn check_table(options: ServerOptions, is_default: bool) {
         for row in refusable() {
             eprintln!("{role}: {}", row.path);
             let method = row.path.rsplit('/').next().unwrap();
-            let is_added = methods.contains(&method) || (sees_platform && method == "TenantList");
+            let is_added = methods.contains(&method)
+                || (sees_platform && matches!(method, "TenantList" | "EncryptionStatus"));
             let answer = with_code(&row, call(&client, &row).await);
             match row.need {
                 Need::Nothing | Need::User => permitted(row.path, answer),

@@ -387,6 +387,8 @@ pub(super) fn rows() -> Vec<Row> {
         admin::TopRequest::default(),
     ));
     rows.push(row("/holdfast.admin.v1.Admin/Health", User, ()));
+    rows.push(row("/holdfast.admin.v1.Admin/EncryptionStatus", Root, ()));
+    rows.push(row("/holdfast.admin.v1.Admin/RotateRootKey", Root, ()));
     rows.push(row(
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Root,

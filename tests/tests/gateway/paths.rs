@@ -67,6 +67,8 @@ admin/role-limits/get Admin/GetRoleLimits Root {"name":"y"}
 admin/role-limits/set Admin/SetRoleLimits Root {"name":"y","limits":{"weight":3}}
 admin/top Admin/Top Root {"order":"TOP_ORDER_MEMORY","limit":5}
 admin/health Admin/Health User {}
+admin/encryption/status Admin/EncryptionStatus Root {}
+admin/encryption/rotate Admin/RotateRootKey Root {}
 tenant/create Tenants/TenantCreate Root {"name":"default"}
 tenant/list Tenants/TenantList Root {}
 tenant/update Tenants/TenantUpdate Root {"name":"x","limits":{"keys":1}}

@@ -112,6 +112,8 @@ async fn each_tenant_sees_its_own_keys_leases_and_events() {
         rpc.strip_prefix("Tenants/")
             .is_some_and(|method| !of_tenant.contains(&method))
             || rpc.contains("TokenKey")
+            || rpc.ends_with("EncryptionStatus")
+            || rpc.ends_with("RotateRootKey")
             || rpc.ends_with("UpgradeProfile")
             || rpc.starts_with("Cluster/") && rpc != "Cluster/MemberList"
             || rpc.ends_with("MoveLeader")

@@ -58,11 +58,11 @@ const ARROWS: &[&str] = &[
     "http2:",
     "json-api: proto",
     "login: auth certs config files metrics peer shares state storage threads",
-    "node: audit auth bootstrap certs config connections consensus grpc-api login metrics peer \
-     proto replica shares state storage streams threads traces",
+    "node: audit auth bootstrap certs config connections consensus grpc-api kms login metrics \
+     peer proto replica shares state storage streams threads traces",
     "server: audit auth backup-file bootstrap certs config connections consensus \
-     continuous-backup grpc-api json-api login logs metrics node peer proto replica shares state \
-     storage streams terminal threads traces v2-api",
+     continuous-backup grpc-api json-api kms login logs metrics node peer proto replica shares \
+     state storage streams terminal threads traces v2-api",
     "v2-api: go-syntax proto",
     // ctl/
     "console: certs proto",

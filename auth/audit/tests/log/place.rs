@@ -1,7 +1,7 @@
 //! Paths and permissions of audit files.
 
 use crate::{LONG, Log};
-use holdfast_audit::{Auditor, FileConfig, KeyError, Notice, SinkConfig, keys};
+use holdfast_audit::{Auditor, FileConfig, NodeKey, Notice, PublicKey, SinkConfig};
 use std::{
     fs::{self, Permissions},
     os::unix::fs::{PermissionsExt, symlink},
@@ -59,37 +59,9 @@ fn links_and_things_that_are_no_files_are_refused() {
 }
 
 #[test]
-fn the_key_is_made_once_and_kept_closed() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("audit-key");
-    let made = keys::load_or_create(&path, [1; 32]).unwrap();
-    assert_eq!(mode(&path), 0o600);
-    let read = keys::load_or_create(&path, [2; 32]).unwrap();
-    assert_eq!(made.public(), read.public());
-    let text = fs::read_to_string(&path).unwrap();
-    assert!(!format!("{made:?}").contains(text.trim()), "{made:?}");
-    assert_eq!(
-        made.public()
-            .to_string()
-            .parse::<holdfast_audit::PublicKey>()
-            .unwrap(),
-        made.public()
-    );
-
-    fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-    assert!(matches!(
-        keys::load_or_create(&path, [2; 32]),
-        Err(KeyError::Permissions { mode: 0o640, .. })
-    ));
-    fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-    for wrong in ["", "00", &"g".repeat(64), &"0".repeat(65)] {
-        fs::write(&path, wrong).unwrap();
-        let error = keys::load_or_create(&path, [2; 32])
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("64 hexadecimal digits"), "{error}");
-    }
-    fs::remove_file(&path).unwrap();
-    symlink(folder.path().join("elsewhere"), &path).unwrap();
-    assert!(keys::load_or_create(&path, [2; 32]).is_err());
+fn only_the_public_half_of_the_key_is_shown() {
+    let key = NodeKey::from_seed([1; 32]).unwrap();
+    let public = key.public();
+    assert_eq!(format!("{key:?}"), format!("NodeKey({})", public.kid()));
+    assert_eq!(public.to_string().parse::<PublicKey>().unwrap(), public);
 }

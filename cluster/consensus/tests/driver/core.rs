@@ -7,6 +7,7 @@ use holdfast_consensus::{
 };
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_storage::keyring::{KeyOwner, Keyring, Secret, Wrapping};
 use holdfast_storage::log::{LogError, LogOptions, RaftLog};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,16 @@ struct Member {
 const SEGMENT_BYTES: u64 = 16 * 1024;
 
 fn start(disk: &MemDisk, applied: LogPosition) -> Result<Member, CoreError> {
+    start_with(disk, applied, None)
+}
+
+fn start_with(
+    disk: &MemDisk,
+    applied: LogPosition,
+    keyring: Option<Arc<Keyring>>,
+) -> Result<Member, CoreError> {
     let options = LogOptions {
+        keyring,
         segment_bytes: SEGMENT_BYTES,
         recycle: 0,
         cache_bytes: 4096,
@@ -536,4 +546,32 @@ fn a_process_that_ends_while_it_applies_applies_again() {
     again.core.machine().takes_long = true;
     again.advance().unwrap();
     assert_eq!(again.commands(), [7, LONG]);
+}
+
+#[test]
+fn an_expired_log_key_is_needed_until_a_checkpoint_has_its_last_entry() {
+    let keyring =
+        Arc::new(Keyring::create(MemDisk::new(), Secret::default(), Wrapping::default()).unwrap());
+    let newest = || keyring.key_of(KeyOwner::Log).unwrap().id();
+    let (disk, old) = (MemDisk::new(), newest());
+    let mut member = start_with(&disk, LogPosition::default(), Some(keyring.clone())).unwrap();
+    member.advance().unwrap();
+    member.write(0..1);
+    member.write(1..2);
+    keyring.add_log_key().unwrap();
+    member.write(2..3);
+    let mut log = member.applied();
+    log.retain(|(_, data)| !data.is_empty());
+    for (checkpointed, needed, replayed) in
+        [(log[0].0, old, vec![1, 2]), (log[1].0, newest(), vec![2])]
+    {
+        assert_eq!(
+            member.core.expire_log_keys(checkpointed, newest()).unwrap(),
+            Some(needed)
+        );
+        keyring.remove_log_keys_before(needed).unwrap();
+        let mut again = start_with(&disk.fork(), checkpointed, Some(keyring.clone())).unwrap();
+        again.advance().unwrap();
+        assert_eq!(again.commands(), replayed);
+    }
 }

@@ -116,6 +116,14 @@ const PATHS: &[(&str, &str)] = &[
     ),
     ("admin/top", "/holdfast.admin.v1.Admin/Top"),
     ("admin/health", "/holdfast.admin.v1.Admin/Health"),
+    (
+        "admin/encryption/status",
+        "/holdfast.admin.v1.Admin/EncryptionStatus",
+    ),
+    (
+        "admin/encryption/rotate",
+        "/holdfast.admin.v1.Admin/RotateRootKey",
+    ),
     ("tenant/create", "/holdfast.admin.v1.Tenants/TenantCreate"),
     ("tenant/list", "/holdfast.admin.v1.Tenants/TenantList"),
     ("tenant/update", "/holdfast.admin.v1.Tenants/TenantUpdate"),

@@ -1,18 +1,29 @@
 //! The data directory of a restore: it is locked and marked first, and cleaned up after a failure.
 
+use super::error::{CommandError, failed_at};
 use super::owner::Owner;
-use super::{CommandError, failed_at};
+use crate::boot::keyring::{KeyringKey, open_keyring};
 use holdfast_config::Config;
 use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
+use holdfast_storage::keyring::{KEYRING_FILES, Keyring};
 use holdfast_storage::log::{LogOptions, RaftLog};
 use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// How the crate `tempfile` names its files.
 const TEMPORARY_PREFIX: &[u8] = b".tmp";
+
+/// The locked directory that a restore fills.
+pub(super) struct NewDirectory {
+    pub(super) data_dir: DataDir,
+    /// `None` if the directory is not encrypted.
+    pub(super) keyring: Option<Arc<Keyring>>,
+    pub(super) owner: Owner,
+}
 
 /// Checks what does not depend on the backup, whose verification takes long.
 pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
@@ -29,28 +40,32 @@ pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
 /// added is removed. If the process is killed, no member starts in the directory.
 pub(super) fn in_new_directory(
     config: &Config,
-    fill: impl FnOnce(&DataDir, Owner) -> Result<String, CommandError>,
+    fill: impl FnOnce(&NewDirectory) -> Result<String, CommandError>,
 ) -> Result<String, CommandError> {
     let (root, owner) = (&config.data_dir, Owner::of(&config.data_dir));
+    // On this thread, because the owner may be unable to read the root key.
+    let key = KeyringKey::obtain(config)?;
     let before = Before::of(config);
     let mut folders = std::iter::once(root).chain(&config.wal_dir);
     folders.try_for_each(|folder| owner.check_path(folder))?;
-    let filled = owner.run(root, || open(config)).and_then(|data_dir| {
-        let filled = fill(&data_dir, owner);
-        let filled = filled.and_then(|said| Ok(data_dir.check_in_place().map(|()| said)?));
-        // Neither result matters. With an identity the mark has no effect, and a directory keeps
-        // its identity only if it is complete.
-        let _ = owner.run(root, || {
-            // Another directory at this path may be that of a running member.
-            data_dir.check_in_place()?;
-            match filled {
-                Ok(_) => data_dir.note_restoring(false)?,
-                Err(_) => data_dir.remove_identity()?,
-            }
-            Ok(())
+    let filled = owner
+        .run(root, || open(config, key, owner))
+        .and_then(|directory| {
+            let (filled, data_dir) = (fill(&directory), &directory.data_dir);
+            let filled = filled.and_then(|said| Ok(data_dir.check_in_place().map(|()| said)?));
+            // Neither result matters. With an identity the mark has no effect, and a directory keeps
+            // its identity only if it is complete.
+            let _ = owner.run(root, || {
+                // Another directory at this path may be that of a running member.
+                data_dir.check_in_place()?;
+                match filled {
+                    Ok(_) => data_dir.note_restoring(false)?,
+                    Err(_) => data_dir.remove_identity()?,
+                }
+                Ok(())
+            });
+            filled
         });
-        filled
-    });
     if filled.is_err() {
         // The error of the restore matters more than those that occur here.
         let _ = owner.run(root, || {
@@ -61,11 +76,22 @@ pub(super) fn in_new_directory(
     filled
 }
 
-fn open(config: &Config) -> Result<DataDir, CommandError> {
+fn open(
+    config: &Config,
+    key: Option<KeyringKey>,
+    owner: Owner,
+) -> Result<NewDirectory, CommandError> {
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     // A member or another restore may have filled the directory before it was locked.
     check_target(config)?;
-    check_log(data_dir.log_dir())?;
+    let log_dir = data_dir.log_dir();
+    let disk = RealDisk::open(log_dir).map_err(|error| failed_at(log_dir, error))?;
+    // Unlike `check_log`, this needs no key. So an old log is refused before it would be converted.
+    if RaftLog::end_of(&disk)?.index > 0 {
+        return Err(CommandError::OldLog {
+            path: log_dir.to_owned(),
+        });
+    }
     data_dir.note_restoring(true)?;
     // The downloads of a restore that was killed. Other files there may be the operator's backups.
     for path in entries(&data_dir.snap_dir()).iter().flatten() {
@@ -74,17 +100,27 @@ fn open(config: &Config) -> Result<DataDir, CommandError> {
             remove(path);
         }
     }
-    Ok(data_dir)
+    let keyring = open_keyring(&config.encryption, &data_dir, key)?;
+    check_log(log_dir, keyring.clone())?;
+    Ok(NewDirectory {
+        data_dir,
+        keyring,
+        owner,
+    })
 }
 
 /// Rejects a folder that contains an old raft log: its entries belong to another cluster and would
 /// be applied to the restored store. An empty log of a failed start is allowed.
-fn check_log(folder: &Path) -> Result<(), CommandError> {
+fn check_log(folder: &Path, keyring: Option<Arc<Keyring>>) -> Result<(), CommandError> {
     if entries(folder).is_some_and(|entries| entries.is_empty()) {
         return Ok(());
     }
     let disk = RealDisk::open(folder).map_err(|error| failed_at(folder, error))?;
-    let (log, _) = RaftLog::open(disk, LogOptions::default())?;
+    let options = LogOptions {
+        keyring,
+        ..LogOptions::default()
+    };
+    let (log, _) = RaftLog::open(disk, options)?;
     if log.last_index() > 0 || log.hard_state().term > 0 {
         return Err(CommandError::OldLog {
             path: folder.to_owned(),
@@ -104,8 +140,15 @@ impl Before {
     fn of(config: &Config) -> Before {
         let inner = DataDir::folders(&config.data_dir);
         let contents = inner.iter().chain(&config.wal_dir);
+        let mut root = Listing::of(&config.data_dir);
+        // What an earlier attempt has left may get encrypted, and then needs the keyring.
+        if let Some(kept) = &mut root.entries
+            && inner.iter().all(|folder| kept.contains(folder))
+        {
+            kept.extend(KEYRING_FILES.map(|name| config.data_dir.join(name)));
+        }
         Before {
-            root: Listing::of(&config.data_dir),
+            root,
             contents: contents.map(|folder| Listing::of(folder)).collect(),
         }
     }

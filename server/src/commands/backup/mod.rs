@@ -3,6 +3,7 @@
 
 mod directory;
 mod downloads;
+mod error;
 mod list;
 mod owner;
 mod platform;
@@ -11,90 +12,19 @@ mod restore;
 
 pub(crate) use recover::run as run_on_archive;
 
+use error::{CommandError, failed_at};
 use holdfast_backup_file::{
-    Backup, BackupError, BumpError, Contents, Format, HashCheck, Progress, with_progress,
+    Backup, BumpError, Contents, Format, HashCheck, Progress, with_progress,
 };
-use holdfast_config::{Config, ConfigError, Outcome};
-use holdfast_continuous_backup::ArchiveError;
-use holdfast_state::{RestoreError, Rollback, TenantRecords};
+use holdfast_config::{Config, Outcome};
+use holdfast_state::{Rollback, TenantRecords};
 use holdfast_storage::TenantId;
-use holdfast_storage::backend::{OpenError, PersistError};
-use holdfast_storage::datadir::{DataDirError, IdentityError};
-use holdfast_storage::log::LogError;
-use holdfast_storage::snapshot::InstallError;
 use platform::TenantFlags;
 use restore::{Restored, Rows};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Unlike an archive, a file has no record of its restores, so cluster id and revisions would repeat.
 const SECOND_RESTORE: &str = "To restore the cluster from this file a second time, give a new --initial-cluster-token and a larger --bump-revision.\n";
-
-/// Why `holdfast snapshot` or `holdfast backup` failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CommandError {
-    #[error(
-        "usage: holdfast snapshot status|verify|restore FILE [flags]; see `holdfastctl snapshot --help`"
-    )]
-    Usage,
-    #[error("usage: holdfast backup list|verify|restore [flags]; see `holdfastctl backup --help`")]
-    ArchiveUsage,
-    #[error("{0}")]
-    Flag(&'static str),
-    #[error(transparent)]
-    Bump(#[from] BumpError),
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    #[error("the list of tenants: {0}. A single tenant can be restored without it: give --tenant")]
-    Registry(ArchiveError),
-    #[error(
-        "cannot compare this restore with earlier ones, or record it: {0}. With --ignore-other-restores, it may repeat their cluster id and revisions"
-    )]
-    OtherRestores(ArchiveError),
-    #[error(
-        "the backups are intact, but the record of the last restore is not: {0}. Remove it, or restore with --ignore-other-restores"
-    )]
-    RestoreRecord(ArchiveError),
-    #[error("the backups are incomplete:\n{0}")]
-    Incomplete(String),
-    #[error("{}: {source}", path.display())]
-    File { path: PathBuf, source: BackupError },
-    #[error("{} has a member's data: restore into another directory, or move it away", path.display())]
-    Founded { path: PathBuf },
-    #[error("{} has the raft log of another member: remove it, or move it away", path.display())]
-    OldLog { path: PathBuf },
-    #[error(
-        "root does not restore into {}, because {} belongs to another user: create the directory and give it to the server's user, or run this as that user",
-        path.display(), part.display()
-    )]
-    ForeignPath { path: PathBuf, part: PathBuf },
-    #[error(transparent)]
-    Key(#[from] holdfast_backup_file::encryption::KeyError),
-    #[error(transparent)]
-    Downloads(#[from] downloads::DownloadsError),
-    #[error(transparent)]
-    Log(#[from] LogError),
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    #[error(transparent)]
-    Install(#[from] InstallError),
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Persist(#[from] PersistError),
-    #[error(transparent)]
-    Found(#[from] RestoreError),
-}
-
-fn failed_at(path: &Path, source: impl Into<BackupError>) -> CommandError {
-    CommandError::File {
-        path: path.to_owned(),
-        source: source.into(),
-    }
-}
 
 /// The flags of the command itself, and those of the server.
 struct Flags {
@@ -137,6 +67,13 @@ fn member_config(program: &Path, flags: Vec<String>) -> Result<Box<Config>, Comm
     let Outcome::Serve(config) = holdfast_config::load(program, flags, [], read)? else {
         return Err(CommandError::Usage);
     };
+    let is_expected =
+        std::env::var_os("HOLDFAST_ENCRYPTION_KEY").is_some_and(|key| !key.is_empty());
+    if is_expected && config.encryption.keys.is_empty() {
+        return Err(CommandError::Flag(
+            "a restore ignores HOLDFAST_ENCRYPTION_KEY: give --encryption-key, or unset the variable to write plaintext",
+        ));
+    }
     directory::check_target(&config)?;
     Ok(config)
 }
@@ -185,9 +122,9 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
             let mut read = |progress: &Progress, rows: &mut Rows| {
                 read_all(path, (&flags, &tenants), progress, rows, &mut said)
             };
-            let restored = directory::in_new_directory(&config, |data_dir, owner| {
+            let restored = directory::in_new_directory(&config, |directory| {
                 with_progress("restoring", |progress| {
-                    restore::restore(&config, data_dir, owner, |rows| read(progress, rows))
+                    restore::restore(&config, directory, |rows| read(progress, rows))
                 })
             });
             Ok(restored? + &said + SECOND_RESTORE)

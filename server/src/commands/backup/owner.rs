@@ -1,6 +1,6 @@
 //! With whose permissions a restore writes.
 
-use super::{CommandError, failed_at};
+use super::error::{CommandError, failed_at};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use std::fs::DirBuilder;

@@ -1,10 +1,9 @@
 //! `holdfast backup list|verify|restore`: reads what the continuous backup has uploaded.
 //! `holdfastctl backup` starts this program for the same commands.
 
-use super::directory::in_new_directory;
+use super::directory::{NewDirectory, in_new_directory};
 use super::downloads::Downloads;
 use super::list::list;
-use super::owner::Owner;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
 use bytes::Bytes;
@@ -15,7 +14,6 @@ use holdfast_state::{
     Registry, TenantMode, TenantRecord, TenantRecords, TenantUid, Timeline, registry_record_tenant,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::datadir::DataDir;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -155,8 +153,8 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
         ("restore", None) => {
             let flags = Flags::parse(&flags)?;
             let config = member_config(program, flags.server.clone())?;
-            in_new_directory(&config, |data_dir, owner| {
-                runtime.block_on(restore_member(&config, data_dir, owner, &selection, &flags))
+            in_new_directory(&config, |directory| {
+                runtime.block_on(restore_member(&config, directory, &selection, &flags))
             })
         }
         _ => Err(CommandError::ArchiveUsage),
@@ -285,12 +283,11 @@ fn save(recovered: Recovered, output: &Path) -> io::Result<()> {
 
 async fn restore_member(
     config: &Config,
-    data_dir: &DataDir,
-    owner: Owner,
+    directory: &NewDirectory,
     selection: &Selection,
     flags: &Flags,
 ) -> Result<String, CommandError> {
-    let recovery = selection.open(&data_dir.snap_dir()).await?;
+    let recovery = selection.open(&directory.data_dir.snap_dir()).await?;
     let mut tenants = Vec::new();
     let keep = |id, uid, one| tenants.push((id, uid, one));
     let (registry, mut said) = recover_each(selection, &recovery, keep).await?;
@@ -337,7 +334,7 @@ async fn restore_member(
     }
     let records = other_records(&recovery, registry, &tenants);
     said += &with_progress("restoring", |progress| {
-        restore::restore(config, data_dir, owner, |rows| {
+        restore::restore(config, directory, |rows| {
             Ok(Restored {
                 tenants: read_rows(tenants, progress, rows)?,
                 registry: records,

@@ -1,14 +1,13 @@
 //! Fills the data directory of a new member from backups.
 
-use super::owner::Owner;
-use super::{CommandError, failed_at};
+use super::directory::NewDirectory;
+use super::error::{CommandError, failed_at};
 use crate::boot::FOUNDING_INDEX;
 use bytes::Bytes;
 use holdfast_backup_file::{BackupError, Contents};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
-use holdfast_storage::datadir::DataDir;
 use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
 use std::io::ErrorKind;
@@ -70,10 +69,10 @@ impl Rows {
 /// succeeds. Returns the text for the operator.
 pub(super) fn restore(
     config: &Config,
-    data_dir: &DataDir,
-    owner: Owner,
+    directory: &NewDirectory,
     read: impl FnOnce(&mut Rows) -> Result<Restored, CommandError> + Send,
 ) -> Result<String, CommandError> {
+    let data_dir = &directory.data_dir;
     let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
     let read = move || {
         let mut rows = Rows {
@@ -89,21 +88,33 @@ pub(super) fn restore(
     std::thread::scope(|scope| {
         let reading = std::thread::Builder::new().spawn_scoped(scope, read);
         let reading = reading.map_err(|error| failed_at(data_dir.root(), error))?;
-        owner.run(data_dir.root(), move || {
+        directory.owner.run(data_dir.root(), move || {
             let mut builder =
-                StoreBuilder::begin(&data_dir.store_dir(), StoreOptions::default(), POSITION)?;
+                StoreBuilder::begin(&data_dir.store_dir(), store_options(directory), POSITION)?;
             builder.add(received.into_iter().flatten())?;
             let restored = reading
                 .join()
                 .unwrap_or_else(|panic| resume_unwind(panic))?;
             builder.finish()?;
-            found(config, data_dir, &restored)
+            found(config, directory, &restored)
         })
     })
 }
 
+fn store_options(directory: &NewDirectory) -> StoreOptions {
+    StoreOptions {
+        keyring: directory.keyring.clone(),
+        ..StoreOptions::default()
+    }
+}
+
 /// Adds everything but the rows.
-fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<String, CommandError> {
+fn found(
+    config: &Config,
+    directory: &NewDirectory,
+    restored: &Restored,
+) -> Result<String, CommandError> {
+    let data_dir = &directory.data_dir;
     let (_, contents) = restored.tenants.first().ok_or(CommandError::Usage)?;
     // The restored cluster gets a new ID even if names, URLs and token are unchanged. Its members
     // must not connect to members of the old cluster. Nor must members form a cluster that have
@@ -118,7 +129,7 @@ fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<Str
         restored.id
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
-    let (store, opened) = Store::open(&data_dir.store_dir(), StoreOptions::default())?;
+    let (store, opened) = Store::open(&data_dir.store_dir(), store_options(directory))?;
     holdfast_state::found_anew(&store, opened.applied, &founding)?;
     // These come last, because the previous step removes alarms.
     let records = restored
@@ -134,10 +145,15 @@ fn found(config: &Config, data_dir: &DataDir, restored: &Restored) -> Result<Str
         1 => format!("revision {}", contents.records.revision),
         count => format!("{count} tenants"),
     };
+    let encryption = match directory.keyring {
+        Some(_) => "encrypted",
+        None => "not encrypted, because --encryption-key was not given",
+    };
     let names: Vec<&str> = founding.iter().map(|member| member.name.as_str()).collect();
     Ok(format!(
         "Restored {what} into {}.\n\
          It is for member {} ({:x}) of the new cluster {:x} of {}, with profile {}.\n\
+         The directory is {encryption}.\n\
          Start each member with the flags that it was restored with.\n",
         config.data_dir.display(),
         config.name,

@@ -1,5 +1,6 @@
 //! The Admin service: functions that etcd's API does not have.
 
+mod encryption;
 pub(crate) mod top;
 pub(crate) mod user_limits;
 

@@ -1,0 +1,205 @@
+//! Unlocks or creates the keyring of a data directory.
+//!
+//! The provider is called before the directory is opened, because even locking it writes a file. So
+//! a wrong or missing key changes nothing. The keyring is read again under the lock.
+
+use holdfast_config::{Config, EncryptionConfig, KeySource};
+use holdfast_kms::{KmsError, RootKeys, describe, wrap_for_recovery};
+use holdfast_login::seed_file::{SeedFile, SeedKind};
+use holdfast_node::encryption::{recovery_key_of, rewrap, root_key_of, wrap, wrapped_by_root_key};
+use holdfast_storage::datadir::{self, DataDir, DataDirError, EncryptError, LookError};
+use holdfast_storage::disk::RealDisk;
+use holdfast_storage::keyring::{
+    Keyring, KeyringError, LockedKeyring, Secret, Wrapping, random_secret,
+};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Why a data directory cannot be decrypted or encrypted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnlockError {
+    #[error("the data directory {} is encrypted: give --encryption-key with its root key ({root_key})", path.display())]
+    NoSetting { path: PathBuf, root_key: String },
+    #[error("--encryption-key does not open the data directory: {0}")]
+    Unwrap(KmsError),
+    #[error("cannot encrypt the data directory: {0}")]
+    Wrap(KmsError),
+    #[error("cannot use --encryption-recovery-key-file: {0}")]
+    RecoveryKey(KmsError),
+    #[error("the data directory {} is encrypted, but its files keyring and keyring-copy are missing: put them back, or replace the member", .0.display())]
+    Lost(PathBuf),
+    #[error("a key setting names {}, which is inside {}. A copy of the data would include it: move it elsewhere", file.display(), directory.display())]
+    KeyInside { file: PathBuf, directory: PathBuf },
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Keyring(#[from] KeyringError),
+    #[error(transparent)]
+    Encrypt(#[from] EncryptError),
+}
+
+impl UnlockError {
+    /// Whether the provider may succeed later with the same settings.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Unwrap(source) | Self::Wrap(source) if source.is_transient())
+    }
+}
+
+/// The key of a directory's keyring, or of the one that it will get.
+pub(crate) struct KeyringKey {
+    secret: Secret,
+    wrapping: Wrapping,
+    /// Whether the settings ask for another source or recovery key than `wrapping` has.
+    is_outdated: bool,
+}
+
+impl KeyringKey {
+    /// Calls the provider, and changes no file. `None` if the directory stays unencrypted.
+    pub(crate) fn obtain(config: &Config) -> Result<Option<KeyringKey>, UnlockError> {
+        let root = &config.data_dir;
+        refuse_keys_inside(config)?;
+        if DataDir::is_founded(root) {
+            DataDir::check_format(root)?;
+            DataDir::check_free(root)?;
+        }
+        if let Some(locked) = read(root)? {
+            return KeyringKey::of(&config.encryption, root, locked.wrapping()).map(Some);
+        }
+        if needs_keyring(root) {
+            return Err(UnlockError::Lost(root.clone()));
+        }
+        if config.encryption.keys.is_empty() {
+            return Ok(None);
+        }
+        let secret = random_secret().map_err(KeyringError::from)?;
+        let wrapping = wrap(&config.encryption, &secret).map_err(UnlockError::Wrap)?;
+        Ok(Some(KeyringKey {
+            secret,
+            wrapping,
+            is_outdated: false,
+        }))
+    }
+
+    fn of(
+        config: &EncryptionConfig,
+        root: &Path,
+        wrapping: &Wrapping,
+    ) -> Result<KeyringKey, UnlockError> {
+        let Some(first) = config.keys.get(..1) else {
+            return Err(UnlockError::NoSetting {
+                path: root.to_owned(),
+                root_key: root_key_of(wrapping),
+            });
+        };
+        let secret = RootKeys::new(&config.keys)
+            .unwrap_key(&wrapping.wrapped_keys)
+            .map_err(UnlockError::Unwrap)?;
+        let is_of_later_source = config.keys.len() > 1
+            && RootKeys::new(first)
+                .unwrap_key(wrapped_by_root_key(wrapping))
+                .is_err();
+        let recovery_key = match &config.recovery_key_file {
+            Some(path) => Some(describe(
+                &wrap_for_recovery(path, &secret).map_err(UnlockError::RecoveryKey)?,
+            )),
+            None => None,
+        };
+        Ok(KeyringKey {
+            secret,
+            wrapping: wrapping.clone(),
+            is_outdated: is_of_later_source || recovery_key != recovery_key_of(wrapping),
+        })
+    }
+}
+
+/// Unlocks the directory's keyring. If it has none, `key` encrypts the directory. Its log and store
+/// must be closed.
+pub(crate) fn open_keyring(
+    config: &EncryptionConfig,
+    data_dir: &DataDir,
+    key: Option<KeyringKey>,
+) -> Result<Option<Arc<Keyring>>, UnlockError> {
+    let Some(locked) = read(data_dir.root())? else {
+        return key.map(|key| encrypt(data_dir, key)).transpose();
+    };
+    let key = match key {
+        Some(key) if key.wrapping == *locked.wrapping() => key,
+        // Opening the directory has completed a conversion, or another process has used it.
+        _ => KeyringKey::of(config, data_dir.root(), locked.wrapping())?,
+    };
+    let keyring = locked.unlock(key.secret)?;
+    if key.is_outdated
+        && let Err(error) = rewrap(config, &keyring)
+    {
+        // The data is readable, so this is no reason for an outage.
+        tracing::error!(%error, "the keyring keeps its previous root key and recovery key: run `holdfastctl encryption rotate`");
+    }
+    Ok(Some(Arc::new(keyring)))
+}
+
+fn encrypt(data_dir: &DataDir, key: KeyringKey) -> Result<Arc<Keyring>, UnlockError> {
+    let root = data_dir.root();
+    if DataDir::is_founded(root) {
+        tracing::info!("encrypting the data directory; this rewrites all data");
+    }
+    let keyring = datadir::encrypt(data_dir, key.secret, key.wrapping, |keyring, folder| {
+        for kind in SeedKind::ALL {
+            let encrypted = SeedFile::new(folder, kind, Some(keyring.clone()));
+            SeedFile::new(root, kind, None).copy_to(&encrypted)?;
+        }
+        // Freed blocks keep the old key. It retires when the member publishes this one.
+        SeedFile::new(folder, SeedKind::Token, Some(keyring.clone())).make()?;
+        // This file shows that a directory without a keyring has lost it.
+        SeedFile::new(folder, SeedKind::Member, Some(keyring.clone())).load_or_make()?;
+        Ok(())
+    })?;
+    Ok(keyring)
+}
+
+fn read(root: &Path) -> Result<Option<LockedKeyring>, KeyringError> {
+    // `DataDir::open` creates a missing directory, and explains the other errors.
+    RealDisk::open(root).map_or(Ok(None), LockedKeyring::read)
+}
+
+/// A conversion may have been interrupted after it moved the seeds, and before it moved the keyring.
+fn needs_keyring(root: &Path) -> bool {
+    SeedFile::new(root, SeedKind::Member, None).is_encrypted()
+        && !matches!(
+            DataDir::look(root),
+            Err(LookError::Directory(DataDirError::Encrypting { .. }))
+        )
+}
+
+fn refuse_keys_inside(config: &Config) -> Result<(), UnlockError> {
+    if config.encryption.keys.is_empty() {
+        return Ok(());
+    }
+    let archive = config
+        .backup
+        .as_ref()
+        .and_then(|backup| backup.url.strip_prefix("file://"));
+    let directories = [
+        Some(&*config.data_dir),
+        config.wal_dir.as_deref(),
+        archive.map(Path::new),
+    ]
+    .into_iter()
+    .flatten();
+    for directory in directories.filter_map(|path| path.canonicalize().ok()) {
+        let is_inside = |file: &PathBuf| {
+            file.canonicalize()
+                .is_ok_and(|file| file.starts_with(&directory))
+        };
+        if let Some(file) = config
+            .encryption
+            .keys
+            .iter()
+            .chain(&config.backup_keys)
+            .flat_map(KeySource::files)
+            .find(is_inside)
+        {
+            return Err(UnlockError::KeyInside { file, directory });
+        }
+    }
+    Ok(())
+}
