@@ -139,6 +139,10 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
                 "holdfastctl tenant usage",
             ),
+            "root_key_unavailable" => (
+                "Do not restart it. Bring the key back, or rotate to a new one:",
+                "holdfastctl encryption status",
+            ),
             "importing" => (
                 "Writes are refused until it is. The tenant's root sees the progress:",
                 "holdfastctl migrate status --help",

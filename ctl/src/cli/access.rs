@@ -188,6 +188,17 @@ pub(crate) enum TokenKeyCommand {
 }
 
 #[derive(Subcommand)]
+pub(crate) enum EncryptionCommand {
+    /// Show the keys of all members, and check that their root keys are available.
+    Status,
+    /// Make all members use the current key of their first key source.
+    ///
+    /// Create that key first: as the first line of each member's key file, or in the key service.
+    /// No member restarts, and no data is rewritten.
+    Rotate,
+}
+
+#[derive(Subcommand)]
 pub(crate) enum ProfileCommand {
     /// Change the profile of a cluster from etcd to strict.
     ///

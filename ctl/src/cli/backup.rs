@@ -107,6 +107,12 @@ pub(crate) struct NewMember {
     /// Profile of the new cluster: strict or etcd; default: strict.
     #[arg(long, value_name = "FILE")]
     pub(crate) profile: Option<String>,
+    /// The member's --encryption-key; default: the data directory is not encrypted.
+    #[arg(long, value_name = "SOURCES")]
+    pub(crate) encryption_key: Option<String>,
+    /// The member's --encryption-recovery-key-file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) encryption_recovery_key_file: Option<String>,
 }
 
 #[derive(Args)]

@@ -194,6 +194,9 @@ pub(crate) enum Command {
     /// Manage the keys that sign tokens (Holdfast only).
     #[command(subcommand)]
     TokenKey(access::TokenKeyCommand),
+    /// Manage the encryption at rest (Holdfast only).
+    #[command(subcommand)]
+    Encryption(access::EncryptionCommand),
     /// Manage the security profile of a cluster (Holdfast only).
     #[command(subcommand)]
     Profile(access::ProfileCommand),

@@ -127,6 +127,11 @@ fn member_flags(member: &NewMember) -> Flags {
             &member.initial_advertise_peer_urls,
         ),
         flag("profile", &member.profile),
+        flag("encryption-key", &member.encryption_key),
+        flag(
+            "encryption-recovery-key-file",
+            &member.encryption_recovery_key_file,
+        ),
     ]
 }
 

@@ -37,6 +37,7 @@ fn has_fields(command: &Command) -> bool {
         | Command::SupportBundle(_)
         | Command::Tenant(TenantCommand::Rollback(_))
         | Command::Profile(_)
+        | Command::Encryption(_)
         | Command::Status
         | Command::Top(_) => false,
         Command::Member(command) => matches!(command, MemberCommand::List { .. }),

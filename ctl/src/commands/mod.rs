@@ -9,6 +9,7 @@ mod cert;
 mod check_perf;
 mod console;
 mod discovery;
+mod encryption;
 mod endpoint;
 mod formats;
 mod kubernetes_user;
@@ -43,8 +44,9 @@ pub(crate) use self::support_bundle::{RUN_AS, http::Pages, run_as};
 use crate::{
     Exit, Failure,
     cli::{
-        AlarmCommand, CheckCommand, Command, DiscoveryCommand, Globals, Invocation, MigrateArgs,
-        MigrateCommand, ProfileCommand, RecoverCommand, SnapshotCommand, TokenKeyCommand,
+        AlarmCommand, CheckCommand, Command, DiscoveryCommand, EncryptionCommand, Globals,
+        Invocation, MigrateArgs, MigrateCommand, ProfileCommand, RecoverCommand, SnapshotCommand,
+        TokenKeyCommand,
     },
     connect::{Client, Retry},
     dev_cluster,
@@ -127,6 +129,8 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
         Command::TokenKey(TokenKeyCommand::Rotate { overlap }) => {
             token_key::rotate(&context()?, *overlap).await
         }
+        Command::Encryption(EncryptionCommand::Status) => encryption::status(&context()?).await,
+        Command::Encryption(EncryptionCommand::Rotate) => encryption::rotate(&context()?).await,
         Command::Profile(ProfileCommand::Upgrade { check }) => {
             profile::upgrade(&context()?, *check).await
         }

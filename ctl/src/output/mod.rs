@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+pub(crate) mod encryption;
 mod fields;
 mod go_json;
 mod json;
