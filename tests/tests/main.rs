@@ -16,6 +16,7 @@ mod console;
 mod data;
 mod differential;
 mod disk_faults;
+mod encryption;
 mod errors;
 mod expensive_requests;
 mod expensive_search;
