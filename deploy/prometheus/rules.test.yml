@@ -817,6 +817,8 @@ tests:
         values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="no_backup_key"}'
         values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="root_key_unavailable"}'
+        values: '1x60'
     alert_rule_test:
       - alertname: HoldfastTenantCorrupt
         eval_time: 1h
@@ -846,6 +848,15 @@ tests:
               description: >-
                 Damage would go unnoticed. Run "holdfastctl status" for the reason.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatanotverified
+      - alertname: HoldfastRootKeyUnavailable
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The root key of a member of holdfast is unavailable.
+              description: >-
+                It serves, but could not start again. Run "holdfastctl encryption status".
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrootkeyunavailable
       - alertname: HoldfastBackupKeyMissing
         eval_time: 1h
         exp_alerts:

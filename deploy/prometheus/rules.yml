@@ -425,6 +425,15 @@ groups:
           description: >-
             Damage would go unnoticed. Run "holdfastctl status" for the reason.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatanotverified
+      - alert: HoldfastRootKeyUnavailable
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="root_key_unavailable"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The root key of a member of {{ $labels.job }} is unavailable.'
+          description: >-
+            It serves, but could not start again. Run "holdfastctl encryption status".
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrootkeyunavailable
       - alert: HoldfastBackupKeyMissing
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="no_backup_key"}) > 0
         for: 15m
