@@ -5,15 +5,18 @@ use std::{
     ffi::OsString,
     fmt::Display,
     fs,
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     path::PathBuf,
-    pin::pin,
     process::Stdio,
     time::Duration,
 };
 
+use holdfast_backup_file::TemporaryFile;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::Command;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, BufReader},
+    process::{ChildStdout, Command},
+};
 
 use crate::{Exit, Failure, signals::until_interrupted};
 
@@ -49,6 +52,35 @@ pub(crate) async fn run(
     named: &str,
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<String, Failure> {
+    run_with_data(named, arguments, None).await
+}
+
+/// Returns the text of an output. With `data`, a zero byte ends the text, and the rest goes there.
+async fn read_output(
+    output: Option<ChildStdout>,
+    data: Option<&mut TemporaryFile>,
+) -> io::Result<Vec<u8>> {
+    let output = output.ok_or(io::ErrorKind::BrokenPipe)?;
+    let (mut output, mut text) = (BufReader::new(output), Vec::new());
+    let Some(data) = data else {
+        output.read_to_end(&mut text).await?;
+        return Ok(text);
+    };
+    output.read_until(0, &mut text).await?;
+    text.pop();
+    while !output.fill_buf().await?.is_empty() {
+        let written = data.write(output.buffer())?;
+        output.consume(written);
+    }
+    Ok(text)
+}
+
+/// Like [`run`], for a command whose text is followed by a zero byte and data.
+pub(crate) async fn run_with_data(
+    named: &str,
+    arguments: impl IntoIterator<Item = OsString>,
+    data: Option<&mut TemporaryFile>,
+) -> Result<String, Failure> {
     let program = find(named)?;
     let is_terminal = io::stderr().is_terminal();
     let mut command = Command::new(&program);
@@ -63,19 +95,24 @@ pub(crate) async fn run(
         let program = program.display();
         Failure::new(Exit::Error, format!("cannot start {program}: {error}"))
     };
-    let child = command.spawn().map_err(failed)?;
+    let mut child = command.spawn().map_err(failed)?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-    let mut ended = pin!(child.wait_with_output());
-    let ended = match until_interrupted(async { Ok((&mut ended).await) }).await {
-        Ok(ended) => ended.map_err(failed)?,
+    let output = read_output(child.stdout.take(), data);
+    let mut ended = Box::pin(async move { tokio::join!(child.wait_with_output(), output) });
+    let (ended, output) = match until_interrupted(async { Ok((&mut ended).await) }).await {
+        Ok((ended, output)) => (ended.map_err(failed)?, output),
         Err(failure) => {
-            // Unlike SIGKILL, this lets it remove decrypted files.
+            // Unlike SIGKILL, this lets it remove its temporary files.
             if pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok()) {
                 let _ = tokio::time::timeout(CLEANUP_TIMEOUT, ended).await;
             }
             return Err(failure);
         }
     };
+    let output = output.map_err(|error| {
+        let text = format!("cannot keep the output of {}: {error}", program.display());
+        Failure::new(Exit::Error, text)
+    })?;
     if is_terminal && ended.status.code() == Some(1) {
         return Err(Failure::reported(Exit::Error));
     }
@@ -88,5 +125,5 @@ pub(crate) async fn run(
         };
         return Err(Failure::new(Exit::Error, text));
     }
-    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }

@@ -5,14 +5,15 @@
 
 use std::{
     collections::HashMap,
-    fs::File,
+    env::temp_dir,
     io::{BufWriter, Write},
-    os::unix::fs::FileExt,
     time::Duration,
 };
 
 use bytes::Bytes;
-use holdfast_backup_file::{Backup, BackupError, HashCheck, encryption::KeySet, with_progress};
+use holdfast_backup_file::{
+    Backup, BackupError, HashCheck, ReadAt, TemporaryFile, encryption::KeySet, with_progress,
+};
 use holdfast_proto::admin::{
     ImportCommitRequest, ImportPhase, ImportRow, ImportStageRequest, ImportStatusResponse,
 };
@@ -95,13 +96,13 @@ async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Back
             .map_err(|error| failed(format!("{path}: {error}")))?
             .unwrap_or(whole));
     }
-    let directory = tempfile::tempdir().map_err(|error| failed(format!("TMPDIR: {error}")))?;
-    let path = directory.path().join("tenant.db");
+    let mut file =
+        TemporaryFile::create(&temp_dir()).map_err(|error| failed(format!("TMPDIR: {error}")))?;
     let mut arguments = vec![
         "backup".to_owned(),
         "restore".to_owned(),
         format!("--tenant={}", status.uid),
-        format!("--output={}", path.display()),
+        "--stream".to_owned(),
     ];
     let flags = [
         flag("backup-url", &args.backup_url),
@@ -111,12 +112,17 @@ async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Back
         flag("timeline", &args.timeline),
     ];
     arguments.extend(flags.into_iter().flatten());
+    let arguments = arguments.into_iter().map(Into::into);
     let said =
-        server_program::run(&args.server.holdfast, arguments.into_iter().map(Into::into)).await?;
-    said.lines()
-        .filter(|line| !line.contains("tenant.db"))
-        .try_for_each(say)?;
-    copy::open(&path, HashCheck::Required).await
+        server_program::run_with_data(&args.server.holdfast, arguments, Some(&mut file)).await?;
+    said.lines().try_for_each(say)?;
+    let verified = tokio::task::spawn_blocking(move || {
+        with_progress("verifying", |progress| {
+            Backup::verify(Box::new(file), HashCheck::Required, progress)
+        })
+    });
+    let verified = verified.await.map_err(|error| failed(error.to_string()))?;
+    verified.map_err(|error| failed(format!("the restored snapshot: {error}")))
 }
 
 /// Decrypts the tenant in a platform's snapshot. `None` if the file's plain part is the tenant's.
@@ -139,9 +145,12 @@ fn extract(
         .iter()
         .find(|(_, record)| record.uid.to_string() == status.uid);
     let (id, _) = own.ok_or("it has no tenant with the UID of this one")?;
-    let (keys, file) = (KeySet::read(key_file.as_ref())?, tempfile::tempfile()?);
+    let (keys, mut file) = (
+        KeySet::read(key_file.as_ref())?,
+        TemporaryFile::create(&temp_dir())?,
+    );
     Ok(Some(with_progress("decrypting", |progress| {
-        platform.extract(&keys, id, progress, &file)?;
+        platform.extract(&keys, id, progress, &mut file)?;
         Backup::verify(Box::new(file), HashCheck::Skipped, progress)
     })?))
 }
@@ -155,7 +164,10 @@ struct Key {
 }
 
 /// The keys in the order of their creation, on which locks and queues depend.
-fn read_keys(backup: &Backup, values: &File) -> Result<Vec<(Bytes, Key)>, BackupError> {
+fn read_keys(
+    backup: &Backup,
+    values: &mut TemporaryFile,
+) -> Result<Vec<(Bytes, Key)>, BackupError> {
     let (mut keys, mut offset, mut values) = (HashMap::new(), 0, BufWriter::new(values));
     with_progress("reading", |progress| {
         backup.read_rows(progress, |row| {
@@ -188,8 +200,9 @@ async fn stage(
 ) -> Result<u64, Failure> {
     let unreadable =
         |error: BackupError| failed(format!("cannot copy the backup to TMPDIR: {error}"));
-    let values = tempfile::tempfile().map_err(|error| unreadable(error.into()))?;
-    let keys = read_keys(backup, &values).map_err(unreadable)?;
+    let mut values =
+        TemporaryFile::create(&temp_dir()).map_err(|error| unreadable(error.into()))?;
+    let keys = read_keys(backup, &mut values).map_err(unreadable)?;
     let mut needs = Needs::default();
     for (name, key) in &keys {
         needs.add_row(name.len(), key.value_bytes);
@@ -227,7 +240,7 @@ async fn stage(
             );
             let mut value = vec![0; key.value_bytes];
             values
-                .read_exact_at(&mut value, key.offset)
+                .fill(&mut value, key.offset)
                 .map_err(|error| unreadable(error.into()))?;
             let row = ImportRow {
                 key: name,

@@ -1,4 +1,4 @@
-//! A directory for decrypted backups that does not outlive the command.
+//! A directory for temporary files that does not outlive the command.
 
 use crate::lifecycle::EarlyStop;
 use std::fs::{self, Permissions};

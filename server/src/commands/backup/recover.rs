@@ -15,7 +15,7 @@ use holdfast_state::{
 };
 use holdfast_storage::TenantId;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -150,6 +150,10 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
             let downloads = Downloads::new_in(directory_for(output))?;
             runtime.block_on(write_snapshot(&selection, &downloads, output))
         }
+        ("restore", None) if flags == ["--stream"] && selection.tenant.is_some() => {
+            let downloads = Downloads::new_in(&std::env::temp_dir())?;
+            runtime.block_on(stream_snapshot(&selection, &downloads))
+        }
         ("restore", None) => {
             let flags = Flags::parse(&flags)?;
             let config = member_config(program, flags.server.clone())?;
@@ -264,16 +268,33 @@ async fn write_snapshot(
     let mut all = Vec::new();
     let (_, said) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
     for one in all {
-        save(one, output).map_err(|error| failed_at(output, error))?;
+        save(&one, downloads, output).map_err(|error| failed_at(output, error))?;
     }
     Ok(format!("{said}Snapshot saved at {}\n", output.display()))
 }
 
-fn save(recovered: Recovered, output: &Path) -> io::Result<()> {
-    let file = recovered.open_writable()?;
-    holdfast_backup_file::append_hash(&file)?;
+/// For `holdfastctl tenant rollback`, which must leave no plain file: writes the report, a zero
+/// byte, and the snapshot to the standard output.
+async fn stream_snapshot(
+    selection: &Selection,
+    downloads: &Downloads,
+) -> Result<String, CommandError> {
+    let recovery = selection.open(downloads.path()).await?;
+    let mut all = Vec::new();
+    let (_, said) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
+    for one in all {
+        write!(io::stdout(), "{}\0", said.replace('\0', ""))
+            .and_then(|()| one.backup.copy_with_hash(io::stdout()))
+            .map_err(|error| failed_at(Path::new("standard output"), error))?;
+    }
+    Ok(String::new())
+}
+
+fn save(recovered: &Recovered, downloads: &Downloads, output: &Path) -> io::Result<()> {
+    let (file, path) = tempfile::NamedTempFile::new_in(downloads.path())?.into_parts();
+    recovered.backup.copy_with_hash(&file)?;
     file.sync_all()?;
-    recovered.path.persist_noclobber(output)?;
+    path.persist_noclobber(output)?;
     match File::open(directory_for(output)) {
         // Writing to a directory does not need the permission to read it, but syncing does.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),

@@ -12,7 +12,7 @@ use crate::grpc::requirements::check_duty;
 use bytes::Bytes;
 use holdfast_auth::Duty;
 use holdfast_backup_file::encryption::KeySet;
-use holdfast_backup_file::{ExportError, Layout, SpareFile};
+use holdfast_backup_file::{ExportError, Layout, ReadAt, SpareFile, TemporaryFile};
 use holdfast_login::Identified;
 use holdfast_node::version;
 use holdfast_proto::etcdserverpb as pb;
@@ -21,8 +21,7 @@ use holdfast_storage::TenantId;
 use holdfast_storage::disk::is_disk_full;
 use holdfast_threads::CpuYielder;
 use sha2::{Digest, Sha256};
-use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -104,13 +103,15 @@ async fn send(
     }
     let written = writing.await.unwrap_or_else(|error| Err(error.into()));
     let (mut rest, hash) = written.map_err(unwritten)?;
+    let rest_bytes = client.remaining;
     while client.remaining > 0 {
+        let offset = rest_bytes - client.remaining;
         let mut piece =
             vec![0; client.remaining.min((QUEUED_MESSAGES * CHUNK_BYTES) as u64) as usize];
         let place = client.sender.place.clone();
         let read = move || {
             let _place = place;
-            rest.read_exact(&mut piece).map(|()| (rest, piece))
+            rest.fill(&mut piece, offset).map(|()| (rest, piece))
         };
         (rest, piece) = off_runtime(read).await?.map_err(unwritten)?;
         check_duty(connection, who, Duty::Backup)?;
@@ -175,7 +176,7 @@ fn write(
     connection: &Connection,
     measured: oneshot::Sender<(u64, u64)>,
     pieces: mpsc::Sender<Bytes>,
-) -> io::Result<(File, Bytes)> {
+) -> io::Result<(TemporaryFile, Bytes)> {
     let failed = |error| match error {
         ExportError::Io(error) => error,
         error => io::Error::other(error),
@@ -201,7 +202,6 @@ fn write(
         yielder: CpuYielder::default(),
     };
     layout.write(&mut out).map_err(failed)?;
-    out.rest.rewind()?;
     Ok((
         out.rest.into_file(),
         Bytes::copy_from_slice(&out.hash.finalize()),

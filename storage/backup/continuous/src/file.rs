@@ -3,7 +3,7 @@
 
 use crate::clock::Mark;
 use bytes::Bytes;
-use holdfast_backup_file::{ReadAt, check_room};
+use holdfast_backup_file::{ReadAt, TemporaryFile, check_room};
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};
 use prost::Message;
@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 
 /// The free space of the disk is checked after this many bytes.
 const ROOM_CHECK_BYTES: u64 = 4 << 20;
+/// A download is opened once for this many bytes.
+const READ_BYTES: usize = 64 << 10;
 
 /// A row if it has a revision; otherwise a mark or a state record.
 #[derive(Message)]
@@ -93,7 +95,7 @@ impl Item {
 
 /// Writes an unlinked file, and fails before the disk is too full for the log and the store.
 pub(crate) struct Writer {
-    out: BufWriter<File>,
+    out: BufWriter<TemporaryFile>,
     directory: PathBuf,
     checked_bytes: u64,
     pub(crate) bytes: u64,
@@ -103,7 +105,7 @@ impl Writer {
     pub(crate) fn create(directory: &Path) -> io::Result<Writer> {
         check_room(directory, 0)?;
         Ok(Writer {
-            out: BufWriter::new(tempfile::tempfile_in(directory)?),
+            out: BufWriter::new(TemporaryFile::create(directory)?),
             directory: directory.to_owned(),
             checked_bytes: 0,
             bytes: 0,
@@ -121,17 +123,29 @@ impl Writer {
         self.out.write_all(&encoded)
     }
 
-    pub(crate) fn finish(self) -> io::Result<File> {
+    pub(crate) fn finish(self) -> io::Result<TemporaryFile> {
         Ok(self.out.into_inner()?)
     }
 }
 
 /// A downloaded file of a chain.
-pub(crate) type Download = ClosedFile<tempfile::TempPath>;
+pub(crate) struct Download(pub(crate) TemporaryFile<ClosedFile<tempfile::TempPath>>);
+
+/// Reads a file from an offset to its end.
+struct Reader<'a>(&'a dyn ReadAt, u64);
+
+impl Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = (self.0.length()? - self.1).min(buffer.len() as u64);
+        self.0.fill(&mut buffer[..length as usize], self.1)?;
+        self.1 += length;
+        Ok(length as usize)
+    }
+}
 
 impl Download {
     pub(crate) fn read(&self, mut each: impl FnMut(Item) -> io::Result<()>) -> io::Result<()> {
-        let mut file = BufReader::new(self.open(OFlags::RDONLY)?);
+        let mut file = BufReader::with_capacity(READ_BYTES, Reader(&self.0, 0));
         while !file.fill_buf()?.is_empty() {
             let mut length = [0; 4];
             file.read_exact(&mut length)?;
@@ -148,7 +162,6 @@ impl Download {
 }
 
 /// A file that is open only while it is read. There may be more than a process can open.
-#[derive(Clone)]
 pub(crate) struct ClosedFile<P> {
     path: P,
     /// Device and inode. Root may restore in a directory whose owner replaces the file by a link.
@@ -162,8 +175,8 @@ impl<P: AsRef<Path>> ClosedFile<P> {
         Ok(ClosedFile { path, id })
     }
 
-    pub(crate) fn open(&self, access: OFlags) -> io::Result<File> {
-        let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    fn open(&self) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(self.path.as_ref(), flags, Mode::empty())?);
         let found = file.metadata()?;
         match (found.dev(), found.ino()) == self.id {
@@ -175,11 +188,11 @@ impl<P: AsRef<Path>> ClosedFile<P> {
 
 impl<P: AsRef<Path> + Send + Sync> ReadAt for ClosedFile<P> {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.open(OFlags::RDONLY)?.metadata()?.len())
+        Ok(self.open()?.metadata()?.len())
     }
 
     fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.open(OFlags::RDONLY)?.fill(buffer, offset)
+        self.open()?.fill(buffer, offset)
     }
 }
 

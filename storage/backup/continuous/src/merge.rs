@@ -4,11 +4,11 @@ use crate::ArchiveError;
 use crate::file::Download;
 use crate::manifest::Part;
 use bytes::Bytes;
+use holdfast_backup_file::TemporaryFile;
 use holdfast_state::TenantRecords;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::File;
 use std::io;
 
 /// The TTL of a lease that began and ended between two files, so that neither has it.
@@ -38,7 +38,7 @@ pub(crate) fn merge(
     files: &[(&Part, Download)],
     (cluster_id, tenant): (u64, TenantId),
     (state, revision): (usize, i64),
-    out: &mut File,
+    out: &mut TemporaryFile,
 ) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
     let read_rows = |each: &mut dyn FnMut(Row) -> io::Result<()>| {
         files.iter().try_for_each(|(_, file)| {

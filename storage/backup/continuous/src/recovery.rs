@@ -6,13 +6,10 @@ use crate::manifest::REGISTRY;
 use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_backup_file::{Backup, HashCheck, Progress};
+use holdfast_backup_file::{Backup, HashCheck, Progress, TemporaryFile};
 use holdfast_state::{Registry, TenantRecords, TenantUid};
 use holdfast_storage::TenantId;
-use rustix::fs::OFlags;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io;
 use std::path::PathBuf;
 use tempfile::{NamedTempFile, TempPath};
 
@@ -31,7 +28,7 @@ pub enum Target {
     Second(u64),
 }
 
-/// The verified snapshot of a tenant, in a temporary file without a SHA-256.
+/// The verified snapshot of a tenant, in an encrypted temporary file without a SHA-256.
 pub struct Recovered {
     /// Reads the file.
     pub backup: Backup,
@@ -46,17 +43,6 @@ pub struct Recovered {
     pub is_importing: bool,
     /// The target for which it was fenced. The snapshot has no place for it.
     pub fence: Option<Bytes>,
-    closed: ClosedFile<PathBuf>,
-}
-
-impl Recovered {
-    /// Opens the file for reading and writing.
-    ///
-    /// # Errors
-    /// It cannot be opened, or was replaced.
-    pub fn open_writable(&self) -> io::Result<File> {
-        self.closed.open(OFlags::RDWR)
-    }
 }
 
 /// The backups of one timeline.
@@ -187,12 +173,12 @@ impl Recovery {
     ) -> Result<Recovered, ArchiveError> {
         let plan = self.plan(&tenant.to_string(), target).await?;
         let files = self.download_all(&plan).await?;
-        let (mut file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
+        let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
+        let mut file = TemporaryFile::new(file)?;
         let ids = (self.manifest.cluster_id, TenantId(plan.chain.tenant_id));
         let other_records = merge::merge(&files, ids, (plan.state, plan.revision), &mut file)?;
         drop(files);
-        let closed = ClosedFile::new(&file, path.to_path_buf())?;
-        let source = Box::new(closed.clone());
+        let source = Box::new(file.close(|file| ClosedFile::new(file, path.to_path_buf()))?);
         Ok(Recovered {
             backup: Backup::verify(source, HashCheck::Skipped, &Progress::default())?,
             path,
@@ -200,7 +186,6 @@ impl Recovery {
             records_time_ms: unix_ms(plan.records_time),
             is_importing: plan.parts[plan.state].is_importing,
             fence: TenantRecords::fence(&other_records),
-            closed,
         })
     }
 
@@ -326,10 +311,11 @@ impl Recovery {
 
     async fn download(&self, chain: &Chain, part: &Part) -> Result<Download, ArchiveError> {
         let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
+        let mut file = TemporaryFile::new(file)?;
         self.archive
-            .download(&chain.directory, &part.object, &file)
+            .download(&chain.directory, &part.object, &mut file)
             .await?;
-        Ok(ClosedFile::new(&file, path)?)
+        Ok(Download(file.close(|file| ClosedFile::new(file, path))?))
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory};
 use holdfast_storage::{Row, crc32c};
 use sha2::{Digest, Sha256};
 use std::fs::File;
+use std::io::{Write, sink};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -108,6 +109,16 @@ impl Backup {
         Ok(Backup { source, contents })
     }
 
+    /// Writes a snapshot that has no SHA-256 yet, and then that hash.
+    ///
+    /// # Errors
+    /// Those of both files.
+    pub fn copy_with_hash(&self, mut out: impl Write) -> std::io::Result<()> {
+        let hash = sha256(&*self.source, self.source.length()?, &mut out)?;
+        out.write_all(&hash)?;
+        out.flush()
+    }
+
     /// From now on, rows that the last compaction had yet to remove are not read.
     ///
     /// # Errors
@@ -155,16 +166,21 @@ impl Backup {
 /// Those of the file.
 pub fn append_hash(file: &File) -> std::io::Result<()> {
     let length = file.length()?;
-    file.write_all_at(&sha256(file, length)?, length)
+    file.write_all_at(&sha256(file, length, sink())?, length)
 }
 
-/// The SHA-256 of the first `end` bytes.
-pub(crate) fn sha256(source: &dyn ReadAt, end: u64) -> std::io::Result<[u8; HASH_BYTES as usize]> {
+/// The SHA-256 of the first `end` bytes, which are also written to `copy`.
+pub(crate) fn sha256(
+    source: &dyn ReadAt,
+    end: u64,
+    mut copy: impl Write,
+) -> std::io::Result<[u8; HASH_BYTES as usize]> {
     let (mut hash, mut buffer) = (Sha256::new(), Vec::new());
     for at in (0..end).step_by(HASH_STEP_BYTES as usize) {
         buffer.resize(HASH_STEP_BYTES.min(end - at) as usize, 0);
         source.fill(&mut buffer, at)?;
         hash.update(&buffer);
+        copy.write_all(&buffer)?;
     }
     Ok(hash.finalize().into())
 }
@@ -172,7 +188,7 @@ pub(crate) fn sha256(source: &dyn ReadAt, end: u64) -> std::io::Result<[u8; HASH
 fn check_hash(source: &dyn ReadAt, length: u64) -> Result<(), BackupError> {
     let (end, mut found) = (length - HASH_BYTES, [0; HASH_BYTES as usize]);
     source.fill(&mut found, end)?;
-    match sha256(source, end)? == found {
+    match sha256(source, end, sink())? == found {
         true => Ok(()),
         false => Err(BackupError::OtherHash),
     }

@@ -24,6 +24,7 @@ mod platform;
 mod progress;
 mod rows;
 mod spare_file;
+mod temporary_file;
 mod users;
 pub mod wal;
 
@@ -38,3 +39,4 @@ pub use in_order::Layout;
 pub use platform::{OtherTenant, Platform, PlatformError};
 pub use progress::{Progress, with_progress};
 pub use spare_file::{SpareFile, check_room};
+pub use temporary_file::TemporaryFile;

@@ -1,8 +1,8 @@
 //! Temporary files for backups, beside a running member.
 
+use crate::temporary_file::TemporaryFile;
 use holdfast_storage::disk::{Purpose, space_at};
-use std::fs::File;
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 /// Bytes written between two checks of the free disk space.
@@ -28,7 +28,7 @@ pub fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
 
 /// An unlinked file whose writes fail before the disk is too full for the log and the store.
 pub struct SpareFile<'a> {
-    file: File,
+    file: TemporaryFile,
     directory: &'a Path,
     unchecked_bytes: usize,
 }
@@ -41,14 +41,14 @@ impl<'a> SpareFile<'a> {
     pub fn create(directory: &'a Path, bytes: u64) -> io::Result<SpareFile<'a>> {
         check_room(directory, bytes)?;
         Ok(SpareFile {
-            file: tempfile::tempfile_in(directory)?,
+            file: TemporaryFile::create(directory)?,
             directory,
             unchecked_bytes: 0,
         })
     }
 
     /// The file, to read it.
-    pub fn into_file(self) -> File {
+    pub fn into_file(self) -> TemporaryFile {
         self.file
     }
 }
@@ -65,11 +65,5 @@ impl Write for SpareFile<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
-    }
-}
-
-impl Seek for SpareFile<'_> {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.file.seek(to)
     }
 }

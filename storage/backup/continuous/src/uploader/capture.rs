@@ -7,6 +7,7 @@ use crate::clock::Mark;
 use crate::file::{Item, Writer};
 use crate::{ArchiveError, Part};
 use bytes::Bytes;
+use holdfast_backup_file::TemporaryFile;
 use holdfast_state::{StoredTenant, TenantUid};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
@@ -14,7 +15,6 @@ use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -28,7 +28,7 @@ pub(super) struct Records {
 /// A file that waits for its upload.
 pub(super) struct Captured {
     /// `None` if nothing has changed.
-    pub(super) file: Option<File>,
+    pub(super) file: Option<TemporaryFile>,
     pub(super) part: Part,
     pub(super) records: Records,
     _units: Vec<OwnedSemaphorePermit>,
