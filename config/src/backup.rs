@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::KeySource;
 use crate::error::ConfigError;
 use crate::settings::Settings;
 use crate::table::Key;
@@ -44,4 +45,19 @@ pub(crate) fn build(settings: &Settings) -> Result<Option<BackupConfig>, ConfigE
         retention_age: settings.time(Key::BackupRetentionAge)?,
         retention_count: settings.number(Key::BackupRetentionCount)?,
     }))
+}
+
+/// The sources of `--backup-key`, and then `--backup-key-file`.
+pub(crate) fn keys(settings: &Settings) -> Result<Vec<KeySource>, ConfigError> {
+    let parse = |text: String| {
+        text.parse::<KeySource>()
+            .map_err(|error| settings.invalid(Key::BackupKeys, error.to_string()))
+    };
+    let file = settings.path(Key::BackupKeyFile).map(KeySource::File);
+    settings
+        .list(Key::BackupKeys)
+        .into_iter()
+        .map(parse)
+        .chain(file.map(Ok))
+        .collect()
 }

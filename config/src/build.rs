@@ -126,7 +126,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         oidc: issuer::oidc(settings)?,
         audit: audit::build(settings)?,
         backup: backup::build(settings)?,
-        backup_key_file: settings.path(Key::BackupKeyFile),
+        backup_keys: backup::keys(settings)?,
         snapshot_default_only: settings.boolean(Key::SnapshotDefaultOnly)?,
 
         tracing: crate::tracing::build(settings)?,

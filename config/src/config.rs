@@ -163,8 +163,8 @@ pub struct Config {
     pub audit: AuditConfig,
     /// The continuous backup, if there is one.
     pub backup: Option<BackupConfig>,
-    /// File with the keys that encrypt backups.
-    pub backup_key_file: Option<PathBuf>,
+    /// The keys of backups. The first encrypts, and all decrypt.
+    pub backup_keys: Vec<crate::KeySource>,
     /// Whether a snapshot of `default` leaves the other tenants out.
     pub snapshot_default_only: bool,
 
@@ -215,7 +215,7 @@ impl Config {
 
     /// Whether a snapshot of `default` is refused if there are other tenants.
     pub fn lacks_backup_key(&self) -> bool {
-        self.backup_key_file.is_none() && !self.snapshot_default_only
+        self.backup_keys.is_empty() && !self.snapshot_default_only
     }
 
     /// The settings for a profile: that of the data directory, or [`Config::profile`] for a new

@@ -163,6 +163,8 @@ rows! {
     BackupUrl = Row::new(Backup, "backup-url", Text, "",
         "Where the leader uploads backups of all tenants: file:///path or s3://bucket/prefix. Credentials, region and \
          endpoint come from the variables AWS_*. Empty disables it.");
+    BackupKey = Row::new(Backup, "backup-key", List, "",
+        "Sources of backup keys, as for --encryption-key. The first encrypts, and all decrypt. They precede --backup-key-file.");
     BackupKeyFile = Row::new(Backup, "backup-key-file", Text, "",
         "File with backup keys, each a line of 64 hexadecimal digits. The first encrypts. Must be the same on all members.");
     SnapshotDefaultOnly = Row::new(Backup, "snapshot-default-only", Bool, "false",

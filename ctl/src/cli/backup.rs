@@ -53,6 +53,9 @@ pub(crate) struct SnapshotArgs {
     /// The members' --backup-key-file, for the tenants other than default.
     #[arg(long, value_name = "FILE")]
     pub(crate) backup_key_file: Option<String>,
+    /// The server's --backup-key, or recovery:FILE.
+    #[arg(long, value_name = "SOURCE")]
+    pub(crate) backup_key: Option<String>,
     /// Leave out all tenants but default and this one.
     #[arg(long)]
     pub(crate) tenant: Option<String>,
@@ -133,6 +136,9 @@ pub(crate) struct BackupArgs {
     /// The server's --backup-key-file.
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) backup_key_file: Option<String>,
+    /// The server's --backup-key, or recovery:FILE.
+    #[arg(long, value_name = "SOURCE", global = true)]
+    pub(crate) backup_key: Option<String>,
     /// The id of a timeline from `backup list`, unless the newest one continues all others.
     #[arg(long, global = true)]
     pub(crate) timeline: Option<String>,
@@ -197,6 +203,9 @@ pub(crate) struct RollbackArgs {
     /// The server's --backup-key-file.
     #[arg(long, value_name = "FILE")]
     pub(crate) backup_key_file: Option<String>,
+    /// The server's --backup-key, or recovery:FILE.
+    #[arg(long, value_name = "SOURCE")]
+    pub(crate) backup_key: Option<String>,
     /// The state at this second, such as 2026-01-31T23:59:59Z.
     #[arg(long)]
     pub(crate) at: Option<String>,

@@ -87,6 +87,7 @@ pub(super) async fn of_archive(args: &BackupArgs, style: Style) -> Result<(), Fa
     };
     flags.extend([
         flag("backup-url", &args.backup_url),
+        flag("backup-key", &args.backup_key),
         flag("backup-key-file", &args.backup_key_file),
         flag("timeline", &args.timeline),
         flag("tenant", &args.tenant),
@@ -100,6 +101,7 @@ pub(super) async fn of_archive(args: &BackupArgs, style: Style) -> Result<(), Fa
 
 fn snapshot_flags(args: &SnapshotArgs) -> Flags {
     vec![
+        flag("backup-key", &args.backup_key),
         flag("backup-key-file", &args.backup_key_file),
         flag("tenant", &args.tenant),
         exclude_flag(&args.exclude),

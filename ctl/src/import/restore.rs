@@ -76,8 +76,10 @@ fn check_single_tenant(args: &SnapshotRestoreArgs, backup: &Backup) -> Result<()
         .map_err(|error| failed(error.to_string()))?;
     let has_others = platform.is_some_and(|platform| platform.others().next().is_some());
     let snapshot = &args.snapshot;
-    let decrypts =
-        snapshot.backup_key_file.is_some() || !snapshot.exclude.is_empty() || args.output.is_some();
+    let decrypts = snapshot.backup_key.is_some()
+        || snapshot.backup_key_file.is_some()
+        || !snapshot.exclude.is_empty()
+        || args.output.is_some();
     let tenant = snapshot.tenant.as_deref().unwrap_or_default();
     match (tenant, has_others, decrypts) {
         ("default", _, false) | ("", false, false) => Ok(()),

@@ -82,6 +82,7 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
         let replaced = users::replace(&target, &restored).await;
         let advice = "Users and roles are restored only in part. Run the command again";
         replaced.map_err(|failure| failure.wrapped(|text| format!("{text}. {advice}")))?;
+        say("Users, roles and issuers are restored.")?;
     }
     Ok(())
 }
@@ -89,9 +90,8 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
 /// Verifies the tenant's part of the backup.
 async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Backup, Failure> {
     if let Some(path) = &args.snapshot {
-        let key_file = args.backup_key_file.as_deref().unwrap_or_default();
         let whole = copy::open(path.as_ref(), HashCheck::Required).await?;
-        let part = extract(&whole, status, key_file);
+        let part = extract(&whole, status, args);
         return Ok(part
             .map_err(|error| failed(format!("{path}: {error}")))?
             .unwrap_or(whole));
@@ -106,6 +106,7 @@ async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Back
     ];
     let flags = [
         flag("backup-url", &args.backup_url),
+        flag("backup-key", &args.backup_key),
         flag("backup-key-file", &args.backup_key_file),
         flag("at", &args.at),
         flag("revision", &args.revision),
@@ -129,26 +130,24 @@ async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Back
 fn extract(
     whole: &Backup,
     status: &ImportStatusResponse,
-    key_file: &str,
+    args: &RollbackArgs,
 ) -> Result<Option<Backup>, Box<dyn std::error::Error>> {
     let platform = whole.platform()?.filter(|_| status.tenant != "default");
-    let platform = match (platform, key_file) {
-        (None, "") => return Ok(None),
+    let keys = KeySet::of_flags(args.backup_key.as_deref(), args.backup_key_file.as_deref())?;
+    let (platform, keys) = match (platform, keys) {
+        (None, None) => return Ok(None),
         // Otherwise a forged plain file would pass for an authenticated one.
         (None, _) => return Err("the backup key does not protect this tenant in it. Omit --backup-key-file if you trust the file".into()),
         (Some(platform), _) if platform.key().is_none() => return Err("it has only the tenant default".into()),
-        (Some(_), "") => return Err("it is the platform's snapshot: give --backup-key-file".into()),
-        (Some(platform), _) => platform,
+        (Some(_), None) => return Err("it is the platform's snapshot: give --backup-key-file or --backup-key".into()),
+        (Some(platform), Some(keys)) => (platform, keys),
     };
     let own = platform
         .registry
         .iter()
         .find(|(_, record)| record.uid.to_string() == status.uid);
     let (id, _) = own.ok_or("it has no tenant with the UID of this one")?;
-    let (keys, mut file) = (
-        KeySet::read(key_file.as_ref())?,
-        TemporaryFile::create(&temp_dir())?,
-    );
+    let mut file = TemporaryFile::create(&temp_dir())?;
     Ok(Some(with_progress("decrypting", |progress| {
         platform.extract(&keys, id, progress, &mut file)?;
         Backup::verify(Box::new(file), HashCheck::Skipped, progress)

@@ -51,6 +51,8 @@ pub struct Node {
     pub admission: Admission,
     /// Readiness and shutdown.
     pub lifecycle: Lifecycle,
+    /// The keys that encrypt backups.
+    pub backup_keys: Option<holdfast_backup_file::encryption::KeySet>,
     /// The export of traces, if it is enabled.
     pub traces: Option<Exporter>,
 }

@@ -1,6 +1,7 @@
 //! Starts the continuous backup, on the threads `hf-backup` and `hf-backup-marks`.
 
 use futures::future::BoxFuture;
+use holdfast_backup_file::encryption::{KeyError, KeySet};
 use holdfast_config::Config;
 use holdfast_continuous_backup::metrics::BackupMetrics;
 use holdfast_continuous_backup::{
@@ -87,12 +88,18 @@ impl Member for ThisMember {
 
 /// Checks the URL and the key, before the data directory is changed. An archive that does not answer
 /// is no reason not to start.
-pub(crate) fn open_archive(config: &Config) -> Result<Option<Archive>, ArchiveError> {
+pub(crate) fn open_archive(
+    config: &Config,
+    keys: Option<KeySet>,
+) -> Result<Option<Archive>, ArchiveError> {
     let Some(backup) = &config.backup else {
         return Ok(None);
     };
-    let archive = Archive::open(&backup.url, config.backup_key_file.as_deref())?;
-    if config.backup_key_file.is_none() {
+    let archive = Archive::open(&backup.url, keys)?;
+    if config.backup_keys.is_empty() {
+        if !config.encryption.keys.is_empty() {
+            return Err(KeyError::Required.into());
+        }
         tracing::warn!(
             "backups are not encrypted: whoever can read --backup-url can read the keys of all tenants; give --backup-key-file"
         );

@@ -84,6 +84,7 @@ pub(crate) struct Booted {
 pub(crate) fn boot(
     config: Arc<Config>,
     key: Option<KeyringKey>,
+    backup_keys: Option<holdfast_backup_file::encryption::KeySet>,
     metrics: &Metrics,
     workers: usize,
     removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
@@ -146,6 +147,7 @@ pub(crate) fn boot(
     let (data_dir, status) = (directory.data_dir, raft.status.clone());
     let node = Arc::new(Node {
         identity,
+        backup_keys,
         raft,
         state,
         store: Store::new(

@@ -22,7 +22,6 @@ use crate::metrics::Metrics;
 use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
-use holdfast_backup_file::encryption::KeySet;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, Handler};
@@ -152,10 +151,6 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
     });
     config.client_tls.trusted_ca_file = Some(quick_start.ca_file.clone());
     config.client_tls.client_cert_auth = true;
-    // A continuous backup must not depend on a key that is lost with the data directory.
-    if config.backup_key_file.is_none() && config.backup.is_none() {
-        config.backup_key_file = Some(holdfast_certs::backup_key_in(&quick_start.directory)?);
-    }
     Ok(Some(quick_start))
 }
 
@@ -169,19 +164,14 @@ const LEAVE_AFTER: Duration = Duration::from_secs(2);
 const HAND_OVER_MAX: Duration = Duration::from_millis(500);
 
 fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Result<(), AnyError> {
-    // An invalid key must not show only at the first snapshot.
-    config
-        .backup_key_file
-        .as_deref()
-        .map(KeySet::read)
-        .transpose()?;
+    let backup_keys = crate::background::backup_keys::start(&config)?;
     let config = Arc::new(config);
     let notifier = Notifier::from_environment();
     let metrics = Metrics::new(config.metrics == MetricsDetail::Extensive);
     metrics.features(&config.feature_gates);
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
-    let archive = continuous_backup::open_archive(&config)?;
+    let archive = continuous_backup::open_archive(&config, backup_keys.clone())?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
     let early_stop = EarlyStop::while_waiting(&config)?;
@@ -191,7 +181,14 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         data_dir,
         hub,
         checkpointer,
-    } = boot::boot(config.clone(), key, &metrics, workers, removed_tx)?;
+    } = boot::boot(
+        config.clone(),
+        key,
+        backup_keys,
+        &metrics,
+        workers,
+        removed_tx,
+    )?;
     let banner = quick_start.as_ref().map(|quick_start| {
         quick_start.write_variable_files();
         quick_start.banner(holdfast_terminal::width_of(std::io::stdout()))

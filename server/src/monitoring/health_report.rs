@@ -3,7 +3,6 @@
 
 use crate::metrics::problems::ProblemGauges;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
-use holdfast_backup_file::encryption::KeySet;
 use holdfast_login::unix_now;
 use holdfast_metrics::Registry;
 use holdfast_node::Node;
@@ -273,8 +272,8 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
         backup_age_seconds: backup_age.map(|age| age.as_secs()),
         certificate,
         certificate_expires_at_unix,
-        backup_key_id: match node.config.backup_key_file.as_deref().map(KeySet::read) {
-            Some(Ok(keys)) => keys.id().to_string(),
+        backup_key_id: match node.backup_keys.as_ref().map(|keys| keys.reread()?.id()) {
+            Some(Ok(id)) => id.to_string(),
             Some(Err(_)) => "unreadable".to_owned(),
             None => String::new(),
         },

@@ -17,10 +17,12 @@ const CONFIGURATIONS: [&str; 2] = [
 ];
 
 fn start_cluster(folder: &Path) -> Cluster {
+    let key = holdfast_certs::backup_key_in(folder).unwrap();
     let folder = folder.display();
     let options = (ClusterOptions::etcd().tls().steady())
         .flag("--profile=strict")
         .flag("--metrics=extensive")
+        .flag(format!("--backup-key={}", key.display()))
         .flag(format!("--backup-url=file://{folder}/backups"));
     let options = (0..3).fold(options, |options, member| {
         let sink = format!("file:{folder}/{member}/audit.log");

@@ -105,7 +105,17 @@ async fn metric(server: &Server, name: &str) -> f64 {
         .unwrap()
 }
 
+/// Also returns the flags of the archive, separated by a space.
 fn backed_up(folder: &Path, options: ServerOptions) -> (ServerOptions, String) {
+    let key = format!(
+        "--backup-key={}",
+        holdfast_certs::backup_key_in(folder).unwrap().display()
+    );
+    let (options, url) = backed_up_without_key(folder, options.flag(&key));
+    (options, format!("{url} {key}"))
+}
+
+fn backed_up_without_key(folder: &Path, options: ServerOptions) -> (ServerOptions, String) {
     let url = format!("--backup-url=file://{}/backups", folder.display());
     (
         options
@@ -122,7 +132,7 @@ async fn compactions_and_restarts_leave_no_gap() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (
         folder.path(),
-        backed_up(folder.path(), ServerOptions::new()),
+        backed_up_without_key(folder.path(), ServerOptions::new().unencrypted()),
     );
     let (mut server, inside) = (
         Server::start_with(options),
@@ -194,7 +204,11 @@ async fn a_clean_stop_uploads_the_last_writes() {
         folder.path(),
         backed_up(folder.path(), ServerOptions::new()),
     );
-    let options = ServerOptions::new().idle_neighbour().flag(&url);
+    let options = url
+        .split(' ')
+        .fold(ServerOptions::new().idle_neighbour(), |options, flag| {
+            options.flag(flag)
+        });
     let mut server = Server::start_with(options.flag("--backup-interval=1h"));
     let verify = async || {
         outcome(&mut ctl(
@@ -315,6 +329,7 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
 
     for (flag, reason) in [
         ("--backup-url=s4://b", "must be file://"),
+        ("--backup-url=file:///b", "needs --backup-key"),
         ("--backup-interval=1s", "needs --backup-url"),
     ] {
         assert!(

@@ -157,7 +157,8 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
     holdfast_only!();
     let site = Site::new();
     let url = format!("--backup-url=file://{}", site.path("backups").display());
-    let mut server = site.strict(&[&url, "--backup-interval=100ms"]);
+    let mut server = site.strict(&[&url, &site.backup_key(), "--backup-interval=100ms"]);
+    let url = format!("{url} {}", site.backup_key());
     for tenant in ["acme", "umbrella"] {
         run(
             &site,
@@ -225,7 +226,8 @@ async fn a_restore_keeps_a_deleted_tenant_and_no_alarm_for_the_quota() {
     holdfast_only!();
     let site = Site::new();
     let url = format!("--backup-url=file://{}", site.path("backups").display());
-    let mut server = site.strict(&[&url, "--backup-interval=100ms"]);
+    let mut server = site.strict(&[&url, &site.backup_key(), "--backup-interval=100ms"]);
+    let url = format!("{url} {}", site.backup_key());
     run(&site, &server, "default", "tenant create gone --out=gone");
     run(&site, &server, "gone", "put k v");
     run(
@@ -264,12 +266,13 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     let url = format!("--backup-url=file://{}", site.path("backups").display());
     let server = site.strict(&[
         &url,
+        &site.backup_key(),
         "--backup-interval=100ms",
         "--backup-full-interval=1s",
         &format!("--backup-retention-age={}s", AGE.as_secs()),
     ]);
     run(&site, &server, "default", "tenant create acme --out=acme");
-    let of_acme = format!("{url} --tenant=acme");
+    let of_acme = format!("{url} {} --tenant=acme", site.backup_key());
     let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["uid"];
     let directory = timeline(&site.path("")).join(id.as_str().unwrap());
     // Its only backup becomes older than the retention.

@@ -42,7 +42,7 @@ const ARROWS: &[&str] = &[
     "audit: files metrics shares",
     "auth:",
     // storage/
-    "backup-file: auth proto state storage threads",
+    "backup-file: auth config kms proto state storage threads",
     "continuous-backup: auth backup-file metrics state storage threads",
     "kms: config",
     "state: auth shares storage",
@@ -58,8 +58,8 @@ const ARROWS: &[&str] = &[
     "http2:",
     "json-api: proto",
     "login: auth certs config files metrics peer shares state storage threads",
-    "node: audit auth bootstrap certs config connections consensus grpc-api kms login metrics \
-     peer proto replica shares state storage streams threads traces",
+    "node: audit auth backup-file bootstrap certs config connections consensus grpc-api kms \
+     login metrics peer proto replica shares state storage streams threads traces",
     "server: audit auth backup-file bootstrap certs config connections consensus \
      continuous-backup grpc-api json-api kms login logs metrics node peer proto replica shares \
      state storage streams terminal threads traces v2-api",

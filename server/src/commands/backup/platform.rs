@@ -37,11 +37,11 @@ impl TenantFlags {
     /// Removes its flags from `arguments`.
     pub(super) fn parse(arguments: &mut Vec<String>) -> Result<TenantFlags, CommandError> {
         let mut flags = TenantFlags::default();
+        let (mut sources, mut file) = (None, None);
         for argument in std::mem::take(arguments) {
             match argument.split_once('=') {
-                Some(("--backup-key-file", path)) => {
-                    flags.keys = Some(KeySet::read(path.as_ref())?)
-                }
+                Some(("--backup-key", list)) => sources = Some(list.to_owned()),
+                Some(("--backup-key-file", path)) => file = Some(path.to_owned()),
                 Some(("--tenant", name)) => flags.only = Some(name.to_owned()),
                 Some(("--exclude", names)) => {
                     flags.excluded.extend(names.split(',').map(Into::into))
@@ -50,6 +50,7 @@ impl TenantFlags {
                 _ => arguments.push(argument),
             }
         }
+        flags.keys = KeySet::of_flags(sources.as_deref(), file.as_deref())?;
         Ok(flags)
     }
 
@@ -154,7 +155,8 @@ impl TenantFlags {
                 "it was saved without the tenants {names}: give --tenant=default to accept that"
             ),
             (Some(key), None) if !ids.is_empty() => format!(
-                "the tenants {names} are encrypted with the backup key {key}: give --backup-key-file, or --tenant=default to leave them out"
+                "the tenants {names} are encrypted with the backup key {key}: give {}, or --tenant=default to leave them out",
+                key.envelope().map_or("--backup-key-file", |_| "--backup-key")
             ),
             // Otherwise all other tenants could be removed from the file unnoticed.
             (None, Some(_)) => "it has a single tenant, and was not saved with a backup key: omit --backup-key-file to accept that".to_owned(),

@@ -7,6 +7,7 @@ use super::list::list;
 use super::restore::{self, Restored, Rows};
 use super::{CommandError, Flags, failed_at, member_config};
 use bytes::Bytes;
+use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{Contents, Progress, with_progress};
 use holdfast_config::Config;
 use holdfast_continuous_backup::{Archive, Recovered, Recovery, Restore, Target, time_text};
@@ -23,7 +24,7 @@ use time::format_description::well_known::Rfc3339;
 /// The flags that only these commands have.
 struct Selection {
     url: String,
-    key_file: Option<PathBuf>,
+    keys: Option<KeySet>,
     timeline: Option<String>,
     ignores_other_restores: bool,
     tenant: Option<String>,
@@ -72,7 +73,10 @@ impl Selection {
         };
         Ok(Selection {
             url: take("--backup-url").ok_or(invalid("give --backup-url, as for the server"))?,
-            key_file: take("--backup-key-file").map(PathBuf::from),
+            keys: KeySet::of_flags(
+                take("--backup-key").as_deref(),
+                take("--backup-key-file").as_deref(),
+            )?,
             timeline: take("--timeline"),
             ignores_other_restores: take("--ignore-other-restores").is_some(),
             tenant,
@@ -90,7 +94,7 @@ impl Selection {
 
     /// Temporary files go to `directory`.
     async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
-        let archive = Archive::open(&self.url, self.key_file.as_deref())?;
+        let archive = Archive::open(&self.url, self.keys.clone())?;
         Ok(Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?)
     }
 
@@ -135,7 +139,7 @@ pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, Comman
     let runtime = runtime.map_err(|error| failed_at(program, error))?;
     match (what.as_str(), &selection.output) {
         ("list", None) if flags.is_empty() => {
-            let archive = Archive::open(&selection.url, selection.key_file.as_deref())?;
+            let archive = Archive::open(&selection.url, selection.keys.clone())?;
             let filter = (selection.timeline.as_deref(), selection.tenant.as_deref());
             runtime.block_on(list(&archive, filter, selection.is_json))
         }
@@ -283,9 +287,13 @@ async fn stream_snapshot(
     let mut all = Vec::new();
     let (_, said) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
     for one in all {
-        write!(io::stdout(), "{}\0", said.replace('\0', ""))
-            .and_then(|()| one.backup.copy_with_hash(io::stdout()))
-            .map_err(|error| failed_at(Path::new("standard output"), error))?;
+        write!(
+            io::stdout(),
+            "{}\0",
+            holdfast_terminal::escape_controls(said.as_bytes())
+        )
+        .and_then(|()| one.backup.copy_with_hash(io::stdout()))
+        .map_err(|error| failed_at(Path::new("standard output"), error))?;
     }
     Ok(String::new())
 }

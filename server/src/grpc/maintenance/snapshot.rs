@@ -185,9 +185,9 @@ fn write(
     let rest = SpareFile::create(&node.store.snap_dir, connection.tenant.size_bytes())?;
     let (id, config) = (connection.tenant.id, &node.config);
     let has_all = id == TenantId::DEFAULT && !config.snapshot_default_only;
-    let keys = config.backup_key_file.as_deref().filter(|_| has_all);
+    let keys = node.backup_keys.as_ref().filter(|_| has_all);
     let keys = keys
-        .map(KeySet::read)
+        .map(KeySet::reread)
         .transpose()
         .map_err(io::Error::other)?;
     let view = node.state.tenants.store().view();

@@ -14,7 +14,7 @@ pub enum ArchiveError {
         "--backup-url must be file:///absolute/path or s3://bucket/prefix, without credentials"
     )]
     Url,
-    /// The key file is unreadable or invalid.
+    /// The key is not available.
     #[error("{0}")]
     Key(#[from] KeyError),
     /// The object store failed.

@@ -331,7 +331,7 @@ async fn only_leaf(archive: &Archive, all: &[String]) -> Result<String, ArchiveE
                 let (cluster, time) = (manifest.cluster_id, time_text(manifest.time()));
                 choices += &format!("\n{id} of cluster {cluster:x} until {time}");
             }
-            Err(error @ ArchiveError::Store(_)) => return Err(error),
+            Err(error @ (ArchiveError::Store(_) | ArchiveError::Key(_))) => return Err(error),
             Err(error) => choices += &format!("\n{id}, which cannot be read: {error}"),
         }
     }

@@ -92,6 +92,10 @@ impl Recovery {
         bump: i64,
     ) -> Result<(Restore, bool), ArchiveError> {
         let archive = &self.archive;
+        if let Some(keys) = &archive.key {
+            keys.refresh_or_reuse()
+                .map_err(|error| ArchiveError::Key(error.into()))?;
+        }
         let request = Sha256::digest(format!("{} {bump} {request}", self.timeline)).to_vec();
         for _ in 0..ATTEMPTS {
             let (number, mut restore) = self.last_restore().await?;

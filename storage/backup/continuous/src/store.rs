@@ -6,7 +6,7 @@ use crate::manifest::Object;
 use bytes::Bytes;
 use holdfast_backup_file::ReadAt;
 use holdfast_backup_file::encryption::{
-    CHUNK_BYTES, Cipher, HEADER_BYTES, KeyError, KeyId, KeySet, TAG_BYTES,
+    CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, TAG_BYTES,
 };
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Chunks in one request. S3 needs at least 5 MiB in a part of an upload.
@@ -56,11 +56,11 @@ pub(crate) struct Listing {
 }
 
 impl Archive {
-    /// Reads the key and the variables `AWS_*`. Sends no request, and creates nothing.
+    /// Reads the variables `AWS_*`. Sends no request, and creates nothing.
     ///
     /// # Errors
-    /// [`ArchiveError::Url`], [`ArchiveError::Key`], or [`ArchiveError::Store`] for the variables.
-    pub fn open(url: &str, key_file: Option<&Path>) -> Result<Archive, ArchiveError> {
+    /// [`ArchiveError::Url`], or [`ArchiveError::Store`] for the variables.
+    pub fn open(url: &str, key: Option<KeySet>) -> Result<Archive, ArchiveError> {
         let store: Box<dyn ObjectStore> = match url.split_once("://") {
             Some(("file", path)) if path.starts_with('/') => {
                 let prefix = ObjectPath::parse(path).map_err(|_| ArchiveError::Url)?;
@@ -80,7 +80,7 @@ impl Archive {
         };
         Ok(Archive {
             store,
-            key: key_file.map(KeySet::read).transpose()?,
+            key,
             path: url.strip_prefix("file://").map(PathBuf::from),
             #[cfg(test)]
             requests_left: u64::MAX.into(),
@@ -98,7 +98,10 @@ impl Archive {
 
     /// The id of the key that encrypts, or 0.
     pub(crate) fn key_id(&self) -> u64 {
-        self.key.as_ref().map_or(0, |keys| keys.id().0)
+        self.key
+            .as_ref()
+            .and_then(|keys| keys.id().ok())
+            .map_or(0, |id| id.0)
     }
 
     /// For a `file` URL, creates a directory so that only its owner can enter it.
@@ -255,9 +258,9 @@ impl Archive {
         let (path, invalid) = (name.into(), |reason| ArchiveError::object(name, reason));
         let (mut offset, mut cipher) = (0, None);
         while offset < bytes {
-            let header = if offset == 0 { HEADER_BYTES } else { 0 };
+            let mut header = if offset == 0 { HEADER_BYTES } else { 0 };
             let wanted = header + REQUEST_CHUNKS * (CHUNK_BYTES + TAG_BYTES);
-            let end = bytes.min(offset + wanted as u64);
+            let mut end = bytes.min(offset + wanted as u64);
             let mut read = match self.store()?.get_range(&path, offset..end).await {
                 Ok(read) => Vec::from(read),
                 Err(object_store::Error::NotFound { .. }) => return Err(invalid("it is missing")),
@@ -271,7 +274,14 @@ impl Archive {
                 return Err(invalid("it is truncated"));
             }
             if offset == 0 {
-                cipher = self.cipher_of(name, &read)?;
+                let found = Header::parse(&read);
+                header = found.as_ref().map_or(header, |found| found.bytes.len());
+                cipher = self.cipher_of(name, found).await?;
+                if header > HEADER_BYTES && end < bytes {
+                    // The wrapped key has displaced the end of the last chunk.
+                    read.truncate(header + (REQUEST_CHUNKS - 1) * (CHUNK_BYTES + TAG_BYTES));
+                    end = read.len() as u64;
+                }
             }
             offset = end;
             let Some(cipher) = &mut cipher else {
@@ -291,13 +301,27 @@ impl Archive {
     }
 
     /// With a key, plain objects are refused: whoever can write to the store could forge them.
-    fn cipher_of(&self, name: &str, start: &[u8]) -> Result<Option<Cipher>, ArchiveError> {
-        match (&self.key, KeyId::of_object(start)) {
-            (Some(keys), _) => keys.open(name, start).map(Some),
-            (None, Some(id)) => Err(KeyError::Missing(id)),
-            (None, None) => Ok(None),
-        }
-        .map_err(|error| ArchiveError::object(name, error))
+    async fn cipher_of(
+        &self,
+        name: &str,
+        header: Option<Header>,
+    ) -> Result<Option<Cipher>, ArchiveError> {
+        let opened = match (&self.key, header) {
+            (Some(keys), Some(header)) if header.envelope().is_some() => {
+                let (keys, name) = (keys.clone(), name.to_owned());
+                let opening = tokio::task::spawn_blocking(move || keys.open(&name, &header.bytes));
+                opening.await.map_err(io::Error::other)?
+            }
+            (Some(keys), Some(header)) => keys.open(name, &header.bytes),
+            (Some(_), None) => Err(KeyError::NotEncrypted),
+            (None, Some(header)) => Err(header.missing_key()),
+            (None, None) => return Ok(None),
+        };
+        opened.map(Some).map_err(|error| match error {
+            // An outage must not be taken for damage, which begins a new chain or timeline.
+            KeyError::Service(cause) if cause.is_transient => ArchiveError::Key(cause.into()),
+            error => ArchiveError::object(name, error),
+        })
     }
 }
 
@@ -419,15 +443,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let place = |name: &str| directory.path().join(name);
         let open = |digit: Option<&str>| {
-            let key = digit.map(|digit| {
-                std::fs::write(place("key"), digit.repeat(64) + "\n").unwrap();
-                place("key")
-            });
-            Archive::open(
-                &format!("file://{}", directory.path().display()),
-                key.as_deref(),
-            )
-            .unwrap()
+            let key = digit.map(|digit| KeySet::parse(&digit.repeat(64)).unwrap());
+            Archive::open(&format!("file://{}", directory.path().display()), key).unwrap()
         };
         let download = async |archive: &Archive, name: &str| {
             let (bytes, mut out) = (place(name).metadata().unwrap().len(), Vec::new());

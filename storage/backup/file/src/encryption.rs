@@ -2,15 +2,22 @@
 //! Rogaway and Vizár (2015). Chunks cannot be changed, moved or cut off. Each object has a key of its
 //! own that depends on its name, so that it cannot take the place of another one either.
 
+pub use crate::key_service::ServiceError;
+use crate::key_service::{KeyService, describe};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac, rand};
+use holdfast_config::KeySource;
+use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fmt, io};
 use zeroize::Zeroizing;
 
 const MAGIC: &[u8; 8] = b"HFCRYPT2";
+/// Such a header continues with `length u16 BE | envelope`.
+const WRAPPED_MAGIC: &[u8; 8] = b"HFCRYPTW";
 const SALT_BYTES: usize = 32;
-/// What precedes the chunks: the magic number, the id of the key, and a salt.
+/// What every header has: the magic number, the id of the key, and a salt.
 pub const HEADER_BYTES: usize = MAGIC.len() + size_of::<KeyId>() + SALT_BYTES;
 /// The plaintext of each chunk but the last.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -31,6 +38,20 @@ pub enum KeyError {
     /// An object needs another key.
     #[error("it is encrypted with the backup key {0}: give --backup-key-file with that key")]
     Missing(KeyId),
+    /// An object needs a key service.
+    #[error("it is encrypted with the backup key {0}: give --backup-key with that key service")]
+    MissingService(String),
+    /// The key service failed.
+    #[error(transparent)]
+    Service(#[from] ServiceError),
+    /// A source has an invalid form.
+    #[error("--backup-key: {0}")]
+    Source(String),
+    /// The archive would reveal what the data directory hides.
+    #[error(
+        "the data directory is encrypted, so --backup-url needs --backup-key or --backup-key-file"
+    )]
+    Required,
     /// An object has no header. It is refused, because it could be forged without the key.
     #[error("it is not encrypted, but --backup-key-file is given")]
     NotEncrypted,
@@ -39,15 +60,64 @@ pub enum KeyError {
     Derivation(io::Error),
 }
 
-/// Names a backup key, and reveals nothing about it.
+/// Names a backup key, and reveals nothing about it. Wrapped keys have the id of the service's key
+/// and its version, so it is the same on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub u64);
 
 impl KeyId {
-    /// The key that an object needs, from its first bytes. `None` if it is not encrypted.
-    pub fn of_object(start: &[u8]) -> Option<KeyId> {
-        let fields = start.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
-        Some(KeyId(u64::from_be_bytes(*fields.first_chunk()?)))
+    fn of_envelope(envelope: &[u8]) -> KeyId {
+        let first = Sha256::digest(describe(envelope)).first_chunk().copied();
+        KeyId(u64::from_be_bytes(first.unwrap_or_default()))
+    }
+}
+
+/// What precedes the chunks of an object. `Display` names its key.
+#[derive(Clone, Debug)]
+pub struct Header {
+    /// The key that the object needs.
+    pub id: KeyId,
+    /// The whole header.
+    pub bytes: Vec<u8>,
+}
+
+impl Header {
+    /// From the first bytes of an object. `None` if it is not encrypted.
+    pub fn parse(start: &[u8]) -> Option<Header> {
+        let (fixed, rest) = start.split_at_checked(HEADER_BYTES)?;
+        let (fields, more) = match fixed.strip_prefix(WRAPPED_MAGIC) {
+            Some(fields) => (
+                fields,
+                2 + usize::from(u16::from_be_bytes(*rest.first_chunk()?)),
+            ),
+            None => (fixed.strip_prefix(MAGIC)?, 0),
+        };
+        Some(Header {
+            id: KeyId(u64::from_be_bytes(*fields.first_chunk()?)),
+            bytes: start.get(..HEADER_BYTES + more)?.to_vec(),
+        })
+    }
+
+    /// The wrapped key, unless the key is from a file.
+    pub fn envelope(&self) -> Option<&[u8]> {
+        self.bytes.get(HEADER_BYTES + 2..)
+    }
+
+    /// The error for a reader without the key.
+    pub fn missing_key(&self) -> KeyError {
+        match self.envelope() {
+            Some(_) => KeyError::MissingService(self.to_string()),
+            None => KeyError::Missing(self.id),
+        }
+    }
+}
+
+impl fmt::Display for Header {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.envelope() {
+            Some(envelope) => write!(formatter, "{} ({})", self.id, describe(envelope)),
+            None => write!(formatter, "{}", self.id),
+        }
     }
 }
 
@@ -57,6 +127,7 @@ impl fmt::Display for KeyId {
     }
 }
 
+#[derive(Clone)]
 struct Key(Zeroizing<[u8; 32]>);
 
 impl Key {
@@ -86,18 +157,73 @@ impl Key {
     }
 }
 
-/// The keys in `--backup-key-file`, one a line. The first one encrypts, and all decrypt.
+/// The keys of `--backup-key` and `--backup-key-file`. The first one encrypts, and all decrypt.
+/// Clones share the keys that a service has wrapped.
+#[derive(Clone)]
 pub struct KeySet {
-    first: Key,
-    others: Vec<Key>,
+    files: Vec<PathBuf>,
+    /// The keys in `files`. There is at least one, unless `is_wrapping`.
+    keys: Vec<Key>,
+    service: Option<Arc<KeyService>>,
+    is_wrapping: bool,
 }
 
 impl KeySet {
-    /// Reads a file of keys.
+    /// Reads the files among `sources`, but calls no service. `None` without sources.
     ///
     /// # Errors
     /// [`KeyError::File`].
-    pub fn read(path: &Path) -> Result<KeySet, KeyError> {
+    pub fn new(
+        sources: &[KeySource],
+        recovery_key_file: Option<PathBuf>,
+    ) -> Result<Option<KeySet>, KeyError> {
+        let Some(first) = sources.first() else {
+            return Ok(None);
+        };
+        let is_file = |source: &KeySource| matches!(source, KeySource::File(_));
+        let (files, services): (Vec<_>, Vec<_>) = sources.iter().cloned().partition(is_file);
+        let unread = KeySet {
+            files: files.iter().flat_map(KeySource::files).collect(),
+            keys: Vec::new(),
+            service: (!services.is_empty())
+                .then(|| Arc::new(KeyService::new(&services, recovery_key_file))),
+            is_wrapping: !is_file(first),
+        };
+        unread.reread().map(Some)
+    }
+
+    /// The same for the values of a command's `--backup-key` and `--backup-key-file`.
+    ///
+    /// # Errors
+    /// [`KeyError::Source`] or [`KeyError::File`].
+    pub fn of_flags(list: Option<&str>, file: Option<&str>) -> Result<Option<KeySet>, KeyError> {
+        let sources = list
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(str::parse::<KeySource>);
+        let mut sources = sources
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| KeyError::Source(error.to_string()))?;
+        sources.extend(file.map(|path| KeySource::File(path.into())));
+        KeySet::new(&sources, None)
+    }
+
+    /// A copy with the present contents of the files.
+    ///
+    /// # Errors
+    /// [`KeyError::File`].
+    pub fn reread(&self) -> Result<KeySet, KeyError> {
+        let mut keys = Vec::new();
+        for path in &self.files {
+            keys.extend(KeySet::read(path)?.keys);
+        }
+        Ok(KeySet {
+            keys,
+            ..self.clone()
+        })
+    }
+
+    fn read(path: &Path) -> Result<KeySet, KeyError> {
         const EXPECTED: &str =
             "expected lines of 64 hexadecimal digits, as from `openssl rand -hex 32`";
         let invalid = |reason: String| KeyError::File {
@@ -110,41 +236,90 @@ impl KeySet {
 
     /// `None` unless `text` has one or more keys, and nothing else.
     pub fn parse(text: &str) -> Option<KeySet> {
-        let mut keys = text.split_ascii_whitespace().map(Key::parse);
-        Some(KeySet {
-            first: keys.next()??,
-            others: keys.collect::<Option<_>>()?,
+        let keys: Vec<Key> = text
+            .split_ascii_whitespace()
+            .map(Key::parse)
+            .collect::<Option<_>>()?;
+        (!keys.is_empty()).then_some(KeySet {
+            files: Vec::new(),
+            keys,
+            service: None,
+            is_wrapping: false,
         })
     }
 
-    /// The key that encrypts.
-    pub fn id(&self) -> KeyId {
-        self.first.id()
+    /// Whether a service wraps the key that encrypts.
+    pub fn is_wrapping(&self) -> bool {
+        self.is_wrapping
     }
 
-    /// The header and the cipher of a new object.
+    fn wrapping_service(&self) -> Option<&KeyService> {
+        self.service.as_deref().filter(|_| self.is_wrapping)
+    }
+
+    /// Waits until the service has wrapped the key that encrypts with its newest version.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// After a transient one, the previous key still encrypts.
+    pub fn refresh(&self) -> Result<(), ServiceError> {
+        self.wrapping_service().map_or(Ok(()), KeyService::refresh)
+    }
+
+    /// The same for a restore, which may encrypt its record with a key that it has read.
+    ///
+    /// # Errors
+    /// There is no key to encrypt with.
+    pub fn refresh_or_reuse(&self) -> Result<(), ServiceError> {
+        self.wrapping_service()
+            .map_or(Ok(()), KeyService::refresh_or_reuse)
+    }
+
+    /// The key that encrypts. Never waits for a service.
+    ///
+    /// # Errors
+    /// Why [`KeySet::refresh`] has found no key.
+    pub fn id(&self) -> Result<KeyId, KeyError> {
+        Ok(match self.wrapping_service() {
+            Some(service) => KeyId::of_envelope(&service.current()?.envelope),
+            None => self.keys[0].id(),
+        })
+    }
+
+    /// The header and the cipher of a new object. Never waits for a service.
+    ///
+    /// # Errors
+    /// As for [`KeySet::id`], or the system has no random numbers.
     pub fn seal(&self, name: &str) -> io::Result<(Vec<u8>, Cipher)> {
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).map_err(io::Error::other)?;
-        let header = [&MAGIC[..], &self.id().0.to_be_bytes(), &salt].concat();
-        Ok((header, self.first.cipher(name, &salt)?))
+        let Some(service) = self.wrapping_service() else {
+            let header = [&MAGIC[..], &self.keys[0].id().0.to_be_bytes(), &salt].concat();
+            return Ok((header, self.keys[0].cipher(name, &salt)?));
+        };
+        let key = service.current().map_err(io::Error::other)?;
+        let id = KeyId::of_envelope(&key.envelope).0.to_be_bytes();
+        let length = (key.envelope.len() as u16).to_be_bytes();
+        let header = [&WRAPPED_MAGIC[..], &id, &salt, &length, &key.envelope[..]].concat();
+        // With the whole header as the salt, damage to the copy for the recovery key is noticed.
+        let cipher = Key(key.secret).cipher(name, &header)?;
+        Ok((header, cipher))
     }
 
-    /// The cipher of an object, from its first bytes.
+    /// The cipher of an object, from its first bytes. May wait for a service.
     ///
     /// # Errors
-    /// The object is not encrypted with one of these keys.
+    /// The object is not encrypted with one of these keys, or the service failed.
     pub fn open(&self, name: &str, start: &[u8]) -> Result<Cipher, KeyError> {
-        let id = KeyId::of_object(start).ok_or(KeyError::NotEncrypted)?;
-        let mut keys = std::iter::once(&self.first).chain(&self.others);
-        let key = keys
-            .find(|key| key.id() == id)
-            .ok_or(KeyError::Missing(id))?;
-        key.cipher(name, &start[HEADER_BYTES - SALT_BYTES..HEADER_BYTES])
-            .map_err(KeyError::Derivation)
+        let header = Header::parse(start).ok_or(KeyError::NotEncrypted)?;
+        let of_file = self.keys.iter().find(|key| key.id() == header.id);
+        let cipher = match (header.envelope(), &self.service, of_file) {
+            (Some(envelope), Some(service), _) => {
+                Key(service.unwrap_key(envelope)?).cipher(name, &header.bytes)
+            }
+            (None, _, Some(key)) => key.cipher(name, &header.bytes[HEADER_BYTES - SALT_BYTES..]),
+            _ => return Err(header.missing_key()),
+        };
+        cipher.map_err(KeyError::Derivation)
     }
 }
 

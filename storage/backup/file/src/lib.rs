@@ -2,7 +2,7 @@
 //! Holdfast opens those of etcd (`docs/internals/formats.md`, "Backups").
 //!
 //! [`write`] makes the file of one tenant. [`Backup`] verifies a file, and turns it into the rows
-//! and state records of a store. This crate must not know about the network, members or raft.
+//! and state records of a store. This crate must not know about clients, members or raft.
 //!
 //! A backup is foreign input. It is never mapped into memory, no page is read twice in one pass,
 //! and an error names its page.
@@ -20,6 +20,7 @@ mod file;
 mod for_import;
 mod import;
 mod in_order;
+mod key_service;
 mod platform;
 mod progress;
 mod rows;

@@ -122,7 +122,10 @@ fn other_tenants_are_streamed_and_need_their_key() {
     }
     assert!(read(buckets(&pieces), "ba").unwrap() == rows(8));
     let refusal = read(buckets(&pieces), "b").err().unwrap().to_string();
-    assert!(refusal.contains(&keys("a").id().to_string()), "{refusal}");
+    assert!(
+        refusal.contains(&keys("a").id().unwrap().to_string()),
+        "{refusal}"
+    );
 }
 
 #[test]

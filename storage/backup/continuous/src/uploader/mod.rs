@@ -9,8 +9,10 @@ mod spool;
 mod tenant;
 
 use crate::clock::{Clock, READING_INTERVAL_MS, Stamp};
+use crate::manifest::timeline_name;
 use crate::{Archive, ArchiveError, Retention};
 use futures::future::BoxFuture;
+use holdfast_backup_file::encryption::KeySet;
 use holdfast_state::{Tenant, Tenants, Timeline};
 use holdfast_storage::TenantId;
 pub(crate) use leader::Leader;
@@ -36,6 +38,8 @@ const ROUND_PATIENCE: Duration = Duration::from_secs(2);
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Revisions are read this long before each second, so that a mark has no later writes.
 const READING_LEAD_MS: u64 = 20;
+/// How often a follower reads the manifest, if a key service wraps the keys.
+const KEY_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -197,6 +201,7 @@ impl Uploader {
     /// Uploads while this member is the leader, until [`Uploader::stop`]. Needs a runtime of its own,
     /// because it reads files and encrypts them.
     pub async fn run(self: Arc<Self>) {
+        let mut fetched_at = Instant::now();
         loop {
             let was_stopping = self.is_stopping.load(Relaxed);
             let is_done = match self.member.leading_term() {
@@ -206,8 +211,28 @@ impl Uploader {
             if is_done {
                 return self.stopped.notify_one();
             }
+            if fetched_at.elapsed() >= KEY_FETCH_INTERVAL {
+                self.fetch_leaders_key().await;
+                fetched_at = Instant::now();
+            }
             sleep(LEADER_POLL_INTERVAL).await;
         }
+    }
+
+    /// Caches the key of the manifest, so that this member can take over while the key service is down.
+    async fn fetch_leaders_key(&self) {
+        if !self.archive.key.as_ref().is_some_and(KeySet::is_wrapping) {
+            return;
+        }
+        let Ok(timeline) = Timeline::read(&self.tenants.store().view()) else {
+            return;
+        };
+        // The leader reports the errors of the archive.
+        let _ = timeout(
+            ROUND_PATIENCE,
+            self.archive.manifest(&timeline_name(timeline.id)),
+        )
+        .await;
     }
 
     /// Waits until the last changes are uploaded. Call it when the member takes no more writes.
@@ -271,6 +296,7 @@ impl Uploader {
         patience: Duration,
     ) -> Result<bool, ArchiveError> {
         let round = async {
+            self.archive.key.as_ref().map(KeySet::id).transpose()?;
             match &mut *leader {
                 Some(leader) => leader.round(patience).await,
                 none => {

@@ -103,7 +103,7 @@ impl TenantBackup {
         let mut manifest = shared.manifest.lock();
         let chain = manifest
             .newest_chain(&self.uid)
-            .filter(|chain| !chain.is_damaged);
+            .filter(|chain| self.can_extend(chain));
         let Some(Chain { last, .. }) = chain else {
             return false;
         };
@@ -218,6 +218,8 @@ impl TenantBackup {
         let (shared, uid) = (&self.source.shared, &self.uid);
         let archive = &shared.uploader.archive;
         let directory = chain_directory(&shared.timeline, uid, shared.term, part.time);
+        // If the key is rotated during the upload, the next round begins another chain.
+        let key_id = archive.key_id();
         let object = archive.upload(&directory, &file).await?;
         let (revision, bytes) = (part.revision, object.bytes);
         shared.uploader.member.uploaded(true, bytes);
@@ -232,7 +234,7 @@ impl TenantBackup {
             history.chains.push(Chain {
                 directory,
                 tenant_id: self.source.id.0,
-                key_id: archive.key_id(),
+                key_id,
                 first_time: part.time,
                 first_revision: part.compacted.max(1),
                 bytes,

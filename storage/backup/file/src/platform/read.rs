@@ -7,7 +7,7 @@ use super::{
 use crate::bolt::{Cursor, Database, FileWriter};
 use crate::contents::{EachRow, RowCheck, invalid};
 use crate::elements::small_bucket;
-use crate::encryption::{Cipher, KeyId, KeySet};
+use crate::encryption::{Cipher, Header, KeySet};
 use crate::error::PlatformError;
 use crate::export::write_database;
 use crate::{Backup, BackupError, Contents, Format, Progress};
@@ -67,7 +67,7 @@ impl Backup {
             return Err(PlatformError::Changed(REGISTRY).into());
         }
         let stream_header = take(STREAM_HEADER).unwrap_or_default();
-        if KeyId::of_object(&stream_header).is_some() != has(STREAM) {
+        if Header::parse(&stream_header).is_some() != has(STREAM) {
             return Err(PlatformError::Changed(STREAM).into());
         }
         let cluster_id = self.contents.cluster_id;
@@ -83,9 +83,9 @@ impl Backup {
 }
 
 impl Platform<'_> {
-    /// The key that the other tenants need. `None` if the file only lists them.
-    pub fn key(&self) -> Option<KeyId> {
-        KeyId::of_object(&self.stream_header)
+    /// Names the key that the other tenants need. `None` if the file only lists them.
+    pub fn key(&self) -> Option<Header> {
+        Header::parse(&self.stream_header)
     }
 
     /// The tenants other than `default` with their names, in the order of their numbers.
