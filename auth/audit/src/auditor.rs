@@ -130,10 +130,23 @@ impl Auditor {
             &installed.rules,
             installed.generation,
             &inner.fixed,
-            inner.config.key.hashing(),
+            &inner.config,
             subject,
             rpc,
         )
+    }
+
+    /// A key name for [`Record::object`]: its hash with [`AuditorConfig::hash_key`].
+    pub fn key_text(&self, tenant_id: Option<u32>, name: &[u8]) -> String {
+        match self
+            .0
+            .as_ref()
+            .and_then(|inner| inner.config.hash_key.as_ref())
+        {
+            // In a range, these two mean "none" and "all".
+            Some(key) if !matches!(name, [] | [0]) => key.hash(tenant_id, name),
+            _ => name.escape_ascii().to_string(),
+        }
     }
 
     /// Generation of the rules. Each reload changes it, and plans of another generation are stale.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{NodeKey, Rules};
+use crate::{HashKey, NodeKey, Rules};
 
 /// Configuration of an audit log, for [`crate::Auditor::start`].
 #[derive(Clone, Debug)]
@@ -19,6 +19,8 @@ pub struct AuditorConfig {
     pub version: String,
     /// Key that signs checkpoints and hashes keys.
     pub key: NodeKey,
+    /// Hashes keys instead of `key`, also for rules of level `keys`.
+    pub hash_key: Option<HashKey>,
     /// Which requests are recorded, and in which detail.
     pub rules: Rules,
     /// Destinations of records. Without any, nothing is recorded.
@@ -53,6 +55,7 @@ impl AuditorConfig {
             cluster: cluster.to_owned(),
             version: version.to_owned(),
             key,
+            hash_key: None,
             rules: Rules::default(),
             sinks: Vec::new(),
             deadline: Duration::from_secs(2),

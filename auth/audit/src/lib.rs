@@ -23,6 +23,7 @@ mod chain_verifier;
 mod collect;
 mod config;
 mod folds;
+mod hash_key;
 mod hex;
 pub mod keys;
 mod level;
@@ -50,6 +51,7 @@ pub use chain::{Position, PositionError};
 pub use config::{
     AuditorConfig, FileConfig, Notice, SinkConfig, StartError, SyncPolicy, SyslogTarget,
 };
+pub use hash_key::HashKey;
 pub use keys::{KeyError, NodeKey, PublicKey};
 pub use level::{Delivery, Level};
 pub use plan::Plan;

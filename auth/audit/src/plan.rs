@@ -9,7 +9,7 @@ use crate::ranges::Wanted;
 use crate::record::{OutcomeClass, Subject};
 use crate::rules::{Candidate, Rules};
 use crate::shares::{self, HASH_KEYS};
-use crate::{Delivery, KeySpan, Keys, Level, ShownKeys, text};
+use crate::{AuditorConfig, Delivery, KeySpan, Keys, Level, ShownKeys, text};
 
 /// Maximum bytes of a principal in a record. Certificates and external tokens can have longer ones.
 const MAX_PRINCIPAL_BYTES: usize = 1_024;
@@ -46,14 +46,24 @@ impl Plan {
         rules: &Rules,
         generation: u64,
         fixed: &[u8],
-        hash_key: &hmac::Key,
+        config: &AuditorConfig,
         subject: &Subject<'_>,
         rpc: &str,
     ) -> Self {
-        let (candidates, wanted) = rules.candidates(subject, rpc);
+        let (mut candidates, mut wanted) = rules.candidates(subject, rpc);
         if candidates.is_empty() {
             return Self::silent(generation);
         }
+        let hash_key = match &config.hash_key {
+            Some(shared) => {
+                wanted.hashed |= std::mem::take(&mut wanted.plain);
+                for candidate in &mut candidates {
+                    candidate.level = candidate.level.min(Level::KeysHashed);
+                }
+                shared.of_tenant(subject.tenant_id)
+            }
+            None => config.key.hashing().clone(),
+        };
         let fixed = render(fixed, subject, rpc);
         let planned = Planned {
             fixed_hash: HASH_KEYS.hash_one(&fixed),
@@ -61,7 +71,7 @@ impl Plan {
             account: shares::account(subject),
             candidates: candidates.into(),
             wanted,
-            hash_key: hash_key.clone(),
+            hash_key,
         };
         Self {
             generation,

@@ -12,7 +12,7 @@ const MAX_LIST_BYTES: usize = 20 << 10;
 /// Maximum bytes of one key in a record.
 const MAX_KEY_BYTES: usize = 1024;
 /// Bytes of a hashed key: long enough to avoid collisions, short enough to read.
-const HASH_BYTES: usize = 16;
+pub(crate) const HASH_BYTES: usize = 16;
 
 /// A key or range of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

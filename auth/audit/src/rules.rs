@@ -266,6 +266,9 @@ pub enum RulesError {
         /// What failed.
         source: io::Error,
     },
+    /// The file with the key for hashes is unreadable or invalid.
+    #[error("--audit-hash-key-file {}: {}", .0.display(), .1)]
+    HashKey(PathBuf, io::Error),
     /// Invalid syntax; the message has the position.
     #[error("audit rules: {0}")]
     Text(String),

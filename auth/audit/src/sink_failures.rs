@@ -371,14 +371,7 @@ fn a_pipe_that_nobody_reads_holds_up_nobody() {
         auth: AuthMethod::None,
         source: None,
     };
-    let plan = Plan::new(
-        &strict,
-        1,
-        b"",
-        log.config.key.hashing(),
-        &subject,
-        "KV/Put",
-    );
+    let plan = Plan::new(&strict, 1, b"", &log.config, &subject, "KV/Put");
 
     // The first request waits for the write that hangs; the others are refused at once.
     let (taken, time) = thread::scope(|scope| {
@@ -558,6 +551,7 @@ impl Sink for Handover {
 fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
     const LIMIT: usize = 64 << 10;
     let key = NodeKey::from_seed([7; 32]).unwrap();
+    let config = AuditorConfig::new("node-1", "cluster-1", "0.1.0", key);
     let plan = |tenant_id, principal, rules| {
         let subject = Subject {
             tenant_id,
@@ -570,7 +564,7 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
             &Rules::parse(rules).unwrap(),
             1,
             b"",
-            key.hashing(),
+            &config,
             &subject,
             "A/B",
         )

@@ -49,6 +49,12 @@ pub(crate) struct AuditGrepArgs {
     /// Only requests on keys with this prefix.
     #[arg(long)]
     pub(crate) key_prefix: Option<String>,
+    /// Only records with the hash of this key; needs --hash-key-file.
+    #[arg(long, value_name = "KEY")]
+    pub(crate) hashed_key: Option<String>,
+    /// The members' --audit-hash-key-file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) hash_key_file: Option<PathBuf>,
     /// Only requests to this tenant.
     #[arg(long)]
     pub(crate) tenant: Option<String>,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use holdfast_audit::{
-    PublicKey,
+    HashKey, PublicKey,
     read::{self, Filter, VerifyOptions},
 };
 
@@ -99,20 +99,36 @@ fn tail(args: &AuditTailArgs) -> Result<(), Failure> {
 
 fn grep(args: &AuditGrepArgs) -> Result<(), Failure> {
     let filter = filter(args)?;
+    let hashed = match (&args.hashed_key, &args.hash_key_file) {
+        (Some(name), Some(path)) => match HashKey::read(path) {
+            Ok(key) => Some((key, name.as_bytes())),
+            Err(error) => return bad_arguments(format!("{}: {error}", path.display())),
+        },
+        (None, None) => None,
+        _ => return bad_arguments("give both --hashed-key and --hash-key-file"),
+    };
     let mut found = false;
+    let mut show = |entry: &read::Entry| {
+        let hash = hashed
+            .as_ref()
+            .map(|(key, name)| key.hash(entry.tenant_id, name));
+        if hash.is_some_and(|hash| !entry.line.contains(&hash)) {
+            return Ok(());
+        }
+        found = true;
+        print(&entry.line)
+    };
     for log in logs("audit grep", &args.paths)? {
         if !log.is_whole() {
             for entry in read::grep(&log.files, filter.clone()) {
-                print(&entry.map_err(unreadable)?.line)?;
-                found = true;
+                show(&entry.map_err(unreadable)?)?;
             }
             continue;
         }
         let mut cursor = read::Cursor::default();
         while !cursor.is_done() {
             for entry in cursor.next_page(&log.path, &filter).map_err(unreadable)? {
-                print(&entry.line)?;
-                found = true;
+                show(&entry)?;
             }
         }
     }

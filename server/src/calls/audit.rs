@@ -2,6 +2,7 @@
 
 use super::connection::Connection;
 use holdfast_audit::{AuthMethod, Code, End, Outcome, Subject};
+use holdfast_auth::KeyRange;
 use holdfast_grpc_api::status::is_denial;
 use holdfast_login::{How, Identified};
 use holdfast_node::audit::{Entry, Plans, short_name};
@@ -69,6 +70,13 @@ impl<'a> CallAudit<'a> {
         let plan = auditor.plan(&subject, &short_name(rpc));
         plans.known.push((rpc, plan.clone()));
         Entry::new(plan)
+    }
+
+    /// A range as the `object` of a record may show it.
+    pub(crate) fn range_text(&self, keys: &KeyRange) -> String {
+        let text = |key: &[u8]| self.security.auditor.key_text(self.tenant.audit_id(), key);
+        let (key, end) = keys.to_pair();
+        format!("[{}, {})", text(&key), text(&end))
     }
 
     /// Records a rejected request of a stream.

@@ -3,11 +3,13 @@
 use super::client::CONNECT;
 use super::peer::PEER_RPCS;
 use holdfast_audit::{
-    AuditorConfig, FileConfig, NodeKey, Rules, RulesError, SinkConfig, SyncPolicy, SyslogTarget,
+    AuditorConfig, FileConfig, HashKey, NodeKey, Rules, RulesError, SinkConfig, SyncPolicy,
+    SyslogTarget,
 };
 use holdfast_config::{AuditSink, AuditSync, Config, Host, Profile};
 use holdfast_proto::Rpc;
 use holdfast_storage::disk::{Purpose, space_at};
+use std::path::Path;
 use std::time::Duration;
 
 /// A crash loses the repetitions of records of this much time.
@@ -25,7 +27,7 @@ pub fn short_name(rpc: Rpc) -> String {
 /// The audit log's configuration.
 ///
 /// # Errors
-/// The rules file cannot be read or is invalid.
+/// The rules or the key for hashes cannot be read or are invalid.
 pub fn config(
     config: &Config,
     profile: Profile,
@@ -35,6 +37,7 @@ pub fn config(
     let audit = &config.audit;
     let cluster = format!("{cluster:x}");
     let mut made = AuditorConfig::new(&config.name, &cluster, crate::version::HOLDFAST, key);
+    made.hash_key = audit.hash_key_file.as_deref().map(hash_key).transpose()?;
     made.deadline = audit.deadline;
     made.fold_interval = Some(FOLD_INTERVAL);
     made.retention_period = Some(RETENTION_PERIOD);
@@ -86,4 +89,8 @@ pub fn config(
         })
         .collect();
     Ok(made)
+}
+
+fn hash_key(path: &Path) -> Result<HashKey, RulesError> {
+    HashKey::read(path).map_err(|error| RulesError::HashKey(path.to_owned(), error))
 }

@@ -161,7 +161,7 @@ fn plan(
                 batch,
                 format!("auth revision {revision} to {auth_revision}"),
             ));
-            records = change_records::between(&before, &after);
+            records = change_records::between(&before, &after, &CallAudit::new(connection));
         }
     }
     let reply = encoded(pb::AccessApplyResponse {

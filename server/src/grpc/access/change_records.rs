@@ -1,5 +1,6 @@
 //! Describes an apply for the audit log, for example as `change user "ada", +role "ops"`.
 
+use crate::calls::audit::CallAudit;
 use holdfast_auth::{AccessSpec, Bindings, Issuer, KeyRange, Role, UserLimits, UserSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +19,14 @@ pub(super) struct ChangeRecord {
 type Facts = BTreeMap<String, Option<KeyRange>>;
 
 /// Both specs have only what differs.
-pub(super) fn between(before: &AccessSpec, after: &AccessSpec) -> Vec<ChangeRecord> {
-    let mut records = compare("role", &before.roles, &after.roles, |role| of_role(role));
+pub(super) fn between(
+    before: &AccessSpec,
+    after: &AccessSpec,
+    audit: &CallAudit<'_>,
+) -> Vec<ChangeRecord> {
+    let mut records = compare("role", &before.roles, &after.roles, |role| {
+        of_role(role, audit)
+    });
     records.extend(compare("user", &before.users, &after.users, of_user));
     records.extend(compare(
         "issuer",
@@ -38,7 +45,7 @@ fn compare<T>(
     kind: &str,
     before: &BTreeMap<Arc<str>, T>,
     after: &BTreeMap<Arc<str>, T>,
-    facts: fn(&T) -> Facts,
+    facts: impl Fn(&T) -> Facts,
 ) -> Vec<ChangeRecord> {
     let begin = |verb, name: &str| ChangeRecord {
         object: format!("{verb} {kind} {name:?}"),
@@ -47,7 +54,7 @@ fn compare<T>(
     let deleted = before.keys().filter(|name| !after.contains_key(*name));
     let mut records: Vec<_> = deleted.map(|name| begin("delete", name)).collect();
     for (name, new) in after {
-        let (old, new) = (before.get(name).map(facts), facts(new));
+        let (old, new) = (before.get(name).map(&facts), facts(new));
         if old.as_ref() == Some(&new) {
             continue;
         }
@@ -75,14 +82,12 @@ fn of_limits(limits: UserLimits) -> impl Iterator<Item = (String, Option<KeyRang
         .map(|(limit, value)| (format!("{}={value}", limit.name()), None))
 }
 
-fn of_role(role: &Role) -> Facts {
+fn of_role(role: &Role, audit: &CallAudit<'_>) -> Facts {
     let permissions = role.permissions().map(|permission| {
-        let (key, end) = permission.keys.to_pair();
         let text = format!(
-            "{:?} [{}, {})",
+            "{:?} {}",
             permission.kind,
-            key.escape_ascii(),
-            end.escape_ascii()
+            audit.range_text(&permission.keys)
         );
         (text, Some(permission.keys.clone()))
     });

@@ -3,6 +3,7 @@
 pub(crate) mod passwords;
 
 use super::requirements::{Look, Whole};
+use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{background_failed, refuse, unexpected};
@@ -420,7 +421,8 @@ impl<'a> AuthService<'a> {
         call: &Call<'_>,
         change: AuthChange,
     ) -> Result<pb::ResponseHeader, Status> {
-        call.entry().object(&object_of(&change));
+        call.entry()
+            .object(&object_of(&change, &CallAudit::new(self.connection)));
         call.entry()
             .concerns(|| keys_of(&self.tenant.auth(), &change));
         let command = call.authorize(Command::Auth(change)).await?;
@@ -461,11 +463,8 @@ fn keys_of(auth: &AuthState, change: &AuthChange) -> Vec<KeyRange> {
 }
 
 /// The object of a change, for the audit log.
-fn object_of(change: &AuthChange) -> String {
-    let range = |keys: &KeyRange| {
-        let (key, end) = keys.to_pair();
-        format!("[{}, {})", key.escape_ascii(), end.escape_ascii())
-    };
+fn object_of(change: &AuthChange, audit: &CallAudit<'_>) -> String {
+    let range = |keys: &KeyRange| audit.range_text(keys);
     match change {
         AuthChange::Enable
         | AuthChange::Disable
