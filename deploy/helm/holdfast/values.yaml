@@ -56,6 +56,15 @@ persistence:
   # Every write waits for a sync, so use SSDs. Empty for the default class.
   storageClass: ""
 
+# Encryption of the volumes, as in docs/operations/encryption.md.
+encryption:
+  # The sources of --encryption-key. The file below is mounted from a Secret. For Vault or a KMS
+  # plugin, give vault:https://… or kms:/…, and mount its token or socket with extraVolumes.
+  # To change the source, list the new one first, and keep the old one until no member uses it.
+  keys: [/etc/holdfast/encryption.key]
+  # The Secret with the entry encryption.key. Empty lets a job create one.
+  keySecret: ""
+
 # The Service for clients.
 service:
   type: ClusterIP

@@ -62,3 +62,10 @@ change from three members to five restarts no pod.
 {{- define "holdfast.scrapeJob" -}}
 {{ .Release.Namespace }}/{{ include "holdfast.name" . }}
 {{- end }}
+
+{{/* The Secret with the root key. Empty if only other sources are used. */}}
+{{- define "holdfast.encryptionSecret" -}}
+{{- if has "/etc/holdfast/encryption.key" .Values.encryption.keys }}
+{{- .Values.encryption.keySecret | default (print (include "holdfast.name" .) "-encryption-key") }}
+{{- end }}
+{{- end }}

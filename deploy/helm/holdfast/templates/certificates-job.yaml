@@ -70,6 +70,9 @@ template:
 {{- if not .Values.backup.keySecret }}
 {{- $_ := set $permanent "-backup-key" (list "certs/backup.key") }}
 {{- end }}
+{{- if and (include "holdfast.encryptionSecret" .) (not .Values.encryption.keySecret) }}
+{{- $_ := set $permanent "-encryption-key" (list "certs/encryption.key") }}
+{{- end }}
 {{- if eq .Values.tls.source "job" }}
 {{- $files := list }}
 {{- range list "server" "client" "peer" }}
@@ -80,6 +83,11 @@ template:
 
 {{- range $suffix, $files := $permanent }}
 {{- if not (lookup "v1" "Secret" $.Release.Namespace (print $name $suffix)) }}
+{{- range include "holdfast.possibleMembers" $ | fromJsonArray }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" .) }}
+{{- fail (printf "the Secret %s%s is missing, and is not generated anew while the volume data-%s exists: create it from your copy" $name $suffix .) }}
+{{- end }}
+{{- end }}
 {{- /* Not for a running release: its clients and backups need the keys that were lost. */}}
 {{- $installed := lookup "v1" "ConfigMap" $.Release.Namespace $name }}
 {{- $events := empty $installed | ternary "pre-install,pre-upgrade" "pre-install" }}

@@ -14,6 +14,7 @@
 - {{ print "--backup-url=" . | quote }}
 {{- end }}
 - --backup-key-file=/etc/holdfast/backup.key
+- {{ join "," .Values.encryption.keys | print "--encryption-key=" | quote }}
 {{- end }}
 
 {{- define "holdfast.memberContainer" -}}
@@ -201,6 +202,12 @@ spec:
                   name: {{ $backup.keySecret | default (print $name "-backup-key") | quote }}
                   items:
                     - {key: backup.key, path: backup.key}
+              {{- with include "holdfast.encryptionSecret" . }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: encryption.key, path: encryption.key}
+              {{- end }}
         # For holdfastctl: `backup verify` downloads the backups.
         - name: tmp
           emptyDir: {}

@@ -15,7 +15,7 @@
 {{- fail (printf "the name %q must begin with a letter, and have at most 39 lower-case letters, digits and hyphens: set fullnameOverride" $name) }}
 {{- end }}
 
-{{- $own := "^(name|data-dir|profile|config-file|force-new-cluster|allow-plaintext|(listen|advertise|initial-advertise)-.*-urls|initial-cluster.*|discovery.*|backup-.*|(peer-)?(cert-file|key-file|trusted-ca-file|client-cert-auth|auto-tls))$" }}
+{{- $own := "^(name|data-dir|profile|config-file|force-new-cluster|allow-plaintext|(listen|advertise|initial-advertise)-.*-urls|initial-cluster.*|discovery.*|backup-.*|encryption-key|(peer-)?(cert-file|key-file|trusted-ca-file|client-cert-auth|auto-tls))$" }}
 {{- range $flag, $_ := .Values.settings }}
 {{- if regexMatch $own $flag }}
 {{- fail (printf "settings.%s is not permitted, because the chart determines this flag: remove it" $flag) }}
