@@ -108,7 +108,9 @@ is_ready() { curl_as anyone --fail "$(client_url "$1")/readyz"; }
 # start_member NUMBER [FLAG…]
 start_member() {
     local n=$1
-    HOLDFAST_PROFILE=strict "$holdfast" --name="m$n" --data-dir="$work/m$n" \
+    [[ -e $work/encryption.key ]] || (umask 077 && openssl rand -hex 32 >"$work/encryption.key")
+    HOLDFAST_PROFILE=strict HOLDFAST_ENCRYPTION_KEY=$work/encryption.key \
+        "$holdfast" --name="m$n" --data-dir="$work/m$n" \
         --initial-cluster="m0=$(peer_url 0),m1=$(peer_url 1),m2=$(peer_url 2)" \
         --listen-peer-urls="$(peer_url "$n")" --initial-advertise-peer-urls="$(peer_url "$n")" \
         --peer-cert-file="$work/m$n.crt" --peer-key-file="$work/m$n.key" \

@@ -444,6 +444,14 @@ impl Invalid {
 /// Why a certificate could not be issued or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
+    /// A key or CA of existing data is missing.
+    #[error("{} is missing, but {} has data that belongs to it: put the file back, or move the data away to begin anew", path.display(), data.display())]
+    Lost {
+        /// The missing file.
+        path: PathBuf,
+        /// The data directory.
+        data: PathBuf,
+    },
     /// An existing file could not be read.
     #[error(transparent)]
     Material(#[from] TlsError),

@@ -18,7 +18,7 @@ const ABOUT: &str = "Holdfast is a key-value store that speaks the etcd v3 API."
 const USAGE: [(&str, &str); 5] = [
     (
         "holdfast [--port PORT]",
-        "quick start on localhost, with TLS; data and certificates are in ./holdfast-data",
+        "quick start on localhost, with TLS; uses ./holdfast-data and ./holdfast-keys",
     ),
     ("holdfast FLAGS", "start a member; etcd's flags work"),
     ("holdfast snapshot ...", "inspect or restore a snapshot"),
@@ -64,7 +64,7 @@ const COMMON: [(&str, &[Summary]); 6] = [
         (Key::PeerTrustedCaFile, "FILE", "CA of the members' certificates"),
     ]),
     ("Data", &[
-        (Key::EncryptionKey, "SOURCE", "key that encrypts the data directory"),
+        (Key::EncryptionKeys, "SOURCE", "key that encrypts the data directory"),
         (Key::QuotaBackendBytes, "BYTES", "storage per tenant (default 2 GiB)"),
         (Key::AutoCompactionRetention, "TIME", "history to keep"),
         (Key::BackupUrl, "URL", "continuous backup to file:// or s3://"),

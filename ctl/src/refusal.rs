@@ -9,7 +9,7 @@ const NEXT_STEPS: [(&str, &str); 9] = [
     (
         "certificate and token name different users",
         "With --user, give --cert a certificate that names no user, such as client-anyone.crt. \
-         In the quick start: . holdfast-data/certs/login.env",
+         In the quick start: . holdfast-keys/login.env",
     ),
     (
         "etcdserver: permission denied",

@@ -21,7 +21,7 @@ until grep -qs 'ready to serve client requests' "$work/log"; do
     sleep 0.1
 done
 
-. "$work/server/holdfast-data/certs/root.env"
+. "$work/server/holdfast-keys/root.env"
 "$programs/holdfastctl" tenant create bench --out "$work/tenant" --limit bytes=$((8 << 30)) >/dev/null
 . "$work/tenant/etcdctl.env"
 # For curl and holdfast-bench.

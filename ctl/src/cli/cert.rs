@@ -8,7 +8,7 @@ use crate::go_syntax::parse_duration;
 
 #[derive(Subcommand)]
 pub(crate) enum CertCommand {
-    /// Create the CAs of a cluster, its backup key, and root's certificate.
+    /// Create the CAs of a cluster, its backup and encryption keys, and root's certificate.
     ///
     /// There is one CA for the client listeners, one for clients and one for members. Existing
     /// files are never replaced. No `cert` command needs a server.
@@ -40,7 +40,7 @@ pub(crate) enum CertCommand {
     /// with the CA that `tenant create --out` has written.
     ///
     /// If there is no client-ca.crt, it signs with the ca.crt of the quick start or of
-    /// `dev-cluster`. Without --ca-dir, it also looks for that in holdfast-data/certs.
+    /// `dev-cluster`. Without --ca-dir, it also looks for that in holdfast-keys.
     CreateClient(CreateClientArgs),
     /// Show whom certificates identify, and when they end.
     ///

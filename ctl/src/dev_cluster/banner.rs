@@ -58,7 +58,9 @@ pub(super) fn banner(members: &[Served], access: &Access, width: usize) -> Strin
         text.push_str("The others go on when one member is killed: kill -9 and its pid.\n");
     }
     text.push_str(
-        "Ctrl-C stops the cluster; the same command starts it again with its data.\n\
+        "The data is encrypted with encryption.key, which is beside the certificates.\n\
+         That key protects the data only if you keep the two apart.\n\
+         Ctrl-C stops the cluster; the same command starts it again with its data.\n\
          This is for trying things out: the CAs' keys lie beside the certificates.\n",
     );
     text

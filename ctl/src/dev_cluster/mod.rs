@@ -17,7 +17,9 @@ use std::{
     time::Duration,
 };
 
-use holdfast_certs::{DevCa, DevCaFiles, DevPeerCa};
+use holdfast_certs::{
+    BACKUP_KEY_FILE, DevCa, DevCaFiles, DevPeerCa, ENCRYPTION_KEY_FILE, key_in, require_for_data,
+};
 use holdfast_proto::etcdserverpb::RangeRequest;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -278,6 +280,15 @@ impl Site {
     fn start(&self, program: &Path) -> Result<(Access, Vec<Process>), Failure> {
         let certs = self.dir.join("certs");
         let failed = |error: holdfast_certs::IssueError| bad_state(error.to_string());
+        let has_keyring = |member: &Member| self.dir.join(&member.name).join("keyring").exists();
+        let data = self
+            .members
+            .iter()
+            .any(has_keyring)
+            .then_some(self.dir.as_path());
+        for ca in ["ca.crt", "peer-ca.crt"] {
+            require_for_data(&certs.join(ca), data).map_err(failed)?;
+        }
         let clients = DevCa::open_or_create(&certs).map_err(failed)?;
         let peers = DevPeerCa::open_or_create(&certs).map_err(failed)?;
         for warning in clients.warnings().iter().chain(peers.warnings()) {
@@ -291,6 +302,7 @@ impl Site {
             client_key,
             ..
         } = clients.files();
+        let encryption_key = key_in(&certs, ENCRYPTION_KEY_FILE, data).map_err(failed)?;
         let mut plans = Vec::with_capacity(self.members.len());
         for member in &self.members {
             let own = peers.member(&member.name, &[]).map_err(failed)?;
@@ -301,7 +313,8 @@ impl Site {
                 peer_ca: peers.ca_cert(),
                 peer_cert: own.cert,
                 peer_key: own.key,
-                backup_key: holdfast_certs::backup_key_in(&certs).map_err(failed)?,
+                backup_key: key_in(&certs, BACKUP_KEY_FILE, data).map_err(failed)?,
+                encryption_key: encryption_key.clone(),
             };
             plans.push((
                 member,

@@ -131,6 +131,7 @@ pub(super) struct Certificates {
     pub(super) peer_cert: PathBuf,
     pub(super) peer_key: PathBuf,
     pub(super) backup_key: PathBuf,
+    pub(super) encryption_key: PathBuf,
 }
 
 /// The server flags of `member`, which is one of `all`.
@@ -170,6 +171,7 @@ pub(super) fn flags(
         ("peer-key-file", &certificates.peer_key),
         ("peer-trusted-ca-file", &certificates.peer_ca),
         ("backup-key-file", &certificates.backup_key),
+        ("encryption-key", &certificates.encryption_key),
     ]
     .map(|(name, path)| {
         let mut flag = OsString::from(format!("--{name}="));
@@ -255,6 +257,7 @@ mod tests {
             peer_cert: "/d/certs/member-m2.crt".into(),
             peer_key: "/d/certs/member-m2.key".into(),
             backup_key: "/d/certs/backup.key".into(),
+            encryption_key: "/d/certs/encryption.key".into(),
         };
         let flags = flags(&members[1], &members, Path::new("/d"), &certificates);
         let flags: Vec<_> = flags.iter().map(|flag| flag.to_str().unwrap()).collect();
@@ -280,6 +283,7 @@ mod tests {
                 "--peer-key-file=/d/certs/member-m2.key",
                 "--peer-trusted-ca-file=/d/certs/peer-ca.crt",
                 "--backup-key-file=/d/certs/backup.key",
+                "--encryption-key=/d/certs/encryption.key",
             ]
         );
     }

@@ -101,12 +101,11 @@ fn wrong_names_and_existing_files_are_refused() {
 #[test]
 fn the_ca_of_the_quick_start_signs_unless_there_is_another() {
     let root = tempfile::tempdir().expect("a directory");
-    fs::create_dir(root.path().join("holdfast-data")).expect("a new directory");
-    DevCa::open_or_create(&root.path().join("holdfast-data/certs")).expect("a CA");
+    DevCa::open_or_create(&root.path().join("holdfast-keys")).expect("a CA");
     for (line, expected) in [
-        ("create-client a", "holdfast-data/certs/ca.crt"),
+        ("create-client a", "holdfast-keys/ca.crt"),
         ("show certs/client-a.crt", "Holdfast development CA"),
-        ("create-client b --ca-dir=holdfast-data/certs", "Wrote"),
+        ("create-client b --ca-dir=holdfast-keys", "Wrote"),
         ("create-client c --ca-dir=other", "does not exist"),
         ("create-ca", "Wrote"),
         ("create-client c", "certs/server-ca.crt"),

@@ -1,12 +1,17 @@
 //! The quick start: a development CA with its certificates, and example commands to try the server.
 
-use holdfast_certs::{DevCa, IssueError, Warning};
-use holdfast_config::Config;
+use holdfast_certs::{
+    BACKUP_KEY_FILE, DevCa, ENCRYPTION_KEY_FILE, IssueError, Warning, key_in, require_for_data,
+};
+use holdfast_config::{Config, KeySource};
+use holdfast_storage::keyring::KEYRING_FILES;
 use holdfast_terminal::{shell, wrap};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{self, Path, PathBuf};
 use std::{env, fs, io};
 
+/// Beside the data directory, so that a copy of the data has no key.
+const KEY_DIR: &str = "holdfast-keys";
 const CLIENT: &str = "holdfastctl";
 /// Files with the variables for root, and for users who log in with a password.
 const ROOT_FILE: &str = "root.env";
@@ -22,6 +27,8 @@ pub(crate) struct QuickStart {
     pub(crate) key_file: PathBuf,
     pub(crate) warnings: Vec<Warning>,
     pub(crate) directory: PathBuf,
+    /// `None` if the user has given a root key.
+    encryption_key: Option<PathBuf>,
     endpoint: String,
     client: Client,
 }
@@ -40,16 +47,23 @@ enum Client {
     Missing,
 }
 
-/// Creates the data directory, and refuses one that another user has prepared. In a shared directory
+/// Creates both directories, and refuses one that another user has prepared. In a shared directory
 /// such as `/tmp`, that user's links would decide where keys are written.
 pub(crate) fn claim(data_dir: &Path) -> Result<(), String> {
-    match fs::DirBuilder::new().mode(0o700).create(data_dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            return Err(format!("cannot create {}: {error}", data_dir.display()));
-        }
-        _ => {}
+    let inside = data_dir.join("certs");
+    if inside.join("ca.key").exists() {
+        return Err(format!(
+            "keys must be outside of the data directory: rename {} to {KEY_DIR}",
+            inside.display()
+        ));
     }
-    for path in [data_dir, &data_dir.join("certs")] {
+    for path in [data_dir, Path::new(KEY_DIR)] {
+        match fs::DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                return Err(format!("cannot create {}: {error}", path.display()));
+            }
+            _ => {}
+        }
         let link_and_target = [fs::symlink_metadata(path), fs::metadata(path)];
         if let Some(foreign) = link_and_target.iter().flatten().find(|m| !is_trusted(m)) {
             return Err(format!(
@@ -59,7 +73,10 @@ pub(crate) fn claim(data_dir: &Path) -> Result<(), String> {
             ));
         }
     }
-    Ok(())
+    // After a power cut, the data must not exist without its key.
+    fs::File::open(".")
+        .and_then(|parent| parent.sync_all())
+        .map_err(|error| format!("cannot sync the working directory: {error}"))
 }
 
 /// Whether a file belongs to this user or to root.
@@ -67,14 +84,30 @@ fn is_trusted(file: &fs::Metadata) -> bool {
     [0, rustix::process::geteuid().as_raw()].contains(&file.uid())
 }
 
-/// Opens or creates the CA in `<data_dir>/certs`.
+/// Opens or creates the CA and the keys in [`KEY_DIR`], and sets the keys that `config` lacks.
 ///
 /// # Errors
 ///
 /// The directory or its content cannot be used; see [`DevCa::open_or_create`].
-pub(crate) fn prepare(config: &Config) -> Result<QuickStart, IssueError> {
-    let directory = config.data_dir.join("certs");
+pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
+    let directory = PathBuf::from(KEY_DIR);
+    // Each quick start leaves a keyring. Plain data, as from a restore, gets its first keys here.
+    let data = Some(config.data_dir.as_path())
+        .filter(|data| KEYRING_FILES.iter().any(|name| data.join(name).exists()));
+    require_for_data(&directory.join("ca.crt"), data)?;
     let ca = DevCa::open_or_create(&directory)?;
+    // It is created in any case, because a later start may need it. A continuous backup must not
+    // depend on a key that is lost with this machine.
+    let backup_key = key_in(&directory, BACKUP_KEY_FILE, data);
+    if config.backup_keys.is_empty() && config.backup.is_none() {
+        config.backup_keys.push(KeySource::File(backup_key?));
+    }
+    let mut encryption_key = None;
+    if config.encryption.keys.is_empty() {
+        let file = key_in(&directory, ENCRYPTION_KEY_FILE, data)?;
+        config.encryption.keys.push(KeySource::File(file.clone()));
+        encryption_key = Some(file);
+    }
     let files = ca.files();
     let endpoint = config.advertise_client_urls.first();
     Ok(QuickStart {
@@ -84,6 +117,7 @@ pub(crate) fn prepare(config: &Config) -> Result<QuickStart, IssueError> {
         cert_file: files.server_cert,
         key_file: files.server_key,
         directory,
+        encryption_key,
         endpoint: endpoint.map(ToString::to_string).unwrap_or_default(),
         client: Client::find(),
     })
@@ -124,11 +158,22 @@ impl QuickStart {
             _ => (CLIENT, "etcdctl"),
         };
         let directory = self.directory.display();
+        let encryption = self
+            .encryption_key
+            .as_ref()
+            .map_or_else(String::new, |file| {
+                format!(
+                    "The data is encrypted with {}.\n\
+                 That key protects the data only if you keep the two apart.\n",
+                    file.display()
+                )
+            });
         let rest = format!(
             "\n  {program} put greeting hello\n  {program} get greeting\n  {program} endpoint status -w table\n\n\
              {other} takes the same commands. In this directory, one line sets the variables:\n\n  \
              . {directory}/{ROOT_FILE}     # for root\n  \
              . {directory}/{LOGIN_FILE}    # for users with a password (--user)\n\n\
+             {encryption}\
              This is for trying things out: the CA's key lies beside the certificates.\n\
              Ctrl-C stops the server. The same command starts it again with its data."
         );

@@ -116,29 +116,28 @@ fn the_files_lead_to_a_user_of_ones_own_and_nothing_works_without_them() {
     holdfast_only!();
     let quick = QuickStart::start(None);
     let run = |script: &str| outcome(&mut quick.shell(&quick.folder, script));
-    let script = ". holdfast-data/certs/root.env
+    let script = ". holdfast-keys/root.env
         holdfastctl role add app
         holdfastctl role grant-permission app readwrite --prefix /app/
         holdfastctl user add alice:correct-horse-battery
         holdfastctl user grant-role alice app
-        . holdfast-data/certs/login.env
+        . holdfast-keys/login.env
         holdfastctl --user alice:correct-horse-battery put /app/greeting hello";
     assert!(run(script).unwrap().ends_with("OK\n"));
-    let as_both =
-        ". holdfast-data/certs/root.env; holdfastctl --user alice:correct-horse-battery get a";
+    let as_both = ". holdfast-keys/root.env; holdfastctl --user alice:correct-horse-battery get a";
     assert!(run(as_both).unwrap_err().contains("login.env"));
     for change in [
         ":",
         "unset ETCDCTL_CERT ETCDCTL_KEY",
         &format!("ETCDCTL_ENDPOINTS=http://localhost:{}", quick.port),
     ] {
-        let script = format!(". holdfast-data/certs/login.env; {change}; holdfastctl get /app/");
+        let script = format!(". holdfast-keys/login.env; {change}; holdfastctl get /app/");
         assert!(run(&script).is_err(), "{change}");
     }
 
     // A second start in the same directory fails, and leaves the files as they are.
     assert!(outcome(&mut holdfast(&server_binary(), &quick.folder, free_port())).is_err());
-    run(". holdfast-data/certs/root.env; holdfastctl get greeting").unwrap();
+    run(". holdfast-keys/root.env; holdfastctl get greeting").unwrap();
 }
 
 #[test]
@@ -199,18 +198,32 @@ fn a_taken_port_is_reported_in_readable_lines() {
 #[ignore = "needs root"]
 fn a_directory_that_another_user_has_prepared_is_refused_before_anything_is_written() {
     holdfast_only!();
-    let folder = tempfile::tempdir().unwrap();
-    let (data, victim) = (
-        folder.path().join("holdfast-data"),
-        folder.path().join("victim"),
-    );
-    fs::create_dir(&data).unwrap();
-    fs::create_dir(&victim).unwrap();
-    std::os::unix::fs::symlink(&victim, data.join("certs")).unwrap();
-    require_root();
-    std::os::unix::fs::chown(&data, Some(4242), None).unwrap();
-    let mut command = holdfast(&server_binary(), folder.path(), free_port());
-    let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    assert!(said.contains("belongs to user 4242"), "{said}");
-    assert_eq!(fs::read_dir(&victim).unwrap().count(), 0);
+    for name in ["holdfast-data", "holdfast-keys"] {
+        let folder = tempfile::tempdir().unwrap();
+        let (link, victim) = (folder.path().join(name), folder.path().join("victim"));
+        fs::create_dir(&victim).unwrap();
+        std::os::unix::fs::symlink(&victim, &link).unwrap();
+        require_root();
+        std::os::unix::fs::lchown(&link, Some(4242), None).unwrap();
+        let mut command = holdfast(&server_binary(), folder.path(), free_port());
+        let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(said.contains("belongs to user 4242"), "{said}");
+        assert_eq!(fs::read_dir(&victim).unwrap().count(), 0);
+    }
+}
+
+#[test]
+fn the_data_is_encrypted_and_lost_keys_are_not_generated_anew() {
+    holdfast_only!();
+    let quick = QuickStart::start(None);
+    assert!(quick.screen.shown.contains("holdfast-keys/encryption.key"));
+    assert!(quick.folder.join("holdfast-data/keyring").exists());
+    for name in ["encryption.key", "backup.key", "ca.crt"] {
+        let file = quick.folder.join("holdfast-keys").join(name);
+        fs::remove_file(&file).unwrap();
+        let mut again = holdfast(&server_binary(), &quick.folder, free_port());
+        let said = outcome(&mut again).unwrap_err();
+        assert!(said.contains(&format!("{name} is missing")), "{said}");
+        assert!(!file.exists());
+    }
 }

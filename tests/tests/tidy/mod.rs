@@ -92,7 +92,11 @@ fn walk(folder: &Path, files: &mut Vec<PathBuf>) {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap();
         if path.is_dir() {
-            if name != "target" && name != ".git" && name != "holdfast-data" {
+            if name != "target"
+                && name != ".git"
+                && name != "holdfast-data"
+                && name != "holdfast-keys"
+            {
                 walk(&path, files);
             }
         } else {

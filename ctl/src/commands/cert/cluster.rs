@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use holdfast_certs::{ClusterCa, LeafRequest, new_backup_key};
+use holdfast_certs::{BACKUP_KEY_FILE, ClusterCa, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line};
 
 use super::{
     failed,
@@ -20,7 +20,7 @@ use crate::{
 pub(super) const RENEW_ADVICE: &str = "give --renew to replace it";
 
 /// Where `holdfast` without flags creates its CA.
-const QUICK_START_DIR: &str = "holdfast-data/certs";
+const QUICK_START_DIR: &str = "holdfast-keys";
 
 pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
     let (out, validity) = (out_dir(&args.out)?, args.validity);
@@ -37,7 +37,9 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
     let request = client("root", args.root_validity);
     let root = clients.issue(&request).map_err(failed)?;
     plan.pair(out, "client-root", &root);
-    plan.backup_key(out, &new_backup_key().map_err(failed)?);
+    for name in [BACKUP_KEY_FILE, ENCRYPTION_KEY_FILE] {
+        plan.key_file(out, name, &new_key_line().map_err(failed)?);
+    }
     plan.write("a CA is never replaced: give another directory with --out")?;
 
     let (dir, root_end, flag) = (out.display(), day(root.not_after), out_flag(&args.out));
@@ -45,7 +47,8 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
         "Wrote to {dir}:\n  \
          server-ca, client-ca, peer-ca (.crt, .key)  the CAs, until {end}\n  \
          client-root (.crt, .key)                    the user root, until {root_end}\n  \
-         backup.key                                  a restore needs it: keep a copy\n\
+         backup.key                                  a restore needs it: keep a copy\n  \
+         encryption.key                              encrypts the data: keep a copy\n\
          Keep the keys secret: they give full access. Next, with your names and hosts:\n  \
          holdfastctl cert create-server{flag} n1=HOST1 n2=HOST2 n3=HOST3\n"
     );

@@ -7,8 +7,7 @@ use std::{
 };
 
 use holdfast_certs::{
-    BACKUP_KEY_FILE, CertificateSummary, ClusterCa, IssueError, Issued, certificate_pem,
-    certificates_in, utc,
+    CertificateSummary, ClusterCa, IssueError, Issued, certificate_pem, certificates_in, utc,
 };
 
 use super::failed;
@@ -87,9 +86,9 @@ pub(super) fn ca_pem(dir: &Path, name: &str) -> Result<String, Failure> {
     Ok(found.iter().map(|der| certificate_pem(der)).collect())
 }
 
-/// The backup keys beside the CAs. CAs of other tools have none.
-pub(super) fn backup_keys(dir: &Path) -> Result<Option<String>, Failure> {
-    let file = dir.join(BACKUP_KEY_FILE);
+/// A key file beside the CAs. CAs of other tools have none.
+pub(super) fn read_keys(dir: &Path, name: &str) -> Result<Option<String>, Failure> {
+    let file = dir.join(name);
     match fs::read_to_string(&file) {
         Ok(keys) => Ok(Some(keys)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -149,10 +148,10 @@ impl Plan {
         is_new
     }
 
-    /// Adds the backup key unless `dir` has one, which existing backups may need.
-    pub(super) fn backup_key(&mut self, dir: &Path, text: &str) {
-        if fs::symlink_metadata(dir.join(BACKUP_KEY_FILE)).is_err() {
-            self.add(dir, BACKUP_KEY_FILE, text, Access::Owner);
+    /// Adds a key file unless `dir` has it, because existing data or backups may need that.
+    pub(super) fn key_file(&mut self, dir: &Path, name: &str, text: &str) {
+        if fs::symlink_metadata(dir.join(name)).is_err() {
+            self.add(dir, name, text, Access::Owner);
         }
     }
 

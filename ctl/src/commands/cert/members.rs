@@ -6,12 +6,14 @@ use std::{
     path::{self, Path},
 };
 
-use holdfast_certs::{BACKUP_KEY_FILE, CertificateSummary, LeafRequest};
+use holdfast_certs::{
+    BACKUP_KEY_FILE, CertificateSummary, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line,
+};
 
 use super::{
     cluster::RENEW_ADVICE,
     failed,
-    files::{Plan, backup_keys, ca_dir, ca_pem, day, open_ca, out_dir, out_flag},
+    files::{Plan, ca_dir, ca_pem, day, open_ca, out_dir, out_flag, read_keys},
 };
 use crate::{
     Failure, cli::MemberCertArgs, commands::bad_arguments, go_syntax::quote, output::Style, shell,
@@ -101,18 +103,29 @@ pub(super) fn create_peer(
     let mut plan = Plan::new(args.issue.renew);
     let end = add_certificates(args, &members, "peer", "", &mut plan)?;
     let joins = has_other_members(out, &members);
-    let (mut first_new, keys) = (None, backup_keys(ca_dir(&args.issue)?)?);
+    let ca_dir = ca_dir(&args.issue)?;
+    let (mut first_new, keys) = (None, read_keys(ca_dir, BACKUP_KEY_FILE)?);
+    // Members need not share their root key, so CAs of other tools can do without one.
+    let root_keys = match read_keys(ca_dir, ENCRYPTION_KEY_FILE)? {
+        Some(found) => found,
+        None => new_key_line().map_err(failed)?,
+    };
+    let root_key_file = format!("{install_dir}/{ENCRYPTION_KEY_FILE}");
     for member in &members {
         let dir = out.join(&member.name);
         let founders = (!joins).then_some(members.as_slice());
-        let mut key_setting = String::new();
+        let mut key_setting = format!("HOLDFAST_ENCRYPTION_KEY={root_key_file}\n");
         if let Some(keys) = &keys {
-            plan.backup_key(&dir, keys);
-            key_setting = format!("HOLDFAST_BACKUP_KEY_FILE={install_dir}/{BACKUP_KEY_FILE}\n");
+            plan.key_file(&dir, BACKUP_KEY_FILE, keys);
+            key_setting.push_str(&format!(
+                "HOLDFAST_BACKUP_KEY_FILE={install_dir}/{BACKUP_KEY_FILE}\n"
+            ));
         }
         if let Some(text) = settings(member, &dir, install_dir, founders)
             && plan.settings(&dir, SETTINGS, &(key_setting + &text))
         {
+            // Only with new settings: an existing member has data under its own key.
+            plan.key_file(&dir, ENCRYPTION_KEY_FILE, &root_keys);
             first_new = first_new.or(Some(member));
         }
     }
@@ -123,7 +136,11 @@ pub(super) fn create_peer(
     match first_new {
         Some(member) => {
             said.extend(keys.map(|_| format!(", {BACKUP_KEY_FILE}")));
-            said.push_str(&format!(", {SETTINGS}\n"));
+            said.push_str(&format!(
+                ", {SETTINGS}\n  {ENCRYPTION_KEY_FILE}\n\
+                 A member encrypts its data with {root_key_file}.\n\
+                 That key protects the data only if you keep the two on different disks.\n"
+            ));
             said.push_str(&next_steps(member, out, install_dir, joins));
         }
         None if args.issue.renew => said.push_str(&format!(

@@ -43,7 +43,7 @@ fn three_commands_give_each_member_its_files_and_no_key_of_a_ca() {
             .map(|name| name.to_string())
             .collect::<Vec<_>>()
             .join(" "),
-        "backup.key client-ca.crt holdfast.env peer-ca.crt peer.crt peer.key server-ca.crt server.crt server.key"
+        "backup.key client-ca.crt encryption.key holdfast.env peer-ca.crt peer.crt peer.key server-ca.crt server.crt server.key"
     );
     for key in [
         "n2/peer",
@@ -52,6 +52,8 @@ fn three_commands_give_each_member_its_files_and_no_key_of_a_ca() {
         "peer-ca",
         "backup",
         "n2/backup",
+        "encryption",
+        "n2/encryption",
     ] {
         assert_eq!(mode(&dir.path().join(format!("certs/{key}.key"))), 0o600);
     }
@@ -71,9 +73,12 @@ fn files_are_replaced_only_by_a_renewal_and_a_ca_never() {
     let dir = dir.path();
     assert_eq!(read(dir, "n2/backup.key"), read(dir, "backup.key"));
     fs::write(dir.join("certs/n2/backup.key"), "another key").unwrap();
+    fs::write(dir.join("certs/n2/encryption.key"), "a rotated key").unwrap();
     let kept = [
         "backup.key",
         "n2/backup.key",
+        "encryption.key",
+        "n2/encryption.key",
         "client-ca.key",
         "n2/holdfast.env",
         "n1/peer.key",
@@ -151,6 +156,7 @@ fn a_member_starts_with_its_folder_and_lets_in_root_but_not_a_member() {
     let server = Running::start(&mut server);
     let ready = server.errors.wait_after(0, "ready to serve", PATIENCE);
     assert!(ready.is_some());
+    assert!(dir.join("certs/root").join("root.etcd/keyring").exists());
 
     let variables = with_ports("root.env").replace("export ", "");
     let as_root = |line: &str| {
