@@ -61,7 +61,7 @@ pub use go::go_build;
 pub use http::{HttpAnswer, http_get, http_request};
 pub use log::Log;
 pub use memory::{peak_rss_bytes, rss_bytes};
-pub use options::ServerOptions;
+pub use options::{ROOT_KEY, ServerOptions, encryption_key_flag};
 pub use ports::free_port;
 pub use process::Exit;
 pub use proxy::{Proxy, Route};

@@ -1,6 +1,10 @@
 //! Options of a test server.
 
+use crate::is_reference;
 use std::path::{Path, PathBuf};
+
+/// The key of [`encryption_key_flag`], in hexadecimal digits.
+pub const ROOT_KEY: &str = "7081a7d138cc3cc3cb6cd5110b4e1708d06e74a2fbf67318092f4ca32b3bec15";
 
 /// The profile of a server, and the tenant that the clients of a test reach.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -17,6 +21,7 @@ pub struct ServerOptions {
     pub(crate) setup: Setup,
     pub(crate) without_users: bool,
     pub(crate) is_neighbour_idle: bool,
+    pub(crate) is_unencrypted: bool,
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
     pub(crate) binary: Option<PathBuf>,
@@ -28,7 +33,27 @@ pub(crate) fn backup_key_flag(folder: &Path) -> String {
     format!("--backup-key-file={}", file.display())
 }
 
+/// The flag for the root key, whose file is created in `folder`. All test servers have the same
+/// key, so that each can open copied and restored data directories.
+pub fn encryption_key_flag(folder: &Path) -> String {
+    let path = folder.join(holdfast_certs::ENCRYPTION_KEY_FILE);
+    if !path.exists() {
+        let file = tempfile::NamedTempFile::new_in(folder).unwrap();
+        std::fs::write(&file, format!("{ROOT_KEY}\n")).unwrap();
+        file.persist(&path).unwrap();
+    }
+    format!("--encryption-key={}", path.display())
+}
+
 impl ServerOptions {
+    /// The flag for the root key, unless the test gives its own or wants none.
+    pub(crate) fn encryption_key(&self, folder: &Path) -> Option<String> {
+        let (mut flags, mut variables) = (self.arguments.iter(), self.environment.iter());
+        let has_own = flags.any(|flag| flag.starts_with("--encryption-key"))
+            || variables.any(|(name, _)| name == "HOLDFAST_ENCRYPTION_KEY");
+        (!has_own && !self.is_unencrypted && !is_reference()).then(|| encryption_key_flag(folder))
+    }
+
     /// The flag for a backup key in `folder`, unless the test configures backups or the binary.
     pub(crate) fn backup_key(&self, folder: &Path) -> Option<String> {
         let has_own = self
@@ -71,6 +96,12 @@ impl ServerOptions {
         self
     }
 
+    /// No encryption at rest. A search for plaintext in encrypted files would prove nothing.
+    pub fn unencrypted(mut self) -> Self {
+        self.is_unencrypted = true;
+        self
+    }
+
     /// Adds an argument, such as `--max-txn-ops=3`.
     pub fn flag(mut self, argument: impl Into<String>) -> Self {
         self.arguments.push(argument.into());
@@ -83,8 +114,13 @@ impl ServerOptions {
         self
     }
 
-    /// Uses another binary than the one under test, in the set-up of [`Self::etcd`].
-    pub fn binary(mut self, path: PathBuf) -> Self {
+    /// Uses another binary than the one under test, unencrypted in the set-up of [`Self::etcd`].
+    pub fn binary(self, path: PathBuf) -> Self {
+        self.holdfast_binary(path).unencrypted()
+    }
+
+    /// The same with encryption, for another build of Holdfast or a script that starts one.
+    pub fn holdfast_binary(mut self, path: PathBuf) -> Self {
         self.setup = Setup::Etcd;
         self.binary = Some(path);
         self

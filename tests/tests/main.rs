@@ -33,6 +33,7 @@ mod procedures;
 mod security;
 mod security_cases;
 mod security_peers;
+mod stolen_keys;
 mod tenants;
 mod tidy;
 mod watch_memory;

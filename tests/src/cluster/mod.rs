@@ -147,6 +147,11 @@ impl Cluster {
         }
     }
 
+    /// The root key's flag that the harness gives to the members, for offline commands.
+    pub fn encryption_key(&self) -> Option<String> {
+        self.options.server.encryption_key(self.folder.path())
+    }
+
     /// The member with this index.
     pub fn member(&self, index: usize) -> &Member {
         &self.members[index]

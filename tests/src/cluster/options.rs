@@ -58,6 +58,12 @@ impl ClusterOptions {
         self
     }
 
+    /// See [`ServerOptions::unencrypted`].
+    pub fn unencrypted(mut self) -> Self {
+        self.server = self.server.unencrypted();
+        self
+    }
+
     /// Adds mutual TLS for clients and peers to [`Self::etcd`], with separate CAs.
     pub fn tls(mut self) -> Self {
         self.tls = true;
@@ -112,9 +118,12 @@ impl ClusterOptions {
         self
     }
 
-    /// Uses another binary than the one under test.
+    /// Uses another binary than the one under test. After [`Self::etcd`], it does not encrypt.
     pub fn binary(mut self, path: PathBuf) -> Self {
-        self.server = self.server.binary(path);
+        self.server = match self.setup {
+            Setup::Etcd => self.server.binary(path),
+            Setup::Tenant | Setup::Platform => self.server.holdfast_binary(path),
+        };
         self
     }
 

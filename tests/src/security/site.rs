@@ -137,7 +137,8 @@ impl Site {
         })
     }
 
-    fn start_with(&self, more: impl Fn(ServerOptions) -> ServerOptions) -> Secured<'_> {
+    /// Starts a server with [`Self::flags`], as changed by `more`.
+    pub fn start_with(&self, more: impl Fn(ServerOptions) -> ServerOptions) -> Secured<'_> {
         for _ in 0..5 {
             let (port, metrics_port) = (free_port(), free_port());
             match Server::try_start(more(self.flags(port, metrics_port))) {

@@ -28,6 +28,7 @@ pub(super) async fn restore(cluster: &Cluster, index: usize, file: &str) -> Resu
         "snapshot",
         "restore",
         file,
+        &cluster.encryption_key().unwrap(),
         &format!("--data-dir={}", member.data_dir().display()),
         &format!("--name={}", member.name()),
         &format!("--initial-cluster={}", members.join(",")),

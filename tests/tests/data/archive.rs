@@ -4,8 +4,8 @@ use super::{all_keys, ctl, import::Importer};
 use holdfast_proto::admin::{ImportFenceRequest, import_client::ImportClient};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_tests::{
-    PATIENCE, Server, ServerOptions, eventually, free_port, holdfast_only, http_get, outcome,
-    require_root,
+    PATIENCE, Server, ServerOptions, encryption_key_flag, eventually, free_port, holdfast_only,
+    http_get, outcome, require_root,
     security::holdfastctl,
     server_binary,
     wire::{del, put, revision},
@@ -43,6 +43,7 @@ pub(super) fn list(folder: &Path, flags: &str) -> impl Fn() -> Command {
 pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, String> {
     let data = folder.join("restored");
     let _ = fs::remove_dir_all(&data);
+    restore.arg(encryption_key_flag(folder));
     outcome(restore.arg("--profile=etcd").arg("--data-dir").arg(&data))?;
     Ok(Server::start_with(ServerOptions::etcd().data(data)))
 }
@@ -51,6 +52,7 @@ pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, S
 pub(super) fn restored_platform(folder: &Path, restore: &mut Command) -> Result<Server, String> {
     let data = folder.join("restored");
     let _ = fs::remove_dir_all(&data);
+    restore.arg(encryption_key_flag(folder));
     outcome(restore.arg("--data-dir").arg(&data))?;
     Ok(Server::start_with(
         ServerOptions::new().idle_neighbour().data(data),
@@ -243,6 +245,7 @@ async fn each_restore_has_its_own_cluster_id_timeline_and_revisions() {
         fs::remove_dir_all(server.data_dir()).unwrap();
         outcome(
             ctl(folder, &restore)
+                .arg(encryption_key_flag(folder))
                 .arg("--data-dir")
                 .arg(server.data_dir()),
         )
@@ -423,7 +426,7 @@ async fn root_leaves_no_download_after_a_restore_for_another_user() {
     let _server = Server::start_with(options);
     wait_for_revision(list(folder, &url), 1).await;
     let mut restore = ctl(folder, &format!("backup restore {url} --data-dir"));
-    outcome(restore.arg(&data)).unwrap();
+    outcome(restore.arg(&data).arg(encryption_key_flag(folder))).unwrap();
     let count = |path: PathBuf| path.read_dir().unwrap().count();
     assert_eq!(
         (count(folder.join("lib")), count(data.join("snap"))),

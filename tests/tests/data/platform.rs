@@ -8,7 +8,8 @@ use super::{
 };
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
-    Server, holdfast_only, outcome, reference_etcd, register_ca, require_program,
+    Server, encryption_key_flag, holdfast_only, outcome, reference_etcd, register_ca,
+    require_program,
     security::{Secured, Site, holds},
 };
 use std::{fs, process::Command};
@@ -39,7 +40,8 @@ fn restore(site: &Site, server: &mut Server, flags: &str) -> String {
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
     let to = format!("--data-dir={}", server.data_dir().display());
-    let said = snapshot(site, &format!("restore all.db {to} {flags}")).unwrap();
+    let key = encryption_key_flag(server.folder());
+    let said = snapshot(site, &format!("restore all.db {to} {key} {flags}")).unwrap();
     server.restart();
     said
 }

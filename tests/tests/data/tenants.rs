@@ -5,7 +5,7 @@ use super::{
     ctl_of, run,
 };
 use holdfast_tests::{
-    PATIENCE, Running, eventually, holdfast_only, outcome,
+    PATIENCE, Running, encryption_key_flag, eventually, holdfast_only, outcome,
     security::{Secured, Site, sample},
     wire::{IntoOp, always, put},
 };
@@ -193,7 +193,8 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
             .contains("need --tenant")
     );
     restore("--tenant=acme --revision=6 --output=acme.db").unwrap();
-    let said = restore(&format!("--data-dir={}", data.display())).unwrap();
+    let key = encryption_key_flag(&site.path(""));
+    let said = restore(&format!("{key} --data-dir={}", data.display())).unwrap();
     assert!(said.contains("Restored 3 tenants"), "{said}");
     server.server.restart();
     assert_eq!(

@@ -1,7 +1,7 @@
 //! A snapshot is saved to, and restored on, a disk that fails or loses power.
 
 use holdfast_tests::{
-    Server,
+    Server, encryption_key_flag,
     fault_disk::{Fault, FaultDisk},
     outcome,
     security::holdfastctl,
@@ -60,7 +60,9 @@ async fn a_restore_of_several_batches_is_durable_or_leaves_nothing() {
     outcome(&mut save(&server, &file)).unwrap();
     let restore = || {
         let mut restore = snapshot("restore", &file);
-        restore.arg("--data-dir");
+        restore
+            .arg(encryption_key_flag(folder.path()))
+            .arg("--data-dir");
         outcome(restore.arg(disk.data()).envs(disk.environment()))
     };
     for (fault, reason) in [

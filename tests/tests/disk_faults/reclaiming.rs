@@ -159,7 +159,7 @@ async fn kills_and_power_cuts_during_reclaiming_lose_nothing() {
 async fn defragment_and_the_removal_of_a_tenant_erase_its_data_on_each_member() {
     holdfast_tests::holdfast_only!();
     const SECRETS: [&str; 4] = ["Zq8#Lw2!", "Xv5%Jk7&", "Hb3@Nm9$", "Tc6*Yd4^"];
-    let cluster = Cluster::start(3, ClusterOptions::new().idle_neighbour());
+    let cluster = Cluster::start(3, ClusterOptions::new().idle_neighbour().unencrypted());
     let stored = |member| {
         SECRETS.map(|text| contains(&cluster.member(member).data_dir().join("store"), text))
     };

@@ -506,7 +506,11 @@ fn a_server_takes_the_descriptors_that_it_may_have_and_leaves_no_core_file() {
     );
     fs::write(&script, lines).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let server = Server::start_with(ServerOptions::etcd().binary(script).flag("--profile=etcd"));
+    let server = Server::start_with(
+        ServerOptions::etcd()
+            .holdfast_binary(script)
+            .flag("--profile=etcd"),
+    );
     let limits = fs::read_to_string(format!("/proc/{}/limits", server.pid())).unwrap();
     let limit = |name: &str| {
         let line = limits.lines().find(|line| line.starts_with(name)).unwrap();

@@ -208,8 +208,17 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
     let rules = site.path("rules.yaml");
     fs::write(&rules, "rules:\n- level: keys\n").unwrap();
     let rules = format!("--audit-rules-file={}", rules.display());
-    let flags = [&*audit.flag(), &rules, "--log-level=debug"];
-    let mut secured = site.strict(&flags);
+    let flags = [
+        &*audit.flag(),
+        &rules,
+        "--log-level=debug",
+        "--profile=strict",
+    ];
+    let mut secured = site.start_with(|options| {
+        flags
+            .into_iter()
+            .fold(options.unencrypted(), ServerOptions::flag)
+    });
     let (mut secrets, mut seen) = (Secrets::default(), Seen::default());
     let data = secured.server.data_dir();
     let token_key = |data: &Path| {

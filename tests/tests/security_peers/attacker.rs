@@ -312,11 +312,7 @@ impl Target {
     pub(crate) async fn stolen_line(&self, from: usize, to: usize) -> Line {
         let certificate = self.member_certificate(from);
         let mut line = self.line(to, &certificate).await.unwrap();
-        let file = self.cluster.member(from).data_dir().join("member-key");
-        let text = std::fs::read_to_string(file).unwrap();
-        let hex = text.lines().nth(1).unwrap();
-        let mut seed = [0; 32];
-        hex::decode_to_slice(hex, &mut seed).unwrap();
+        let seed = crate::stolen_keys::seed(self.cluster.member(from).data_dir(), "member-key");
         let key = MemberKey::from_seed(&seed).unwrap();
         let proven = line.prove(&self.hello(from, to), &key).await;
         assert_eq!(proven.code, 0, "{proven:?}");

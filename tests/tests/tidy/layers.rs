@@ -72,7 +72,7 @@ const ARROWS: &[&str] = &[
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
      proto state storage tests",
     "simulator: auth consensus replica state storage",
-    "tests: certs proto",
+    "tests: certs config kms proto storage",
     "xtask:",
 ];
 

@@ -69,7 +69,7 @@ impl Target {
         );
         fs::write(&script, lines).unwrap();
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-        let options = (site.flags(port, free_port()).binary(script))
+        let options = (site.flags(port, free_port()).holdfast_binary(script))
             // Otherwise freed memory stays resident for a second, and hides the next attack.
             .env("_RJEM_MALLOC_CONF", "dirty_decay_ms:0")
             .flag("--profile=strict")

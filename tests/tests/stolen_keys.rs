@@ -1,0 +1,36 @@
+//! Reads the keys of a data directory with the root key of the harness.
+
+use holdfast_config::KeySource;
+use holdfast_kms::RootKeys;
+use holdfast_storage::{
+    disk::RealDisk,
+    keyring::{KEYRING_FILES, KeyOwner, Keyring, LockedKeyring},
+};
+use holdfast_tests::encryption_key_flag;
+use std::{fs, path::Path};
+
+/// A copy of the keyring, so its member may be running. `None` if the directory is plain.
+pub(crate) fn keyring(data: &Path) -> Option<Keyring> {
+    let copy = tempfile::tempdir().unwrap();
+    for name in KEYRING_FILES {
+        fs::copy(data.join(name), copy.path().join(name)).ok()?;
+    }
+    let flag = encryption_key_flag(copy.path());
+    let source = KeySource::File(flag.split_once('=').unwrap().1.into());
+    let locked = LockedKeyring::read(RealDisk::open(copy.path()).unwrap()).unwrap()?;
+    let key = RootKeys::new(&[source]).unwrap_key(&locked.wrapping().wrapped_keys);
+    Some(locked.unlock(key.unwrap()).unwrap())
+}
+
+/// The seed in `token-key`, `member-key` or `audit-key`.
+pub(crate) fn seed(data: &Path, name: &str) -> [u8; 32] {
+    let text = fs::read_to_string(data.join(name)).unwrap();
+    let mut seed = hex::decode(text.lines().next_back().unwrap()).unwrap();
+    if let Some(keyring) = keyring(data) {
+        let place = format!("seed of {name}");
+        seed = keyring
+            .open(KeyOwner::Member, place.as_bytes(), &seed)
+            .unwrap();
+    }
+    seed.try_into().unwrap()
+}
