@@ -76,6 +76,11 @@ impl Deployment {
     pub(crate) fn start(program: &Program, flags: &[String]) -> Result<Self> {
         let (options, quota_bytes) = if program.is_etcd {
             (ClusterOptions::etcd().tls(), ETCD_QUOTA_BYTES)
+        } else if program.is_unencrypted {
+            (
+                ClusterOptions::platform().unencrypted(),
+                HOLDFAST_QUOTA_BYTES,
+            )
         } else {
             (ClusterOptions::platform(), HOLDFAST_QUOTA_BYTES)
         };

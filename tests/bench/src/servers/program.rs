@@ -16,6 +16,10 @@ pub(crate) struct ServerArguments {
     /// Further flags for Holdfast, separated by spaces
     #[arg(long, value_name = "FLAGS", allow_hyphen_values = true)]
     pub(crate) server_flags: Option<String>,
+    /// Turns encryption at rest off: for all servers, or only for that of --before
+    #[arg(long, value_name = "SERVERS", value_parser = ["all", "before"])]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "all")]
+    unencrypted: Option<String>,
     /// Members of each cluster
     #[arg(long, default_value = "3", value_parser = count)]
     pub(crate) members: usize,
@@ -31,6 +35,7 @@ pub(crate) struct Program {
     pub(crate) name: &'static str,
     pub(crate) is_etcd: bool,
     pub(crate) members: usize,
+    pub(super) is_unencrypted: bool,
     pub(super) path: PathBuf,
     pub(super) flags: Vec<String>,
 }
@@ -60,12 +65,18 @@ impl ServerArguments {
         // Holdfast's first line has the version of etcd with which it is compatible.
         let own = text.lines().find(|line| line.starts_with("Holdfast"));
         let version = own.or(text.lines().next()).unwrap_or("unknown");
-        println!("{name}: {} ({version})", path.display());
+        let is_unencrypted = self
+            .unencrypted
+            .as_deref()
+            .is_some_and(|servers| servers == "all" || servers == name);
+        let note = if is_unencrypted { ", unencrypted" } else { "" };
+        println!("{name}: {} ({version}){note}", path.display());
         let flags = self.server_flags.as_deref().unwrap_or_default();
         Ok(Program {
             name,
             is_etcd: false,
             members: self.members,
+            is_unencrypted,
             path,
             flags: flags.split_whitespace().map(str::to_owned).collect(),
         })
