@@ -31,7 +31,7 @@ fn options() -> ClusterOptions {
 
 /// Waits until the leader has compacted the written entries, because only then does a follower get
 /// a snapshot. etcd compacts by number of entries, Holdfast by time.
-pub(super) async fn cut(cluster: &Cluster, leader: usize) {
+pub(crate) async fn cut(cluster: &Cluster, leader: usize) {
     if is_reference() {
         return;
     }
@@ -65,7 +65,7 @@ fn lose(cluster: &Cluster, member: usize) {
 }
 
 /// Checks that a member received a snapshot and not only log entries.
-pub(super) fn got_a_snapshot(cluster: &Cluster, member: usize) {
+pub(crate) fn got_a_snapshot(cluster: &Cluster, member: usize) {
     let said = if is_reference() {
         "\"applied snapshot\""
     } else {

@@ -2,7 +2,7 @@
 
 mod audit;
 mod bounds;
-mod catchup;
+pub(crate) mod catchup;
 mod certificates;
 mod contacts;
 mod corruption;
