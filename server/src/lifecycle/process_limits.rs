@@ -82,6 +82,9 @@ fn raise_files() -> u64 {
 
 /// Disables core files, which would contain keys, values, passwords and private keys.
 pub(crate) fn forbid_core_files() {
+    // A handler still gets a dump if the hard limit is 0, or if it listens on a socket. This filter
+    // leaves all memory out; only Linux has it. PR_SET_DUMPABLE would hide /proc/PID from the user.
+    let _ = std::fs::write("/proc/self/coredump_filter", "0");
     let limit = Rlimit {
         current: Some(NO_CORE_FILE),
         ..getrlimit(Resource::Core)
