@@ -15,6 +15,7 @@ pub use config::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 use line::Line;
 use output::Output;
 use std::io;
+use std::sync::OnceLock;
 use std::time::SystemTime;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
@@ -49,6 +50,13 @@ pub fn init(config: &LogConfig) -> Result<Logging, io::Error> {
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(lines))
         .map_err(io::Error::other)?;
     Ok(Logging { warnings })
+}
+
+static PERMISSION_HINT: OnceLock<&str> = OnceLock::new();
+
+/// Adds `hint` to all further lines with the system's "Permission denied". The first call wins.
+pub fn explain_permission_errors(hint: &'static str) {
+    let _ = PERMISSION_HINT.set(hint);
 }
 
 /// A `tracing` layer that writes events as lines.
@@ -111,6 +119,9 @@ impl<S: Subscriber> Layer<S> for Lines {
         let level = Severity::of(metadata.level());
         let mut line = Line::begin(self.format, level, SystemTime::now(), metadata);
         event.record(&mut line);
+        if let Some(hint) = PERMISSION_HINT.get() {
+            line.explain_permission_error(hint);
+        }
         let line = line.end();
         for output in &self.outputs {
             output.write(level, &line);

@@ -62,6 +62,17 @@ impl Line {
         }
     }
 
+    /// Adds the field `hint` if the line quotes the error `EACCES`.
+    pub(super) fn explain_permission_error(&mut self, hint: &str) {
+        const EACCES: &str = "(os error 13)";
+        if self.message.contains(EACCES) || self.fields.contains(EACCES) {
+            let _ = match self.format {
+                LogFormat::Terminal { .. } => write!(self.fields, "; {hint}"),
+                _ => write!(self.fields, r#","hint":"{}""#, JsonText(hint)),
+            };
+        }
+    }
+
     pub(super) fn end(self) -> String {
         let Line {
             format,
