@@ -47,6 +47,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
     let mut config = Config {
         quick_start,
         core_files: settings.boolean(Key::CoreFiles)?,
+        sandbox: crate::sandbox::build(settings)?,
         profile_is_given: settings.is_given(Key::Profile),
         profile,
         workers: NonZeroUsize::new(settings.number(Key::Workers)?),

@@ -15,6 +15,7 @@ use crate::feature::FeatureGates;
 use crate::issuer::{ExternalIssuerConfig, OidcConfig};
 use crate::print;
 use crate::profile::Profile;
+use crate::sandbox::{INPUT_FILES, SandboxConfig};
 use crate::security::TransportSecurity;
 use crate::settings::{Secret, Settings};
 use crate::url::ListenUrl;
@@ -30,6 +31,8 @@ pub struct Config {
     pub quick_start: bool,
     /// Whether the operating system may write core files of the process.
     pub core_files: bool,
+    /// The sandbox, unless it is turned off.
+    pub sandbox: Option<SandboxConfig>,
     /// Whether the profile was set explicitly.
     pub profile_is_given: bool,
     /// Profile for a new cluster. A member with data uses the profile stored there for
@@ -216,6 +219,25 @@ impl Config {
     /// Whether a snapshot of `default` is refused if there are other tenants.
     pub fn lacks_backup_key(&self) -> bool {
         self.backup_keys.is_empty() && !self.snapshot_default_only
+    }
+
+    /// The files that the settings tell a running server to read.
+    #[must_use]
+    pub fn input_files(&self) -> Vec<PathBuf> {
+        let plain = INPUT_FILES
+            .iter()
+            .filter_map(|key| self.settings.path(*key));
+        let mut files: Vec<PathBuf> = plain.collect();
+        for option in self.auth_token.split(',') {
+            if let Some(("pub-key" | "priv-key", path)) = option.split_once('=') {
+                files.push(path.into());
+            }
+        }
+        for source in self.encryption.keys.iter().chain(&self.backup_keys) {
+            files.extend(source.files());
+        }
+        files.extend(self.encryption.recovery_key_file.clone());
+        files
     }
 
     /// The settings for a profile: that of the data directory, or [`Config::profile`] for a new

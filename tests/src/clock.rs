@@ -42,8 +42,11 @@ impl FakeClock {
     }
 
     /// The environment variables that make a process use this clock.
-    pub fn environment(&self) -> [(&'static str, String); 4] {
+    pub fn environment(&self) -> [(&'static str, String); 5] {
+        // The library also keeps a semaphore and shared memory.
+        let paths = format!("{},/dev/shm", self.folder.path().display());
         [
+            ("HOLDFAST_SANDBOX_WRITABLE_PATHS", paths),
             ("LD_PRELOAD", self.library.to_owned()),
             ("FAKETIME_TIMESTAMP_FILE", self.file().display().to_string()),
             ("FAKETIME_NO_CACHE", "1".to_owned()),

@@ -72,11 +72,17 @@ rows! {
         "Permit http:// URLs on addresses that other machines can reach.");
     CoreFiles = Row::new(Holdfast, "core-files", Bool, "false",
         "Permit core files. A core file contains keys, values and private keys.");
-    EncryptionKey = Row::new(Holdfast, "encryption-key", List, "",
+    EncryptionKeys = Row::new(Holdfast, "encryption-key", List, "",
         "Root keys that encrypt the data directory: a file outside of it, vault:URL, kms:SOCKET or recovery:FILE. The first \
          encrypts, and all decrypt. An unencrypted directory is converted at the start, which cannot be undone.");
     EncryptionRecoveryKeyFile = Row::new(Holdfast, "encryption-recovery-key-file", Text, "",
         "RSA public key (PEM). If the root key is lost, its private key opens the data directory.");
+    Sandbox = Row::new(Holdfast, "sandbox", Bool, "true",
+        "Restrict the server to the files that it needs, and let it execute none. Uses Landlock, if the kernel has it.");
+    SandboxReadablePaths = Row::new(Holdfast, "sandbox-readable-paths", List, "",
+        "Further files and directories that the server may read. They must exist at startup.");
+    SandboxWritablePaths = Row::new(Holdfast, "sandbox-writable-paths", List, "",
+        "Further files and directories that the server may read and write. They must exist at startup.");
     TlsHandshakeTimeout = Row::new(Holdfast, "tls-handshake-timeout", Time(100, 600_000), "5s",
         "Timeout for the TLS handshake of a new connection.");
     MaxConnections = Row::new(Holdfast, "max-connections", Int(1, 10_000_000), "10000",
@@ -165,7 +171,7 @@ rows! {
     BackupUrl = Row::new(Backup, "backup-url", Text, "",
         "Where the leader uploads backups of all tenants: file:///path or s3://bucket/prefix. Credentials, region and \
          endpoint come from the variables AWS_*. Empty disables it.");
-    BackupKey = Row::new(Backup, "backup-key", List, "",
+    BackupKeys = Row::new(Backup, "backup-key", List, "",
         "Sources of backup keys, as for --encryption-key. The first encrypts, and all decrypt. They precede --backup-key-file.");
     BackupKeyFile = Row::new(Backup, "backup-key-file", Text, "",
         "File with backup keys, each a line of 64 hexadecimal digits. The first encrypts. Must be the same on all members.");

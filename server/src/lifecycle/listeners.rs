@@ -10,6 +10,7 @@ use holdfast_connections::listen::{self, Bound, ListenError, Purpose};
 use holdfast_node::Node;
 use holdfast_peer::PeerListener;
 use holdfast_storage::datadir::DataDir;
+use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -61,21 +62,42 @@ impl ClientSockets {
     }
 }
 
-/// Binds the sockets for other members.
-pub(super) fn peer_listeners(node: &Node) -> Result<Vec<PeerListener>, AnyError> {
-    let mut listeners = Vec::new();
-    for url in &node.settings().listen_peer_urls {
-        let bound = listen::bind(url, &node.config)
-            .map_err(|error| with_owner(error, "--listen-peer-urls"))?;
-        for socket in bound.into_tcp() {
-            listeners.push(PeerListener {
-                socket,
-                tls: url.is_tls(),
-            });
+/// The ports for other members. They are bound in the sandbox, which hides the sockets of other
+/// processes. So the errors that name a port's owner are prepared before.
+pub(super) struct PeerPorts {
+    errors: HashMap<ListenUrl, AnyError>,
+}
+
+impl PeerPorts {
+    const FLAG: &str = "--listen-peer-urls";
+
+    pub(super) fn probe(config: &Config) -> PeerPorts {
+        let mut errors = HashMap::new();
+        for url in &config.for_profile(config.profile).listen_peer_urls {
+            if let Err(error) = listen::bind(url, config) {
+                errors.insert(url.clone(), with_owner(error, Self::FLAG));
+            }
         }
-        tracing::info!(address = %url, "listening for peer connections");
+        PeerPorts { errors }
     }
-    Ok(listeners)
+
+    pub(super) fn bind(mut self, node: &Node) -> Result<Vec<PeerListener>, AnyError> {
+        let mut listeners = Vec::new();
+        for url in &node.settings().listen_peer_urls {
+            let bound = listen::bind(url, &node.config).map_err(|error| {
+                let prepared = self.errors.remove(url);
+                prepared.unwrap_or_else(|| with_owner(error, Self::FLAG))
+            })?;
+            for socket in bound.into_tcp() {
+                listeners.push(PeerListener {
+                    socket,
+                    tls: url.is_tls(),
+                });
+            }
+            tracing::info!(address = %url, "listening for peer connections");
+        }
+        Ok(listeners)
+    }
 }
 
 /// The flag that changes this URL of a client listener.

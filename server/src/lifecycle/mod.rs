@@ -8,12 +8,13 @@ pub(crate) mod notify;
 pub(crate) mod port_owner;
 pub(crate) mod process_limits;
 pub(crate) mod quickstart;
+mod sandbox;
 pub(crate) mod startup;
 mod stop_signals;
 mod supervisor;
 mod workers;
 
-use crate::background::continuous_backup;
+use crate::background::{backup_keys, continuous_backup};
 use crate::boot::{self, Booted};
 use crate::listeners::client_listeners::ClientListener;
 use crate::listeners::root_socket::RootSocket;
@@ -27,7 +28,7 @@ use holdfast_node::Node;
 use holdfast_node::cluster::{self, Handler};
 use holdfast_peer::PeerListener;
 use holdfast_storage::datadir::DataDir;
-use listeners::{ClientSockets, peer_listeners};
+use listeners::{ClientSockets, PeerPorts};
 use notify::Notifier;
 use quickstart::QuickStart;
 use startup::get_ready;
@@ -164,7 +165,7 @@ const LEAVE_AFTER: Duration = Duration::from_secs(2);
 const HAND_OVER_MAX: Duration = Duration::from_millis(500);
 
 fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Result<(), AnyError> {
-    let backup_keys = crate::background::backup_keys::start(&config)?;
+    let backup_keys = backup_keys::read(&config)?;
     let config = Arc::new(config);
     let notifier = Notifier::from_environment();
     let metrics = Metrics::new(config.metrics == MetricsDetail::Extensive);
@@ -172,10 +173,13 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
     let archive = continuous_backup::open_archive(&config, backup_keys.clone())?;
+    let peer_ports = PeerPorts::probe(&config);
+    sandbox::enter(&config, quick_start.as_ref().map(|quick| &*quick.directory))?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
     let early_stop = EarlyStop::while_waiting(&config)?;
     let key = startup::wait_for_root_key(&config, &notifier)?;
+    backup_keys::start(backup_keys.clone())?;
     let Booted {
         node,
         data_dir,
@@ -193,7 +197,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         quick_start.write_variable_files();
         quick_start.banner(holdfast_terminal::width_of(std::io::stdout()))
     });
-    let peer_listeners = peer_listeners(&node)?;
+    let peer_listeners = peer_ports.bind(&node)?;
     let tenants = Arc::new(TenantConnections::default());
     let known_tenants = tenants.start(&node);
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;

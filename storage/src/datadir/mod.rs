@@ -76,6 +76,16 @@ impl DataDir {
         ["log", "store", "snap"].map(|name| path.join(name))
     }
 
+    /// Creates a directory for data or the log if it is missing, and makes its name durable. For a
+    /// process that gives up access to the parents before it calls [`DataDir::open`].
+    ///
+    /// # Errors
+    /// The path is not a directory, or cannot be created or synced.
+    pub fn create_empty(path: &Path) -> Result<(), DataDirError> {
+        make(path)?;
+        sync_parents(path)
+    }
+
     /// Whether another process uses the directory. Changes nothing.
     ///
     /// # Errors

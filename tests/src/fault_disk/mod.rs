@@ -79,12 +79,13 @@ impl FaultDisk {
     }
 
     /// The environment variables that a process needs to use this disk.
-    pub fn environment(&self) -> [(&'static str, String); 3] {
+    pub fn environment(&self) -> [(&'static str, String); 4] {
         let text = |path: PathBuf| path.into_os_string().into_string().unwrap();
         [
             ("LD_PRELOAD", LIBRARY.to_owned()),
             ("FAULT_DISK_ROOT", text(self.root())),
             ("FAULT_DISK_STATE", text(self.state())),
+            ("HOLDFAST_SANDBOX_WRITABLE_PATHS", text(self.state())),
         ]
     }
 

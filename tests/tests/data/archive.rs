@@ -308,6 +308,8 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
         backed_up(folder.path(), ServerOptions::etcd()),
     );
     fs::write(folder.join("backups"), "not a directory").unwrap();
+    // The directory of the backups is replaced while the server runs.
+    let options = options.flag(format!("--sandbox-writable-paths={}", folder.display()));
     let server = Server::start_with(options);
     server.raw().await.put(put("k", "")).await.unwrap();
     let metric = |name| metric(&server, name);
@@ -350,6 +352,8 @@ async fn lost_backups_are_made_again() {
         folder.path(),
         backed_up(folder.path(), ServerOptions::new()),
     );
+    // The directory of the backups is replaced while the server runs.
+    let options = options.flag(format!("--sandbox-writable-paths={}", folder.display()));
     let server = Server::start_with(options.flag("--backup-full-interval=1s"));
     write_all(&server, "k").await;
     let has_all = async || {

@@ -9,6 +9,8 @@ mod login;
 mod oidc;
 mod races;
 mod rotation;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod sandbox;
 mod secrets;
 mod state;
 mod terminal;

@@ -1,0 +1,55 @@
+//! Restricts the server to its own files (docs/reference/sandbox.md).
+
+#[cfg(target_os = "linux")]
+mod kernel;
+#[cfg(target_os = "linux")]
+mod rules;
+
+use super::AnyError;
+use holdfast_config::Config;
+use std::path::Path;
+
+/// Restricts this thread and all that it starts, so call it before any other thread exists.
+/// `quick_start` is the directory in which the quick start renews its certificates.
+#[cfg(target_os = "linux")]
+pub(super) fn enter(config: &Config, quick_start: Option<&Path>) -> Result<(), AnyError> {
+    let Some(sandbox) = &config.sandbox else {
+        tracing::warn!("the sandbox is off (--sandbox=false)");
+        return Ok(());
+    };
+    let Some(ruleset) = kernel::ruleset() else {
+        tracing::warn!(
+            "the sandbox is off: it needs Linux 5.19 or later, with Landlock enabled and its system calls permitted"
+        );
+        return Ok(());
+    };
+    let rules = rules::Rules::prepare(config, sandbox, quick_start)?;
+    let landlock_abi = kernel::restrict(ruleset, &rules).map_err(|error| {
+        format!("cannot enter the sandbox: {error}; --sandbox=false starts without it")
+    })?;
+    restart_allocator_thread()
+        .map_err(|error| format!("cannot restart jemalloc's thread in the sandbox: {error}"))?;
+    holdfast_logs::explain_permission_errors(
+        "if the file's permissions are right, the sandbox refused it: restart, or see --sandbox-readable-paths and --sandbox-writable-paths",
+    );
+    let reads_etc = rules.permits_reading(Path::new("/etc"));
+    tracing::info!(%landlock_abi, reads_etc, "the sandbox is on");
+    Ok(())
+}
+
+/// jemalloc starts it before `main`. Only a new one inherits the sandbox.
+#[cfg(target_os = "linux")]
+fn restart_allocator_thread() -> tikv_jemalloc_ctl::Result<()> {
+    use tikv_jemalloc_ctl::background_thread;
+    if background_thread::read() == Ok(true) {
+        background_thread::write(false)?;
+        background_thread::write(true)?;
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn enter(_: &Config, _: Option<&Path>) -> Result<(), AnyError> {
+    tracing::warn!("the sandbox is off: it needs Linux");
+    Ok(())
+}
