@@ -272,7 +272,8 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
         "--backup-full-interval=1s",
         &format!("--backup-retention-age={}s", AGE.as_secs()),
     ]);
-    run(&site, &server, "default", "tenant create acme --out=acme");
+    // With --out, a new user would follow, perhaps in a second file.
+    run(&site, &server, "default", "tenant create acme");
     let of_acme = format!("{url} {} --tenant=acme", site.backup_key());
     let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["uid"];
     let directory = timeline(&site.path("")).join(id.as_str().unwrap());
