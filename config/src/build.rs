@@ -126,6 +126,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         external_issuer: issuer::external(settings)?,
         oidc: issuer::oidc(settings)?,
         audit: audit::build(settings)?,
+        fleet: crate::fleet::build(settings)?,
         backup: backup::build(settings)?,
         backup_keys: backup::keys(settings)?,
         snapshot_default_only: settings.boolean(Key::SnapshotDefaultOnly)?,

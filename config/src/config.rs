@@ -12,6 +12,7 @@ use crate::bootstrap::{DiscoverySrv, InitialMember};
 use crate::discovery_service::DiscoveryService;
 use crate::encryption::EncryptionConfig;
 use crate::feature::FeatureGates;
+use crate::fleet::FleetConfig;
 use crate::issuer::{ExternalIssuerConfig, OidcConfig};
 use crate::print;
 use crate::profile::Profile;
@@ -164,6 +165,8 @@ pub struct Config {
     pub encryption: EncryptionConfig,
     /// The audit log. Its sinks are in [`Config::for_profile`].
     pub audit: AuditConfig,
+    /// The listener and certificates for moves of tenants, if they are enabled.
+    pub fleet: Option<FleetConfig>,
     /// The continuous backup, if there is one.
     pub backup: Option<BackupConfig>,
     /// The keys of backups. The first encrypts, and all decrypt.

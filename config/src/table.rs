@@ -87,6 +87,7 @@ pub(crate) enum Section {
     Users,
     Audit,
     Backup,
+    Fleet,
     Member,
     Clustering,
     Security,
@@ -100,12 +101,13 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Command,
         Self::Holdfast,
         Self::Users,
         Self::Audit,
         Self::Backup,
+        Self::Fleet,
         Self::Member,
         Self::Clustering,
         Self::Security,
@@ -125,6 +127,7 @@ impl Section {
             Self::Users => "Holdfast: users",
             Self::Audit => "Holdfast: audit",
             Self::Backup => "Holdfast: backups",
+            Self::Fleet => "Holdfast: moves of tenants",
             Self::Member => "Member",
             Self::Clustering => "Clustering",
             Self::Security => "Security",
@@ -159,7 +162,11 @@ impl Row {
             file_keys: &[],
             etcd: !matches!(
                 section,
-                Section::Holdfast | Section::Users | Section::Audit | Section::Backup
+                Section::Holdfast
+                    | Section::Users
+                    | Section::Audit
+                    | Section::Backup
+                    | Section::Fleet
             ),
             standing: if matches!(section, Section::Command) {
                 Standing::Command { variable: false }

@@ -6,8 +6,8 @@ use super::Kind::{
     Anything, Bool, Choice, DialUrls, Int, List, ListenUrls, PeerListenUrls, PeerUrls, Text, Time,
 };
 use super::Section::{
-    Audit, Auth, Backup, Clustering, Command, Holdfast, Logging, Maintenance, Member, Monitoring,
-    Older, Security, Tracing, Unsafe, Users,
+    Audit, Auth, Backup, Clustering, Command, Fleet, Holdfast, Logging, Maintenance, Member,
+    Monitoring, Older, Security, Tracing, Unsafe, Users,
 };
 use super::Standing::{Fixed, Gate, Ignored, Refused};
 use super::{Row, Standing};
@@ -185,6 +185,16 @@ rows! {
         "How far back every second can be restored. Older backups are deleted.");
     BackupRetentionCount = Row::new(Backup, "backup-retention-count", Int(1, 1_000_000), "2",
         "Full backups of each tenant that are kept with their increments, however old they are.");
+
+    ListenFleetUrl = Row::new(Fleet, "listen-fleet-url", PeerListenUrls, "",
+        "One https URL at which other clusters send tenants, such as https://0.0.0.0:2382. Source and target of a move \
+         need all four fleet settings.");
+    FleetCertFile = Row::new(Fleet, "fleet-cert-file", Text, "",
+        "Certificate for connections with other clusters (PEM), as server and as client.");
+    FleetKeyFile = Row::new(Fleet, "fleet-key-file", Text, "",
+        "Private key of --fleet-cert-file (PEM).");
+    FleetTrustedCaFile = Row::new(Fleet, "fleet-trusted-ca-file", Text, "",
+        "CA of the clusters that may send and receive tenants (PEM). Use it for nothing else.");
 
     Name = Row::new(Member, "name", Text, "default",
         "Name of this member, unique in its cluster.");

@@ -9,6 +9,7 @@ mod cluster;
 mod coverage;
 mod deployments;
 mod discovery_service;
+mod fleet;
 mod image;
 mod refusals;
 mod sources;
