@@ -1,8 +1,8 @@
 //! Generates the wire types and their clients.
 //! protox compiles the `.proto` files, so no protoc needs to be installed.
 //!
-//! `peer.proto` and `otlp.proto` are compiled separately. They are not part of the API, and tests
-//! that examine all API descriptors must not include them.
+//! `peer.proto`, `fleet.proto` and `otlp.proto` are compiled separately. They are not part of the API,
+//! and tests that examine all API descriptors must not include them.
 
 use std::{env, error::Error, fs, path::PathBuf};
 
@@ -41,6 +41,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_server(false)
         .bytes(".")
         .compile_fds(peer)?;
+
+    tonic_prost_build::configure()
+        .out_dir(&messages)
+        .build_transport(false)
+        .bytes(".")
+        .compile_fds(protox::compile(["proto/fleet.proto"], ["proto"])?)?;
 
     tonic_prost_build::configure()
         .out_dir(&messages)

@@ -218,6 +218,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::PlatformMonitor,
     ),
     (
+        "/holdfast.admin.v1.Tenants/TenantMove",
+        Policy::PlatformAdmin,
+    ),
+    (
         "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
         Policy::PlatformAdmin,
     ),

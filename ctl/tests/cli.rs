@@ -251,7 +251,7 @@ fn bad_command_lines() {
         (
             &["tenant", "update", "a"],
             128,
-            "Error: tenant update needs --limit or --reset-limit",
+            "Error: tenant update needs --limit, --reset-limit or --client-url",
         ),
         (&["tenant", "rename", "a"], 128, MISSING),
         (

@@ -123,6 +123,19 @@ pub mod peer {
     include!(concat!(env!("OUT_DIR"), "/messages/holdfast.peer.v1.rs"));
 }
 
+/// The protocol by which clusters move tenants.
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    unused_qualifications,
+    clippy::all,
+    clippy::too_many_lines,
+    reason = "generated code"
+)]
+pub mod fleet {
+    include!(concat!(env!("OUT_DIR"), "/messages/holdfast.fleet.v1.rs"));
+}
+
 /// The export of traces to an OpenTelemetry collector.
 #[allow(
     missing_docs,

@@ -14,6 +14,7 @@ mod lifecycle;
 mod listeners;
 mod metrics;
 mod monitoring;
+mod moves;
 mod security;
 mod v2;
 

@@ -137,6 +137,12 @@ pub fn security_change(command: &Command) -> Option<String> {
             TenantChange::Create { name, .. } => format!("create tenant {name:?}"),
             TenantChange::Register { uid, .. } => format!("register client CAs of tenant {uid}"),
             TenantChange::Limit { name, .. } => format!("change the limits of tenant {name:?}"),
+            TenantChange::SetClientUrl { name, .. } => {
+                format!("change the address of tenant {name:?}")
+            }
+            TenantChange::Move { uid, .. } => {
+                format!("start, finish or abort the move of tenant {uid}")
+            }
             TenantChange::BeginTimeline(_) => "begin a timeline of backups".to_owned(),
             TenantChange::Rename { name, new_name } => {
                 format!("rename tenant {name:?} to {new_name:?}")

@@ -152,7 +152,7 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "holdfastctl status",
             ),
             "fenced" => (
-                "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
+                "Writes are refused. `tenant get` shows why a move waits. After a migration, see:",
                 "holdfastctl migrate unfence --help",
             ),
             "ca_expires" => (

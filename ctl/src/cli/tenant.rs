@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 use super::{audit::AuditFilter, backup::RollbackArgs};
 use crate::go_syntax::{parse_duration, parse_duration_nanos};
@@ -77,8 +77,15 @@ pub(crate) enum TenantCommand {
     },
     /// List all tenants, ordered by name.
     ///
-    /// The state is active, read-only, frozen or deleted. -w table shows more; scripts use -w json.
+    /// The state is active, read-only, frozen, deleted, or the phase of a move. -w table shows
+    /// more; scripts use -w json.
     List,
+    /// Move a tenant to another cluster while it serves.
+    ///
+    /// Run this on the source. It prints the phases to standard error, and fails unless the
+    /// requested result is reached. The move continues if the command ends; repeat the command to
+    /// wait again.
+    Move(TenantMoveArgs),
     /// Register the first client CAs of a new tenant, or renew CAs that have all expired.
     ///
     /// This is for administrators of the platform. Each CA needs --ca-key or --proof. A renewed CA
@@ -127,8 +134,9 @@ pub(crate) enum TenantCommand {
         #[arg(value_parser = tenant_name)]
         name: String,
     },
-    /// Change the limits of a tenant, or with the name default-limits those of all tenants that
-    /// have none of their own.
+    /// Change the limits or the address of a tenant.
+    ///
+    /// The name default-limits stands for all tenants that have no limits of their own.
     Update(TenantUpdateArgs),
     /// Show what one tenant or all tenants use, on the member that answers.
     ///
@@ -161,6 +169,31 @@ pub(crate) struct TenantUpdateArgs {
     /// Name of a limit to reset to its default. Can be repeated.
     #[arg(long, value_delimiter = ',')]
     pub(crate) reset_limit: Vec<String>,
+    /// The tenant's own address, which its clients get in the member list. Empty removes it.
+    #[arg(long, value_name = "URL")]
+    pub(crate) client_url: Option<String>,
+}
+
+#[derive(Args)]
+#[command(group(ArgGroup::new("action").required(true).args(["to", "finish", "abort"])))]
+pub(crate) struct TenantMoveArgs {
+    #[arg(value_parser = tenant_name)]
+    pub(crate) name: String,
+    /// Start a move to these URLs, which lead to --listen-fleet-url of the target's members.
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    pub(crate) to: Vec<String>,
+    /// With --to: copy and follow, but keep serving on the source until --finish.
+    #[arg(long, conflicts_with_all = ["finish", "abort"])]
+    pub(crate) hold: bool,
+    /// Complete a move that was started with --hold.
+    #[arg(long)]
+    pub(crate) finish: bool,
+    /// Keep the tenant on the source, unless the target serves it already.
+    #[arg(long)]
+    pub(crate) abort: bool,
+    /// With --abort: do not wait for the target. Unless it is destroyed, both may accept writes.
+    #[arg(long, conflicts_with_all = ["to", "finish"])]
+    pub(crate) force: bool,
 }
 
 #[derive(Args)]

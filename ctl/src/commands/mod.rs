@@ -30,6 +30,7 @@ mod tenant;
 mod tenant_cas;
 mod tenant_files;
 mod tenant_lookup;
+mod tenant_move;
 mod token_key;
 mod top;
 mod txn;

@@ -14,6 +14,7 @@ use super::{
     tenant_cas::{self, GivenCas},
     tenant_files::{CA_KEY, TenantFiles, certificates_pem},
     tenant_lookup::{all, one, own, show},
+    tenant_move,
 };
 use crate::{
     Exit, Failure,
@@ -39,6 +40,7 @@ pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Resul
         TenantCommand::Get { name } => get(context, name.as_deref()).await,
         TenantCommand::Usage { name } => usage(context, name.as_deref()).await,
         TenantCommand::Update(args) => update(context, args).await,
+        TenantCommand::Move(args) => Box::pin(tenant_move::run(context, args)).await,
         TenantCommand::Rename { name, new_name } => rename(context, name, new_name).await,
         TenantCommand::Suspend { name, mode } => suspend(context, name, mode).await,
         TenantCommand::Resume { name } => {
@@ -210,11 +212,13 @@ async fn usage(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure>
 async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Failure> {
     let request = TenantUpdateRequest {
         limits: limits(&args.limits)?,
+        client_url: args.client_url.clone(),
         reset_limits: items(&args.reset_limit).map(str::to_owned).collect(),
         name: args.name.clone(),
     };
-    if request.limits.is_empty() && request.reset_limits.is_empty() {
-        return bad_arguments("tenant update needs --limit or --reset-limit");
+    if request.limits.is_empty() && request.reset_limits.is_empty() && request.client_url.is_none()
+    {
+        return bad_arguments("tenant update needs --limit, --reset-limit or --client-url");
     }
     let response = context
         .client

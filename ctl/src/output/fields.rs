@@ -305,6 +305,13 @@ impl Lines<'_> {
         self.plain("ClientCAExpiresAt", tenant.client_ca_expires_at_unix)?;
         self.plain("AcceptsPlatformCA", tenant.accepts_platform_ca)?;
         self.text("Challenge", &tenant.challenge)?;
+        if !tenant.client_url.is_empty() {
+            self.text("ClientURL", &tenant.client_url)?;
+        }
+        if let Some(last) = &tenant.last_move {
+            self.text("MovePhase", &tenant::phase(last))?;
+            self.text("MoveMessage", &last.message)?;
+        }
         self.plain("Keys", usage.keys)?;
         self.plain("Bytes", usage.bytes)?;
         self.plain("Revision", usage.revision)?;

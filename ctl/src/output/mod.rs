@@ -28,6 +28,7 @@ use holdfast_proto::{
     },
 };
 
+pub(crate) use self::tenant::move_text;
 pub use audit::Verified;
 pub(crate) use migration::MigrationStatus;
 pub(crate) use utc::text as utc_text;

@@ -5,7 +5,7 @@ use std::{
     io::{self, Write},
 };
 
-use holdfast_proto::admin::{Tenant, TenantMode};
+use holdfast_proto::admin::{Move, MovePhase, Tenant, TenantMode};
 
 use super::{go_json::Object, printable, table, utc};
 use crate::go_syntax::human_size;
@@ -35,9 +35,18 @@ pub(super) const USAGE_COLUMNS: &[&str] = &[
     "units",
 ];
 
-/// The mode, the alarms and the conditions, or `deleted`.
+/// The mode, the alarms, the conditions and the phase of a move, or `deleted` or `moved`.
 pub(super) fn state(tenant: &Tenant) -> Cow<'static, str> {
-    let problems = [&tenant.alarms[..], &tenant.conditions].concat().join(" ");
+    let mut problems = [&tenant.alarms[..], &tenant.conditions].concat();
+    if let Some(last) = &tenant.last_move {
+        match last.phase() {
+            MovePhase::Moved => return "moved".into(),
+            // `fenced` is a condition, too.
+            MovePhase::Aborted | MovePhase::Received | MovePhase::Fenced => {}
+            _ => problems.push(phase(last)),
+        }
+    }
+    let problems = problems.join(" ");
     match tenant.purged_at_unix {
         0 if problems.is_empty() => mode(tenant),
         0 if tenant.mode() == TenantMode::Active => problems.into(),
@@ -53,6 +62,23 @@ pub(super) fn mode(tenant: &Tenant) -> Cow<'static, str> {
         Ok(TenantMode::ReadOnly) => "read-only".into(),
         Ok(TenantMode::Frozen) => "frozen".into(),
         Ok(TenantMode::Unspecified) | Err(_) => tenant.mode.to_string().into(),
+    }
+}
+
+pub(super) fn phase(last: &Move) -> String {
+    let name = last.phase().as_str_name();
+    name.trim_start_matches("MOVE_PHASE_").to_lowercase()
+}
+
+/// The phase of a move, and its message.
+pub(crate) fn move_text(last: &Move) -> String {
+    let mut text = phase(last);
+    if last.hold && last.phase() == MovePhase::Following {
+        text += " until --finish";
+    }
+    match last.message.as_str() {
+        "" => text,
+        message => format!("{text}: {message}"),
     }
 }
 
@@ -120,9 +146,15 @@ pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
         ("challenge", tenant.challenge.clone()),
     ];
     let identity = identity.into_iter().filter(|_| !tenant.uid.is_empty());
+    let mut location = vec![("client URL", tenant.client_url.clone())];
+    if let Some(last) = &tenant.last_move {
+        location.push(("move", move_text(last)));
+        location.push(("move target", last.target_urls.join(",")));
+    }
+    location.retain(|(_, value)| !value.is_empty());
     let usage = USAGE_COLUMNS.iter().copied().zip(usage_row(tenant)).skip(1);
     let general = COLUMNS.iter().copied().zip(row(tenant));
-    for (column, value) in general.chain(identity).chain(usage) {
+    for (column, value) in general.chain(identity).chain(location).chain(usage) {
         writeln!(out, "{column}: {}", printable(&value))?;
     }
     Ok(())
@@ -150,6 +182,16 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
     );
     o.bool_if_true("accepts_platform_ca", tenant.accepts_platform_ca);
     o.text_unless_empty("challenge", &tenant.challenge);
+    o.text_unless_empty("client_url", &tenant.client_url);
+    if let Some(last) = &tenant.last_move {
+        o.object("last_move", |o| {
+            o.text("phase", &phase(last));
+            o.text_unless_empty("reference", &last.reference);
+            o.texts_unless_empty("target_urls", &last.target_urls);
+            o.bool_if_true("hold", last.hold);
+            o.text_unless_empty("message", &last.message);
+        });
+    }
     o.object("usage", |o| {
         o.number("keys", usage.keys);
         o.number("bytes", usage.bytes);

@@ -36,6 +36,7 @@ fn every_change_sends_its_request() {
         name: name(),
         limits: [("bytes".to_owned(), 5), ("keys".to_owned(), 6)].into(),
         reset_limits: vec!["leases".to_owned(), "users".to_owned()],
+        client_url: None,
     };
     let create = TenantCreateRequest {
         name: name(),

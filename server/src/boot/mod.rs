@@ -148,6 +148,7 @@ pub(crate) fn boot(
     let node = Arc::new(Node {
         identity,
         backup_keys,
+        fleet_tls: tls::fleet_tls(&config)?,
         raft,
         state,
         store: Store::new(

@@ -267,6 +267,9 @@ impl<'a> Call<'a> {
 
     /// Whether this member may serve the call.
     async fn check_member(&self) -> Result<(), Status> {
+        if self.connection.tenant.is_away() {
+            return Err(status::refused(&TenantError::Away.into()));
+        }
         if let Some(status) = &self.failed {
             return Err(status.clone());
         }

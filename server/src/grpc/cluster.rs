@@ -70,8 +70,17 @@ impl<'a> ClusterService<'a> {
     fn shown_members(&self) -> Vec<pb::Member> {
         let mut members = raise_all(&self.node.state.tenants.members());
         if self.tenant.id != TenantId::DEFAULT {
+            let registry = self.node.state.tenants.registry();
+            let own_url = registry
+                .get(self.tenant.id)
+                .map(|record| &record.client_url)
+                .filter(|url| !url.is_empty());
             for member in &mut members {
                 member.peer_ur_ls.clear();
+                // Clients that follow this list would stay behind when the tenant moves.
+                if let Some(url) = own_url {
+                    member.client_ur_ls = vec![url.clone()];
+                }
             }
         }
         members

@@ -16,6 +16,7 @@ use super::tenants::TenantsService;
 use super::watch::WatchService;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
 use crate::calls::connection::Connection;
+use crate::calls::errors::refuse;
 use crate::calls::stream::AnswerStream;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -29,6 +30,7 @@ use holdfast_connections::request_body::{
 use holdfast_node::cluster::waits_for;
 use holdfast_proto::encoded::WatchResponse;
 use holdfast_proto::{Rpc, RpcKind};
+use holdfast_state::TenantError;
 use holdfast_state::TenantLimit;
 use holdfast_traces::{Phase, Timeline, count, during};
 use std::future::Future;
@@ -95,6 +97,10 @@ pub(crate) fn admit(
         return Err(Status::unavailable(format!(
             "etcdserver: not ready: {reason}"
         )));
+    }
+    // Before authentication, because the users arrive last in a move.
+    if connection.tenant.is_away() {
+        return Err(refuse(TenantError::Away.into()));
     }
     Ok(())
 }
@@ -225,6 +231,7 @@ pub(crate) fn serve(
         Rpc::TenantRename => unary!(TenantsService::tenant_rename),
         Rpc::TenantSetMode => unary!(TenantsService::tenant_set_mode),
         Rpc::TenantDelete => unary!(TenantsService::tenant_delete),
+        Rpc::TenantMove => unary!(TenantsService::tenant_move),
         Rpc::TenantUndelete => unary!(TenantsService::tenant_undelete),
         Rpc::TenantRegisterClientCas => unary!(TenantsService::tenant_register_client_cas),
         Rpc::TenantGetOwn => unary!(TenantsService::tenant_get_own),

@@ -12,8 +12,8 @@ use holdfast_connections::answer_body::Reply;
 use holdfast_node::Node;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, Refusal, RollbackPart,
-    RollbackStep, Tenant, TenantLimit,
+    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, MovePhase, Refusal,
+    RollbackPart, RollbackStep, Tenant, TenantError, TenantLimit,
 };
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
@@ -222,6 +222,17 @@ impl<'a> ImportService<'a> {
     ) -> Response {
         call.run(async {
             call.check_policy().await?;
+            // A fence or a rollback would abort the move.
+            let phase = self
+                .node
+                .state
+                .tenants
+                .registry()
+                .get(self.tenant.id)
+                .and_then(|record| record.move_phase());
+            if phase.is_some_and(MovePhase::is_sending) {
+                return Err(refuse(TenantError::Moving.into()));
+            }
             let step = step().map_err(refuse)?;
             if matches!(step, ImportStep::Rollback(RollbackStep::Stage(_))) {
                 // The tenant's own alarm is no obstacle: a rollback may be its remedy.

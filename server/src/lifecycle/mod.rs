@@ -172,6 +172,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     metrics.features(&config.feature_gates);
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
+    let fleet_socket = crate::moves::bind(&config)?;
     let archive = continuous_backup::open_archive(&config, backup_keys.clone())?;
     let peer_ports = PeerPorts::probe(&config);
     sandbox::enter(&config, quick_start.as_ref().map(|quick| &*quick.directory))?;
@@ -205,6 +206,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     tell_when_certificates_expire(&node, &metrics, tls.as_deref());
     let uploader = continuous_backup::start_uploads(&node, archive, &metrics.registry)?;
     let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader.clone(), &failed)?;
+    crate::moves::start(&node, fleet_socket, tls.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

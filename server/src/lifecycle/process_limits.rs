@@ -33,7 +33,15 @@ pub(crate) struct TooFewFiles {
 /// Lowers `--max-connections` until clients cannot take the descriptors that the member needs. A log
 /// or store that cannot open a file stops the process.
 pub(crate) fn reserve_files(config: &mut Config, workers: usize) -> Result<(), TooFewFiles> {
-    let most = connections_within(raise_files(), workers, config.snapshot_catchup_bytes)?;
+    let of_moves = config
+        .fleet
+        .as_ref()
+        .map_or(0, |_| crate::moves::DESCRIPTORS_MAX);
+    let most = connections_within(
+        raise_files().saturating_sub(of_moves),
+        workers,
+        config.snapshot_catchup_bytes,
+    )?;
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     if most < config.max_connections {
         tracing::warn!(

@@ -136,6 +136,9 @@ impl Supervisor<'_> {
         if let Some(tls) = &self.node.cluster.tls {
             tls::poll_peers(tls, self.metrics);
         }
+        if let Some(tls) = &self.node.fleet_tls {
+            tls::poll_fleet(tls, self.metrics);
+        }
     }
 
     /// Reports expiring certificates in the status for clients, the metrics and the log.

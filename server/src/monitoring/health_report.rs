@@ -76,7 +76,7 @@ fn disk_short(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
 }
 
 /// The states in which tenants refuse writes because their keys move.
-fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
+fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 4] {
     let those = |has: fn(&Tenant) -> bool| {
         tenants
             .iter()
@@ -99,6 +99,11 @@ fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
             "fenced",
             "A migration has set a fence",
             those(Tenant::is_fenced),
+        ),
+        of_tenants(
+            "fenced_for_move",
+            "A move has set a fence",
+            those(Tenant::is_fenced_for_move),
         ),
     ]
 }

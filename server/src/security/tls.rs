@@ -219,6 +219,36 @@ pub(crate) fn poll_peers(tls: &PeerTls, metrics: &Metrics) {
     }
 }
 
+/// Loads the TLS settings for connections between clusters; `None` if tenants cannot move.
+pub(crate) fn fleet_tls(config: &Config) -> Result<Option<Arc<PeerTls>>, TlsSetupError> {
+    let Some(fleet) = &config.fleet else {
+        return Ok(None);
+    };
+    let mut settings =
+        PeerTlsSettings::any_of_ca(&fleet.cert_file, &fleet.key_file, &fleet.trusted_ca_file);
+    settings.eku = EkuPolicy::default();
+    let tls = PeerTls::load(settings)?;
+    for warning in &tls.listener().report().warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(Some(Arc::new(tls)))
+}
+
+/// Reloads changed TLS files for connections between clusters; invalid ones are ignored.
+pub(crate) fn poll_fleet(tls: &PeerTls, metrics: &Metrics) {
+    match tls.listener().watch_poll() {
+        Polled::Unchanged => {}
+        Polled::Reloaded(_) => {
+            tracing::info!("reloaded TLS files for the fleet");
+            metrics.certificates.certificates_reloaded(true);
+        }
+        Polled::Failed(error) => {
+            tracing::error!(%error, "cannot reload TLS files for the fleet; keeping the current ones");
+            metrics.certificates.certificates_reloaded(false);
+        }
+    }
+}
+
 /// How long before the expiry of a revocation list an hourly warning starts. Most are replaced much
 /// earlier.
 const LIST_ENDS_SOON: Duration = Duration::from_secs(24 * 3600);

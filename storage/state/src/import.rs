@@ -15,12 +15,14 @@ use holdfast_storage::{Revision, Row};
 
 /// Maximum length of [`ImportStep::Begin::source`] in bytes.
 pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
+/// The [`ImportProgress::source`] of a move. No client can choose it.
+pub(crate) const MOVE_SOURCE: &str = "a move";
 /// Maximum rows or leases of one step: some milliseconds of work.
 pub const IMPORT_ITEMS_MAX: usize = 4_096;
 /// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
 pub const HELD_BYTES_MAX: u64 = 256 << 20;
 
-/// One step of an import. Each but `Finish` can be repeated without a further effect.
+/// One step of an import. Each but `Finish` and `Adopt` can be repeated without a further effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportStep {
     /// Begin to copy into a tenant that was never written.
@@ -34,7 +36,7 @@ pub enum ImportStep {
     Rows {
         /// The source has no rows between this position and the first of `rows`.
         after: Revision,
-        /// In the order of their revisions, and without writers.
+        /// In the order of their revisions. Only those of a move have writers.
         rows: Vec<Row>,
         /// The revision that is complete with them. With 0 they are a part of one transaction, and
         /// are held until it is complete.
@@ -54,6 +56,8 @@ pub enum ImportStep {
         /// Maximum keys of a lease: the proposer's limit of deleted keys.
         lease_keys_max: u64,
     },
+    /// Ends the import of a move, with the held rows of [`crate::Export::final_steps`].
+    Adopt,
     /// On the source: set or lift the fence.
     Fence {
         /// Identifies the target. A fence for another target is neither replaced nor lifted.

@@ -1,6 +1,6 @@
 //! Whether a tenant is importing, fenced or rolling back, which decides what its clients may do.
 
-use crate::import::{HeldRows, Import, ImportError, ImportProgress};
+use crate::import::{HeldRows, Import, ImportError, ImportProgress, MOVE_SOURCE};
 use crate::rollback::{Rollback, RollbackPhase};
 use crate::state::Tenant;
 use std::sync::atomic::Ordering;
@@ -39,7 +39,15 @@ impl Tenant {
         }
     }
 
-    /// Whether the tenant is fenced.
+    /// Whether this member must not serve the tenant, because of a move. On the target, that lasts
+    /// until this member has applied all that was received.
+    pub fn is_away(&self) -> bool {
+        let is_of_move = |import: &Import| import.progress.source == MOVE_SOURCE;
+        self.is_closed_by_move()
+            || (self.is_importing() && self.import.lock().as_ref().is_some_and(is_of_move))
+    }
+
+    /// Whether a migration has fenced the tenant.
     pub fn is_fenced(&self) -> bool {
         self.is_fenced.load(Ordering::Acquire)
     }
@@ -60,7 +68,7 @@ impl Tenant {
     /// # Errors
     /// [`ImportError::Fenced`], [`ImportError::Following`], [`ImportError::RollingBack`].
     pub fn check_authoritative(&self) -> Result<(), ImportError> {
-        if self.is_fenced() {
+        if self.is_fenced() || self.is_closed_by_move() {
             Err(ImportError::Fenced)
         } else if self.is_importing() {
             Err(self.import_refusal(ImportError::Following))

@@ -13,6 +13,7 @@ mod command;
 mod committed;
 mod deferred;
 mod execution;
+mod export;
 mod hash;
 mod import;
 mod import_phase;
@@ -56,6 +57,7 @@ pub use bounds::{ANSWER_BYTES_MAX, APPLIED_ROWS_MAX, ROW_OVERHEAD_BYTES};
 pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
 };
+pub use export::Export;
 pub use hash::KvHash;
 pub use import::{
     HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,
@@ -80,9 +82,10 @@ pub use options::MachineOptions;
 pub use own_puts::OwnPuts;
 pub use purged::PurgedData;
 pub use registry::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, REGISTRY_ID,
-    Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError,
-    TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid, registry_record_tenant,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT,
+    MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, REGISTRY_ID, Registration,
+    Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError, TenantLimit,
+    TenantLimits, TenantMode, TenantRecord, TenantUid, registry_record_tenant,
 };
 pub use request_limits::KeyReservation;
 pub use restore_error::RestoreError;

@@ -12,7 +12,7 @@ use crate::options::MachineOptions;
 use crate::read;
 use crate::records::alarm_bit;
 use crate::registry::{
-    DEFAULT_TENANT, LimitsInUse, TenantLimit, TenantLimits, TenantMode, TenantRecord,
+    DEFAULT_TENANT, LimitsInUse, MovePhase, TenantLimit, TenantLimits, TenantMode, TenantRecord,
 };
 use crate::request::{Op, Put, Txn};
 use crate::rollback::Rollback;
@@ -222,6 +222,22 @@ impl Tenant {
     /// Whether no request is served, because the tenant is suspended or deleted.
     pub fn is_frozen(&self) -> bool {
         self.access.load(Ordering::Acquire) == Served::Nothing as u8
+    }
+
+    /// See [`MovePhase::is_fenced`].
+    pub fn is_fenced_for_move(&self) -> bool {
+        self.access.load(Ordering::Acquire) == Served::FencedForMove as u8
+    }
+
+    /// See [`MovePhase::is_away`]. Unlike [`Tenant::is_away`], it does not depend on the backlog.
+    pub(crate) fn is_closed_by_move(&self) -> bool {
+        self.access.load(Ordering::Acquire) >= Served::FencedForMove as u8
+    }
+
+    /// Whether this record ends a time in which no lease could be renewed.
+    pub(crate) fn is_resumed_by(&self, record: &TenantRecord) -> bool {
+        (self.is_frozen() || self.is_closed_by_move())
+            && matches!(served(record), Served::Everything | Served::Reads)
     }
 
     /// Whether requests that change something are served.
@@ -513,10 +529,14 @@ enum Served {
     Everything = 0,
     Reads = 1,
     Nothing = 2,
+    FencedForMove = 3,
+    Elsewhere = 4,
 }
 
 fn served(record: &TenantRecord) -> Served {
     match record.mode {
+        _ if record.move_phase().is_some_and(MovePhase::is_fenced) => Served::FencedForMove,
+        _ if record.move_phase().is_some_and(MovePhase::is_away) => Served::Elsewhere,
         _ if record.is_deleted() => Served::Nothing,
         TenantMode::Active => Served::Everything,
         TenantMode::ReadOnly => Served::Reads,

@@ -24,6 +24,7 @@ mod members;
 mod members_forced;
 mod membership;
 mod model;
+mod moves;
 mod node;
 mod replica;
 mod revocation;

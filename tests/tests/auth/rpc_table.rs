@@ -494,6 +494,15 @@ pub(super) fn rows() -> Vec<Row> {
         admin::TenantUndeleteRequest { name: name() },
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Tenants/TenantMove",
+        Root,
+        admin::TenantMoveRequest {
+            name: name(),
+            action: admin::MoveAction::Abort.into(),
+            ..Default::default()
+        },
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
         Root,
         admin::TenantRegisterClientCasRequest::default(),

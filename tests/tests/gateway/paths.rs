@@ -76,6 +76,7 @@ tenant/rename Tenants/TenantRename Root {"name":"x","new_name":"y"}
 tenant/set-mode Tenants/TenantSetMode Root {"name":"x","mode":"TENANT_MODE_ACTIVE"}
 tenant/delete Tenants/TenantDelete Root {"name":"x","grace_seconds":0}
 tenant/undelete Tenants/TenantUndelete Root {"name":"x"}
+tenant/move Tenants/TenantMove Root {"name":"x","action":"MOVE_ACTION_ABORT"}
 tenant/register-client-cas Tenants/TenantRegisterClientCas Root {"name":"x"}
 tenant/get-own Tenants/TenantGetOwn Root {}
 tenant/set-client-cas Tenants/TenantSetClientCas Root {"client_ca_pem":"x"}

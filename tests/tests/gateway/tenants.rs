@@ -65,7 +65,7 @@ impl Tenant {
         let request = pb::TenantUpdateRequest {
             name: self.name.to_owned(),
             limits: [(limit.to_owned(), value)].into(),
-            reset_limits: Vec::new(),
+            ..Default::default()
         };
         self.service.clone().tenant_update(request).await.unwrap();
     }

@@ -138,7 +138,7 @@ async fn units_per_second_stop_only_whoever_uses_them_up() {
     let update = pb::TenantUpdateRequest {
         name: "a".to_owned(),
         limits: limits(),
-        reset_limits: Vec::new(),
+        ..Default::default()
     };
     tenants(&admin).tenant_update(update).await.unwrap();
     exceed(&root, "tenant a").await;

@@ -89,7 +89,7 @@ async fn each_tenant_has_its_own_quota_and_alarm() {
     let request = pb::TenantUpdateRequest {
         name: "a".to_owned(),
         limits: [("bytes".to_owned(), 100_000)].into(),
-        reset_limits: Vec::new(),
+        ..Default::default()
     };
     tenants(&admin).tenant_update(request).await.unwrap();
     assert_eq!(a.status().await.unwrap().db_size_quota, 100_000);
@@ -118,7 +118,7 @@ async fn each_tenant_has_its_own_quota_and_alarm() {
     let request = pb::TenantUpdateRequest {
         name: "a".to_owned(),
         limits: [("kees".to_owned(), 1)].into(),
-        reset_limits: Vec::new(),
+        ..Default::default()
     };
     let unknown = tenants(&admin).tenant_update(request).await.unwrap_err();
     assert!(unknown.message().contains("kees") && unknown.message().contains("bytes"));

@@ -21,7 +21,7 @@ pub(crate) async fn limit(
         limits: limits
             .map(|(limit, value)| ((*limit).to_owned(), *value))
             .collect(),
-        reset_limits: Vec::new(),
+        ..Default::default()
     };
     let answer = tenants(admin).tenant_update(request).await?;
     Ok(answer.into_inner().tenant.unwrap())

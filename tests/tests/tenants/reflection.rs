@@ -120,7 +120,7 @@ async fn reflection_streams_and_their_requests_are_limited() {
     let update = TenantUpdateRequest {
         name: "a".to_owned(),
         limits: [("streams".to_owned(), 1)].into(),
-        reset_limits: Vec::new(),
+        ..Default::default()
     };
     tenants(&admin).tenant_update(update).await.unwrap();
     let (mut stream, _) = Reflection::open(&root).await.unwrap();

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use holdfast_proto::admin::{Tenant, TenantGetOwnRequest, TenantListRequest, TenantMode};
+use holdfast_proto::admin::{
+    Move, MovePhase, Tenant, TenantGetOwnRequest, TenantListRequest, TenantMode,
+};
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
@@ -233,9 +235,19 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
     })
 }
 
+fn phase_name(phase: MovePhase) -> String {
+    let name = phase.as_str_name();
+    name.trim_start_matches("MOVE_PHASE_").to_lowercase()
+}
+
 fn state(tenant: &Tenant) -> Markup {
+    use MovePhase::{Aborting, Copying, Following, Moved, Receiving};
+    let phase = tenant.last_move.as_ref().map(Move::phase);
+    let tagged =
+        phase.filter(|it| matches!(it, Copying | Following | Aborting | Moved | Receiving));
     html! {
         @match TenantMode::try_from(tenant.mode) {
+            _ if phase == Some(Moved) || phase == Some(Receiving) => {},
             _ if tenant.purged_at_unix != 0 => span.tag.bad { "deleted" },
             Ok(TenantMode::Active) if tenant.alarms.len() + tenant.conditions.len() > 0 => {},
             Ok(TenantMode::Active) => span.tag.good { "active" },
@@ -243,6 +255,7 @@ fn state(tenant: &Tenant) -> Markup {
             Ok(TenantMode::Frozen) => span.tag.bad { "frozen" },
             _ => span.tag { "unknown" },
         }
+        @if let Some(phase) = tagged { " " span.tag { (phase_name(phase)) } }
         @for problem in tenant.alarms.iter().chain(&tenant.conditions).take(4) {
             " " span.tag.bad { (shown(problem)) }
         }
@@ -312,6 +325,17 @@ fn details(tenant: &Tenant, defaults: &Defaults) -> Markup {
         dt { "State" } dd { (state(tenant)) }
         dt { "ID" } dd { (tenant.id) }
         @if !tenant.uid.is_empty() { dt { "UID" } dd { code { (shown(&tenant.uid)) } } }
+        @if !tenant.client_url.is_empty() { dt { "Client URL" } dd { (shown(&tenant.client_url)) } }
+        @if let Some(last) = &tenant.last_move {
+            dt { "Move" }
+            dd {
+                (phase_name(last.phase()))
+                @if !last.message.is_empty() { ": " (shown(&last.message)) }
+            }
+            @if !last.target_urls.is_empty() {
+                dt { "Move target" } dd { (shown(last.target_urls.join(", "))) }
+            }
+        }
         @for (label, unix) in times {
             @if unix != 0 {
                 dt { (label) } dd { (format::timestamp(unix as f64).replace('T', " ")) " UTC" }

@@ -100,10 +100,14 @@ fn tenant_code(error: TenantError) -> Code {
         | TenantError::NotDeleted
         | TenantError::Default
         | TenantError::StaleRegistration
+        | TenantError::Moving
+        | TenantError::OtherMove
+        | TenantError::LeftByMove
         | TenantError::ClientCaInUse => Code::FailedPrecondition,
         TenantError::TooMany | TenantError::TooManyUsers | TenantError::TooManyRoles => {
             Code::ResourceExhausted
         }
+        TenantError::Away => Code::Unavailable,
         TenantError::Suspended => Code::PermissionDenied,
     }
 }

@@ -141,6 +141,7 @@ const PATHS: &[(&str, &str)] = &[
         "tenant/register-client-cas",
         "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
     ),
+    ("tenant/move", "/holdfast.admin.v1.Tenants/TenantMove"),
     ("tenant/get-own", "/holdfast.admin.v1.Tenants/TenantGetOwn"),
     (
         "tenant/set-client-cas",

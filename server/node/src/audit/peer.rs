@@ -1,5 +1,5 @@
 //! Audit records of the peer port: new member keys, rejected peers, and changes of users, keys and
-//! members that another member forwarded.
+//! members that another member forwarded. Also tenants that have left or arrived.
 
 use super::event;
 use holdfast_audit::{Auditor, AuthMethod, Code, Outcome, Subject, Writer};
@@ -9,9 +9,10 @@ use holdfast_state::{DEFAULT_TENANT, Tenant};
 use std::net::SocketAddr;
 
 /// RPC names of these records in audit rules.
-pub(super) const PEER_RPCS: [&str; 2] = [INTRODUCE, FORWARD];
+pub(super) const PEER_RPCS: [&str; 3] = [INTRODUCE, FORWARD, MOVE];
 const INTRODUCE: &str = "Peer/Introduce";
 const FORWARD: &str = "Peer/Forward";
+const MOVE: &str = "Peer/Move";
 
 /// Writes audit records of the peer port.
 pub struct PeerAudit {
@@ -80,6 +81,21 @@ impl PeerAudit {
         let object = format!("{change}, sent by member {from:x}");
         let of = (&*tenant.name(), tenant.audit_id());
         self.record(FORWARD, of, user, None, &object, Outcome::Ok);
+    }
+
+    /// Records the end of a move, for the platform and for the tenant.
+    pub fn moved(&self, tenant: &Tenant, what: &str) {
+        let name = tenant.name();
+        for of in [(DEFAULT_TENANT, None), (&*name, tenant.audit_id())] {
+            self.record(
+                MOVE,
+                of,
+                None,
+                None,
+                &format!("tenant {name} {what}"),
+                Outcome::Ok,
+            );
+        }
     }
 
     fn record(

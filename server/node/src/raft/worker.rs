@@ -201,7 +201,12 @@ impl Worker {
         permit: P,
     ) -> Result<(Answer, P), ProposeError> {
         if !tenant.is_writable() {
-            return Err(Refusal::from(TenantError::Suspended).into());
+            let error = if tenant.is_away() {
+                TenantError::Away
+            } else {
+                TenantError::Suspended
+            };
+            return Err(Refusal::from(error).into());
         }
         tenant
             .check_importing(command.caller(), command.request())
@@ -483,6 +488,17 @@ impl Node {
     pub async fn linearizable(&self, tenant: &Tenant) -> Result<(), ProposeError> {
         self.raft.linearizable().await?;
         self.until_applied(tenant).await
+    }
+
+    /// Delays a write of `bytes` that no worker submits, as a worker would delay its batch.
+    pub async fn pace_write(&self, bytes: u64) {
+        while self.store.is_behind() {
+            tokio::time::sleep(PAUSE_STEP).await;
+        }
+        self.store.measure_disks();
+        if let Some(pause) = write_pause(&self.raft.status, &self.store.condition, 1, bytes) {
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// Waits for the tenant's present backlog, at most for the request timeout.

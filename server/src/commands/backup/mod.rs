@@ -17,7 +17,7 @@ use holdfast_backup_file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, with_progress,
 };
 use holdfast_config::{Config, Outcome};
-use holdfast_state::{Rollback, TenantRecords};
+use holdfast_state::{Rollback, TenantRecord, TenantRecords};
 use holdfast_storage::TenantId;
 use platform::TenantFlags;
 use restore::{Restored, Rows};
@@ -208,6 +208,17 @@ fn description(path: &Path, contents: &Contents) -> String {
             "off"
         },
     )
+}
+
+/// Why a restored cluster would not serve a tenant, as the end of a sentence; usually empty.
+fn absence(record: &TenantRecord) -> &'static str {
+    match record.move_phase() {
+        Some(phase) if phase.is_fenced() => "; fenced by a move",
+        _ if record.is_deleted() => {
+            "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`"
+        }
+        _ => "",
+    }
 }
 
 fn notes(contents: &Contents) -> String {

@@ -181,9 +181,7 @@ fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> 
     } else if !tenant.migration.is_empty() {
         text += "; fenced by a migration";
     }
-    if record.is_deleted() {
-        text += "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`";
-    }
+    text += super::absence(record);
     format!("{text}.\n{}", notes(contents))
 }
 

@@ -110,7 +110,8 @@ impl Selection {
             .registry(self.target)
             .await
             .map_err(CommandError::Registry)?;
-        all.extend(registry.iter().map(|(_, record)| record.uid));
+        let own = registry.iter().filter(|(_, record)| !record.is_receiving());
+        all.extend(own.map(|(_, record)| record.uid));
         for name in &self.excluded {
             let named = registry.named(name).map(|(_, record)| record.uid);
             match named.map_or_else(|| recovery.find(name), Ok)? {
@@ -195,9 +196,7 @@ fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
     if recovered.fence.is_some() {
         text += "; fenced by a migration";
     }
-    if record.is_some_and(TenantRecord::is_deleted) {
-        text += "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`";
-    }
+    text.extend(record.map(super::absence));
     format!("{text}.\n{}", super::notes(contents))
 }
 
@@ -215,7 +214,7 @@ async fn recover_each(
         let name = record
             .map_or(recovery.name_of(uid), |record| &record.name)
             .escape_debug();
-        if registry.is_some() && record.is_none() {
+        if registry.is_some() && record.is_none_or(|record| record.is_receiving()) {
             missing += &format!("Tenant {name}: it was created, but had no backup yet.\n");
             continue;
         }

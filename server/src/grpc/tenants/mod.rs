@@ -1,6 +1,7 @@
 //! The Tenants service: platform administrators create, change and remove tenants.
 
 pub(crate) mod audit;
+mod moves;
 
 use super::requirements::Whole;
 use crate::calls::call::Call;
@@ -156,10 +157,20 @@ impl<'a> TenantsService<'a> {
             call.check_policy().await?;
             let reset = wire.reset_limits.iter().map(|name| limit(name));
             let change = TenantChange::Limit {
-                name: wire.name,
+                name: wire.name.clone(),
                 set: limits(&wire.limits)?,
                 reset: reset.collect::<Result<_, Status>>()?,
             };
+            if let Some(url) = wire.client_url {
+                if !url.is_empty() {
+                    moves::check_url(&url)?;
+                }
+                let change = TenantChange::SetClientUrl {
+                    name: wire.name,
+                    url,
+                };
+                self.change_tenant(&call, Command::Tenant(change)).await?;
+            }
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
             Ok(pb::TenantUpdateResponse { tenant })
         })
@@ -308,7 +319,7 @@ impl<'a> TenantsService<'a> {
             self.state.until_tenants_known().await;
             call.authorize(Whole).await?;
             let record = self.own_record()?;
-            let tenant = Some(self.shown(self.tenant.id, &record));
+            let tenant = Some(for_owner(self.shown(self.tenant.id, &record)));
             Ok(pb::TenantGetOwnResponse { tenant })
         })
         .await
@@ -341,7 +352,7 @@ impl<'a> TenantsService<'a> {
                 .registration_check()
                 .verify(self.tenant.id, &record, request);
             let command = Command::SetClientCas(verified.map_err(refused)?, authorized_at);
-            let tenant = Some(self.change_tenant(&call, command).await?);
+            let tenant = Some(for_owner(self.change_tenant(&call, command).await?));
             Ok(pb::TenantSetClientCasResponse { tenant })
         })
         .await
@@ -480,7 +491,17 @@ impl<'a> TenantsService<'a> {
             challenge,
             accepts_platform_ca: record.accepts_platform_ca,
             client_ca_expires_at_unix: record.first_ca_expiry().map_or(0, seconds),
+            client_url: record.client_url.clone(),
+            last_move: record.last_move.as_deref().map(moves::shown),
         }
+    }
+}
+
+/// A move names the platform's addresses, and its messages may concern other tenants.
+fn for_owner(tenant: pb::Tenant) -> pb::Tenant {
+    pb::Tenant {
+        last_move: None,
+        ..tenant
     }
 }
 

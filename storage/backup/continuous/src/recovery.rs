@@ -157,7 +157,11 @@ impl Recovery {
         });
         let created = created.filter_map(|(uid, _)| TenantUid::parse(uid));
         let missing = created
-            .filter(|uid| registry.with_uid(*uid).is_none())
+            .filter(|uid| {
+                registry
+                    .with_uid(*uid)
+                    .is_none_or(|(_, record)| record.is_receiving())
+            })
             .collect();
         Ok((registry, missing))
     }

@@ -21,8 +21,10 @@ const STAGE: u8 = 7;
 const COMMIT: u8 = 8;
 const CONTINUE: u8 = 9;
 const DISCARD: u8 = 10;
+const ADOPT: u8 = 11;
 
 const TOMBSTONE: u8 = 1;
+const HAS_WRITER: u8 = 2;
 const LIFTS: u8 = 1;
 
 pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
@@ -55,6 +57,7 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
             out.put_u8(LEASES);
             encode_leases(leases, out);
         }
+        ImportStep::Adopt => out.put_u8(ADOPT),
         ImportStep::Rollback(step) => encode_rollback(step, out),
         ImportStep::Fence { target, lifts } => {
             out.put_u8(FENCE);
@@ -91,6 +94,7 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
             target: take_side(body)?,
             lifts: take_flags(body, LIFTS)? != 0,
         },
+        ADOPT => ImportStep::Adopt,
         STAGE => ImportStep::Rollback(RollbackStep::Stage(decode_part(body)?)),
         COMMIT => ImportStep::Rollback(RollbackStep::Commit {
             id: take_unsigned(body)?,
@@ -198,27 +202,35 @@ fn decode_revision(body: &mut Bytes) -> Result<Revision, DecodeError> {
 pub(crate) fn encode_rows(rows: &[Row], out: &mut Vec<u8>) {
     unsigned(rows.len() as u64, out);
     for row in rows {
-        out.put_u8(if row.tombstone { TOMBSTONE } else { 0 });
+        let has_writer = if row.writer != 0 { HAS_WRITER } else { 0 };
+        out.put_u8(has_writer | if row.tombstone { TOMBSTONE } else { 0 });
         encode_revision(row.revision, out);
         for number in [row.create_revision, row.version, row.lease] {
             signed(number, out);
         }
         blob(&row.key, out);
         blob(&row.value, out);
+        if row.writer != 0 {
+            unsigned(row.writer, out);
+        }
     }
 }
 
 pub(crate) fn decode_rows(body: &mut Bytes) -> Result<Vec<Row>, DecodeError> {
     decode_items(body, |body| {
+        let flags = take_flags(body, TOMBSTONE | HAS_WRITER)?;
         Ok(Row {
-            tombstone: take_flags(body, TOMBSTONE)? != 0,
+            tombstone: flags & TOMBSTONE != 0,
             revision: decode_revision(body)?,
             create_revision: take_signed(body)?,
             version: take_signed(body)?,
             lease: take_signed(body)?,
             key: take_blob(body)?,
             value: take_blob(body)?,
-            writer: 0,
+            writer: match flags & HAS_WRITER {
+                0 => 0,
+                _ => take_unsigned(body)?,
+            },
         })
     })
 }

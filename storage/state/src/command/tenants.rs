@@ -5,7 +5,8 @@ use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned
 use super::{DecodeError, RESERVE};
 use crate::Timeline;
 use crate::registry::{
-    ClientCa, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode, TenantUid,
+    ClientCa, Move, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode,
+    TenantRecord, TenantUid, record,
 };
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::TenantId;
@@ -18,6 +19,8 @@ const DELETE: u8 = 5;
 const UNDELETE: u8 = 6;
 const PURGE: u8 = 7;
 const REGISTER: u8 = 8;
+const SET_CLIENT_URL: u8 = 9;
+const MOVE: u8 = 10;
 const BEGIN_TIMELINE: u8 = 19;
 
 pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
@@ -49,6 +52,17 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             for limit in reset {
                 unsigned(u64::from(limit.code()), out);
             }
+        }
+        TenantChange::SetClientUrl { name, url } => {
+            out.put_u8(SET_CLIENT_URL);
+            blob(name.as_bytes(), out);
+            record::put_text(url, out);
+        }
+        TenantChange::Move { uid, id, step } => {
+            out.put_u8(MOVE);
+            out.put_u128(uid.0);
+            out.put_u128(*id);
+            encode_move_step(step, out);
         }
         TenantChange::BeginTimeline(timeline) => {
             out.put_u8(BEGIN_TIMELINE);
@@ -104,6 +118,15 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
             }
             TenantChange::Limit { name, set, reset }
         }
+        SET_CLIENT_URL => TenantChange::SetClientUrl {
+            name: take_text(body)?,
+            url: record::take_text(body).map_err(|_| DecodeError::Unknown("URL"))?,
+        },
+        MOVE => TenantChange::Move {
+            uid: take_uid(body)?,
+            id: take_uid(body)?.0,
+            step: decode_move_step(body).ok_or(DecodeError::Unknown("step of a move"))?,
+        },
         BEGIN_TIMELINE => TenantChange::BeginTimeline(Timeline {
             id: take_uid(body)?.0,
             parent: take_uid(body)?.0,
@@ -128,6 +151,54 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
             now: take_unsigned(body)?,
         },
         _ => return Err(DecodeError::Unknown("change of a tenant")),
+    })
+}
+
+fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {
+    out.put_u8(match step {
+        MoveStep::Start(_) => 1,
+        MoveStep::Restart => 2,
+        MoveStep::Report(_) => 3,
+        MoveStep::Follow => 4,
+        MoveStep::Finish => 5,
+        MoveStep::Fence => 6,
+        MoveStep::Complete(_) => 7,
+        MoveStep::Abort(_) => 8,
+        MoveStep::Reopen => 9,
+        MoveStep::Receive(_) => 10,
+        MoveStep::Open(_) => 11,
+        MoveStep::Discard(_) => 12,
+    });
+    match step {
+        MoveStep::Start(new) => new.encode(out),
+        MoveStep::Report(text) | MoveStep::Abort(text) => record::put_text(text, out),
+        MoveStep::Complete(at) | MoveStep::Discard(at) => unsigned(*at, out),
+        MoveStep::Receive(record) | MoveStep::Open(record) => blob(&record.encode(), out),
+        MoveStep::Restart
+        | MoveStep::Follow
+        | MoveStep::Finish
+        | MoveStep::Fence
+        | MoveStep::Reopen => {}
+    }
+}
+
+fn decode_move_step(body: &mut Bytes) -> Option<MoveStep> {
+    let take_record =
+        |body: &mut Bytes| TenantRecord::from_bytes(take_blob(body).ok()?).map(Box::new);
+    Some(match take_u8(body).ok()? {
+        1 => MoveStep::Start(Box::new(Move::decode(body).ok()?)),
+        2 => MoveStep::Restart,
+        3 => MoveStep::Report(record::take_text(body).ok()?),
+        4 => MoveStep::Follow,
+        5 => MoveStep::Finish,
+        6 => MoveStep::Fence,
+        7 => MoveStep::Complete(take_unsigned(body).ok()?),
+        8 => MoveStep::Abort(record::take_text(body).ok()?),
+        9 => MoveStep::Reopen,
+        10 => MoveStep::Receive(take_record(body)?),
+        11 => MoveStep::Open(take_record(body)?),
+        12 => MoveStep::Discard(take_unsigned(body).ok()?),
+        _ => return None,
     })
 }
 

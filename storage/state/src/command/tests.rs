@@ -337,12 +337,57 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
             .prop_map(|(name, purged_at)| { TenantChange::Delete { name, purged_at } }),
         any::<(u128, u128)>()
             .prop_map(|(id, parent)| TenantChange::BeginTimeline(crate::Timeline { id, parent })),
+        (text(), text()).prop_map(|(name, url)| TenantChange::SetClientUrl { name, url }),
+        (any::<(u128, u128)>(), move_step()).prop_map(|((uid, id), step)| TenantChange::Move {
+            uid: TenantUid(uid),
+            id,
+            step
+        }),
         text().prop_map(|name| TenantChange::Undelete { name }),
         (any::<u32>(), any::<u64>()).prop_map(|(id, now)| TenantChange::Purge {
             id: TenantId(id),
             now,
         }),
     ]
+}
+
+fn move_step() -> impl Strategy<Value = crate::MoveStep> {
+    use crate::{Move, MovePhase, MoveStep, TenantRecord};
+    (any::<(u128, u64, bool)>(), text(), 0..MovePhase::ALL.len()).prop_flat_map(
+        |((id, number, hold), text, phase)| {
+            let last = Box::new(Move {
+                id,
+                source_cluster: number,
+                target_cluster: !number,
+                arrived_by: !id,
+                phase: MovePhase::ALL[phase],
+                hold,
+                reference: text.clone(),
+                target_urls: vec![text.clone(); phase],
+                message: "m".into(),
+                reason: "r".into(),
+            });
+            let record = Box::new(TenantRecord {
+                client_url: text.clone(),
+                last_move: hold.then(|| last.clone()),
+                ..TenantRecord::default()
+            });
+            proptest::sample::select(vec![
+                MoveStep::Start(last),
+                MoveStep::Restart,
+                MoveStep::Report(text.clone()),
+                MoveStep::Follow,
+                MoveStep::Finish,
+                MoveStep::Fence,
+                MoveStep::Complete(number),
+                MoveStep::Abort(text),
+                MoveStep::Reopen,
+                MoveStep::Receive(record.clone()),
+                MoveStep::Open(record),
+                MoveStep::Discard(number),
+            ])
+        },
+    )
 }
 
 fn command() -> impl Strategy<Value = Command> {
@@ -390,7 +435,7 @@ fn import_step() -> impl Strategy<Value = ImportStep> {
         version: numbers[1],
         lease: numbers[2],
         tombstone,
-        writer: 0,
+        writer: numbers[0].max(0) as u64,
     });
     let lease = (any::<i64>(), 0..100_i64, 0..100_i64)
         .prop_map(|(id, ttl, remaining)| (id, LeaseRecord::nearest(ttl, remaining)));
@@ -408,6 +453,7 @@ fn import_step() -> impl Strategy<Value = ImportStep> {
             }
         ),
         any::<i64>().prop_map(|compacted| ImportStep::Follow { compacted }),
+        Just(ImportStep::Adopt),
         vec(lease, 0..4).prop_map(ImportStep::Leases),
         any::<(u64, bool)>().prop_map(|(target, lifts)| ImportStep::Fence {
             target: target.to_string(),

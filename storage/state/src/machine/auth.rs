@@ -43,8 +43,10 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
             | Command::MemberKey { .. }
             | Command::Tenant(TenantChange::Purge { .. } | TenantChange::BeginTimeline(_))
             | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
+            | Command::Import(ImportStep::Adopt)
             | Command::Verify(_)
-    ) {
+    ) || matches!(command, Command::Tenant(TenantChange::Move { step, .. }) if !step.is_of_administrator())
+    {
         // A caller who could publish a key could impersonate everyone, in every tenant. One who
         // could publish a member could lock it out. Only the server itself does this.
         return Err(Denied::NotPermitted);

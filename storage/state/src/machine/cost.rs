@@ -232,7 +232,9 @@ impl Tenant {
                 )
             }),
             Command::LeaseRevoke { id } => (self.lease_key_count(*id) as u64, 1),
-            Command::Auth(AuthChange::Batch(_)) => (0, LONG_COST),
+            Command::Auth(AuthChange::Batch(_)) | Command::Import(ImportStep::Adopt) => {
+                (0, LONG_COST)
+            }
             _ => (0, self.cost_of_import(command)),
         };
         let of_decision = match caller {

@@ -247,7 +247,18 @@ impl Executor {
         command: &Command,
         now: Millis,
     ) -> Outcome {
-        // Checked first: a caller without the permission must learn nothing else.
+        // The users of a target have not arrived yet. A source must not even expire a lease.
+        let is_of_move = || {
+            *caller == Caller::Server
+                && matches!(
+                    command,
+                    Command::Import(_) | Command::RaiseAlarm(_) | Command::ClearAlarm(_)
+                )
+        };
+        if self.context.is_closed_by_move && !is_of_move() {
+            return Err(TenantError::Away.into());
+        }
+        // Checked early: a caller without the permission must learn nothing else.
         auth::permit(tenant, caller, command)?;
         if *caller != Caller::Server && !self.context.is_writable {
             return Err(TenantError::Suspended.into());
@@ -371,7 +382,7 @@ impl Executor {
                     answer,
                     rows: execution.deferred,
                     bytes: execution.limit.taken().1,
-                    pin: tenant.row_pins.lock().pin(compacted),
+                    pin: tenant.row_pins.lock().pin(compacted, false),
                     replacements: tenant.replacements(),
                 }))
             });

@@ -3,9 +3,12 @@
 use super::executor::{Executor, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
-use crate::import::{HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep};
+use crate::export::decode_record_rows;
+use crate::import::{
+    HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep, MOVE_SOURCE,
+};
 use crate::import_phase::phase_of;
-use crate::records::{FENCE, IMPORT, REVISION, lease_key, record_key, with_prefix};
+use crate::records::{FENCE, IMPORT, REVISION, auth_key, lease_key, record_key, with_prefix};
 use crate::restore_error::{RestoreError, damaged};
 use crate::rollback::RollbackStep;
 use crate::state::Tenant;
@@ -16,6 +19,7 @@ use holdfast_storage::lease::{LeaseRecord, Millis};
 use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, RowHeader};
 use holdfast_storage::{Change, Revision, Row, TenantId};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// What the step of an import returns instead of an [`Answer`] of its own.
@@ -75,6 +79,7 @@ impl Executor {
                 held_max,
             } => self.import_rows(tenant, *after, rows, *through, *held_max),
             ImportStep::Follow { compacted } => self.follow(tenant, *compacted),
+            ImportStep::Adopt => self.adopt(tenant, now),
             ImportStep::Leases(leases) => self.import_leases(tenant, leases, now),
             ImportStep::Finish { lease_keys_max } => {
                 self.finish_import(tenant, *lease_keys_max, now)
@@ -103,6 +108,7 @@ impl Executor {
 
     fn begin_import(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) -> Step {
         match tenant.import_progress() {
+            _ if source == MOVE_SOURCE => return Err(Refusal::Malformed("source of an import")),
             Some(progress) if progress.source == source => return Ok(()),
             Some(_) => return Err(ImportError::OtherSource.into()),
             None if self.revision(tenant) > 1 || tenant.lease_count() > 0 => {
@@ -303,6 +309,27 @@ impl Executor {
         }
         tenant.lease_share.lock().set_leases(leases.len());
         Ok(())
+    }
+
+    fn adopt(&mut self, tenant: &Tenant, now: Millis) -> Step {
+        let rows = self.take_held(tenant, tenant.held_rows())?;
+        let records = decode_record_rows(&rows, tenant.id)
+            .ok_or(Refusal::Malformed("users or leases of a move"))?;
+        self.import_leases(tenant, &records.leases, now)?;
+        let auth = Arc::new(records.auth);
+        let before = std::mem::replace(&mut *tenant.auth.write(), auth.clone());
+        let key = |key: Bytes| auth_key(tenant.id, &key);
+        self.changes.extend(
+            before
+                .records()
+                .map(|(name, _)| Change::DropMeta(key(name))),
+        );
+        self.changes.extend(
+            auth.records()
+                .map(|(name, value)| Change::PutMeta(key(name), value)),
+        );
+        self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
+        self.finish_import(tenant, u64::MAX, now)
     }
 
     fn finish_import(&mut self, tenant: &Tenant, lease_keys_max: u64, now: Millis) -> Step {

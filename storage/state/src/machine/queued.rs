@@ -18,6 +18,7 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Context {
     pub(super) is_writable: bool,
+    pub(super) is_closed_by_move: bool,
     /// Whether the command raises an alarm for a removed member.
     pub(super) is_member_removed: bool,
     pub(super) keys_max: u64,
@@ -30,6 +31,7 @@ impl Context {
         let limit = |limit| tenant.limit(limit).unwrap_or(u64::MAX);
         Context {
             is_writable: tenant.is_writable(),
+            is_closed_by_move: tenant.is_closed_by_move(),
             is_member_removed: matches!(command, Command::RaiseAlarm(alarm)
                 if tenants.members.read().is_removed(alarm.member)),
             keys_max: limit(TenantLimit::Keys),
@@ -63,7 +65,7 @@ impl QueuedCommand {
     /// Copies the command, which would otherwise keep its whole entry in memory.
     pub(super) fn new(position: CommandPosition, context: Context, encoded: &[u8]) -> Self {
         let mut record = Vec::with_capacity(CONTEXT_BYTES + encoded.len());
-        record.put_u8(context.is_writable.into());
+        record.put_u8(u8::from(context.is_writable) | u8::from(context.is_closed_by_move) << 1);
         record.put_u8(context.is_member_removed.into());
         for limit in [context.keys_max, context.users_max, context.roles_max] {
             record.put_u64_le(limit);
@@ -108,8 +110,10 @@ impl QueuedCommand {
             effect: key.try_get_u32().ok()?,
         };
         let mut rest = record.clone();
+        let flags = rest.try_get_u8().ok()?;
         let context = Context {
-            is_writable: rest.try_get_u8().ok()? != 0,
+            is_writable: flags & 1 != 0,
+            is_closed_by_move: flags & 2 != 0,
             is_member_removed: rest.try_get_u8().ok()? != 0,
             keys_max: rest.try_get_u64_le().ok()?,
             users_max: rest.try_get_u64_le().ok()?,

@@ -3,6 +3,7 @@
 use super::{Machine, Outcome};
 use crate::answer::{Answer, Refusal};
 use crate::command::Command;
+use crate::import::MOVE_SOURCE;
 use crate::purged::PurgedData;
 use crate::records::{ACCESS_CHANGED, auth_key, record_key};
 use crate::registry::{
@@ -30,6 +31,15 @@ impl Machine {
         match applied.effect {
             TenantEffect::None => self.update_tenant(id, &record, now),
             TenantEffect::Created => self.create_tenant(id, &record, now)?,
+            TenantEffect::Receiving { replaced } => {
+                if let Some(replaced) = replaced {
+                    self.purge_tenant(replaced);
+                }
+                self.create_tenant(id, &record, now)?;
+                if let Some(tenant) = tenants.get(id) {
+                    self.executor.begin_copying(&tenant, MOVE_SOURCE, 0);
+                }
+            }
             TenantEffect::Purged => self.purge_tenant(id),
             TenantEffect::AllLimits => self.update_limits(),
         }
@@ -63,6 +73,9 @@ impl Machine {
     ) -> Outcome {
         if tenant.access_changed_at.load(Ordering::Relaxed) > authorized_at {
             return Err(TenantError::StaleRegistration.into());
+        }
+        if tenant.is_closed_by_move() {
+            return Err(TenantError::Away.into());
         }
         if !tenant.is_writable() {
             return Err(TenantError::Suspended.into());
@@ -108,11 +121,11 @@ impl Machine {
         let Some(tenant) = self.tenants.get(id) else {
             return;
         };
-        let was_frozen = tenant.is_frozen();
-        tenant.set_record(record, &self.limits_of(id, record));
-        if was_frozen && !tenant.is_frozen() {
+        // First, so that the expiry of leases never sees their old deadlines.
+        if tenant.is_resumed_by(record) {
             tenant.restart_leases(now);
         }
+        tenant.set_record(record, &self.limits_of(id, record));
     }
 
     fn limits_of(&self, id: TenantId, record: &TenantRecord) -> TenantLimits {

@@ -1,9 +1,9 @@
 //! Changes of the registry. Every member gets the same result.
 
 use super::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, Registration,
-    Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode, TenantRecord,
-    TenantUid, check_name, record,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, MovePhase,
+    MoveStep, Registration, Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits,
+    TenantMode, TenantRecord, TenantUid, check_name, record,
 };
 use crate::Timeline;
 use holdfast_storage::{Change, TenantId};
@@ -41,6 +41,22 @@ pub enum TenantChange {
         set: TenantLimits,
         /// Limits that have their defaults again.
         reset: Vec<TenantLimit>,
+    },
+    /// Set [`TenantRecord::client_url`].
+    SetClientUrl {
+        /// The tenant.
+        name: String,
+        /// The address.
+        url: String,
+    },
+    /// A step of a move from or to this cluster.
+    Move {
+        /// The tenant.
+        uid: TenantUid,
+        /// See [`super::Move::id`].
+        id: u128,
+        /// The step.
+        step: MoveStep,
     },
     /// Back up all tenants to a new timeline from now on. Only the server itself does this.
     BeginTimeline(Timeline),
@@ -87,6 +103,8 @@ pub(crate) enum TenantEffect {
     None,
     /// The tenant is new.
     Created,
+    /// The tenant is a new copy for a move. The contents of an earlier copy must be removed.
+    Receiving { replaced: Option<TenantId> },
     /// Its contents must be removed.
     Purged,
     /// The limits of other tenants may have changed.
@@ -134,6 +152,14 @@ impl Registry {
                 record.limits.extend(set);
                 Ok(())
             }),
+            TenantChange::SetClientUrl { name, url } => {
+                let (id, _) = self.find_other(name)?;
+                self.change(id, |record| {
+                    record.client_url.clone_from(url);
+                    Ok(())
+                })
+            }
+            TenantChange::Move { uid, id, step } => self.step_move(*uid, *id, step),
             TenantChange::BeginTimeline(timeline) => Ok(AppliedChange {
                 id: crate::REGISTRY_ID,
                 record: Arc::default(),
@@ -148,23 +174,8 @@ impl Registry {
                     Ok(())
                 })
             }
-            TenantChange::Delete { name, purged_at } => {
-                let (id, _) = self.named(name).ok_or(TenantError::NotFound)?;
-                if id == TenantId::DEFAULT {
-                    return Err(TenantError::Default);
-                }
-                self.change(id, |record| {
-                    record.purged_at = Some(record.purged_at.unwrap_or(u64::MAX).min(*purged_at));
-                    Ok(())
-                })
-            }
-            TenantChange::Undelete { name } => {
-                let (id, _) = self.named(name).ok_or(TenantError::NotFound)?;
-                self.change(id, |record| match record.purged_at.take() {
-                    Some(_) => Ok(()),
-                    None => Err(TenantError::NotDeleted),
-                })
-            }
+            TenantChange::Delete { name, purged_at } => self.delete(name, *purged_at),
+            TenantChange::Undelete { name } => self.undelete(name),
             TenantChange::Purge { id, now } => self.purge(*id, *now),
         }
     }
@@ -183,6 +194,7 @@ impl Registry {
             return Err(TenantError::Default);
         }
         let mut record = TenantRecord::clone(self.get(id).ok_or(TenantError::NotFound)?);
+        record.check_present()?;
         if registration.generation != record.generation {
             return Err(TenantError::StaleRegistration);
         }
@@ -241,15 +253,7 @@ impl Registry {
         if self.by_uid.contains_key(&uid) {
             return Err(TenantError::Exists);
         }
-        let number = self
-            .last
-            .0
-            .checked_add(1)
-            .filter(|number| *number < crate::rollback::STAGING_BIT);
-        let (Some(number), true) = (number, self.records.len() < TENANTS_MAX) else {
-            return Err(TenantError::TooMany);
-        };
-        let id = TenantId(number);
+        let id = self.next_id()?;
         self.last = id;
         let changes = vec![record::put_last(id, self.last_sequence)];
         let record = TenantRecord {
@@ -264,6 +268,17 @@ impl Registry {
         Ok(self.put(id, record, TenantEffect::Created, changes))
     }
 
+    pub(super) fn next_id(&self) -> Result<TenantId, TenantError> {
+        let number = self.last.0.checked_add(1);
+        let is_valid = |number: &u32| {
+            *number < crate::rollback::STAGING_BIT && self.records.len() < TENANTS_MAX
+        };
+        number
+            .filter(is_valid)
+            .map(TenantId)
+            .ok_or(TenantError::TooMany)
+    }
+
     fn rename(&mut self, name: &str, new_name: &str) -> Result<AppliedChange, TenantError> {
         let (id, record) = self.find_other(name)?;
         check_name(new_name)?;
@@ -271,6 +286,35 @@ impl Registry {
         let mut record = TenantRecord::clone(record);
         new_name.clone_into(&mut record.name);
         Ok(self.put(id, record, TenantEffect::None, Vec::new()))
+    }
+
+    fn delete(&mut self, name: &str, purged_at: u64) -> Result<AppliedChange, TenantError> {
+        let (id, record) = self.named(name).ok_or(TenantError::NotFound)?;
+        if id == TenantId::DEFAULT {
+            return Err(TenantError::Default);
+        }
+        // An abort never ends if the target has opened and then removed the tenant.
+        if record
+            .move_phase()
+            .is_some_and(|phase| phase.is_sending() && phase != MovePhase::Aborting)
+        {
+            return Err(TenantError::Moving);
+        }
+        self.change(id, |record| {
+            record.purged_at = Some(record.purged_at.unwrap_or(u64::MAX).min(purged_at));
+            Ok(())
+        })
+    }
+
+    fn undelete(&mut self, name: &str) -> Result<AppliedChange, TenantError> {
+        let (id, _) = self.named(name).ok_or(TenantError::NotFound)?;
+        self.change(id, |record| {
+            match (record.purged_at.take(), record.move_phase()) {
+                (None, _) => Err(TenantError::NotDeleted),
+                (_, Some(MovePhase::Moved | MovePhase::Receiving)) => Err(TenantError::LeftByMove),
+                _ => Ok(()),
+            }
+        })
     }
 
     fn purge(&mut self, id: TenantId, now: u64) -> Result<AppliedChange, TenantError> {
@@ -290,12 +334,13 @@ impl Registry {
         })
     }
 
-    /// A tenant that exists and is not deleted.
+    /// A tenant that exists, and is neither deleted nor away.
     fn find(&self, name: &str) -> Result<(TenantId, &Arc<TenantRecord>), TenantError> {
         let (id, record) = self.named(name).ok_or(TenantError::NotFound)?;
         if record.is_deleted() {
             return Err(TenantError::Deleted);
         }
+        record.check_present()?;
         Ok((id, record))
     }
 
@@ -317,7 +362,7 @@ impl Registry {
         self.change(id, change)
     }
 
-    fn change(
+    pub(super) fn change(
         &mut self,
         id: TenantId,
         change: impl FnOnce(&mut TenantRecord) -> Result<(), TenantError>,
@@ -328,7 +373,7 @@ impl Registry {
         Ok(self.put(id, record, TenantEffect::None, Vec::new()))
     }
 
-    fn put(
+    pub(super) fn put(
         &mut self,
         id: TenantId,
         record: TenantRecord,

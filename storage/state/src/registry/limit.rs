@@ -148,7 +148,7 @@ impl Registry {
     }
 
     /// The limits that apply to a tenant. `quota_bytes` is this member's default.
-    pub(crate) fn limits_of(
+    pub fn limits_of(
         &self,
         id: TenantId,
         record: &TenantRecord,

@@ -3,7 +3,8 @@
 
 mod change;
 mod limit;
-mod record;
+mod moves;
+pub(crate) mod record;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,7 @@ pub use change::TenantChange;
 pub(crate) use change::TenantEffect;
 pub(crate) use limit::LimitsInUse;
 pub use limit::{DEFAULT_LIMITS, TenantLimit, TenantLimits};
+pub use moves::{MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep};
 pub use record::registry_record_tenant;
 pub(crate) use record::{LAST_TENANT, LIMITS, TENANT};
 
@@ -106,8 +108,8 @@ pub struct TenantRecord {
     pub name: String,
     /// Which requests are served.
     pub mode: TenantMode,
-    /// When it was created, in seconds since the epoch. Like all times here, by the clock of the
-    /// member that proposed the change.
+    /// When it was created in this cluster, in seconds since the epoch. Like all times here, by the
+    /// clock of the member that proposed the change.
     pub created_at: u64,
     /// When the data of a deleted tenant is removed, in seconds since the epoch. `None` if it is
     /// not deleted.
@@ -120,6 +122,10 @@ pub struct TenantRecord {
     pub accepts_platform_ca: bool,
     /// How often the two fields above were set. With 0, no client has ever had access.
     pub generation: u64,
+    /// The address that MemberList gives its clients; empty for those of the members.
+    pub client_url: String,
+    /// Its current or latest move from or to this cluster.
+    pub last_move: Option<Box<Move>>,
 }
 
 impl TenantRecord {
@@ -383,6 +389,24 @@ pub enum TenantError {
     /// The tenant is suspended, and its mode does not permit the request.
     #[error("etcdserver: the tenant is suspended")]
     Suspended,
+    /// See [`MovePhase::is_away`].
+    #[error(
+        "etcdserver: the tenant is not served here, because it moves or has moved between clusters"
+    )]
+    Away,
+    /// The change must wait for the end of a move.
+    #[error(
+        "etcdserver: the tenant is being moved: wait for the end, or use `holdfastctl tenant move --abort`"
+    )]
+    Moving,
+    /// The tenant has no move, or another one than the step is for.
+    #[error("etcdserver: the tenant has no such move")]
+    OtherMove,
+    /// Another cluster serves the tenant, so this copy must never do so.
+    #[error(
+        "etcdserver: this copy is left from a move and cannot be restored: move the tenant here instead"
+    )]
+    LeftByMove,
 }
 
 /// The name of the tenant that every cluster has.

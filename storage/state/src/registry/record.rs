@@ -1,8 +1,8 @@
 //! The registry as it is stored (`docs/internals/formats.md`, "State records").
 
 use super::{
-    CLIENT_CAS_MAX, ClientCa, Registry, TenantLimit, TenantLimits, TenantMode, TenantRecord,
-    TenantUid,
+    CLIENT_CAS_MAX, ClientCa, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, Registry,
+    TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_storage::{Change, TenantId};
@@ -106,7 +106,16 @@ impl Registry {
 }
 
 impl TenantRecord {
-    fn encode(&self) -> Bytes {
+    /// The inverse of [`TenantRecord::encode`]; `None` for any other bytes.
+    pub fn from_bytes(mut value: Bytes) -> Option<TenantRecord> {
+        value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
+        TenantRecord::decode(&mut value)
+            .ok()
+            .filter(|_| value.is_empty())
+    }
+
+    /// The value of its state record.
+    pub fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT];
         out.put_u8(self.mode.code());
         out.put_u64_le(self.created_at);
@@ -127,6 +136,12 @@ impl TenantRecord {
             out.put_u64_le(ca.sequence);
             out.put_u16_le(ca.certificate.len() as u16);
             out.put_slice(&ca.certificate);
+        }
+        if !self.client_url.is_empty() || self.last_move.is_some() {
+            put_text(&self.client_url, &mut out);
+        }
+        if let Some(last_move) = &self.last_move {
+            last_move.encode(&mut out);
         }
         out.into()
     }
@@ -168,7 +183,17 @@ impl TenantRecord {
                 certificate: take_bytes(value)?,
             });
         }
+        let client_url = value
+            .has_remaining()
+            .then(|| take_text(value))
+            .transpose()?;
+        let last_move = value
+            .has_remaining()
+            .then(|| Move::decode(value))
+            .transpose()?;
         Ok(TenantRecord {
+            client_url: client_url.unwrap_or_default(),
+            last_move: last_move.map(Box::new),
             name: name.to_owned(),
             mode,
             created_at,
@@ -180,6 +205,61 @@ impl TenantRecord {
             client_cas,
         })
     }
+}
+
+impl Move {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u128(self.id);
+        out.put_u64_le(self.source_cluster);
+        out.put_u64_le(self.target_cluster);
+        out.put_u128(self.arrived_by);
+        out.put_u8(self.phase as u8);
+        out.put_u8(self.hold.into());
+        out.put_u8(self.target_urls.len() as u8);
+        for text in self
+            .target_urls
+            .iter()
+            .chain([&self.reference, &self.message, &self.reason])
+        {
+            put_text(text, out);
+        }
+    }
+
+    pub(crate) fn decode(value: &mut Bytes) -> Result<Move, RecordError> {
+        let at_most = |value: &mut Bytes, most| {
+            let number = usize::from(take(value, Buf::try_get_u8)?);
+            (number <= most)
+                .then_some(number)
+                .ok_or(RecordError::Invalid("move"))
+        };
+        Ok(Move {
+            id: take(value, Buf::try_get_u128)?,
+            source_cluster: take(value, Buf::try_get_u64_le)?,
+            target_cluster: take(value, Buf::try_get_u64_le)?,
+            arrived_by: take(value, Buf::try_get_u128)?,
+            phase: MovePhase::ALL[at_most(value, MovePhase::ALL.len() - 1)?],
+            hold: at_most(value, 1)? == 1,
+            target_urls: (0..at_most(value, MOVE_URLS_MAX)?)
+                .map(|_| take_text(value))
+                .collect::<Result<_, _>>()?,
+            reference: take_text(value)?,
+            message: take_text(value)?,
+            reason: take_text(value)?,
+        })
+    }
+}
+
+/// A longer text than [`MOVE_TEXT_BYTES_MAX`] is cut.
+pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
+    let text = &text[..text.floor_char_boundary(MOVE_TEXT_BYTES_MAX)];
+    out.put_u16_le(text.len() as u16);
+    out.put_slice(text.as_bytes());
+}
+
+pub(crate) fn take_text(value: &mut Bytes) -> Result<String, RecordError> {
+    let text = String::from_utf8(take_bytes(value)?.into()).ok();
+    text.filter(|text| text.len() <= MOVE_TEXT_BYTES_MAX)
+        .ok_or(RecordError::Invalid("text"))
 }
 
 fn encode_limits(limits: &TenantLimits, out: &mut Vec<u8>) {

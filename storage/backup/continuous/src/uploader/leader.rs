@@ -333,6 +333,7 @@ impl Leader {
             .tenants
             .registry()
             .iter()
+            .filter(|(_, record)| !record.is_elsewhere())
             .map(|(id, record)| (id, record.clone()))
             .collect();
         let histories = &mut manifest.lock().histories;

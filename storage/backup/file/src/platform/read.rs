@@ -93,7 +93,7 @@ impl Platform<'_> {
         let others = self
             .registry
             .iter()
-            .filter(|(id, _)| *id != TenantId::DEFAULT);
+            .filter(|(id, record)| *id != TenantId::DEFAULT && !record.is_elsewhere());
         others.map(|(id, record)| (id, record.name.escape_debug().to_string()))
     }
 

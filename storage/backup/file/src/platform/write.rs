@@ -47,7 +47,10 @@ pub(crate) fn write<W: Write + Seek>(
             chunks: 0,
             yielder: CpuYielder::default(),
         };
-        for (id, _) in registry.iter().filter(|(id, _)| *id != TenantId::DEFAULT) {
+        for (id, _) in registry
+            .iter()
+            .filter(|(id, record)| *id != TenantId::DEFAULT && !record.is_elsewhere())
+        {
             stream.add_tenant(view, id)?;
         }
         stream.end_chunk(true)?;

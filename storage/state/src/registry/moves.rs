@@ -1,0 +1,292 @@
+//! The phases of a tenant's move between clusters, on both sides (`docs/internals/moves.md`).
+
+use super::change::{AppliedChange, TenantEffect};
+use super::{Registry, TenantError, TenantRecord, TenantUid, check_name, record};
+use holdfast_storage::TenantId;
+
+/// Maximum length in bytes of each text of a [`Move`], and of a tenant's address.
+pub const MOVE_TEXT_BYTES_MAX: usize = 1_024;
+/// Maximum [`Move::target_urls`]: one for each member.
+pub const MOVE_URLS_MAX: usize = 9;
+
+/// How far a move is. The position of a variant is its number on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MovePhase {
+    /// The source serves, and sends its history.
+    #[default]
+    Copying,
+    /// The source serves, and sends each change.
+    Following,
+    /// The source does not serve, and its state is final. The target may open.
+    Fenced,
+    /// Like `Fenced`, but the source asks the target to discard its copy.
+    Aborting,
+    /// The source serves, and the target never will.
+    Aborted,
+    /// The target has opened. The source's copy is deleted.
+    Moved,
+    /// The target does not serve. If its copy is deleted, it never will.
+    Receiving,
+    /// The target serves.
+    Received,
+}
+
+use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received, Receiving};
+
+impl MovePhase {
+    pub(crate) const ALL: [MovePhase; 8] = [
+        Copying, Following, Fenced, Aborting, Aborted, Moved, Receiving, Received,
+    ];
+
+    /// Whether the source's leader has work to do.
+    pub fn is_sending(self) -> bool {
+        matches!(self, Copying | Following | Fenced | Aborting)
+    }
+
+    /// Whether this is a source that does not know yet which side will serve.
+    pub fn is_fenced(self) -> bool {
+        matches!(self, Fenced | Aborting)
+    }
+
+    /// Whether the other cluster serves the tenant, or may do so.
+    pub fn is_away(self) -> bool {
+        matches!(self, Fenced | Aborting | Moved | Receiving)
+    }
+}
+
+/// The current or latest move of a tenant, as one side knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Move {
+    /// Identifies one copy on both sides. It begins with the time, so that a later one is greater.
+    pub id: u128,
+    /// The id of the cluster that began it. A restored copy of that cluster must not continue it.
+    pub source_cluster: u64,
+    /// On the source: the id of the only cluster whose answers count, wherever the URLs lead.
+    pub target_cluster: u64,
+    /// The id of the move that has brought the tenant here, or 0. Its source may still ask.
+    pub arrived_by: u128,
+    /// How far it is.
+    pub phase: MovePhase,
+    /// Whether the fence waits for [`MoveStep::Finish`].
+    pub hold: bool,
+    /// The administrator's name for it.
+    pub reference: String,
+    /// The fleet listeners of the target's members.
+    pub target_urls: Vec<String>,
+    /// The progress or the present obstacle.
+    pub message: String,
+    /// Why it is aborted.
+    pub reason: String,
+}
+
+/// A change of a move. One that does not fit the phase has no effect, so each can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MoveStep {
+    /// Begin to send the tenant.
+    Start(Box<Move>),
+    /// Begin a new copy with the next id, because the present one cannot be continued.
+    Restart,
+    /// Set [`Move::message`].
+    Report(String),
+    /// The target has the history.
+    Follow,
+    /// End [`Move::hold`].
+    Finish,
+    /// Stop serving.
+    Fence,
+    /// The target has opened. The copy here is removed at this Unix time.
+    Complete(u64),
+    /// Give up, for this reason. A fenced source stays fenced.
+    Abort(String),
+    /// Serve again, because the target can no longer open.
+    Reopen,
+    /// On the target: create an empty copy of the tenant with this record.
+    Receive(Box<TenantRecord>),
+    /// On the target: serve the copy, with the source's final record.
+    Open(Box<TenantRecord>),
+    /// On the target: never open the copy, and remove it at this Unix time.
+    Discard(u64),
+}
+
+impl MoveStep {
+    /// Whether a platform administrator may request it. All other steps are the leader's.
+    pub(crate) fn is_of_administrator(&self) -> bool {
+        matches!(
+            self,
+            MoveStep::Start(_) | MoveStep::Finish | MoveStep::Abort(_) | MoveStep::Reopen
+        )
+    }
+}
+
+impl TenantRecord {
+    /// The phase of its current or latest move.
+    pub fn move_phase(&self) -> Option<MovePhase> {
+        self.last_move.as_ref().map(|last| last.phase)
+    }
+
+    /// Whether another cluster has the tenant's present data. Backups and restores then omit it.
+    pub fn is_elsewhere(&self) -> bool {
+        matches!(self.move_phase(), Some(Moved | Receiving))
+    }
+
+    /// Whether this is a copy that has not opened.
+    pub fn is_receiving(&self) -> bool {
+        self.move_phase() == Some(Receiving)
+    }
+
+    /// Refuses a change that would not reach the cluster that serves the tenant.
+    pub(super) fn check_present(&self) -> Result<(), TenantError> {
+        match self.move_phase().is_some_and(MovePhase::is_away) {
+            true => Err(TenantError::Away),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Registry {
+    pub(super) fn step_move(
+        &mut self,
+        uid: TenantUid,
+        move_id: u128,
+        step: &MoveStep,
+    ) -> Result<AppliedChange, TenantError> {
+        if let MoveStep::Receive(sent) = step {
+            return self.receive(uid, move_id, sent);
+        }
+        let (id, record) = self.with_uid(uid).ok_or(TenantError::NotFound)?;
+        let is_current = record
+            .last_move
+            .as_ref()
+            .is_some_and(|last| last.id == move_id);
+        match step {
+            _ if id == TenantId::DEFAULT => Err(TenantError::Default),
+            MoveStep::Start(new) => self.change(id, |record| start(record, move_id, new)),
+            _ if !is_current => Err(TenantError::OtherMove),
+            MoveStep::Open(sent) if record.is_receiving() && !record.is_deleted() => {
+                let record = self.adopt(Some(id), (uid, move_id), sent, Received)?;
+                let changes = vec![record::put_last(self.last, self.last_sequence)];
+                Ok(self.put(id, record, TenantEffect::None, changes))
+            }
+            _ => self.change(id, |record| {
+                advance(record, step);
+                Ok(())
+            }),
+        }
+    }
+
+    /// Creates the copy. It replaces what an earlier move has left of the same tenant.
+    fn receive(
+        &mut self,
+        uid: TenantUid,
+        move_id: u128,
+        sent: &TenantRecord,
+    ) -> Result<AppliedChange, TenantError> {
+        let replaced = match self.with_uid(uid) {
+            None => None,
+            Some((id, record)) => match record.last_move.as_deref() {
+                Some(last)
+                    if last.phase == Moved || (last.phase == Receiving && last.id < move_id) =>
+                {
+                    Some(id)
+                }
+                Some(last) if last.phase.is_away() => return Err(TenantError::Away),
+                _ => return Err(TenantError::Exists),
+            },
+        };
+        let id = self.next_id()?;
+        let record = self.adopt(replaced, (uid, move_id), sent, Receiving)?;
+        self.last = id;
+        let mut changes = vec![record::put_last(id, self.last_sequence)];
+        if let Some(replaced) = replaced {
+            changes.push(record::drop_tenant(replaced));
+            self.unlink(replaced);
+            self.count_change(replaced);
+        }
+        Ok(self.put(id, record, TenantEffect::Receiving { replaced }, changes))
+    }
+
+    /// The source's record as this cluster has it. Only tenant `own` may have its name and CAs.
+    fn adopt(
+        &mut self,
+        own: Option<TenantId>,
+        (uid, move_id): (TenantUid, u128),
+        sent: &TenantRecord,
+        phase: MovePhase,
+    ) -> Result<TenantRecord, TenantError> {
+        check_name(&sent.name)?;
+        if self.named(&sent.name).map(|(id, _)| id) != own {
+            self.check_name_is_free(&sent.name)?;
+        }
+        self.check_cas(own, &sent.client_cas)?;
+        let of_source = sent.last_move.clone().unwrap_or_default();
+        let last_move = Move {
+            id: move_id,
+            phase,
+            source_cluster: of_source.source_cluster,
+            arrived_by: if phase == Received { move_id } else { 0 },
+            reference: of_source.reference,
+            ..Move::default()
+        };
+        let mut record = TenantRecord {
+            uid,
+            purged_at: None,
+            last_move: Some(Box::new(last_move)),
+            ..sent.clone()
+        };
+        self.last_sequence = self.last_sequence.saturating_add(1);
+        for ca in &mut record.client_cas {
+            ca.sequence = self.last_sequence;
+        }
+        Ok(record)
+    }
+}
+
+fn start(record: &mut TenantRecord, id: u128, new: &Move) -> Result<(), TenantError> {
+    match record.last_move.as_deref() {
+        Some(last) if !new.reference.is_empty() && last.reference == new.reference => {}
+        _ if record.is_deleted() => return Err(TenantError::Deleted),
+        Some(last) if !matches!(last.phase, Aborted | Received) => return Err(TenantError::Moving),
+        last => {
+            // The clock of another member may have been ahead.
+            let id = id.max(last.map_or(0, |last| last.id.saturating_add(1)));
+            record.last_move = Some(Box::new(Move {
+                id,
+                phase: Copying,
+                arrived_by: last.map_or(0, |last| last.arrived_by),
+                ..new.clone()
+            }));
+        }
+    }
+    Ok(())
+}
+
+fn advance(record: &mut TenantRecord, step: &MoveStep) {
+    let Some(last) = &mut record.last_move else {
+        return;
+    };
+    let before = last.phase;
+    let mut delete =
+        |at: u64| record.purged_at = Some(record.purged_at.unwrap_or(u64::MAX).min(at.max(1)));
+    match (step, before) {
+        (MoveStep::Restart, Copying | Following) => last.id = last.id.saturating_add(1),
+        (MoveStep::Report(message), _) if before.is_sending() => last.message.clone_from(message),
+        (MoveStep::Follow, Copying) => last.phase = Following,
+        (MoveStep::Finish, Copying | Following) => last.hold = false,
+        (MoveStep::Fence, Following) if !last.hold => last.phase = Fenced,
+        // A source that was forced to go on with a lagging member may have lost its fence.
+        (MoveStep::Complete(at), _) if before.is_sending() => {
+            (last.phase, last.reason) = (Moved, String::new());
+            delete(*at);
+        }
+        (MoveStep::Abort(reason), Copying | Following) => {
+            (last.phase, last.reason) = (Aborted, reason.clone())
+        }
+        (MoveStep::Abort(reason), Fenced) => (last.phase, last.reason) = (Aborting, reason.clone()),
+        (MoveStep::Reopen, Aborting) => last.phase = Aborted,
+        (MoveStep::Discard(at), Receiving) => delete(*at),
+        _ => {}
+    }
+    if last.phase != before {
+        last.message.clear();
+    }
+}

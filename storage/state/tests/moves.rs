@@ -1,0 +1,236 @@
+//! Moves between two state machines, with a restart after each step.
+
+use crate::group::{Group, founder};
+use crate::tenants::{made, put, root};
+use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
+use holdfast_state::request::DeleteRange;
+use holdfast_state::{
+    Command, Export, ImportStep, MovePhase, MoveStep, Refusal, Tenant, TenantChange, TenantError,
+    TenantRecord, TenantUid,
+};
+use holdfast_storage::TenantId;
+use std::sync::Arc;
+
+const MOVE: u128 = 7;
+
+struct Side {
+    group: Group,
+    uid: TenantUid,
+}
+
+impl Side {
+    fn record(&mut self) -> Box<TenantRecord> {
+        let registry = self.group.machine().tenants().registry();
+        Box::new(TenantRecord::clone(registry.with_uid(self.uid).unwrap().1))
+    }
+
+    fn tenant(&mut self) -> Arc<Tenant> {
+        let tenants = self.group.machine().tenants();
+        let id = tenants.registry().with_uid(self.uid).unwrap().0;
+        tenants.get(id).unwrap()
+    }
+
+    fn export(&mut self) -> Export {
+        let tenant = self.tenant();
+        self.group.machine().tenants().export(&tenant).unwrap()
+    }
+
+    fn restart(&mut self) {
+        self.group.machine().tenants().store().persist().unwrap();
+        self.group.restart(&[founder(1)]);
+    }
+
+    fn step(&mut self, id: u128, step: MoveStep) -> Result<MovePhase, Refusal> {
+        self.group.apply(&Command::Tenant(TenantChange::Move {
+            uid: self.uid,
+            id,
+            step,
+        }))?;
+        self.restart();
+        Ok(self.record().move_phase().unwrap())
+    }
+
+    fn write(&mut self, command: Command) -> Result<(), Refusal> {
+        let id = self.tenant().id;
+        let root = root(&mut self.group, id);
+        self.group.apply_by(id, &root, &command).map(drop)
+    }
+
+    fn internal(&mut self, command: Command) -> Result<(), Refusal> {
+        let id = self.tenant().id;
+        self.group.apply_by(id, &Caller::Server, &command).map(drop)
+    }
+
+    fn import(&mut self, step: ImportStep) {
+        for _ in 0..if step == ImportStep::Adopt { 1 } else { 2 } {
+            self.internal(Command::Import(step.clone())).unwrap();
+        }
+        self.restart();
+    }
+
+    fn follow(&mut self, export: &Export) {
+        let after = self.tenant().revision();
+        export
+            .row_steps(after)
+            .for_each(|step| self.import(step.unwrap()));
+        assert_eq!(self.export().hash_rows(after), export.hash_rows(after));
+        self.import(ImportStep::Follow {
+            compacted: export.compacted,
+        });
+    }
+}
+
+/// A source that follows, and its empty target.
+fn sides() -> (Side, Side) {
+    let (mut group, mut other) = (Group::found(&[founder(1)]), Group::found(&[founder(1)]));
+    let id = made(&mut group, "acme");
+    made(&mut other, "neighbour");
+    let uid = group.machine().tenants().registry().get(id).unwrap().uid;
+    let (mut source, mut target) = (Side { group, uid }, Side { group: other, uid });
+    source.step(MOVE, MoveStep::Start(Box::default())).unwrap();
+    source.step(MOVE, MoveStep::Follow).unwrap();
+    target
+        .step(MOVE, MoveStep::Receive(source.record()))
+        .unwrap();
+    (source, target)
+}
+
+#[test]
+fn a_copy_gets_deletions_that_were_compacted_while_it_was_made() {
+    let (mut source, mut target) = sides();
+    source
+        .write(Command::LeaseGrant { id: 5, ttl: 60 })
+        .unwrap();
+    source
+        .internal(Command::Auth(AuthChange::RecordWriters))
+        .unwrap();
+    source
+        .write(Command::Auth(AuthChange::RoleAdd {
+            name: "reader".into(),
+        }))
+        .unwrap();
+    (0..2_100).for_each(|key| source.write(put(&key.to_string(), 5)).unwrap());
+    let first = source.export();
+    source
+        .write(Command::DeleteRange(DeleteRange {
+            keys: KeyRange::All,
+            previous: false,
+        }))
+        .unwrap();
+    source.write(put("kept", 5)).unwrap();
+    let revision = source.tenant().revision();
+    source.write(Command::Compact { revision }).unwrap();
+    source.tenant().unpin_rows(revision);
+    assert_eq!(source.tenant().prune(10_000).0, []);
+    target.follow(&first);
+    target.follow(&source.export());
+    drop(first);
+    assert_ne!(source.tenant().prune(10_000).0, []);
+
+    source.step(MOVE, MoveStep::Fence).unwrap();
+    let last = source.export();
+    assert_ne!(target.export().hash_state(), last.hash_state());
+    last.final_steps()
+        .unwrap()
+        .into_iter()
+        .for_each(|step| target.import(step));
+    assert_eq!(target.export().hash_state(), last.hash_state());
+    assert_eq!(target.write(put("early", 0)), Err(TenantError::Away.into()));
+    target.step(MOVE, MoveStep::Open(source.record())).unwrap();
+    assert_eq!(target.tenant().auth_hash(), source.tenant().auth_hash());
+    target.write(Command::LeaseRevoke { id: 5 }).unwrap();
+    assert_eq!(
+        (target.tenant().keys(), target.tenant().revision()),
+        (0, revision + 1)
+    );
+}
+
+#[test]
+fn a_fenced_source_changes_nothing_until_it_is_reopened() {
+    let (mut source, _) = sides();
+    source
+        .write(Command::LeaseGrant { id: 5, ttl: 60 })
+        .unwrap();
+    let away = Err(TenantError::Away.into());
+    for step in [
+        MoveStep::Fence,
+        MoveStep::Reopen,
+        MoveStep::Restart,
+        MoveStep::Abort("test".into()),
+    ] {
+        assert!(source.step(MOVE, step).unwrap().is_fenced());
+        source.group.machine().queue_after(0);
+        assert_eq!(source.write(put("key", 0)), away);
+        assert_eq!(source.internal(Command::LeaseRevoke { id: 5 }), away);
+        assert!(source.tenant().check_authoritative().is_err());
+    }
+    source.step(MOVE, MoveStep::Reopen).unwrap();
+    assert_eq!(source.step(MOVE, MoveStep::Fence), Ok(MovePhase::Aborted));
+    source.write(put("key", 5)).unwrap();
+}
+
+#[test]
+fn a_copy_is_either_opened_or_discarded() {
+    let (mut source, mut target) = sides();
+    target.step(MOVE, MoveStep::Discard(9)).unwrap();
+    assert_eq!(
+        target.step(MOVE, MoveStep::Open(source.record())),
+        Ok(MovePhase::Receiving)
+    );
+    let undelete = Command::Tenant(TenantChange::Undelete {
+        name: "acme".into(),
+    });
+    assert_eq!(
+        target.group.apply(&undelete),
+        Err(TenantError::LeftByMove.into())
+    );
+    assert!(
+        target
+            .step(MOVE, MoveStep::Receive(source.record()))
+            .is_err()
+    );
+
+    target
+        .step(MOVE + 1, MoveStep::Receive(source.record()))
+        .unwrap();
+    assert_eq!(
+        target.step(MOVE, MoveStep::Open(source.record())),
+        Err(TenantError::OtherMove.into())
+    );
+    target
+        .step(MOVE + 1, MoveStep::Open(source.record()))
+        .unwrap();
+    assert!(
+        target.tenant().is_away(),
+        "this member has not applied the users"
+    );
+    assert_eq!(
+        target.step(MOVE + 1, MoveStep::Discard(9)),
+        Ok(MovePhase::Received)
+    );
+    assert!(!target.record().is_deleted());
+    assert_eq!(
+        target.step(MOVE + 2, MoveStep::Receive(source.record())),
+        Err(TenantError::Exists.into())
+    );
+}
+
+#[test]
+fn no_client_can_do_the_steps_of_a_leader() {
+    let (mut source, mut target) = sides();
+    let change = TenantChange::Move {
+        uid: source.uid,
+        id: MOVE,
+        step: MoveStep::Open(source.record()),
+    };
+    let opened = target.group.apply_by(
+        TenantId::DEFAULT,
+        &Caller::Anonymous,
+        &Command::Tenant(change),
+    );
+    assert_eq!(opened, Err(Denied::NotPermitted.into()));
+    assert_eq!(
+        source.write(Command::Import(ImportStep::Adopt)),
+        Err(Denied::NotPermitted.into())
+    );
+}
