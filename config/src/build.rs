@@ -54,6 +54,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         allow_plaintext: settings.boolean(Key::AllowPlaintext)?,
         tls_handshake_timeout: settings.time(Key::TlsHandshakeTimeout)?,
         max_connections: settings.number(Key::MaxConnections)?,
+        max_connection_age: settings.time_or_never(Key::MaxConnectionAge)?,
         max_pending_handshakes: settings.number(Key::MaxPendingHandshakes)?,
         max_watches_per_stream: settings.number(Key::MaxWatchesPerStream)?,
         max_leases: settings.number(Key::MaxLeases)?,

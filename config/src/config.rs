@@ -49,6 +49,8 @@ pub struct Config {
     pub tls_handshake_timeout: Duration,
     /// Maximum open client connections.
     pub max_connections: usize,
+    /// The age at which a client's HTTP/2 connection is drained.
+    pub max_connection_age: Option<Duration>,
     /// Maximum concurrent TLS handshakes.
     pub max_pending_handshakes: usize,
     /// Maximum watches per watch stream.

@@ -90,6 +90,8 @@ rows! {
     MaxConnectionsPerSource = Row::new(Holdfast, "max-connections-per-source", Int(0, 10_000_000), "0",
         "Maximum open client connections from one IP address that no certificate, password or token has authenticated. Further ones are closed at once. 0 means no limit.")
         .strict("1024");
+    MaxConnectionAge = Row::new(Holdfast, "max-connection-age", Time(0, EVER), "0s",
+        "Age of an HTTP/2 connection, give or take 10%, at which its client is told to connect again. This evens out connections behind a load balancer. 0 disables it.");
     MaxPendingHandshakes = Row::new(Holdfast, "max-pending-handshakes", Int(1, 1_000_000), "1024",
         "Maximum concurrent TLS handshakes.");
     MaxWatchesPerStream = Row::new(Holdfast, "max-watches-per-stream", Int(1, 10_000_000), "100000",

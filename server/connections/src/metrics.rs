@@ -8,6 +8,7 @@ pub struct ConnectionMetrics {
     sent_bytes: IntCounter,
     connections_open: IntGauge,
     connections_refused: IntCounterVec,
+    connections_drained: IntCounterVec,
     handshakes_pending: IntGauge,
     handshakes_failed: IntCounterVec,
 }
@@ -31,6 +32,11 @@ impl ConnectionMetrics {
             connections_refused: r.counters(
                 "holdfast_connections_refused_total",
                 "Client connections refused or closed by the server, by reason.",
+                &["reason"],
+            ),
+            connections_drained: r.counters(
+                "holdfast_connections_drained_total",
+                "Client connections whose clients were told to connect again, by reason.",
                 &["reason"],
             ),
             handshakes_pending: r.gauge(
@@ -68,6 +74,11 @@ impl ConnectionMetrics {
     /// Counts a client connection that was refused or closed by the server.
     pub fn connection_refused(&self, reason: &'static str) {
         self.connections_refused.with_label_values(&[reason]).inc();
+    }
+
+    /// Counts a client connection whose client was told to connect again.
+    pub fn connection_drained(&self, reason: &'static str) {
+        self.connections_drained.with_label_values(&[reason]).inc();
     }
 
     /// Counts a TLS handshake as pending.

@@ -1,5 +1,6 @@
 //! A client's connection: its tenant, its identity, and the account that pays for its calls.
 
+use super::drain::{Drain, DrainReason};
 use super::errors::background_failed;
 use super::payer::Payer;
 use crate::metrics::Metrics;
@@ -11,6 +12,7 @@ use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retr
 use holdfast_connections::listen::Permit;
 use holdfast_connections::long_answers::Share;
 use holdfast_connections::scheduler::Tasks;
+use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_login::{ConnectionIdentity, How, Identified, token_of};
 use holdfast_node::Node;
@@ -57,6 +59,7 @@ pub(crate) struct Connection {
     /// Memory accounting of the connection.
     pub(crate) memory: Arc<ConnectionMemory>,
     pub(crate) tasks: Tasks,
+    pub(crate) drain: Drain,
     pub(crate) payer: Mutex<Arc<Payer>>,
     /// Weak, because the slot is free when the socket closes, even if a call still runs.
     pub(crate) permit: Weak<Mutex<Permit>>,
@@ -65,6 +68,11 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn node(&self) -> &Node {
         &self.worker.node
+    }
+
+    /// Sends the client elsewhere.
+    pub(crate) fn begin_drain(&self, reason: DrainReason) {
+        self.drain.begin(reason, &self.metrics.connections);
     }
 
     /// Whether a request is for the host name of another tenant (`--tenant-domain`).
@@ -149,8 +157,22 @@ impl Connection {
 
     /// Waits until a read of local state is linearizable.
     pub(crate) async fn linearizable(&self) -> Result<(), Status> {
+        if self.node().raft.status.leader() == 0 {
+            // Boxed, because few calls get here.
+            return Box::pin(self.linearizable_unless_drained()).await;
+        }
         let readable = self.worker.linearizable(&self.tenant).await;
         readable.map_err(|error| self.unanswered(error))
+    }
+
+    /// Clients retry a read on their next connection. They retry no write, so writes keep waiting.
+    async fn linearizable_unless_drained(&self) -> Result<(), Status> {
+        tokio::select! {
+            readable = self.worker.linearizable(&self.tenant) => {
+                readable.map_err(|error| self.unanswered(error))
+            }
+            _ = self.drain.begun(DrainReason::NoLeader) => Err(status::failed(Failure::NoLeader)),
+        }
     }
 
     /// Counts an RPC that has ended, also for the tenant if it is one of its clients.

@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod call;
 pub(crate) mod connection;
+pub(crate) mod drain;
 pub(crate) mod errors;
 pub(crate) mod file_stream;
 pub(crate) mod index_load;

@@ -1,6 +1,7 @@
 //! Streaming calls: how they are counted, and when they must end.
 
 use super::connection::Connection;
+use super::drain::DrainReason;
 use holdfast_auth::{Access, Denied, Policy, RequiredAccess};
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
@@ -84,6 +85,23 @@ pub(crate) fn stream_end(connection: &Connection, wants_leader: bool) -> StreamE
                 false => status::failed(Failure::NoLeader),
             },
             () = stops => status::failed(Failure::Stopped),
+        }
+    })
+}
+
+/// Like [`stream_end`], but also when the connection is drained for `least` or a more urgent reason.
+pub(crate) fn stream_end_or_drain(
+    connection: &Connection,
+    wants_leader: bool,
+    least: DrainReason,
+) -> StreamEnd {
+    let end = stream_end(connection, wants_leader);
+    let drained = connection.drain.ends_stream(least);
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            status = end => status,
+            reason = drained => reason.status(),
         }
     })
 }

@@ -1,5 +1,6 @@
 //! The worker threads, and the acceptor that distributes connections to them.
 
+use crate::listeners::draining::AwayClients;
 use crate::listeners::serve::{Dealer, Listener, Shared, spawn_worker};
 use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
@@ -31,6 +32,7 @@ impl Workers {
             node: node.clone(),
             listeners,
             tenants,
+            away_clients: AwayClients::default(),
             handshakes: PendingHandshakes::new(node.config.max_pending_handshakes),
             refusals: Throttle::new(1),
         });

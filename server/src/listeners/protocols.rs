@@ -1,6 +1,8 @@
 //! Serves an established connection with HTTP/2 or HTTP/1, and sets the limits of both.
 
+use super::draining;
 use super::router::Router;
+use crate::calls::drain::DrainReason;
 use holdfast_config::Config;
 use holdfast_connections::hang_up::NoticesHangUp;
 use holdfast_connections::header_timer::HeaderTimer;
@@ -18,7 +20,14 @@ use std::time::{Duration, Instant};
 type ClientStream = Peeked<NoticesHangUp>;
 
 /// Serves a connection until it ends. `refusals` limits the log lines about abusive clients.
-pub(crate) async fn serve(node: &Node, stream: Stream, router: Router, refusals: &Throttle) {
+/// `max_age` applies only to HTTP/2: closing an idle HTTP/1 connection can fail its next request.
+pub(crate) async fn serve(
+    node: &Node,
+    stream: Stream,
+    router: Router,
+    max_age: Option<Duration>,
+    refusals: &Throttle,
+) {
     let chose_http2 = stream.chose_http2();
     let mut stream = Peeked::new(NoticesHangUp::new(stream));
     let is_http2 = chose_http2
@@ -31,7 +40,7 @@ pub(crate) async fn serve(node: &Node, stream: Stream, router: Router, refusals:
         };
     // Boxed, so that a connection has only the memory of its own protocol.
     match is_http2 {
-        true => Box::pin(serve_http2(node, stream, router, refusals)).await,
+        true => Box::pin(serve_http2(node, stream, router, max_age, refusals)).await,
         false => Box::pin(serve_http1(node, stream, router)).await,
     }
 }
@@ -57,14 +66,24 @@ fn metered<S>(stream: S, router: &Router) -> Metered<S> {
     )
 }
 
-async fn serve_http2(node: &Node, stream: ClientStream, router: Router, refusals: &Throttle) {
+async fn serve_http2(
+    node: &Node,
+    stream: ClientStream,
+    router: Router,
+    max_age: Option<Duration>,
+    refusals: &Throttle,
+) {
     let (stream, client) = (metered(stream, &router), router.connection.clone());
     let (tasks, memory) = (client.tasks.clone(), client.memory.clone());
     let mut connection = Http2Connection::new(stream, router, limits(&node.config), tasks, memory);
-    match connection
-        .serve(node.lifecycle.ready(), stopping(node))
-        .await
-    {
+    let ending = async {
+        tokio::select! {
+            () = stopping(node) => {}
+            _ = client.drain.begun(DrainReason::Age) => {}
+            () = draining::at_age(&client, max_age) => {}
+        }
+    };
+    match connection.serve(node.lifecycle.ready(), ending).await {
         Ok(()) => {}
         Err(ServeError::Io(error)) => return tracing::debug!(%error, "connection ended"),
         // Clients that have gone are no reason for an alert.
@@ -101,7 +120,11 @@ fn limits(config: &Config) -> Limits {
 }
 
 async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
-    let builder = http1_builder(&router);
+    let client = router.connection.clone();
+    // A connection that is drained from the start still gets one response, which has the reason.
+    let is_reusable = !client.drain.has_begun();
+    let mut builder = http1_builder(&router);
+    builder.keep_alive(is_reusable);
     let stream = metered(Coalesce::new(stream), &router);
     let mut shutdown = node.lifecycle.shutdown.subscribe();
     let upgraded = router.upgraded.clone();
@@ -117,6 +140,10 @@ async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
                     return tracing::debug!(%error, "connection ended");
                 }
                 break;
+            }
+            _ = client.drain.begun(DrainReason::NoLeader), if is_reusable && !ending => {
+                ending = true;
+                serving.as_mut().graceful_shutdown();
             }
             _ = shutdown.wait_for(|stopping| *stopping), if !ending => {
                 ending = true;

@@ -1,10 +1,12 @@
 //! Worker threads. Each has its own runtime and handles its connections from the handshake to the
 //! end.
 
+use super::draining::{self, AwayClients};
 use super::protocols;
 use super::router::{Router, Surfaces};
 use crate::background::{auto_compaction, tasks};
 use crate::calls::connection::Connection;
+use crate::calls::drain::{Drain, DrainReason};
 use crate::calls::payer::Payer;
 use crate::gateway::Upgraded;
 use crate::metrics::Metrics;
@@ -52,6 +54,11 @@ impl Listener {
         }
     }
 
+    /// Whether another member can serve its clients. Metrics and the root socket are of this one.
+    fn is_drainable(&self) -> bool {
+        self.surfaces.purpose == Purpose::Clients && self.user.is_none()
+    }
+
     fn tls_mode(&self) -> TlsMode<'_> {
         match &self.tls {
             None => TlsMode::Plaintext,
@@ -69,6 +76,7 @@ pub(crate) struct Shared {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) handshakes: PendingHandshakes,
     pub(crate) tenants: Arc<TenantConnections>,
+    pub(crate) away_clients: AwayClients,
     /// Rate limit for log lines about clients that are rejected after the handshake.
     pub(crate) refusals: Throttle,
 }
@@ -165,7 +173,7 @@ async fn connection(
     let Some(listener) = shared.listeners.get(arrival.listener) else {
         return;
     };
-    let client_address = arrival.peer;
+    let address = arrival.peer;
     let handshaken = listen::establish(
         arrival,
         listener.tls_mode(),
@@ -180,22 +188,17 @@ async fn connection(
     let identity = identity.map(Arc::new);
     let node = &shared.node;
     let (certificate, host) = (identity.as_deref(), stream.requested_host());
-    let client = identify(
-        &shared,
-        &worker,
-        listener,
-        client_address,
-        certificate,
-        host,
-    );
+    let client = identify(&shared, &worker, listener, address, certificate, host);
     let Some(client) = client else {
         return;
     };
+    // This precedes the choice of the account, because a tenant's users arrive last in a move.
+    let away_grace = shared.away_clients.wait(&client.tenant, address).await;
     let traffic = node.admission.traffic.of(client.tenant.id);
-    let (payer, open) = match count(&shared, &client, client_address, &mut permit, &traffic) {
+    let (payer, open) = match count(&shared, &client, address, &mut permit, &traffic) {
         Ok(counted) => counted,
         Err(excess) => {
-            excess.log(&shared.refusals, client_address);
+            excess.log(&shared.refusals, address);
             return;
         }
     };
@@ -211,39 +214,63 @@ async fn connection(
         worker,
         metrics: shared.metrics.clone(),
         identity: client.authentication(node.identity.profile),
-        certificate: identity.clone(),
+        certificate: identity,
         tls: shared.listeners.iter().find_map(|other| other.tls.clone()),
         plans: Mutex::default(),
-        client_address,
-        memory: memory.clone(),
+        client_address: address,
+        memory,
         tasks,
+        drain: Drain::default(),
         payer: Mutex::new(payer),
         permit: listener.movable(&permit),
     });
+    serve(&shared, listener, stream, &connection, client, away_grace).await;
+}
+
+/// Serves a connection until it ends, or must be closed. For `away_grace`, see [`AwayClients::wait`].
+async fn serve(
+    shared: &Shared,
+    listener: &Listener,
+    stream: listen::Stream,
+    connection: &Arc<Connection>,
+    client: ClientIdentity,
+    away_grace: Duration,
+) {
+    let (node, memory) = (&shared.node, &connection.memory);
+    let client_address = connection.client_address;
+    if away_grace.is_zero() && client.tenant.is_away() {
+        // So `GOAWAY` is written together with `SETTINGS`, before grpc-go sends a call.
+        connection.begin_drain(DrainReason::TenantAway);
+    }
     let router = Router {
-        connection,
+        connection: connection.clone(),
         probe: shared.probe.clone(),
         surfaces: listener.surfaces,
         is_plaintext: !stream.is_tls(),
         upgraded: Upgraded::default(),
         v2_login: Arc::default(),
     };
-    let ended = ended(listener.tls.clone(), identity);
-    let tenant_ended = tenant_ended(&shared, client);
+    let ended = ended(listener.tls.clone(), connection.certificate.clone());
+    let tenant_ended = tenant_ended(shared, client, connection, away_grace);
+    let max_age = node
+        .config
+        .max_connection_age
+        .filter(|_| listener.is_drainable());
     tokio::select! {
-        () = protocols::serve(node, stream, router, &shared.refusals) => {}
+        () = protocols::serve(node, stream, router, max_age, &shared.refusals) => {}
+        () = draining::supervise(connection), if listener.is_drainable() => {}
         // Close without draining: no request may outlive the client's certificate.
         () = closed(listener) => {}
         reason = ended => tracing::info!(%reason, "closing a connection whose client certificate is no longer valid"),
         reason = tenant_ended => tracing::info!(reason, "closing a connection of a tenant"),
-        () = stalled(&memory) => {
+        () = stalled(memory) => {
             shared.metrics.connections.connection_refused("does_not_read");
             tracing::warn!(
                 "remote-addr" = client_address.map(tracing::field::display),
                 "closing a connection whose client does not read its responses"
             );
         }
-        () = silent(&memory, listener.surfaces.purpose, node.config.tls_handshake_timeout) => {
+        () = silent(memory, listener.surfaces.purpose, node.config.tls_handshake_timeout) => {
             shared.metrics.connections.connection_refused("silent");
             tracing::debug!(
                 "remote-addr" = client_address.map(tracing::field::display),
@@ -365,8 +392,14 @@ async fn closed(listener: &Listener) {
     }
 }
 
-/// Waits until the connection must end because its tenant has changed.
-async fn tenant_ended(shared: &Shared, client: ClientIdentity) -> &'static str {
+/// Waits until the connection must end because its tenant has changed. Drains it if the tenant is
+/// away.
+async fn tenant_ended(
+    shared: &Shared,
+    client: ClientIdentity,
+    connection: &Connection,
+    away_grace: Duration,
+) -> &'static str {
     let tenant = &client.tenant;
     let mut changes = shared.tenants.subscribe(tenant.id);
     // The first look finds a change since the tenant was found.
@@ -381,6 +414,13 @@ async fn tenant_ended(shared: &Shared, client: ClientIdentity) -> &'static str {
             return reason;
         }
         was_frozen = tenant.is_frozen();
+        if tenant.is_away() {
+            if !away_grace.is_zero() {
+                tokio::time::sleep(away_grace).await;
+            }
+            connection.begin_drain(DrainReason::TenantAway);
+            continue;
+        }
         // Clients then resolve their endpoints again, which may lead to the target.
         let is_fenced = tenant.is_fenced();
         if is_fenced && !was_fenced {

@@ -82,6 +82,7 @@ const EXPORTED: &[(&str, &str)] = &[
     ("holdfast_certificate_not_after_seconds", "gauge"),
     ("holdfast_certificate_reloads_total", "counter"),
     ("holdfast_certificates_ending", "gauge"),
+    ("holdfast_connections_drained_total", "counter"),
     ("holdfast_connections_open", "gauge"),
     ("holdfast_connections_refused_total", "counter"),
     ("holdfast_disk_low", "gauge"),

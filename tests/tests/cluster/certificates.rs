@@ -129,8 +129,11 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     let refused = async || cluster.raw(2).range(local.clone()).await.err();
     let error = eventually(TAKEN_WITHIN, "it serves nothing", refused).await;
     assert!(error.message().contains("is revoked"), "{error}");
-    let ended = within(PATIENCE, "its streams end", watch.message()).await;
-    ended.expect_err("it has an end");
+    // It has no leader either, and a drained watch first gets a progress notification.
+    while let Ok(response) = within(PATIENCE, "its streams end", watch.message()).await {
+        let response = response.expect("it ends with an error");
+        assert_eq!((response.watch_id, response.events), (-1, Vec::new()));
+    }
     let errors = cluster.admin(2).status().await.unwrap().errors;
     assert!(errors.iter().any(|error| error.contains("is revoked")));
 

@@ -77,7 +77,8 @@ async fn without_a_quorum_local_reads_go_on() {
     let (write, read) = tokio::join!(write, read);
     timed_out(write);
     timed_out(read);
-    let status = no_leader(&raw).await;
+    // The member drains its connections, and tonic may cancel the first request after that.
+    let status = no_leader(&cluster.raw(last)).await;
     assert!(
         status.errors.contains(&"etcdserver: no leader".to_owned()),
         "{status:?}"
@@ -86,9 +87,15 @@ async fn without_a_quorum_local_reads_go_on() {
         serializable: true,
         ..get("k")
     };
-    assert_eq!(values(&raw.range(local).await.unwrap()), ["v"]);
-    let hash = within(PATIENCE, "a hash", raw.hash_kv(0)).await.unwrap();
+    assert_eq!(
+        values(&cluster.raw(last).range(local).await.unwrap()),
+        ["v"]
+    );
+    let hash = within(PATIENCE, "a hash", cluster.raw(last).hash_kv(0))
+        .await
+        .unwrap();
     assert_eq!(hash.hash_revision, 2);
+    let raw = cluster.raw(last);
     let calls = (
         within(
             PATIENCE,
@@ -230,7 +237,8 @@ async fn streams_that_need_a_leader_wait_for_the_next_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
 async fn streams_that_need_a_leader_end_without_one() {
-    let mut cluster = three();
+    // Only this profile keeps the streams that need no leader.
+    let mut cluster = Cluster::start(3, ClusterOptions::etcd().tls());
     let last = cluster.leader().await;
     let raw = cluster.raw(last);
     let needs = raw.with_metadata(&[("hasleader", "true")]);
@@ -392,7 +400,9 @@ async fn give_up_writes(cluster: Cluster, values: &[&str]) {
     away_raw.put(put("k", "old")).await.unwrap();
     cluster.network().isolate(away);
     for value in values {
-        let answer = tokio::time::timeout(Duration::from_secs(2), away_raw.put(put("k", value)));
+        // The member drains its connections, and tonic may cancel the first request after that.
+        let writer = cluster.raw(away);
+        let answer = tokio::time::timeout(Duration::from_secs(2), writer.put(put("k", value)));
         answer.await.unwrap_err();
     }
     other_raw.put(put("k", "new")).await.unwrap();

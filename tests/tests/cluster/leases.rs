@@ -296,7 +296,8 @@ async fn one_stream_renews_thousands_of_leases_in_time() {
 #[ignore = "slow: waits for the request timeout"]
 async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
     holdfast_only!();
-    let cluster = Cluster::start(3, ClusterOptions::new().links());
+    // Profile `strict` drains the connection before the timeout.
+    let cluster = Cluster::start(3, ClusterOptions::etcd().links());
     cluster.wait_healthy().await;
     let index = cluster.follower().await;
     let away = cluster.raw(index);

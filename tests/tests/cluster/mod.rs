@@ -8,6 +8,7 @@ mod contacts;
 mod corruption;
 mod ctl;
 mod discovery;
+mod draining;
 mod errors;
 mod force;
 mod health;

@@ -108,7 +108,16 @@ impl Client {
         } else {
             Duration::from_secs(3)
         };
-        match tokio::time::timeout(patience, self.watch.message()).await {
+        let next = async {
+            loop {
+                match self.watch.message().await {
+                    // A progress notification precedes the end of a drained stream.
+                    Ok(Some(answer)) if answer.events.is_empty() && !answer.canceled => {}
+                    next => return next,
+                }
+            }
+        };
+        match tokio::time::timeout(patience, next).await {
             Err(_) if writer.is_none() => "goes on".to_owned(),
             Err(_) => "silence".to_owned(),
             Ok(Ok(Some(answer))) if answer.canceled => "canceled".to_owned(),

@@ -51,6 +51,8 @@ pub struct Cluster {
     pub leaderless: Mutex<Option<Instant>>,
     /// Whether there has been no leader for long.
     pub without_leader: watch::Sender<bool>,
+    /// When `without_leader` last became true.
+    pub without_leader_since: Mutex<Instant>,
     /// Receives the reason when this member must stop because the others reject it.
     pub removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
 }
@@ -85,6 +87,7 @@ impl Cluster {
             removed: AtomicBool::new(false),
             leaderless: Mutex::new(None),
             without_leader: watch::Sender::new(false),
+            without_leader_since: Mutex::new(Instant::now()),
             removed_tx,
         }
     }

@@ -2,10 +2,11 @@
 
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
+use crate::calls::drain::DrainReason;
 use crate::calls::errors::{background_failed, refuse};
 use crate::calls::index_load::{load_index, pin_index};
 use crate::calls::reader::Reader;
-use crate::calls::stream::{HeldStream, StreamEnd, revoked, stream_end};
+use crate::calls::stream::{HeldStream, StreamEnd, revoked, stream_end_or_drain};
 use crate::grpc::watch::sink::{Sink, next_stream_id};
 use bytes::Bytes;
 use holdfast_auth::{Authorized, KeyRange, Policy, RequiredAccess, Verb};
@@ -120,7 +121,8 @@ impl KeyObserver {
         }
         Watches {
             observer: self.clone(),
-            end: stream_end(connection, self.wants_leader),
+            // A connection's age must not cost a waiter its place in the queue.
+            end: stream_end_or_drain(connection, self.wants_leader, DrainReason::NoLeader),
             id,
             inbox,
             sink,

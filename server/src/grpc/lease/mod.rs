@@ -6,9 +6,10 @@ mod leader;
 use super::requirements::LeaseOf;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
+use crate::calls::drain::DrainReason;
 use crate::calls::errors::unexpected;
 use crate::calls::reader::{Reader, Unread};
-use crate::calls::stream::{AnswerStream, stream_end};
+use crate::calls::stream::{AnswerStream, stream_end_or_drain};
 use crate::calls::work::{LONG_RANGE_BYTES, Work};
 use crate::calls::writer::Writer;
 use holdfast_auth::{Access, Caller, Denied, KeyRange};
@@ -130,7 +131,7 @@ impl<'a> LeaseService<'a> {
                 return Err(status);
             }
         };
-        let end = stream_end(self.connection, call.wants_leader());
+        let end = stream_end_or_drain(self.connection, call.wants_leader(), DrainReason::Age);
         let answers = KeepAlives::new(
             request.into_inner(),
             self.connection.clone(),

@@ -7,6 +7,7 @@ use super::requirements::check_watched_key;
 use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
+use crate::calls::drain::DrainReason;
 use crate::calls::stream::{AnswerStream, StreamEnd, StreamGuard, stream_end};
 use futures::stream::FuturesUnordered;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
@@ -25,15 +26,21 @@ use holdfast_state::watch::{
 use sink::{Sink, next_stream_id};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
 use tonic::{Request, Status};
 
 /// Maximum number of requests handled before the next events are sent.
 const REQUESTS_PER_TURN: usize = 64;
+
+/// How often a drained stream asks for its last progress notification. The hub gives none while a
+/// watch catches up.
+const LAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// How many times it asks before it ends without one.
+const LAST_PROGRESS_ATTEMPTS: u32 = 10;
 
 /// The handlers of `etcdserverpb.Watch`.
 pub(crate) struct WatchService<'a> {
@@ -98,6 +105,8 @@ impl<'a> WatchService<'a> {
             tenant: self.tenant.id,
             sink: shared,
         });
+        let drained = Arc::new(OnceLock::new());
+        ends.push(drain(self.connection, id, sink.clone(), drained.clone()));
         let answers = WatchStream {
             id,
             requests: Some(request.into_inner()),
@@ -106,6 +115,7 @@ impl<'a> WatchService<'a> {
             connection: self.connection.clone(),
             who,
             ends,
+            drained,
             waiting: None,
             share: None,
             memory: JoinSet::new(),
@@ -113,6 +123,28 @@ impl<'a> WatchService<'a> {
         };
         Ok(Box::pin(answers))
     }
+}
+
+/// Asks for a progress notification when the connection is drained, and resolves if none comes.
+/// Clients resume after the last revision that they saw, which for a quiet watch may be compacted.
+fn drain(
+    connection: &Connection,
+    stream: StreamId,
+    sink: Arc<Sink>,
+    drained: Arc<OnceLock<DrainReason>>,
+) -> StreamEnd {
+    let begun = connection.drain.ends_stream(DrainReason::Age);
+    let inbox = connection.node().state.tenants.inbox().clone();
+    Box::pin(async move {
+        let reason = begun.await;
+        drained.get_or_init(|| reason);
+        for _ in 0..LAST_PROGRESS_ATTEMPTS {
+            sink.asked(0);
+            inbox.push(Message::Progress { stream });
+            tokio::time::sleep(LAST_PROGRESS_INTERVAL).await;
+        }
+        reason.status()
+    })
 }
 
 /// The responses of one watch stream.
@@ -128,6 +160,8 @@ struct WatchStream {
     who: Result<Arc<Identified>, Status>,
     /// Futures that resolve when the stream must end. They are polled only when they are woken.
     ends: FuturesUnordered<StreamEnd>,
+    /// Once set, the stream ends after the next progress notification for all its watches.
+    drained: Arc<OnceLock<DrainReason>>,
     /// A watch that waits for its audit record, or for a grant that this member has not applied
     /// yet. Later requests wait for it.
     waiting: Option<Waiting>,
@@ -401,6 +435,13 @@ impl Stream for WatchStream {
                 && let Some(reason) = reason.strip_prefix(INTERRUPTED)
             {
                 return this.fail(Status::unavailable(reason));
+            }
+            if matches!(delivery.kind, DeliveryKind::Progress)
+                && delivery.watch_id == -1
+                && let Some(reason) = this.drained.get()
+            {
+                this.ends
+                    .push(Box::pin(std::future::ready(reason.status())));
             }
             Some(Ok(this.raise(delivery)))
         })
