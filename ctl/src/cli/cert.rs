@@ -34,6 +34,12 @@ pub(crate) enum CertCommand {
         #[arg(long, value_name = "DIR", default_value = "/etc/holdfast")]
         install_dir: String,
     },
+    /// Create the certificates with which clusters move tenants to each other.
+    ///
+    /// Each name is a cluster, and gets a folder for all its members. The hosts are those in the
+    /// URLs of `tenant move --to`. Without --ca-dir and --renew, the fleet CA is created if it does
+    /// not exist. All clusters need the same one.
+    CreateFleet(MemberCertArgs),
     /// Create certificates for users.
     ///
     /// The files are `client-<user>.crt` and `client-<user>.key`. With --tenant and --out, it signs

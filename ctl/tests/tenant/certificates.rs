@@ -1,4 +1,4 @@
-//! Tests of `cert create-client`, which needs no server.
+//! Tests of `cert create-client` and `create-fleet`, which need no server.
 
 use std::{fs, path::Path, process::Output};
 
@@ -117,5 +117,25 @@ fn the_ca_of_the_quick_start_signs_unless_there_is_another() {
         let said = [output.stdout, output.stderr].concat();
         let said = String::from_utf8_lossy(&said);
         assert!(said.contains(expected), "{line}: {said}");
+    }
+}
+
+#[test]
+fn all_clusters_of_a_fleet_get_the_ca_of_the_first_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let succeeds = |flags: &[&str]| {
+        let own = ["cert", "create-fleet", "--out", text(dir.path())];
+        run(&[&own[..], flags].concat()).status.success()
+    };
+    assert!(!succeeds(&["--renew", "east=a"]));
+    assert!(succeeds(&["east=a,b"]));
+    let ca = fs::read(dir.path().join("fleet-ca.crt")).unwrap();
+    assert!(succeeds(&["west=c"]));
+    assert!(!succeeds(&["east"]));
+    assert!(succeeds(&["--renew", "east"]));
+    for folder in ["east", "west"].map(|name| dir.path().join(name)) {
+        assert_eq!(fs::read(folder.join("fleet-ca.crt")).unwrap(), ca);
+        assert!(listing(&folder).contains(&("fleet.key".to_owned(), 0o600)));
+        assert!(!folder.join("fleet-ca.key").exists());
     }
 }

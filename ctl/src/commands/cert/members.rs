@@ -1,13 +1,14 @@
-//! cert create-server and create-peer: one folder for each member
+//! cert create-server, create-peer and create-fleet: one folder for each member or cluster
 
 use std::{
     fs,
     net::IpAddr,
     path::{self, Path},
+    time::Duration,
 };
 
 use holdfast_certs::{
-    BACKUP_KEY_FILE, CertificateSummary, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line,
+    BACKUP_KEY_FILE, CertificateSummary, ClusterCa, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line,
 };
 
 use super::{
@@ -26,6 +27,8 @@ const MAX_HOSTS: usize = 64 - LOOPBACK.len();
 const MAX_NAME_BYTES: usize = 64;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+/// The default of `cert create-ca`.
+const FLEET_CA_VALIDITY: Duration = Duration::from_secs(87_600 * 3_600);
 const SETTINGS: &str = "holdfast.env";
 const WIDTH: usize = 80;
 
@@ -148,6 +151,50 @@ pub(super) fn create_peer(
         )),
         None => said.push_str("\nNext, copy each folder to its member.\n"),
     }
+    plan.report(style, &said)
+}
+
+pub(super) fn create_fleet(args: &MemberCertArgs, style: Style) -> Result<(), Failure> {
+    let (issue, clusters) = (&args.issue, members(args, "fleet")?);
+    let (out, ca_dir) = (out_dir(&issue.out)?, ca_dir(issue)?);
+    let (mut plan, mut said) = (Plan::new(issue.renew), String::new());
+    let ca_file = ca_dir.join("fleet-ca.crt");
+    let (ca, trusted) = if ca_file.exists() {
+        (open_ca(ca_dir, "fleet-ca")?, ca_pem(ca_dir, "fleet-ca")?)
+    } else if issue.renew || !issue.ca_dir.is_empty() {
+        return bad_arguments(format!(
+            "{} does not exist: give the directory of the fleet CA with --ca-dir",
+            ca_file.display()
+        ));
+    } else {
+        let (ca, own) =
+            ClusterCa::create("Holdfast fleet CA", FLEET_CA_VALIDITY).map_err(failed)?;
+        plan.pair(ca_dir, "fleet-ca", &own);
+        said = format!(
+            "Created the CA {}. Keep its key secret.\n",
+            ca_file.display()
+        );
+        (ca, own.cert_pem)
+    };
+    let mut end = String::new();
+    for cluster in &clusters {
+        let request = LeafRequest {
+            common_name: cluster.name.clone(),
+            client_auth: true,
+            validity: issue.validity,
+            ..LeafRequest::server(cluster.hosts.clone())
+        };
+        let (issued, dir) = (ca.issue(&request).map_err(failed)?, out.join(&cluster.name));
+        plan.pair(&dir, "fleet", &issued);
+        plan.public(&dir, "fleet-ca.crt", &trusted);
+        end = day(issued.not_after);
+    }
+    plan.write(RENEW_ADVICE)?;
+    said.push_str(&wrote(out, &clusters));
+    said.push_str(&format!(
+        "  fleet.crt (until {end}), fleet.key, fleet-ca.crt\n\
+         Next, copy each folder to all members of its cluster.\n"
+    ));
     plan.report(style, &said)
 }
 

@@ -24,6 +24,7 @@ pub(super) fn run(command: &CertCommand, style: Style) -> Result<(), Failure> {
         CertCommand::CreatePeer { args, install_dir } => {
             members::create_peer(args, install_dir, style)
         }
+        CertCommand::CreateFleet(args) => members::create_fleet(args, style),
         CertCommand::Show { files } => show::run(files, style),
     }
 }
