@@ -45,9 +45,9 @@ pub(crate) use self::support_bundle::{RUN_AS, http::Pages, run_as};
 use crate::{
     Exit, Failure,
     cli::{
-        AlarmCommand, CheckCommand, Command, DiscoveryCommand, EncryptionCommand, Globals,
-        Invocation, MigrateArgs, MigrateCommand, ProfileCommand, RecoverCommand, SnapshotCommand,
-        TokenKeyCommand,
+        AlarmCommand, CertCommand, CheckCommand, Command, DiscoveryCommand, EncryptionCommand,
+        Globals, Invocation, MigrateArgs, MigrateCommand, ProfileCommand, RecoverCommand,
+        SnapshotCommand, TenantCommand, TokenKeyCommand,
     },
     connect::{Client, Retry},
     dev_cluster,
@@ -79,7 +79,24 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
         width: output::width(),
     };
     formats::check(command, style.format)?;
+    refuse_ephemeral_keys(command)?;
     Box::pin(dispatch(command, globals, style)).await
+}
+
+/// The members' pods set the variable. A tenant whose only keys vanish with a pod is locked out.
+fn refuse_ephemeral_keys(command: &Command) -> Result<(), Failure> {
+    let writes_keys = match command {
+        Command::Cert(command) => !matches!(command, CertCommand::Show { .. }),
+        Command::Tenant(TenantCommand::Create(args)) => args.out.is_some(),
+        Command::DevCluster(_) => true,
+        _ => false,
+    };
+    if writes_keys && std::env::var_os("HOLDFASTCTL_EPHEMERAL").is_some_and(|value| value == "1") {
+        let text = "new private keys would be lost with this pod (HOLDFASTCTL_EPHEMERAL=1)";
+        let advice = "Apply a Tenant object, which yields a Secret, or run this outside the pod.\n";
+        return Err(Failure::new(Exit::Error, text).with_advice(advice));
+    }
+    Ok(())
 }
 
 async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<(), Failure> {

@@ -139,3 +139,22 @@ fn all_clusters_of_a_fleet_get_the_ca_of_the_first_command() {
         assert!(!folder.join("fleet-ca.key").exists());
     }
 }
+
+#[test]
+fn no_private_key_is_written_where_files_are_ephemeral() {
+    let dir = tempfile::tempdir().unwrap();
+    for line in [
+        "tenant create acme --out acme",
+        "cert create-ca",
+        "cert create-client alice",
+        "cert create-fleet east=a",
+    ] {
+        let mut command = holdfastctl(&line.split(' ').collect::<Vec<_>>());
+        command.env("HOLDFASTCTL_EPHEMERAL", "1");
+        let output = command.current_dir(dir.path()).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains("Tenant object"), "{line}: {said}");
+        assert_eq!(output.status.code(), Some(1));
+        assert!(listing(dir.path()).is_empty());
+    }
+}
