@@ -28,6 +28,7 @@ mod handbook;
 mod hogs;
 mod http2;
 mod kubernetes;
+mod moves;
 mod node;
 mod procedures;
 mod security;

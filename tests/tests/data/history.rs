@@ -20,20 +20,20 @@ const WRITERS: u32 = 20;
 
 /// An acknowledged write.
 #[derive(Clone, Copy)]
-pub(super) struct Write {
-    pub(super) revision: i64,
-    pub(super) sent: SystemTime,
-    pub(super) acknowledged: SystemTime,
+pub(crate) struct Write {
+    pub(crate) revision: i64,
+    pub(crate) sent: SystemTime,
+    pub(crate) acknowledged: SystemTime,
 }
 
 /// Stops on drop.
-pub(super) struct Load {
+pub(crate) struct Load {
     writers: JoinSet<()>,
     writes: Arc<Mutex<Vec<Write>>>,
 }
 
 impl Load {
-    pub(super) fn start(servers: &[Raw], per_second: u32) -> Load {
+    pub(crate) fn start(servers: &[Raw], per_second: u32) -> Load {
         let (mut writers, writes) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
         for raw in servers.iter().cycle().take(WRITERS as usize) {
             let (raw, writes) = (raw.clone(), writes.clone());
@@ -58,7 +58,7 @@ impl Load {
         Load { writers, writes }
     }
 
-    pub(super) async fn stop(mut self) -> Vec<Write> {
+    pub(crate) async fn stop(mut self) -> Vec<Write> {
         self.writers.shutdown().await;
         std::mem::take(&mut self.writes.lock().unwrap())
     }
@@ -99,7 +99,7 @@ async fn write(raw: &Raw) -> Option<i64> {
 }
 
 /// Watches all keys, as a client that continues after its last event. Stops on drop.
-pub(super) struct Watcher {
+pub(crate) struct Watcher {
     task: JoinSet<()>,
     from: i64,
     events: Arc<Mutex<Vec<Event>>>,
@@ -110,7 +110,7 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 impl Watcher {
-    pub(super) fn start(servers: &[Raw], from: i64) -> Watcher {
+    pub(crate) fn start(servers: &[Raw], from: i64) -> Watcher {
         let mut watcher = Watcher {
             task: JoinSet::new(),
             from,
@@ -120,7 +120,7 @@ impl Watcher {
         watcher
     }
 
-    pub(super) async fn switch_to(&mut self, servers: &[Raw]) {
+    pub(crate) async fn switch_to(&mut self, servers: &[Raw]) {
         self.task.shutdown().await;
         self.watch(servers.to_vec());
     }
@@ -150,7 +150,7 @@ impl Watcher {
         });
     }
 
-    pub(super) fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.events
             .lock()
             .unwrap()
@@ -159,7 +159,7 @@ impl Watcher {
     }
 
     /// All events up to `revision`, which has some. No revision may be missing.
-    pub(super) async fn through(&self, revision: i64) -> Vec<Event> {
+    pub(crate) async fn through(&self, revision: i64) -> Vec<Event> {
         let reached = || async { (self.revision() >= revision).then_some(()) };
         eventually(
             Duration::from_secs(60),
@@ -180,7 +180,7 @@ impl Watcher {
 }
 
 /// The keys at a revision, from all events since the first one.
-pub(super) fn keys_at(events: &[Event], revision: i64) -> Vec<KeyValue> {
+pub(crate) fn keys_at(events: &[Event], revision: i64) -> Vec<KeyValue> {
     let mut keys = BTreeMap::new();
     for event in events
         .iter()

@@ -2,7 +2,7 @@
 
 mod archive;
 mod fence;
-mod history;
+pub(crate) mod history;
 mod import;
 mod interruptions;
 mod large_history;

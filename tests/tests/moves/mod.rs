@@ -1,0 +1,9 @@
+//! Moves of the tenant `inside` between two clusters.
+
+mod backups;
+mod contents;
+mod faults;
+mod gate;
+mod refusals;
+mod side;
+mod traffic;

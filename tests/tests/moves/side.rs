@@ -1,0 +1,195 @@
+//! A cluster with a fleet listener.
+
+use super::gate::{Gate, Rule, phase_at, record};
+use crate::data::ctl;
+use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_proto::admin::MovePhase;
+use holdfast_tests::{
+    PATIENCE, Raw, Running,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    eventually, free_port, outcome,
+    wire::{get, put},
+};
+use std::{fs, future::ready, process::Command};
+use tempfile::TempDir;
+
+pub(super) struct Side {
+    /// The box keeps the futures of the tests small.
+    pub(super) cluster: Box<Cluster>,
+    pub(super) gate: Gate,
+    folder: TempDir,
+}
+
+/// Two clusters that trust each other. Only the first has the tenant `inside`.
+pub(super) async fn pair(size: usize) -> (Side, Side) {
+    pair_with(size, ClusterOptions::new(), ClusterOptions::new()).await
+}
+
+pub(super) async fn pair_with(
+    size: usize,
+    source: ClusterOptions,
+    target: ClusterOptions,
+) -> (Side, Side) {
+    let ca = TestCa::new("fleet").unwrap();
+    let source = Box::pin(Side::start(size, source, &[&ca])).await;
+    let target = Box::pin(Side::start(size, target, &[&ca])).await;
+    target.remove_tenant().await;
+    (source, target)
+}
+
+impl Side {
+    /// It trusts all `cas`, and has a certificate of the first.
+    pub(super) async fn start(size: usize, mut options: ClusterOptions, cas: &[&TestCa]) -> Side {
+        let folder = tempfile::tempdir().unwrap();
+        let leaf = TestLeaf {
+            client_auth: true,
+            ..TestLeaf::server(&["127.0.0.1"])
+        };
+        cas[0]
+            .issue(&leaf)
+            .unwrap()
+            .write(folder.path(), "fleet")
+            .unwrap();
+        let trusted: String = cas.iter().map(|ca| ca.cert_pem()).collect();
+        fs::write(folder.path().join("ca.crt"), trusted).unwrap();
+        for (flag, file) in [
+            ("cert", "fleet.crt"),
+            ("key", "fleet.key"),
+            ("trusted-ca", "ca.crt"),
+        ] {
+            let file = folder.path().join(file);
+            options = options.flag(format!("--fleet-{flag}-file={}", file.display()));
+        }
+        let ports: Vec<_> = (0..size).map(|_| free_port()).collect();
+        for (index, port) in ports.iter().enumerate() {
+            let url = format!("https://127.0.0.1:{port}");
+            options = options.member_env(index, "HOLDFAST_LISTEN_FLEET_URL", &url);
+        }
+        let gate = Gate::before(ports).await;
+        Side {
+            cluster: Box::new(Cluster::start(size, options)),
+            gate,
+            folder,
+        }
+    }
+
+    pub(super) fn admin(&self) -> Raw {
+        self.cluster.admin(self.cluster.running()[0])
+    }
+
+    /// A new connection of the root of `inside`.
+    pub(super) fn root(&self) -> Raw {
+        self.cluster.raw(self.cluster.running()[0])
+    }
+
+    /// `holdfastctl` as a tenant's root.
+    pub(super) fn ctl(&self, tenant: Tenant, arguments: &str) -> Command {
+        let running = self.cluster.running().into_iter();
+        let endpoints: Vec<_> = running
+            .map(|at| self.cluster.member(at).endpoint())
+            .collect();
+        let mut command = ctl(self.folder.path(), arguments);
+        command.arg(format!("--endpoints={}", endpoints.join(",")));
+        command.args(self.cluster.certificates().client_flags(tenant, "root"));
+        command
+    }
+
+    #[track_caller]
+    pub(super) fn run(&self, tenant: Tenant, arguments: &str) -> String {
+        outcome(&mut self.ctl(tenant, arguments)).unwrap()
+    }
+
+    /// The flag for a move to this cluster.
+    pub(super) fn to(&self) -> String {
+        format!("--to={}", self.gate.urls.join(","))
+    }
+
+    /// Starts `tenant move inside` with these flags.
+    pub(super) fn order(&self, flags: &str) -> Running {
+        self.order_for("inside", flags)
+    }
+
+    pub(super) fn order_for(&self, name: &str, flags: &str) -> Running {
+        Running::start(&mut self.ctl(Tenant::Default, &format!("tenant move {name} {flags}")))
+    }
+
+    pub(super) async fn move_to(&self, target: &Side) {
+        succeeds(self.order(&target.to())).await;
+        target.serves().await;
+        self.refuses().await;
+    }
+
+    pub(super) async fn hold_for(&self, target: &Side) {
+        succeeds(self.order(&format!("{} --hold", target.to()))).await;
+    }
+
+    /// Starts a move, and cuts the link in `phase`. In RECEIVED the target has opened, but the
+    /// source does not know it. Returns a command that waits for the end of the move.
+    pub(super) async fn stall(&self, target: &Side, phase: MovePhase) -> Running {
+        let rule = match phase {
+            MovePhase::Following => {
+                self.hold_for(target).await;
+                target.gate.set(Rule::Closed).await;
+                let command = self.order("--finish");
+                command.errors.wait_after(0, "following", PATIENCE).unwrap();
+                return command;
+            }
+            MovePhase::Receiving | MovePhase::Received => {
+                Rule::CloseIn(phase, Box::new(target.admin()))
+            }
+            _ => Rule::CloseIn(phase, Box::new(self.admin())),
+        };
+        target.gate.set(rule).await;
+        let command = self.order(&target.to());
+        target.gate.wait_closed().await;
+        command
+    }
+
+    pub(super) async fn reaches(&self, phase: MovePhase) {
+        let admin = self.admin();
+        let reached = async || (phase_at(&admin).await == phase).then_some(());
+        eventually(3 * PATIENCE, phase.as_str_name(), reached).await;
+    }
+
+    pub(super) async fn serves(&self) {
+        Box::pin(self.cluster.wait_healthy()).await;
+    }
+
+    pub(super) async fn refuses(&self) {
+        for index in self.cluster.running() {
+            let root = self.cluster.raw(index);
+            root.put(put("refused", "x")).await.unwrap_err();
+            root.range(get("refused")).await.unwrap_err();
+        }
+    }
+
+    pub(super) async fn remove_tenant(&self) {
+        self.run(Tenant::Default, "tenant delete inside --force --grace=0s");
+        let admin = self.admin();
+        let is_gone = async || record(&admin).await.is_none().then_some(());
+        eventually(PATIENCE, "the tenant is removed", is_gone).await;
+    }
+
+    /// Kills and restarts the only member.
+    pub(super) fn crash(&mut self) {
+        self.cluster.kill(0);
+        self.cluster.restart(0);
+    }
+}
+
+async fn is_successful(command: &mut Running) -> bool {
+    let ended = || ready(command.process.try_wait().unwrap());
+    let status = eventually(6 * PATIENCE, "the command ends", ended).await;
+    command.errors.wait_closed(PATIENCE);
+    status.success()
+}
+
+pub(super) async fn succeeds(mut command: Running) {
+    assert!(is_successful(&mut command).await, "the command failed");
+}
+
+pub(super) async fn fails_with(mut command: Running, text: &str) {
+    assert!(!is_successful(&mut command).await, "the command succeeded");
+    let said = command.errors.lines().join(" ");
+    assert!(said.contains(text), "no {text:?} in {said}");
+}
