@@ -151,6 +151,10 @@ const CASES: &[&str] = &[
     "Tenants: users and roles that fill the memory",
     "Tenants: the metrics of others",
     "Tenants: the health of others",
+    "Move: a cluster outside the fleet",
+    "Move: the tenant's root",
+    "Move: another tenant's name or CA",
+    "Move: two writable copies",
 ];
 
 fn root() -> PathBuf {

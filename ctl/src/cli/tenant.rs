@@ -179,7 +179,7 @@ pub(crate) struct TenantUpdateArgs {
 pub(crate) struct TenantMoveArgs {
     #[arg(value_parser = tenant_name)]
     pub(crate) name: String,
-    /// Start a move to these URLs, which lead to --listen-fleet-url of the target's members.
+    /// Start a move to these URLs, which lead to --listen-fleet-url of all target members.
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub(crate) to: Vec<String>,
     /// With --to: copy and follow, but keep serving on the source until --finish.
