@@ -787,6 +787,23 @@ tests:
                 and compact.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdiskshort
 
+  - name: one move stays fenced, and another is fenced only briefly
+    interval: 30s
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="fenced_for_move", tenant="acme"}'
+        values: '1x10'
+      - series: 'holdfast_health_problems{job="holdfast", kind="fenced_for_move", tenant="brief"}'
+        values: '_x4 1 stale'
+    alert_rule_test:
+      - alertname: HoldfastMoveStuck
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast, tenant: acme}
+            exp_annotations:
+              summary: A move keeps tenant acme of holdfast fenced.
+              description: It may not be served anywhere. Repair the target, or the connection to it.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovestuck
+
   - name: a tenant has used up its quota
     interval: 1m
     input_series:

@@ -388,6 +388,14 @@ groups:
             Its puts are refused, and smaller tenants follow. Enlarge the disks, or delete keys and
             compact.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdiskshort
+      - alert: HoldfastMoveStuck
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="fenced_for_move"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A move keeps tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }} fenced.
+          description: It may not be served anywhere. Repair the target, or the connection to it.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovestuck
       - alert: HoldfastTenantQuotaUsed
         expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="no_space"}) > 0
         for: 5m

@@ -151,8 +151,12 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "Requests are refused until the cluster has completed it. Check again:",
                 "holdfastctl status",
             ),
+            "fenced_for_move" => (
+                "The tenant is not served. This shows what its move waits for:",
+                "holdfastctl tenant get NAME",
+            ),
             "fenced" => (
-                "Writes are refused. `tenant get` shows why a move waits. After a migration, see:",
+                "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
                 "holdfastctl migrate unfence --help",
             ),
             "ca_expires" => (
