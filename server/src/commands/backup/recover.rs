@@ -95,7 +95,12 @@ impl Selection {
     /// Temporary files go to `directory`.
     async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
         let archive = Archive::open(&self.url, self.keys.clone())?;
-        Ok(Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?)
+        let mut recovery =
+            Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?;
+        if self.timeline.is_none() {
+            recovery.rewind(self.target).await?;
+        }
+        Ok(recovery)
     }
 
     /// The tenant that is named; or all that existed at the target, with their registry.
@@ -110,7 +115,7 @@ impl Selection {
             .registry(self.target)
             .await
             .map_err(CommandError::Registry)?;
-        let own = registry.iter().filter(|(_, record)| !record.is_receiving());
+        let own = registry.iter().filter(|(_, record)| !record.is_elsewhere());
         all.extend(own.map(|(_, record)| record.uid));
         for name in &self.excluded {
             let named = registry.named(name).map(|(_, record)| record.uid);
@@ -214,7 +219,7 @@ async fn recover_each(
         let name = record
             .map_or(recovery.name_of(uid), |record| &record.name)
             .escape_debug();
-        if registry.is_some() && record.is_none_or(|record| record.is_receiving()) {
+        if registry.is_some() && record.is_none_or(|record| record.is_elsewhere()) {
             missing += &format!("Tenant {name}: it was created, but had no backup yet.\n");
             continue;
         }

@@ -1,6 +1,6 @@
 //! Makes the snapshot of a tenant at a revision or a time from the archive.
 
-use crate::clock::{Stamp, time_text, unix_ms};
+use crate::clock::{Period, Stamp, time_text, unix_ms};
 use crate::file::{ClosedFile, Download};
 use crate::manifest::REGISTRY;
 use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
@@ -98,6 +98,30 @@ impl Recovery {
         })
     }
 
+    /// For a second before this timeline's backups, goes back to the ancestor of that time.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub async fn rewind(&mut self, target: Target) -> Result<(), ArchiveError> {
+        let Target::Second(second) = target else {
+            return Ok(());
+        };
+        let time_ms = second.saturating_mul(1_000);
+        let is_later = |period: &Period| unix_ms(period.from) > time_ms;
+        let mut unvisited = self.archive.timelines().await?;
+        while self.manifest.periods.iter().all(is_later)
+            && let Some(at) = unvisited.iter().position(|id| *id == self.manifest.parent)
+        {
+            let parent = unvisited.swap_remove(at);
+            let manifest = self.archive.manifest(&parent).await?;
+            if unix_ms(manifest.time()) < time_ms {
+                break;
+            }
+            (self.timeline, self.manifest) = (parent, manifest);
+        }
+        Ok(())
+    }
+
     /// The tenant with this UID, or with this name at the end of the timeline. Otherwise the only
     /// removed tenant of this name.
     ///
@@ -160,7 +184,7 @@ impl Recovery {
             .filter(|uid| {
                 registry
                     .with_uid(*uid)
-                    .is_none_or(|(_, record)| record.is_receiving())
+                    .is_none_or(|(_, record)| record.is_elsewhere())
             })
             .collect();
         Ok((registry, missing))

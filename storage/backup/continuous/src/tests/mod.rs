@@ -288,3 +288,22 @@ async fn a_timeline_is_the_default_until_it_has_a_sibling() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_second_before_a_restore_is_found_in_the_parent_timeline() {
+    let mut world = backed_up().await;
+    let (contents, index) = disks(&world);
+    let before = (write(&world).await.0, world.timeline().id);
+    world.round().await;
+    write(&world).await;
+    world.found(contents, index);
+    world.round().await;
+    let after = (write(&world).await.0, world.timeline().id);
+    world.round().await;
+    assert_ne!(before.1, after.1);
+    for (target, timeline) in [before, after] {
+        let mut recovery = world.open(after.1).await.unwrap();
+        recovery.rewind(target).await.unwrap();
+        assert_eq!(recovery.timeline, crate::manifest::timeline_name(timeline));
+    }
+}
