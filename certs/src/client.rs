@@ -24,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::anchors::Anchors;
 use crate::error::{Invalid, TlsError, Warning, tls_error};
+use crate::issue::Issued;
 use crate::key_material::{self, Side, may_sign};
 use crate::provider::provider;
 use crate::settings::{ClientTlsSettings, TlsVersion};
@@ -138,6 +139,30 @@ impl ClientTls {
             config: Arc::new(config),
             server_name,
             requires_h2: settings.alpn == ["h2"],
+            warnings: warnings.into(),
+        })
+    }
+
+    /// A configuration for TLS 1.3 and HTTP/2 that needs no files. It presents `own`, and expects a
+    /// certificate for `host` from a CA in `ca_pem`, whichever address is dialled.
+    ///
+    /// # Errors
+    ///
+    /// `ca_pem` or `host` is invalid.
+    pub fn in_memory(ca_pem: &str, own: &Issued, host: &str) -> Result<Self, TlsError> {
+        let (now, mut warnings) = (SystemTime::now(), Vec::new());
+        let ca = SourceFile::in_memory("the CA's certificate", ca_pem);
+        let cert = SourceFile::in_memory("the client certificate", &own.cert_pem);
+        let key = SourceFile::in_memory("the client's key", &own.key_pem);
+        let verifier = verifier_of(roots_in(&ca, now, &mut warnings)?)?;
+        let material = key_material::load(&cert, &key, Side::Client, now, &mut warnings)?;
+        let key = Some(SingleCertAndKey::from(material.certified));
+        let config = client_config(provider(), &[&TLS13], verifier, key, &["h2".to_owned()])?;
+        let name = server_name(host).map_err(|error| TlsError::Settings(error.to_string()))?;
+        Ok(Self {
+            config: Arc::new(config),
+            server_name: Some(name),
+            requires_h2: true,
             warnings: warnings.into(),
         })
     }
@@ -260,20 +285,28 @@ fn verifier(
         warnings.push(Warning::VerificationOff);
         return Ok(any_server());
     }
-    let roots = match &settings.ca_file {
-        Some(path) => {
-            let mut anchors = Anchors::default();
-            let file = SourceFile::read(path, Kind::CaBundle)?;
-            anchors.add(&file, now, warnings)?;
-            // A self-signed server certificate can be pinned by using it as the CA file. It is then
-            // intended that it is not a CA.
-            warnings.retain(|warning| !matches!(warning, Warning::NotACa { .. }));
-            RootCertStore {
-                roots: anchors.anchors,
-            }
-        }
+    verifier_of(match &settings.ca_file {
+        Some(path) => roots_in(&SourceFile::read(path, Kind::CaBundle)?, now, warnings)?,
         None => system_roots()?,
-    };
+    })
+}
+
+fn roots_in(
+    file: &SourceFile,
+    now: SystemTime,
+    warnings: &mut Vec<Warning>,
+) -> Result<RootCertStore, TlsError> {
+    let mut anchors = Anchors::default();
+    anchors.add(file, now, warnings)?;
+    // A self-signed server certificate can be pinned by using it as the CA file. It is then
+    // intended that it is not a CA.
+    warnings.retain(|warning| !matches!(warning, Warning::NotACa { .. }));
+    Ok(RootCertStore {
+        roots: anchors.anchors,
+    })
+}
+
+fn verifier_of(roots: RootCertStore) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()
         .map_err(|error| TlsError::Config(error.to_string()))?;

@@ -19,8 +19,8 @@ use crate::{
 /// A CA with its key, in memory. The caller stores what it issues.
 pub struct ClusterCa {
     pub(crate) cert: CertificateDer<'static>,
-    not_after: SystemTime,
-    key: KeyPair,
+    pub(crate) not_after: SystemTime,
+    pub(crate) key: KeyPair,
 }
 
 impl ClusterCa {

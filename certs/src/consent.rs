@@ -148,7 +148,7 @@ impl Consent {
         Ok(proofs)
     }
 
-    fn issue(&self, ca: &CaCertificate, key: &KeyPair) -> Result<String, IssueError> {
+    pub(crate) fn issue(&self, ca: &CaCertificate, key: &KeyPair) -> Result<String, IssueError> {
         let der = CertificateDer::from(ca.der.as_slice());
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(generate)?;
         let request = LeafRequest {

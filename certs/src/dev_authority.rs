@@ -259,14 +259,14 @@ pub(crate) fn read_key(path: &Path) -> Result<Option<KeyPair>, IssueError> {
     if !path.exists() {
         return Ok(None);
     }
-    let file = SourceFile::read(path, Kind::PrivateKey)?;
-    let bad = |reason: String| TlsError::BadKey {
-        path: path.to_owned(),
-        reason,
-    };
-    let key = KeyPair::try_from(&key_material::private_key(&file)?)
-        .map_err(|error| bad(error.to_string()))?;
-    Ok(Some(key))
+    Ok(Some(parse_key(&SourceFile::read(path, Kind::PrivateKey)?)?))
+}
+
+pub(crate) fn parse_key(file: &SourceFile) -> Result<KeyPair, TlsError> {
+    KeyPair::try_from(&key_material::private_key(file)?).map_err(|error| TlsError::BadKey {
+        path: file.path.clone(),
+        reason: error.to_string(),
+    })
 }
 
 /// Reads a CA's certificate, which must be valid now and match the key, and the end of its validity.
@@ -277,7 +277,17 @@ pub(crate) fn read_ca(
     now: SystemTime,
 ) -> Result<(CertificateDer<'static>, SystemTime), IssueError> {
     let file = SourceFile::read(cert_file, Kind::Certificates)?;
-    let mut found = certificates(&file, "PEM CA certificate")?;
+    parse_ca(&file, key_file, key, now)
+}
+
+pub(crate) fn parse_ca(
+    file: &SourceFile,
+    key_file: &Path,
+    key: Option<&KeyPair>,
+    now: SystemTime,
+) -> Result<(CertificateDer<'static>, SystemTime), IssueError> {
+    let cert_file = &file.path;
+    let mut found = certificates(file, "PEM CA certificate")?;
     let der = found.swap_remove(0);
     let cert = parse(&der).map_err(|reason| TlsError::BadCertificate {
         path: cert_file.to_owned(),

@@ -56,6 +56,7 @@ mod owned_cas;
 mod peer_connector;
 mod peer_settings;
 mod peer_tls;
+mod pem_ca;
 mod provider;
 mod role;
 mod server;
@@ -96,6 +97,7 @@ pub use owned_cas::OwnedCas;
 pub use peer_connector::PeerConnector;
 pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;
+pub use pem_ca::PemCa;
 pub use server::{Polled, Reloaded, ServerTls};
 pub use settings::{
     CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, ServerTlsSettings,

@@ -52,6 +52,15 @@ pub(crate) struct SourceFile {
 }
 
 impl SourceFile {
+    /// Text that is in no file. Messages show `name` instead of a path.
+    pub(crate) fn in_memory(name: &str, text: &str) -> Self {
+        Self {
+            path: name.into(),
+            bytes: text.into(),
+            mode: 0,
+        }
+    }
+
     /// Reads `path` whole.
     pub(crate) fn read(path: &Path, kind: Kind) -> Result<Self, TlsError> {
         let read_error = |source| TlsError::Read {
