@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["auth"],
     &["storage"],
     &["cluster"],
-    &["server", "ctl"],
+    &["server", "ctl", "deploy"],
     &["tests"],
 ];
 
@@ -67,6 +67,8 @@ const ARROWS: &[&str] = &[
     // ctl/
     "console: certs proto",
     "ctl: audit backup-file certs console files go-syntax proto terminal",
+    // deploy/
+    "operator: certs logs metrics proto",
     // tests/
     "bench: certs proto streams tests",
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
@@ -91,12 +93,13 @@ const OWNERS: &[&str] = &[
     "raft: consensus",
     "object_store: continuous-backup",
     "prometheus: metrics",
+    "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
     "tokio: bench bootstrap certs connections console continuous-backup ctl fuzz kms login node \
-     peer server streams tests traces v2-api",
-    "tonic: bootstrap connections console ctl fuzz grpc-api json-api kms node peer proto server \
-     tests v2-api",
+     operator peer server streams tests traces v2-api",
+    "tonic: bootstrap connections console ctl fuzz grpc-api json-api kms node operator peer proto \
+     server tests v2-api",
     "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
      kms peer proto server tests",
 ];

@@ -1,0 +1,293 @@
+//! The kind `HoldfastCluster`. The comments become the descriptions in its schema.
+
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector};
+use kube::{CustomResource, KubeSchema};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
+/// The most members of a cluster.
+pub(crate) const MEMBERS_MAX: u32 = 7;
+/// The condition of a cluster that has a quorum.
+pub(crate) const AVAILABLE: &str = "Available";
+
+/// One Raft group, which stores tenants. It counts only in the operator's namespace.
+#[derive(CustomResource, KubeSchema, Clone, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "holdfast.io",
+    version = "v1alpha1",
+    kind = "HoldfastCluster",
+    doc = "A Holdfast cluster. Deleting the object keeps its volumes and keys.",
+    namespaced,
+    shortname = "hfc",
+    category = "holdfast",
+    status = "HoldfastClusterStatus",
+    validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')")
+        .message("the name must begin with a letter, and have at most 40 letters, digits and hyphens"),
+    validation = Rule::new("!self.metadata.name.matches('-(members|peer)$|^holdfast$|^holdfast-operator|^tenant-')")
+        .message("the name must not be holdfast, end with -members or -peer, or begin with holdfast-operator or tenant-"),
+    printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
+    printcolumn = r#"{"name":"State","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
+    printcolumn = r#"{"name":"Members","type":"integer","jsonPath":".status.members"}"#,
+    printcolumn = r#"{"name":"Healthy","type":"integer","jsonPath":".status.readyMembers"}"#,
+    printcolumn = r#"{"name":"Leader","type":"string","jsonPath":".status.leader"}"#,
+    printcolumn = r#"{"name":"Backup","type":"string","jsonPath":".status.conditions[?(@.type==\"BackedUp\")].reason"}"#,
+    printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
+)]
+#[x_kube(validation = Rule::new("!has(self.restore) || has(self.backup)").message("restore needs backup.url"))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HoldfastClusterSpec {
+    /// The number of voting members: 1, 3, 5 or 7. A single member is down during an upgrade.
+    #[serde(default = "default_members")]
+    #[x_kube(validation = Rule::new("self in [1, 3, 5, 7]").message("must be 1, 3, 5 or 7"))]
+    pub(crate) members: u32,
+    /// The image of the members. The default is the operator's.
+    pub(crate) image: Option<String>,
+    /// The volumes of each member.
+    #[serde(default)]
+    pub(crate) storage: Storage,
+    /// The continuous backup of all tenants.
+    pub(crate) backup: Option<Backup>,
+    /// Founds the cluster from the backup, once for each value. A new value stops an existing
+    /// cluster, until you delete its data claims or remove the value.
+    pub(crate) restore: Option<Restore>,
+    /// The root keys that encrypt the data volumes.
+    #[serde(default)]
+    pub(crate) encryption: Encryption,
+    /// What tenants may reserve in this cluster.
+    #[serde(default)]
+    pub(crate) capacity: Capacity,
+    /// The namespaces whose Tenants may be placed here, and whose pods may connect. If it is
+    /// absent, none may. The empty selector allows all.
+    pub(crate) allowed_namespaces: Option<LabelSelector>,
+    /// Moves all tenants to other clusters, and places no new ones here.
+    #[serde(default)]
+    pub(crate) drain: bool,
+    /// Further flags of the server, without "--". `holdfast --help-all` lists them.
+    #[serde(default)]
+    pub(crate) settings: Object,
+    /// The Service that has the cluster's name.
+    #[serde(default)]
+    pub(crate) service: ServiceOptions,
+    /// Restricts incoming connections.
+    #[serde(default)]
+    pub(crate) network_policy: NetworkPolicyOptions,
+    /// Whether a PodDisruptionBudget limits evictions to one member. The default is true.
+    pub(crate) pod_disruption_budget: Option<bool>,
+    /// Options of the members' pods. A change restarts one member at a time.
+    #[serde(default)]
+    pub(crate) pod: PodOptions,
+}
+
+fn default_members() -> u32 {
+    3
+}
+
+/// An object that is validated where it is used.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+pub(crate) struct Object(#[schemars(schema_with = "any_object")] pub(crate) Map<String, Value>);
+
+/// The derived schema has `additionalProperties`, below which Kubernetes prunes nested fields.
+fn any_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
+}
+
+/// A positive number of bytes, such as 10Gi.
+fn size(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({"type": "string", "pattern": "^[1-9][0-9]{0,5}[MGT]i?$"})
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Storage {
+    /// The size of the data volume. Existing volumes grow, and never shrink.
+    #[schemars(schema_with = "size")]
+    pub(crate) size: Quantity,
+    /// The size of the audit log's volume, which is kept when its member is replaced or removed.
+    #[schemars(schema_with = "size")]
+    pub(crate) audit_size: Quantity,
+    /// The class of new volumes. Every write waits for a sync, so use SSDs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) storage_class_name: Option<String>,
+}
+
+impl Default for Storage {
+    fn default() -> Storage {
+        Storage {
+            size: Quantity("10Gi".to_owned()),
+            // By default, four logs have eleven files of 100 MiB each.
+            audit_size: Quantity("5Gi".to_owned()),
+            storage_class_name: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Backup {
+    /// `s3://bucket/prefix`, or `file:///path` on a shared volume. Give each cluster its own.
+    /// Intervals and retention are `settings`, such as backup-interval.
+    #[schemars(regex(pattern = "^(s3|file)://.+"))]
+    pub(crate) url: String,
+    /// A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+    pub(crate) credentials_secret: Option<String>,
+    /// A Secret whose entry backup.key encrypts backups. By default, the operator creates
+    /// `<cluster>-backup-key`.
+    pub(crate) key_secret: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+pub(crate) struct Restore {
+    /// The timeline, from `holdfastctl backup list`. Its cluster must have stopped.
+    #[schemars(length(min = 1))]
+    pub(crate) timeline: String,
+    /// A second such as 2026-01-31T23:59:59Z. The default is the newest state.
+    pub(crate) at: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Encryption {
+    /// The sources of --encryption-key. The default is /etc/holdfast/encryption.key, from
+    /// keySecret. For `vault:URL` or `kms:SOCKET`, mount the token or socket with pod.volumes.
+    /// To change the source, list the new one first, and keep the old one until no member uses it.
+    pub(crate) keys: Vec<String>,
+    /// A Secret with the entry encryption.key. By default, the operator creates
+    /// `<cluster>-encryption-key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key_secret: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Capacity {
+    /// The sum of the tenants' quotas. The default is half of storage.size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "size")]
+    pub(crate) bytes: Option<Quantity>,
+    /// The sum of the tenants' connections. A change restarts one member at a time.
+    #[schemars(range(max = 1_000_000))]
+    pub(crate) connections: u32,
+    /// The number of tenants.
+    #[schemars(range(max = 1_000_000))]
+    pub(crate) tenants: u32,
+    /// How much of bytes, connections and tenants one namespace may reserve, with retained tenants.
+    #[schemars(range(min = 1, max = 100))]
+    pub(crate) namespace_percent: u32,
+}
+
+impl Default for Capacity {
+    fn default() -> Capacity {
+        Capacity {
+            bytes: None,
+            connections: 10_000,
+            tenants: 1_000,
+            namespace_percent: 100,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct ServiceOptions {
+    /// ClusterIP (the default), NodePort or LoadBalancer.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^(ClusterIP|NodePort|LoadBalancer)$"))]
+    pub(crate) kind: Option<String>,
+    /// The annotations of the Service.
+    pub(crate) annotations: BTreeMap<String, String>,
+    /// Further host names and IP addresses for the server certificate.
+    pub(crate) extra_names: Vec<String>,
+    /// What Tenants may choose as serviceType: NodePort, LoadBalancer. networkPolicy.clients must
+    /// admit their clients.
+    pub(crate) tenant_types: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct NetworkPolicyOptions {
+    /// The default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) enabled: Option<bool>,
+    /// Who may connect, besides this namespace and allowedNamespaces, as `from` in a NetworkPolicy.
+    pub(crate) clients: Vec<Object>,
+    /// Who may read the metrics, besides this namespace. The default is the namespace `monitoring`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) metrics: Option<Vec<Object>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct PodOptions {
+    /// Further labels.
+    pub(crate) labels: BTreeMap<String, String>,
+    /// Further annotations. Change one to restart the members.
+    pub(crate) annotations: BTreeMap<String, String>,
+    /// As in a container. The default requests 250m of CPU and 512Mi of memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) resources: Option<Object>,
+    /// As in a container.
+    pub(crate) env: Vec<Object>,
+    /// As in a container.
+    pub(crate) volume_mounts: Vec<Object>,
+    /// As in a pod.
+    pub(crate) volumes: Vec<Object>,
+    /// As in a pod.
+    pub(crate) image_pull_secrets: Vec<Object>,
+    /// As in a pod.
+    pub(crate) node_selector: BTreeMap<String, String>,
+    /// As in a pod.
+    pub(crate) tolerations: Vec<Object>,
+    /// As in a pod.
+    pub(crate) affinity: Object,
+    /// As in a pod. By default, members must be spread over nodes, and should be over zones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) topology_spread_constraints: Option<Vec<Object>>,
+    /// As in a pod.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) priority_class_name: Option<String>,
+    /// An account of your own, for example with a cloud role for the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) service_account_name: Option<String>,
+    /// Replaces the default, which has user and group 65532, where the platform assigns ids.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) security_context: Option<Object>,
+    /// Whether pods have IPv6 addresses.
+    pub(crate) ipv6: bool,
+}
+
+/// What the operator last observed.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct HoldfastClusterStatus {
+    /// `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
+    /// `BackedUp`: the continuous backup works.
+    pub(crate) conditions: Vec<Condition>,
+    /// The generation that the conditions describe.
+    pub(crate) observed_generation: Option<i64>,
+    /// The number of members, with learners.
+    pub(crate) members: u32,
+    /// The number of members that are ready and have caught up.
+    pub(crate) ready_members: u32,
+    /// The leader's pod.
+    pub(crate) leader: Option<String>,
+}
+
+impl HoldfastCluster {
+    /// Whether the cluster serves requests, which it also does during an upgrade.
+    pub(crate) fn is_available(&self) -> bool {
+        let mut conditions = self.status.iter().flat_map(|status| &status.conditions);
+        conditions.any(|condition| condition.type_ == AVAILABLE && condition.status == "True")
+    }
+}
+
+/// Parses the quantities that the schemas allow.
+pub(crate) fn parse_bytes(text: &str) -> Option<i64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let units = ["k", "Ki", "M", "Mi", "G", "Gi", "T", "Ti"];
+    let exponent = units.iter().position(|known| *known == unit)? as u32 / 2 + 1;
+    let base: i64 = if unit.ends_with('i') { 1024 } else { 1000 };
+    number.parse::<i64>().ok()?.checked_mul(base.pow(exponent))
+}

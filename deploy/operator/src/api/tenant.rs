@@ -1,0 +1,166 @@
+//! The kind `Tenant`. Its author is not trusted, so the schema bounds every field of the spec.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The name of an object: a DNS subdomain.
+const NAME_PATTERN: &str = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$";
+
+/// The desired state of a tenant.
+#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[kube(
+    group = "holdfast.io",
+    version = "v1alpha1",
+    kind = "Tenant",
+    namespaced,
+    status = "TenantStatus",
+    category = "holdfast",
+    doc = "An etcd of its own in a Holdfast cluster, with a stable address and a Secret.",
+    printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
+    printcolumn = r#"{"name":"Reason","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
+    printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".status.cluster"}"#,
+    printcolumn = r#"{"name":"Quota","type":"string","jsonPath":".spec.quota"}"#,
+    printcolumn = r#"{"name":"Endpoint","type":"string","jsonPath":".status.endpoint","priority":1}"#,
+    printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
+)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = [{
+    "rule": "!has(self.restoreFrom) || (has(oldSelf.restoreFrom) && self.restoreFrom == oldSelf.restoreFrom)",
+    "message": "restoreFrom cannot be added or changed; create another Tenant",
+}]))]
+pub(crate) struct TenantSpec {
+    /// The size of all revisions that are not compacted, such as `500Mi`. It is reserved in the
+    /// cluster's capacity.
+    #[serde(default = "default_quota")]
+    #[schemars(length(max = 8), pattern(r"^[1-9][0-9]{0,5}(k|M|G|T|Ki|Mi|Gi|Ti)$"))]
+    pub(crate) quota: String,
+    /// The limit of connections to each member. It is reserved in the cluster's capacity. A
+    /// Kubernetes API server keeps about 60, and one for each CustomResourceDefinition.
+    #[serde(default = "default_connections")]
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub(crate) connections: i64,
+    /// Further limits by name, such as `keys`. They can only lower those of the platform.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend(
+        "maxProperties" = 16,
+        "additionalProperties" = {"type": "integer", "format": "int64", "minimum": 1, "maximum": 1_000_000_000_000_000_i64},
+        "x-kubernetes-validations" = [{
+            "rule": "self.all(name, size(name) <= 32)",
+            "message": "the name of a limit has at most 32 characters",
+        }],
+    ))]
+    pub(crate) limits: BTreeMap<String, i64>,
+    /// The clusters on which the tenant may be placed. A change does not move it.
+    #[serde(default)]
+    pub(crate) cluster_selector: ClusterSelector,
+    /// The Secret with the credentials, in the namespace of this object.
+    #[serde(default)]
+    pub(crate) secret: SecretSpec,
+    /// `NodePort` or `LoadBalancer` for clients outside of Kubernetes, if the cluster permits it.
+    /// They must resolve the name in `status.endpoint` to `status.externalAddress`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 12), pattern("^(NodePort|LoadBalancer)$"))]
+    pub(crate) service_type: Option<String>,
+    /// Fills a new tenant from the continuous backup of another. The Secret appears afterwards.
+    /// It has no effect if a retained tenant has this name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restore_from: Option<RestoreFrom>,
+    /// What deleting this object does. With `Retain`, the tenant keeps its data, its clients and
+    /// its capacity, and a new Tenant of this name gets it back. `Delete` removes the data.
+    #[serde(default)]
+    pub(crate) deletion_policy: DeletionPolicy,
+}
+
+fn default_quota() -> String {
+    "1Gi".to_owned()
+}
+
+fn default_connections() -> i64 {
+    200
+}
+
+/// Selects HoldfastClusters.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ClusterSelector {
+    /// The labels that a cluster must have.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend(
+        "maxProperties" = 8,
+        "additionalProperties" = {"type": "string", "maxLength": 63},
+        "x-kubernetes-validations" = [{
+            "rule": "self.all(name, size(name) <= 317)",
+            "message": "the name of a label has at most 317 characters",
+        }],
+    ))]
+    pub(crate) match_labels: BTreeMap<String, String>,
+}
+
+/// Where and how the credentials are delivered.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+pub(crate) struct SecretSpec {
+    /// The name of the Secret, or for `ClusterAPI` that of the Cluster. Default: the Tenant's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 200), pattern(NAME_PATTERN))]
+    pub(crate) name: Option<String>,
+    /// `Plain` has `ca.crt`, `tls.crt`, `tls.key` and `endpoint`, for the user `root`. `ClusterAPI`
+    /// has the Secrets `NAME-apiserver-etcd-client` and `NAME-etcd`, for the user `kube-apiserver`.
+    /// `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.tenantName`.
+    #[serde(default)]
+    pub(crate) format: SecretFormat,
+}
+
+/// The consumer of a Secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub(crate) enum SecretFormat {
+    #[default]
+    Plain,
+    #[serde(rename = "ClusterAPI")]
+    ClusterApi,
+    Kamaji,
+}
+
+/// A point in the continuous backup of a tenant.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+pub(crate) struct RestoreFrom {
+    /// The name of a present or retained Tenant of this namespace.
+    #[schemars(length(max = 253), pattern(NAME_PATTERN))]
+    pub(crate) tenant: String,
+    /// A second in UTC, such as `2026-01-31T23:59:59Z`. Default: the newest backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 20), pattern(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$"))]
+    pub(crate) at: Option<String>,
+}
+
+/// What happens to the data when a Tenant is deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub(crate) enum DeletionPolicy {
+    #[default]
+    Retain,
+    Delete,
+}
+
+/// The observed state of a tenant. Changing it gives no access to anything.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TenantStatus {
+    /// The generation of the spec that this status describes.
+    pub(crate) observed_generation: Option<i64>,
+    /// `Ready` is true if the tenant is served as the spec says.
+    #[serde(default)]
+    #[schemars(length(max = 8))]
+    pub(crate) conditions: Vec<Condition>,
+    /// The HoldfastCluster that has the tenant.
+    pub(crate) cluster: Option<String>,
+    /// The URL for clients. A move does not change it.
+    pub(crate) endpoint: Option<String>,
+    /// The load balancer's `host:port`, or `:port` on the nodes.
+    pub(crate) external_address: Option<String>,
+    /// The name of the tenant in its cluster, and of its Service in the operator's namespace.
+    pub(crate) tenant_name: Option<String>,
+    /// The UID of the tenant in its cluster and in backups.
+    pub(crate) uid: Option<String>,
+}

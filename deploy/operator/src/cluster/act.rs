@@ -1,0 +1,171 @@
+//! Takes one step. A write fails if its object has changed since it was observed.
+
+use super::names::{self, MEMBER_ANNOTATION};
+use super::step::{Step, View};
+use super::{observe::Inventory, record::Record};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::objects::Object;
+use holdfast_proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::{ResourceExt, core::NamespaceResourceScope};
+use serde_json::json;
+use tonic::{Code, transport::Channel};
+
+/// The observation on which a step was decided.
+pub(super) struct Executor<'a> {
+    pub(super) context: &'a Context,
+    pub(super) inventory: &'a Inventory,
+    pub(super) view: &'a View,
+    pub(super) channel: Option<Channel>,
+}
+
+impl Executor<'_> {
+    /// Returns whether something has happened that is worth an event.
+    pub(super) async fn take(&self, step: Step, mut record: Record) -> Result<bool> {
+        let (context, cluster) = (self.context, &self.inventory.cluster);
+        match step {
+            Step::Done | Step::Wait(_) => return Ok(false),
+            Step::RecordFounding => {
+                record.is_founded = true;
+                record.store(context, cluster).await?;
+            }
+            Step::SetReplicas(replicas) => {
+                record.replicas = replicas;
+                record.store(context, cluster).await?;
+            }
+            Step::RecordClaimOwner(ordinal) => {
+                self.annotate_claim(ordinal, true).await?;
+                return Ok(false);
+            }
+            Step::AddLearner(ordinal) => {
+                let url = names::peer_url(&names::pod(cluster, ordinal), &context.settings);
+                let request = pb::MemberAddRequest {
+                    peer_ur_ls: vec![url],
+                    is_learner: true,
+                };
+                self.client()?.member_add(request).await?;
+            }
+            Step::Promote(ordinal) => {
+                let request = pb::MemberPromoteRequest {
+                    id: self.member(ordinal),
+                };
+                match self.client()?.member_promote(request).await {
+                    // The learner has not caught up yet.
+                    Err(status) if status.code() == Code::FailedPrecondition => return Ok(false),
+                    result => drop(result?),
+                }
+            }
+            Step::Remove(ordinal) | Step::RemoveEmpty(ordinal) => {
+                // After the removal, only the annotation tells whether the claim can be reused.
+                self.annotate_claim(ordinal, step == Step::Remove(ordinal))
+                    .await?;
+                let request = pb::MemberRemoveRequest {
+                    id: self.member(ordinal),
+                };
+                self.client()?.member_remove(request).await?;
+            }
+            Step::DiscardData(ordinal) => {
+                let is_new = self.delete(self.inventory.claim("data", ordinal)).await?;
+                self.delete(self.inventory.pod(ordinal)).await?;
+                return Ok(is_new);
+            }
+            Step::Restart(ordinal) => return self.delete(self.inventory.pod(ordinal)).await,
+        }
+        Ok(true)
+    }
+
+    fn client(&self) -> Result<ClusterClient<Channel>> {
+        let client = self.channel.clone().map(ClusterClient::new);
+        client.ok_or_else(|| Error::blocked("NoQuorum", "no member has a quorum"))
+    }
+
+    /// No member has the id 0.
+    fn member(&self, ordinal: u32) -> u64 {
+        let slot = self.view.members().find(|slot| slot.ordinal == ordinal);
+        slot.and_then(|slot| slot.member).unwrap_or(0)
+    }
+
+    async fn annotate_claim(&self, ordinal: u32, has_data: bool) -> Result<()> {
+        let Some(claim) = self.inventory.claim("data", ordinal) else {
+            return Ok(());
+        };
+        let cluster_id = self.view.cluster_id.filter(|_| has_data);
+        let owner = cluster_id.map(|id| format!("{id:x}/{:x}", self.member(ordinal)));
+        let patch = json!({"metadata": {
+            "resourceVersion": claim.resource_version(), "annotations": {MEMBER_ANNOTATION: owner},
+        }});
+        let api = self.context.api::<PersistentVolumeClaim>();
+        api.patch(
+            &claim.name_any(),
+            &PatchParams::default(),
+            &Patch::Merge(patch),
+        )
+        .await?;
+        Ok(())
+    }
+
+    /// Returns false if the object is missing or already terminating.
+    async fn delete<K: Object<Scope = NamespaceResourceScope>>(
+        &self,
+        object: Option<&K>,
+    ) -> Result<bool> {
+        let Some(object) = object.filter(|it| it.meta().deletion_timestamp.is_none()) else {
+            return Ok(false);
+        };
+        let observed = Preconditions {
+            uid: object.uid(),
+            resource_version: object.resource_version(),
+        };
+        let params = DeleteParams::default().preconditions(observed);
+        self.context
+            .api::<K>()
+            .delete(&object.name_any(), &params)
+            .await?;
+        Ok(true)
+    }
+
+    /// The reason and the message for the condition `Ready`, and for the event.
+    pub(super) fn describe(&self, step: Step) -> (&'static str, String) {
+        let (reason, verb, ordinal) = match step {
+            Step::Done => return ("Healthy", "all members are healthy".to_owned()),
+            Step::Wait(reason) => return (reason, self.waits_for(reason)),
+            Step::RecordFounding => {
+                return ("Founding", "the cluster has its first quorum".to_owned());
+            }
+            Step::SetReplicas(count) => return ("Scaling", format!("scaling to {count} pods")),
+            Step::RecordClaimOwner(at) => ("AddingMember", "recording the volume of", at),
+            Step::AddLearner(at) => ("AddingMember", "adding the learner", at),
+            Step::Promote(at) => ("AddingMember", "promoting the learner", at),
+            Step::Remove(at) => ("RemovingMember", "removing the member", at),
+            Step::RemoveEmpty(at) => (
+                "ReplacingMember",
+                "replacing the member that lost its data,",
+                at,
+            ),
+            Step::DiscardData(at) => (
+                "ReplacingMember",
+                "deleting the data of the former member",
+                at,
+            ),
+            Step::Restart(at) => ("Restarting", "restarting", at),
+        };
+        (
+            reason,
+            format!("{verb} {}", names::pod(&self.inventory.cluster, ordinal)),
+        )
+    }
+
+    fn waits_for(&self, reason: &str) -> String {
+        let mut parts = self.inventory.problems(self.view);
+        if reason == "NoQuorum" {
+            let advice = "there is no quorum, and the operator never forces one: if these members \
+                          cannot return, see \"Lost quorum\" in docs/operations/kubernetes.md";
+            parts.push(advice.to_owned());
+        } else if parts.is_empty() {
+            parts.push("waiting for the last change to take effect".to_owned());
+        }
+        parts.join("; ")
+    }
+}

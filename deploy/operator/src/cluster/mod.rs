@@ -1,0 +1,306 @@
+//! The controller of `HoldfastCluster`: [`observe`], decide one [`step`], and [`act`].
+//!
+//! # Invariants
+//!
+//! * **Caches only trigger.** Each decision uses objects that were just read.
+//! * **A cluster is founded once.** After its first quorum, the founding pods are replaced by pods
+//!   that can only join. The cluster is not available before that.
+//! * **Without a quorum, the membership never changes.**
+//! * **A data claim is deleted only to reuse the ordinal of a removed member.** Audit claims, keys
+//!   and the bootstrap record are never deleted.
+
+mod act;
+mod names;
+mod observe;
+pub(crate) mod pod;
+mod record;
+mod resources;
+mod secrets;
+mod step;
+
+use crate::api::cluster::{AVAILABLE, HoldfastCluster, HoldfastClusterStatus};
+use crate::checked::Checked;
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::objects::CLUSTER_LABEL;
+use crate::status::{self, EventType, READY, set_condition};
+use crate::{controller, finalizer};
+use k8s_openapi::api::core::v1::Pod;
+use kube::runtime::{Controller, controller::Action, reflector::ObjectRef, watcher};
+use kube::{Api, ResourceExt};
+use observe::Inventory;
+use record::Record;
+use std::{sync::Arc, time::Duration};
+use step::{Step, View};
+
+/// No watch reports links and leaders. This is less than a third of any certificate's lifetime.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `bound_tenants` counts the tenants that are in a cluster or moving to it.
+pub(crate) async fn run(context: Arc<Context>, bound_tenants: impl Fn(&str) -> usize) {
+    let clusters = Api::<Checked<HoldfastCluster>>::all(context.client.clone());
+    let labelled = watcher::Config::default().labels(CLUSTER_LABEL);
+    let cluster_of =
+        |pod: Pod| Some(ObjectRef::new(pod.labels().get(CLUSTER_LABEL)?).within(&pod.namespace()?));
+    let watches = Controller::new(clusters, watcher::Config::default()).watches(
+        context.api::<Pod>(),
+        labelled,
+        cluster_of,
+    );
+    controller::run(watches, context.clone(), READY, |cached| {
+        let tenants = bound_tenants(&cached.name_any());
+        reconcile(context.clone(), cached, tenants)
+    })
+    .await;
+}
+
+async fn reconcile(
+    context: Arc<Context>,
+    cached: Arc<HoldfastCluster>,
+    tenants: usize,
+) -> Result<Action> {
+    let namespace = &context.settings.namespace;
+    if cached.metadata.namespace.as_ref() != Some(namespace) {
+        let message = format!("a HoldfastCluster counts only in the namespace {namespace}");
+        let error = Error::blocked("WrongNamespace", message);
+        status::write_failure(&context.client, &*cached, READY, &error).await?;
+        return Ok(Action::await_change());
+    }
+    let Some(mut cluster) = context
+        .api::<HoldfastCluster>()
+        .get_opt(&cached.name_any())
+        .await?
+    else {
+        return Ok(Action::await_change());
+    };
+    let is_deleted = cluster.metadata.deletion_timestamp.is_some();
+    if !finalizer::is_set(&cluster) {
+        if !is_deleted {
+            finalizer::set(&context.api(), &mut cluster, true).await?;
+        }
+        return Ok(Action::await_change());
+    }
+    let mut pass = Pass {
+        context: &context,
+        cluster: &cluster,
+        status: cluster.status.clone().unwrap_or_default(),
+        tenants_left: 0,
+    };
+    let inventory = Inventory::read(&context, &cluster.name_any()).await?;
+    if is_deleted {
+        // A count from before the deletion may miss a tenant that was placed meanwhile.
+        if cached.metadata.deletion_timestamp.is_none() {
+            return Ok(Action::requeue(BUSY_POLL_INTERVAL));
+        }
+        pass.tenants_left = tenants;
+        if pass.tenants_left == 0 {
+            return Box::pin(finalize(&context, &cluster, &inventory)).await;
+        }
+    }
+    let result = Box::pin(pass.converge(&inventory)).await;
+    match &result {
+        // The next pass reads the changed object.
+        Err(error) if error.http_status() == Some(409) => return result,
+        Err(error) => {
+            pass.set_ready(error.reason(), &error.to_string(), true)
+                .await
+        }
+        Ok(_) => {}
+    }
+    pass.status.observed_generation = cluster.metadata.generation;
+    status::write(&context.client, &cluster, &pass.status).await?;
+    result
+}
+
+async fn finalize(
+    context: &Context,
+    cluster: &HoldfastCluster,
+    inventory: &Inventory,
+) -> Result<Action> {
+    resources::stop(context, inventory).await?;
+    if inventory.pods.is_empty() {
+        resources::delete_services_and_policies(context, &inventory.cluster).await?;
+        finalizer::set(&context.api(), &mut cluster.clone(), false).await?;
+    }
+    Ok(Action::requeue(BUSY_POLL_INTERVAL))
+}
+
+/// One reconciliation, and the status that it will write.
+struct Pass<'a> {
+    context: &'a Context,
+    cluster: &'a HoldfastCluster,
+    status: HoldfastClusterStatus,
+    /// The tenants for which the deletion waits. The cluster is maintained meanwhile.
+    tenants_left: usize,
+}
+
+impl Pass<'_> {
+    async fn converge(&mut self, inventory: &Inventory) -> Result<Action> {
+        let (context, cluster) = (self.context, self.cluster);
+        let record = Box::pin(self.record(inventory)).await?;
+        // An invalid spec must not hide the loss of the quorum.
+        let applied = Box::pin(self.apply(&record)).await;
+        let revision = applied.as_ref().ok().and_then(Option::as_ref);
+        let (view, channel) = inventory
+            .observe(context, cluster.spec.members, &record, revision)
+            .await?;
+        self.set_observed(&view);
+        self.set_backed_up(&view).await;
+        let step = match applied? {
+            Some(_) => step::decide(&view),
+            None => Step::Wait("Updating"),
+        };
+        // A member whose volume is full may not become healthy before this.
+        let grown = resources::grow_volumes(context, cluster, inventory).await;
+        if step == Step::Done {
+            grown?;
+        }
+        let executor = act::Executor {
+            context,
+            inventory,
+            view: &view,
+            channel,
+        };
+        let (reason, message) = executor.describe(step);
+        if Box::pin(executor.take(step, record)).await? {
+            status::event(context, cluster, EventType::Normal, reason, &message).await;
+        }
+        self.set_ready(
+            reason,
+            &message,
+            matches!(step, Step::Wait("NoQuorum" | "Degraded")),
+        )
+        .await;
+        Ok(Action::requeue(if step == Step::Done {
+            IDLE_POLL_INTERVAL
+        } else {
+            BUSY_POLL_INTERVAL
+        }))
+    }
+
+    /// Stores the bootstrap record, before any pod that depends on it exists.
+    async fn record(&mut self, inventory: &Inventory) -> Result<Record> {
+        let (context, name) = (self.context, &inventory.cluster);
+        let stored = Record::load(context, name).await?;
+        let mut record = Record::next(stored.as_ref(), self.cluster, inventory.extent());
+        if stored.as_ref() != Some(&record) {
+            // A later object finds the record, and then creates no keys.
+            if !record.is_founded {
+                secrets::ensure_keys(context, self.cluster, &record).await?;
+            }
+            record.store(context, name).await?;
+        }
+        if !record.awaits_restore(self.cluster) {
+            return Ok(record);
+        }
+        resources::stop(context, inventory).await?;
+        self.set_observed(&View::default());
+        let selector = format!("{CLUSTER_LABEL}={name},{}=data", names::VOLUME_LABEL);
+        let message = format!(
+            "the members are stopped for spec.restore: discard their data with \
+             `kubectl -n {} delete pvc -l {selector}`, or remove spec.restore to keep it",
+            context.settings.namespace
+        );
+        Err(Error::blocked("RestorePending", message))
+    }
+
+    async fn apply(&self, record: &Record) -> Result<Option<String>> {
+        let (context, cluster) = (self.context, self.cluster);
+        secrets::ensure_certificates(context, cluster).await?;
+        secrets::ensure_keys(context, cluster, record).await?;
+        resources::apply_services(context, cluster, record.replicas).await?;
+        resources::apply_policies(context, cluster).await?;
+        resources::apply_stateful_set(context, cluster, record).await
+    }
+
+    fn set_observed(&mut self, view: &View) {
+        let status = &mut self.status;
+        if view.cluster_id.is_some() {
+            status.members = view.members().map(|_| 1).sum();
+        }
+        status.ready_members = view.members().map(|slot| u32::from(slot.is_healthy)).sum();
+        let leader = view.members().find(|slot| slot.is_leader);
+        status.leader = leader.map(|slot| names::pod(&self.cluster.name_any(), slot.ordinal));
+        let (reason, message) = match view.cluster_id {
+            None => ("NoQuorum", "no member reports a quorum"),
+            Some(_) if view.is_available() => ("Quorum", "the cluster serves requests"),
+            Some(_) => ("Founding", "the founding pods are being replaced"),
+        };
+        let generation = self.cluster.metadata.generation;
+        set_condition(
+            &mut status.conditions,
+            generation,
+            AVAILABLE,
+            view.is_available(),
+            reason,
+            message,
+        );
+    }
+
+    async fn set_backed_up(&mut self, view: &View) {
+        let leader = view
+            .members()
+            .find(|slot| slot.is_leader && slot.is_healthy && !slot.is_outdated);
+        let (reason, message) = match leader.map(|slot| slot.backup_problem) {
+            _ if self.cluster.spec.backup.is_none() => ("Off", "spec.backup is not set"),
+            None => ("Pending", "no leader runs with the present spec"),
+            Some(Some(reason)) => (
+                reason,
+                "`holdfastctl status` in a member's pod shows the cause",
+            ),
+            Some(None) => ("Current", "the continuous backup has all tenants"),
+        };
+        let (conditions, generation) = (
+            &mut self.status.conditions,
+            self.cluster.metadata.generation,
+        );
+        if set_condition(
+            conditions,
+            generation,
+            "BackedUp",
+            reason == "Current",
+            reason,
+            message,
+        ) && reason == "Failing"
+        {
+            status::event(
+                self.context,
+                self.cluster,
+                EventType::Warning,
+                "BackupFailing",
+                message,
+            )
+            .await;
+        }
+    }
+
+    async fn set_ready(&mut self, reason: &str, message: &str, is_problem: bool) {
+        let waiting = format!(
+            "the deletion waits for {} bound tenants, including retained ones: \
+             set spec.drain, or delete them; {message}",
+            self.tenants_left
+        );
+        let (reason, message, is_problem) = match self.tenants_left {
+            0 => (reason, message, is_problem),
+            _ => ("TenantsRemain", waiting.as_str(), true),
+        };
+        let (generation, holds) = (self.cluster.metadata.generation, reason == "Healthy");
+        let is_changed = set_condition(
+            &mut self.status.conditions,
+            generation,
+            READY,
+            holds,
+            reason,
+            message,
+        );
+        if is_changed && (holds || is_problem) {
+            let kind = if holds {
+                EventType::Normal
+            } else {
+                EventType::Warning
+            };
+            status::event(self.context, self.cluster, kind, reason, message).await;
+        }
+    }
+}

@@ -1,0 +1,425 @@
+//! The pods of members, and what Jobs that read a cluster's backup share with them.
+
+use super::names::{self, FOUNDER_ANNOTATION};
+use super::record::Record;
+use crate::api::cluster::{HoldfastCluster, HoldfastClusterSpec};
+use crate::error::{Error, Result};
+use crate::objects::{CLIENT_PORT, FLEET_PORT, METRICS_PORT, PEER_PORT, member_host};
+use crate::settings::Settings;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Connections beyond the tenants' reservations: administrators, and clients that reconnect.
+const SPARE_CONNECTIONS: u64 = 1000;
+/// The beginnings of flags that `settings` must not have, besides those that the operator passes.
+const RESERVED_FLAGS: [&str; 10] = [
+    "auto-tls",
+    "backup-url",
+    "config-file",
+    "discovery",
+    "force-new-cluster",
+    "initial-cluster",
+    "peer-auto-tls",
+    "port",
+    "profile",
+    "wal-dir",
+];
+
+/// What a container needs to read a cluster's backup with `holdfastctl backup`.
+pub(crate) struct BackupAccess {
+    /// The fields of a pod's spec without `containers`, including `volumes`.
+    pub(crate) pod: Value,
+    /// The fields of a container without `name` and `command`. It can write to /tmp.
+    pub(crate) container: Value,
+    /// The backup's URL and keys.
+    pub(crate) flags: Vec<String>,
+}
+
+/// `None` if the cluster has no backup.
+pub(crate) fn backup_access(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+) -> Option<BackupAccess> {
+    cluster.spec.backup.as_ref()?;
+    let mut flags = backup_flags(&cluster.spec);
+    flags.extend(setting(&cluster.spec, "backup-key"));
+    let key = key_source(&names::backup_key(cluster), "backup.key");
+    Some(BackupAccess {
+        pod: base_pod(cluster, settings, &[key]),
+        container: base_container(&cluster.spec, settings),
+        flags,
+    })
+}
+
+/// The template of the StatefulSet. Neither scaling nor a renewed certificate changes it.
+pub(super) fn template(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+    record: &Record,
+) -> Result<Value> {
+    let (name, options) = (cluster.name_any(), &cluster.spec.pod);
+    // The pods of a StatefulSet cannot have different Secrets, and a mount with subPath would
+    // never get renewed files. So each pod has the certificates of all members.
+    let mut keys = vec![
+        json!({"secret": {"name": names::certificates(&name)}}),
+        key_source(&names::backup_key(cluster), "backup.key"),
+    ];
+    keys.extend(names::encryption_key(cluster).map(|secret| key_source(&secret, "encryption.key")));
+    let mut pod = base_pod(cluster, settings, &keys);
+    pod["affinity"] = json!(options.affinity);
+    pod["topologySpreadConstraints"] = match &options.topology_spread_constraints {
+        Some(own) => json!(own),
+        None => json!([
+            spread(&name, "kubernetes.io/hostname", "DoNotSchedule"),
+            spread(&name, "topology.kubernetes.io/zone", "ScheduleAnyway"),
+        ]),
+    };
+    pod["containers"] = json!([server(cluster, settings, record)?]);
+    let mut annotations = options.annotations.clone();
+    annotations.insert(
+        "kubectl.kubernetes.io/default-container".to_owned(),
+        names::CONTAINER.to_owned(),
+    );
+    if !record.is_founded {
+        annotations.insert(FOUNDER_ANNOTATION.to_owned(), "true".to_owned());
+        pod["initContainers"] = restore(cluster, settings, record).into_iter().collect();
+    }
+    let mut labels = options.labels.clone();
+    labels.extend(names::member_labels(&name));
+    Ok(json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}))
+}
+
+fn spread(cluster: &str, key: &str, otherwise: &str) -> Value {
+    json!({
+        "topologyKey": key, "whenUnsatisfiable": otherwise, "maxSkew": 1,
+        "nodeTaintsPolicy": "Honor", "labelSelector": {"matchLabels": names::member_labels(cluster)},
+    })
+}
+
+fn key_source(secret: &str, key: &str) -> Value {
+    json!({"secret": {"name": secret, "items": [{"key": key, "path": key}]}})
+}
+
+fn append(list: &mut Value, more: impl IntoIterator<Item = Value>) {
+    if let Some(list) = list.as_array_mut() {
+        list.extend(more);
+    }
+}
+
+fn base_pod(cluster: &HoldfastCluster, settings: &Settings, keys: &[Value]) -> Value {
+    let options = &cluster.spec.pod;
+    let mut pod = json!({
+        // A Service named holdfast would set variables that look like settings: HOLDFAST_PORT.
+        "enableServiceLinks": false,
+        "automountServiceAccountToken": false,
+        "serviceAccountName": options.service_account_name.as_deref().unwrap_or("default"),
+        "priorityClassName": options.priority_class_name.as_deref().unwrap_or_default(),
+        "imagePullSecrets": options.image_pull_secrets,
+        "nodeSelector": options.node_selector,
+        "tolerations": options.tolerations,
+        "volumes": options.volumes,
+        "securityContext": {
+            "runAsNonRoot": true, "runAsUser": 65532, "runAsGroup": 65532, "fsGroup": 65532,
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+    });
+    if let Some(own) = &options.security_context {
+        pod["securityContext"] = json!(own);
+    }
+    // By default, each mount lets the group read all files, also the keys.
+    pod["securityContext"]["fsGroupChangePolicy"] = "OnRootMismatch".into();
+    if options.image_pull_secrets.is_empty() {
+        let secrets = settings.image_pull_secrets.iter();
+        pod["imagePullSecrets"] = secrets.map(|name| json!({"name": name})).collect();
+    }
+    let keys = json!({"name": "keys", "projected": {"defaultMode": 0o440, "sources": keys}});
+    // `holdfastctl backup` downloads to /tmp.
+    append(
+        &mut pod["volumes"],
+        [keys, json!({"name": "tmp", "emptyDir": {}})],
+    );
+    pod
+}
+
+fn base_container(spec: &HoldfastClusterSpec, settings: &Settings) -> Value {
+    let credentials = spec
+        .backup
+        .iter()
+        .flat_map(|backup| &backup.credentials_secret);
+    let credentials: Value = credentials
+        .map(|name| json!({"secretRef": {"name": name}}))
+        .collect();
+    let mut container = json!({
+        "image": spec.image.as_ref().unwrap_or(&settings.image),
+        "imagePullPolicy": settings.image_pull_policy,
+        // The image's own directory is writable, and files there would vanish with the pod.
+        "workingDir": "/",
+        "env": spec.pod.env,
+        "envFrom": credentials,
+        "volumeMounts": spec.pod.volume_mounts,
+        "resources": {"requests": {"cpu": "250m", "memory": "512Mi"}},
+        "securityContext": {
+            "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
+            "capabilities": {"drop": ["ALL"]},
+        },
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    });
+    if let Some(own) = &spec.pod.resources {
+        container["resources"] = json!(own);
+    }
+    let keys = json!({"name": "keys", "mountPath": "/etc/holdfast", "readOnly": true});
+    append(
+        &mut container["volumeMounts"],
+        [keys, json!({"name": "tmp", "mountPath": "/tmp"})],
+    );
+    container
+}
+
+/// What the server and the restore have in common.
+fn member_container(cluster: &HoldfastCluster, settings: &Settings) -> Value {
+    let mut container = base_container(&cluster.spec, settings);
+    let record = names::record(&cluster.name_any());
+    let recorded = ["members", "token", "state"].map(|key| {
+        let source = json!({"configMapKeyRef": {"name": record, "key": key}});
+        json!({"name": format!("BOOTSTRAP_{}", key.to_uppercase()), "valueFrom": source})
+    });
+    append(&mut container["env"], recorded);
+    let name =
+        json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}});
+    append(&mut container["env"], [name]);
+    let mounts = [
+        ("data", "/var/lib/holdfast"),
+        ("audit", "/var/log/holdfast"),
+    ];
+    append(
+        &mut container["volumeMounts"],
+        mounts.map(|(name, path)| json!({"name": name, "mountPath": path})),
+    );
+    container
+}
+
+fn server(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Result<Value> {
+    let mut container = member_container(cluster, settings);
+    container["name"] = names::CONTAINER.into();
+    container["command"] = json!(["/usr/local/bin/holdfast"]);
+    container["args"] =
+        with_settings(server_flags(cluster, settings, record), &cluster.spec)?.into();
+    // For `kubectl exec`, which could also run `holdfastctl recover root`.
+    let client = [
+        ("ETCDCTL_ENDPOINTS", "https://localhost:2379"),
+        ("ETCDCTL_CACERT", "/etc/holdfast/server-ca.crt"),
+        ("ETCDCTL_CERT", "/etc/holdfast/root.crt"),
+        ("ETCDCTL_KEY", "/etc/holdfast/root.key"),
+        ("HOLDFASTCTL_EPHEMERAL", "1"),
+    ];
+    append(
+        &mut container["env"],
+        client.map(|(name, value)| json!({"name": name, "value": value})),
+    );
+    let ports = [
+        ("client", CLIENT_PORT),
+        ("peer", PEER_PORT),
+        ("metrics", METRICS_PORT),
+        ("fleet", FLEET_PORT),
+    ];
+    container["ports"] =
+        json!(ports.map(|(name, port)| json!({"name": name, "containerPort": port})));
+    // /livez needs no quorum, so a member is not restarted for the failure of others. The start
+    // may take half an hour, because a member first reads the index of all keys.
+    container["startupProbe"] = probe("/livez", 1, 5, 1800);
+    container["livenessProbe"] = probe("/livez", 10, 10, 6);
+    // A member that is cut off must soon leave the Services, or its clients return to it.
+    container["readinessProbe"] = probe("/readyz", 1, 2, 3);
+    Ok(container)
+}
+
+fn probe(path: &str, period_seconds: u32, timeout_seconds: u32, failures: u32) -> Value {
+    json!({
+        "httpGet": {"path": path, "port": "metrics"}, "periodSeconds": period_seconds,
+        "timeoutSeconds": timeout_seconds, "failureThreshold": failures,
+    })
+}
+
+fn restore(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Option<Value> {
+    if record.restore.is_empty() {
+        return None;
+    }
+    let mut flags = identity_flags(cluster, settings);
+    flags.extend(record.restore.lines().map(str::to_owned));
+    // Clients that have seen later revisions then list again.
+    flags.extend(["--bump-revision=1000000000", "--mark-compacted"].map(str::to_owned));
+    flags.extend(setting(&cluster.spec, "backup-key"));
+    flags.extend(setting(&cluster.spec, "encryption-recovery-key-file"));
+    let mut container = member_container(cluster, settings);
+    container["name"] = names::RESTORE_CONTAINER.into();
+    container["command"] = json!(["/usr/local/bin/holdfastctl", "backup", "restore"]);
+    container["args"] = flags.into();
+    Some(container)
+}
+
+fn backup_flags(spec: &HoldfastClusterSpec) -> Vec<String> {
+    let url = spec
+        .backup
+        .iter()
+        .map(|backup| format!("--backup-url={}", backup.url));
+    url.chain(["--backup-key-file=/etc/holdfast/backup.key".to_owned()])
+        .collect()
+}
+
+fn identity_flags(cluster: &HoldfastCluster, settings: &Settings) -> Vec<String> {
+    let keys = match cluster.spec.encryption.keys.as_slice() {
+        [] => names::ENCRYPTION_KEY_FILE.to_owned(),
+        keys => keys.join(","),
+    };
+    let url = names::peer_url("$(POD_NAME)", settings);
+    let mut flags = vec![
+        "--name=$(POD_NAME)".to_owned(),
+        // A member must own its directory, and the volume's root belongs to the system's root.
+        "--data-dir=/var/lib/holdfast/data".to_owned(),
+        format!("--initial-advertise-peer-urls={url}"),
+        "--initial-cluster=$(BOOTSTRAP_MEMBERS)".to_owned(),
+        "--initial-cluster-token=$(BOOTSTRAP_TOKEN)".to_owned(),
+        format!("--encryption-key={keys}"),
+    ];
+    flags.extend(backup_flags(&cluster.spec));
+    flags
+}
+
+fn server_flags(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Vec<String> {
+    let any = if cluster.spec.pod.ipv6 {
+        "[::]"
+    } else {
+        "0.0.0.0"
+    };
+    let host = member_host("$(POD_NAME)", &cluster.name_any(), &settings.namespace);
+    let state = if record.is_founded {
+        "existing"
+    } else {
+        "$(BOOTSTRAP_STATE)"
+    };
+    let mut flags = identity_flags(cluster, settings);
+    flags.extend([
+        format!("--initial-cluster-state={state}"),
+        format!("--advertise-client-urls=https://{host}:{CLIENT_PORT}"),
+        format!("--listen-client-urls=https://{any}:{CLIENT_PORT}"),
+        format!("--listen-peer-urls=https://{any}:{PEER_PORT}"),
+        format!("--listen-fleet-url=https://{any}:{FLEET_PORT}"),
+        // Probes have no client certificate. This listener serves health and metrics, and no RPC.
+        format!("--listen-metrics-urls=http://{any}:{METRICS_PORT}"),
+        "--allow-plaintext".to_owned(),
+        "--client-cert-auth".to_owned(),
+        "--peer-client-cert-auth".to_owned(),
+    ]);
+    for (prefix, pair, ca) in [
+        ("", "server", "client"),
+        ("peer-", "$(POD_NAME)", "peer"),
+        ("fleet-", "fleet", "fleet"),
+    ] {
+        flags.push(format!("--{prefix}cert-file=/etc/holdfast/{pair}.crt"));
+        flags.push(format!("--{prefix}key-file=/etc/holdfast/{pair}.key"));
+        flags.push(format!(
+            "--{prefix}trusted-ca-file=/etc/holdfast/{ca}-ca.crt"
+        ));
+    }
+    flags
+}
+
+/// Adds `spec.settings`, and the defaults that they can override.
+fn with_settings(mut flags: Vec<String>, spec: &HoldfastClusterSpec) -> Result<Vec<String>> {
+    // After restarts, one member can have all connections.
+    let connections = u64::from(spec.capacity.connections) * 5 / 4 + SPARE_CONNECTIONS;
+    let mut values = BTreeMap::from([
+        ("audit-log", json!("file:/var/log/holdfast/audit/audit.log")),
+        ("max-connection-age", json!("10m")),
+        ("max-connections", json!(connections)),
+        // The alerts about the latency of requests need this.
+        ("metrics", json!("extensive")),
+    ]);
+    for (name, value) in &spec.settings.0 {
+        let is_passed =
+            |flag: &String| flag.trim_start_matches('-').split('=').next() == Some(name);
+        let problem = if name.is_empty() || name.starts_with('-') || name.contains('=') {
+            "must be the name of a flag, without \"--\""
+        } else if flags.iter().any(is_passed)
+            || RESERVED_FLAGS.iter().any(|it| name.starts_with(it))
+        {
+            "is determined by the operator: remove it"
+        } else if value.is_array() || value.is_object() || value.is_null() {
+            "must be a string, a number or a boolean"
+        } else {
+            values.insert(name, value.clone());
+            continue;
+        };
+        return Err(Error::blocked(
+            "Invalid",
+            format!("spec.settings.{name} {problem}"),
+        ));
+    }
+    flags.extend(values.iter().map(|(name, value)| flag(name, value)));
+    Ok(flags)
+}
+
+fn setting(spec: &HoldfastClusterSpec, name: &str) -> Option<String> {
+    spec.settings.0.get(name).map(|value| flag(name, value))
+}
+
+fn flag(name: &str, value: &Value) -> String {
+    match value {
+        Value::String(text) => format!("--{name}={text}"),
+        other => format!("--{name}={other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    fn rendered(spec: Value, is_founded: bool) -> Result<String> {
+        let cluster = HoldfastCluster::new("main", serde_json::from_value(spec)?);
+        let settings = Settings::parse_from(["run", "--namespace=db", "--image=holdfast"]);
+        let record = Record {
+            is_founded,
+            ..Record::new(&cluster)
+        };
+        Ok(template(&cluster, &settings, &record)?.to_string())
+    }
+
+    #[test]
+    fn the_pods_of_a_founded_cluster_can_neither_found_nor_restore() {
+        let spec = json!({"backup": {"url": "s3://b"}, "restore": {"timeline": "7"}});
+        assert!(
+            rendered(spec.clone(), false)
+                .unwrap()
+                .contains("--timeline=7")
+        );
+        let founded = rendered(spec, true).unwrap();
+        assert!(founded.contains("--initial-cluster-state=existing"));
+        assert!(!founded.contains("restore") && !founded.contains(FOUNDER_ANNOTATION));
+    }
+
+    #[test]
+    fn scaling_and_larger_volumes_restart_no_pod() {
+        let larger = json!({"members": 5, "storage": {"size": "20Gi"}});
+        assert_eq!(
+            rendered(larger, true).unwrap(),
+            rendered(json!({}), true).unwrap()
+        );
+    }
+
+    #[test]
+    fn settings_override_defaults_but_not_identity_or_security() {
+        let pod = rendered(json!({"settings": {"max-connections": 77}}), true).unwrap();
+        assert_eq!(pod.matches("--max-connections=").count(), 1);
+        assert!(pod.contains("--max-connections=77"));
+        for name in [
+            "force-new-cluster",
+            "client-cert-auth",
+            "fleet-key-file",
+            "name=a",
+        ] {
+            assert!(rendered(json!({"settings": {name: true}}), true).is_err());
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The bootstrap record: a ConfigMap that outlives the HoldfastCluster, so that the cluster is
+//! founded exactly once. Every write is a compare-and-swap.
+
+use super::names;
+use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::objects::{self, CLUSTER_LABEL};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
+use kube::api::PostParams;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Record {
+    /// The ConfigMap's resource version; `None` until it is stored.
+    pub(super) version: Option<String>,
+    /// Random, so that no other founding has the same cluster id.
+    pub(super) token: String,
+    /// The UID of the only HoldfastCluster that may complete the founding.
+    pub(super) founder: String,
+    pub(super) is_founded: bool,
+    /// The number of pods. It is fixed during the founding, because the cluster id depends on it.
+    pub(super) replicas: u32,
+    /// The flags that select the backup from which the cluster is founded, one in each line.
+    pub(super) restore: String,
+}
+
+impl Record {
+    pub(super) fn new(cluster: &HoldfastCluster) -> Record {
+        Record {
+            version: None,
+            token: hex::encode(rand::random::<[u8; 16]>()),
+            founder: cluster.uid().unwrap_or_default(),
+            is_founded: false,
+            replicas: cluster.spec.members,
+            restore: restore_flags(cluster),
+        }
+    }
+
+    /// The record that applies. `extent` is the highest ordinal of a pod or data claim, plus one.
+    pub(super) fn next(stored: Option<&Record>, cluster: &HoldfastCluster, extent: u32) -> Record {
+        let new = Record::new(cluster);
+        let Some(stored) = stored.cloned() else {
+            return Record {
+                is_founded: extent > 0,
+                replicas: new.replicas.max(extent),
+                ..new
+            };
+        };
+        if stored.awaits_restore(cluster) && extent == 0 {
+            return Record {
+                version: stored.version,
+                ..new
+            };
+        }
+        // The cluster of an earlier object may have served clients while no operator ran.
+        let is_founded = stored.is_founded || stored.founder != new.founder;
+        Record {
+            is_founded,
+            ..stored
+        }
+    }
+
+    /// Whether the spec asks for another backup than the one from which the cluster was founded.
+    pub(super) fn awaits_restore(&self, cluster: &HoldfastCluster) -> bool {
+        cluster.spec.restore.is_some() && self.restore != restore_flags(cluster)
+    }
+
+    pub(super) async fn load(context: &Context, cluster: &str) -> Result<Option<Record>> {
+        let name = names::record(cluster);
+        let Some(map) = context.api::<ConfigMap>().get_opt(&name).await? else {
+            return Ok(None);
+        };
+        let message = format!("the ConfigMap {name} is no valid bootstrap record: delete it");
+        Record::parse(map)
+            .map(Some)
+            .ok_or(Error::blocked("RecordDamaged", message))
+    }
+
+    fn parse(map: ConfigMap) -> Option<Record> {
+        let mut data = map.data?;
+        let replicas = u32::try_from(data.get("members")?.split(',').count()).ok();
+        Some(Record {
+            version: map.metadata.resource_version,
+            token: data.remove("token")?,
+            founder: data.remove("founder")?,
+            is_founded: data.get("state")? != "new",
+            replicas: replicas.filter(|replicas| *replicas <= MEMBERS_MAX)?,
+            restore: data.remove("restore")?,
+        })
+    }
+
+    pub(super) async fn store(&mut self, context: &Context, cluster: &str) -> Result<()> {
+        let pods = (0..self.replicas).map(|ordinal| names::pod(cluster, ordinal));
+        let members = pods.map(|pod| format!("{pod}={}", names::peer_url(&pod, &context.settings)));
+        let data = [
+            ("state", if self.is_founded { "existing" } else { "new" }),
+            ("token", &self.token),
+            ("founder", &self.founder),
+            ("members", &members.collect::<Vec<_>>().join(",")),
+            ("restore", &self.restore),
+        ];
+        let mut map = ConfigMap {
+            metadata: objects::metadata(&names::record(cluster), &[(CLUSTER_LABEL, cluster)]),
+            data: Some(
+                data.map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .into(),
+            ),
+            ..ConfigMap::default()
+        };
+        map.metadata.resource_version.clone_from(&self.version);
+        let stored = match self.version {
+            Some(_) => objects::replace(&context.api(), &map).await?,
+            None => context.api().create(&PostParams::default(), &map).await?,
+        };
+        self.version = stored.metadata.resource_version;
+        Ok(())
+    }
+}
+
+fn restore_flags(cluster: &HoldfastCluster) -> String {
+    let Some(restore) = &cluster.spec.restore else {
+        return String::new();
+    };
+    let at = restore.at.as_ref().map(|at| format!("\n--at={at}"));
+    format!("--timeline={}{}", restore.timeline, at.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn cluster(uid: &str, spec: Value) -> HoldfastCluster {
+        serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).unwrap()
+    }
+
+    #[test]
+    fn claims_or_the_record_of_an_earlier_object_prevent_a_second_founding() {
+        let first = Record::next(None, &cluster("a", json!({})), 0);
+        assert!(!first.is_founded);
+        assert_eq!(
+            Record::next(Some(&first), &cluster("a", json!({"members": 5})), 3),
+            first
+        );
+        let again = cluster("b", json!({}));
+        assert!(Record::next(Some(&first), &again, 0).is_founded);
+        assert!(Record::next(None, &again, 1).is_founded);
+        assert_ne!(Record::next(None, &again, 0).token, first.token);
+    }
+
+    #[test]
+    fn a_restore_waits_until_all_data_is_deleted_and_happens_once() {
+        let old = Record::next(None, &cluster("a", json!({})), 3);
+        let restoring = cluster("a", json!({"restore": {"timeline": "7"}}));
+        assert_eq!(Record::next(Some(&old), &restoring, 1), old);
+        let mut new = Record::next(Some(&old), &restoring, 0);
+        assert!(!new.is_founded && new.token != old.token);
+        new.is_founded = true;
+        assert_eq!(Record::next(Some(&new), &restoring, 0), new);
+    }
+}

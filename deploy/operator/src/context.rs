@@ -1,0 +1,94 @@
+//! What all controllers share.
+
+use std::{net::IpAddr, sync::Arc};
+
+use kube::{
+    Api, Client, Resource,
+    core::NamespaceResourceScope,
+    runtime::events::{Recorder, Reporter},
+};
+use parking_lot::RwLock;
+use tonic::transport::Channel;
+
+use crate::{
+    connect::{Channels, Destination},
+    error::Result,
+    metrics::Metrics,
+    objects::{OPERATOR, ca_secret, member_host, service_host},
+    pki::{self, Ca, FleetCas},
+    settings::Settings,
+};
+
+/// What all controllers share. It exists only in the elected replica.
+pub(crate) struct Context {
+    pub(crate) client: Client,
+    pub(crate) settings: Settings,
+    pub(crate) metrics: Metrics,
+    pub(crate) fleet_cas: RwLock<Arc<FleetCas>>,
+    pub(crate) channels: Channels,
+}
+
+impl Context {
+    /// The objects of one kind in the operator's namespace.
+    pub(crate) fn api<K>(&self) -> Api<K>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
+    {
+        Api::namespaced(self.client.clone(), &self.settings.namespace)
+    }
+
+    /// A recorder for one event. A shared one would merge events of the same reason, and drop all
+    /// messages but the first.
+    pub(crate) fn recorder(&self) -> Recorder {
+        let reporter = Reporter {
+            controller: OPERATOR.to_owned(),
+            instance: Some(self.settings.pod_name.clone()),
+        };
+        Recorder::new(self.client.clone(), reporter)
+    }
+
+    /// The fleet's CAs with their current certificates.
+    pub(crate) fn cas(&self) -> Arc<FleetCas> {
+        self.fleet_cas.read().clone()
+    }
+
+    /// A cached channel to a cluster's Service, as the platform's root.
+    pub(crate) async fn cluster_channel(&self, cluster: &str) -> Result<Channel> {
+        self.root_channel(cluster, self.service(cluster)).await
+    }
+
+    /// A cached channel to one member, ready or not, as the platform's root. The server certificate
+    /// must cover [`member_host`], because the address may have passed to another cluster's pod.
+    pub(crate) async fn pod_channel(
+        &self,
+        cluster: &str,
+        pod: &str,
+        ip: IpAddr,
+    ) -> Result<Channel> {
+        let host = member_host(pod, cluster, &self.settings.namespace);
+        self.root_channel(cluster, Destination { host, ip: Some(ip) })
+            .await
+    }
+
+    async fn root_channel(&self, cluster: &str, destination: Destination) -> Result<Channel> {
+        if let Some(channel) = self.channels.get(&destination) {
+            return Ok(channel);
+        }
+        let secret = self.api().get(&ca_secret(cluster)).await?;
+        let channel = destination.open(&self.cas().server, &pki::read_ca(&secret, "client")?)?;
+        self.channels.insert(destination, channel.clone());
+        Ok(channel)
+    }
+
+    /// A new channel to a Service in the operator's namespace, as root of the tenant that has `ca`.
+    pub(crate) fn tenant_channel(&self, service: &str, ca: &Ca) -> Result<Channel> {
+        self.service(service).open(&self.cas().server, ca)
+    }
+
+    fn service(&self, name: &str) -> Destination {
+        Destination {
+            host: service_host(name, &self.settings.namespace),
+            ip: None,
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The Kubernetes operator: runs clusters, and places and moves tenants.
+//!
+//! # Invariants
+//!
+//! * **It is not on the data path.** Tenants are served while it is down.
+//! * **It may stop at any instruction.** Each step is derived from stored objects and the clusters.
+//! * **Only its own namespace is trusted.** A Tenant's status, labels and annotations decide nothing.
+//! * **Keys are created once.** A missing CA is reported, not replaced.
+//!
+//! It must not know the server's internals: it uses the same API as `holdfastctl`.
+
+mod api;
+mod checked;
+mod cluster;
+mod connect;
+mod context;
+mod controller;
+mod election;
+mod error;
+mod finalizer;
+mod fleet_cas;
+mod metrics;
+mod moves;
+mod objects;
+mod pki;
+mod settings;
+mod status;
+mod tenant;
+
+use std::{
+    error::Error,
+    io::{self, Write},
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
+
+use clap::Parser;
+use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput};
+use kube::Client;
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+};
+
+use crate::{
+    connect::Channels, context::Context, election::Election, metrics::Metrics, settings::Settings,
+};
+
+/// Ends requests to an API server that has vanished. A watch may be silent for 290 s, on a
+/// connection that was idle for 90 s.
+const READ_TIMEOUT: Duration = Duration::from_secs(400);
+
+/// Runs Holdfast clusters on Kubernetes, and places and moves their tenants.
+#[derive(Parser)]
+#[command(version)]
+enum Command {
+    /// Runs the controllers while this replica is the elected leader.
+    Run(Settings),
+    /// Prints the CustomResourceDefinitions.
+    Crds,
+}
+
+fn main() -> ExitCode {
+    let result = match Command::parse() {
+        Command::Run(settings) => start(settings),
+        Command::Crds => print_crds(),
+    };
+    if let Err(error) = result {
+        eprintln!("holdfast-operator: {}", error::with_cause(&*error));
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn print_crds() -> Result<(), Box<dyn Error>> {
+    Ok(io::stdout().write_all(api::definitions()?.as_bytes())?)
+}
+
+fn start(settings: Settings) -> Result<(), Box<dyn Error>> {
+    holdfast_logs::init(&LogConfig {
+        outputs: vec![LogOutput::Stderr],
+        level: if settings.debug {
+            LogLevel::Debug
+        } else {
+            LogLevel::Info
+        },
+        format: LogFormat::Json,
+        rotation: None,
+    })?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(Box::pin(run(settings)));
+    // Dropping the runtime would wait for name resolutions.
+    runtime.shutdown_background();
+    result
+}
+
+async fn run(settings: Settings) -> Result<(), Box<dyn Error>> {
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        namespace = settings.namespace,
+        "starting"
+    );
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut config = kube::Config::infer().await?;
+    config.read_timeout = Some(READ_TIMEOUT);
+    let client = Client::try_from(config)?;
+    let election = Election::new(&client, &settings).await?;
+    let (metrics, address) = (Metrics::new(), settings.listen_metrics);
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
+    tokio::spawn(metrics.clone().serve(listener));
+    tokio::select! {
+        reason = election.lead(Box::pin(control(client, settings, metrics))) => Err(reason)?,
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    // The controllers have been dropped, which cancels their reconciliations.
+    tracing::info!("shutting down");
+    election.release().await;
+    Ok(())
+}
+
+async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'static str {
+    let cas = fleet_cas::wait(&client, &settings.namespace).await;
+    metrics.leader.set(1);
+    let context = Arc::new(Context {
+        client,
+        settings,
+        metrics,
+        fleet_cas: Arc::new(cas).into(),
+        channels: Channels::default(),
+    });
+    let fleet = match tenant::fleet::Fleet::load(context.clone()).await {
+        Ok(fleet) => fleet,
+        Err(error) => {
+            tracing::error!(%error, "cannot read the bindings of the tenants");
+            return "the controllers cannot start";
+        }
+    };
+    let bound_tenants = |cluster: &str| {
+        let bindings = fleet.bindings.lock();
+        bindings.values().filter(|it| it.occupies(cluster)).count()
+    };
+    tokio::select! {
+        () = cluster::run(context.clone(), bound_tenants) => {}
+        () = tenant::run(fleet.clone()) => {}
+        () = moves::run(fleet.clone()) => {}
+        () = fleet_cas::keep_current(&context) => {}
+    }
+    "a controller has stopped"
+}

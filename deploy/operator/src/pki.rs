@@ -1,0 +1,176 @@
+//! CAs and certificates in Secrets. The pair `name` has the keys `<name>.crt` and `<name>.key`.
+
+use std::time::{Duration, SystemTime};
+
+pub(crate) use holdfast_certs::PemCa as Ca;
+use holdfast_certs::{Challenge, ClientCa, ClusterCa, LeafRequest};
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+
+use crate::{
+    error::{Error, Result},
+    objects::{replace, set_text, text},
+};
+
+const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
+
+/// The CAs that all clusters share.
+pub(crate) struct FleetCas {
+    /// Issues the certificates of client listeners, so that clients trust every cluster.
+    pub(crate) server: Ca,
+    /// Issues the certificates with which clusters send and receive tenants.
+    pub(crate) fleet: Ca,
+}
+
+/// A certificate with its key.
+pub(crate) struct Leaf {
+    pub(crate) cert_pem: String,
+    pub(crate) key_pem: String,
+    /// The time until renewal is due. The next reconciliation must not be later.
+    pub(crate) renew_in: Duration,
+}
+
+/// A new CA whose common name begins with `title`.
+pub(crate) fn new_ca(title: &str) -> Result<Ca> {
+    let (_, issued) = ClusterCa::create(title, CA_LIFETIME)?;
+    Ok(Ca::parse(&issued.cert_pem, &issued.key_pem)?)
+}
+
+/// A new CA for a tenant's clients.
+pub(crate) fn new_tenant_ca(tenant: &str) -> Result<Ca> {
+    let (_, issued) = ClientCa::create(tenant)?;
+    Ok(Ca::parse(&issued.cert_pem, &issued.key_pem)?)
+}
+
+/// The proof for registering `ca` as a tenant's only CA, with `accepts_platform_ca` false.
+pub(crate) fn proof(ca: &Ca, challenge: &str) -> Result<String> {
+    let challenge = challenge.parse::<Challenge>();
+    Ok(ca.prove(
+        challenge.map_err(|error| Error::blocked("CertificateFailed", error.to_string()))?,
+    )?)
+}
+
+pub(crate) fn read_ca(secret: &Secret, name: &str) -> Result<Ca> {
+    let (cert_pem, key_pem) = pair(secret, name)?;
+    Ok(Ca::parse(cert_pem, key_pem)?)
+}
+
+pub(crate) fn write_ca(secret: &mut Secret, name: &str, ca: &Ca) {
+    set_text(secret, &format!("{name}.crt"), ca.cert_pem());
+    set_text(secret, &format!("{name}.key"), &ca.key_pem());
+}
+
+/// Reads a CA from a stored Secret. If its certificate is due, renews and stores it first.
+pub(crate) async fn current_ca(api: &Api<Secret>, secret: &mut Secret, name: &str) -> Result<Ca> {
+    let ca = read_ca(secret, name)?;
+    let Some(renewed) = ca.renewed(SystemTime::now())? else {
+        return Ok(ca);
+    };
+    write_ca(secret, name, &renewed);
+    *secret = replace(api, secret).await?;
+    tracing::info!(
+        secret = secret.metadata.name,
+        ca = name,
+        "renewed the certificate of a CA"
+    );
+    Ok(renewed)
+}
+
+/// A client certificate for the user root.
+pub(crate) fn root_request(validity: Duration) -> LeafRequest {
+    LeafRequest {
+        validity,
+        ..LeafRequest::client("root")
+    }
+}
+
+/// The pair `name` of `stored` if it is from `ca`, matches `request` and is not due for renewal.
+/// Otherwise a new one, which the caller stores.
+pub(crate) fn leaf(
+    ca: &Ca,
+    request: &LeafRequest,
+    stored: Option<&Secret>,
+    name: &str,
+) -> Result<Leaf> {
+    if let Some(Ok((cert_pem, key_pem))) = stored.map(|secret| pair(secret, name))
+        && let Some(due) = ca.renewal_time(request, cert_pem, key_pem)
+        && let Ok(renew_in) = due.duration_since(SystemTime::now())
+    {
+        return Ok(Leaf {
+            cert_pem: cert_pem.to_owned(),
+            key_pem: key_pem.to_owned(),
+            renew_in,
+        });
+    }
+    let issued = ca.issue(request)?;
+    Ok(Leaf {
+        cert_pem: issued.cert_pem,
+        key_pem: issued.key_pem,
+        renew_in: request.validity * 2 / 3,
+    })
+}
+
+fn pair<'a>(secret: &'a Secret, name: &str) -> Result<(&'a str, &'a str)> {
+    Ok((
+        text(secret, &format!("{name}.crt"))?,
+        text(secret, &format!("{name}.key"))?,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::{metadata, secret};
+
+    const HOUR: Duration = Duration::from_hours(1);
+
+    #[test]
+    fn a_certificate_is_kept_only_while_ca_key_and_names_match() {
+        let (ca, other_ca) = (new_tenant_ca("a").unwrap(), new_tenant_ca("a").unwrap());
+        let request = LeafRequest::server(["0:0::1", "*.Example.svc", "localhost"]);
+        let first = leaf(&ca, &request, None, "tls").unwrap();
+        let is_kept = |ca: &Ca, request: &LeafRequest, key: &str| {
+            let stored = secret(
+                metadata("a", &[]),
+                &[("tls.crt", &first.cert_pem), ("tls.key", key)],
+            );
+            leaf(ca, request, Some(&stored), "tls").unwrap().cert_pem == first.cert_pem
+        };
+        assert!(is_kept(&ca, &request, &first.key_pem));
+        assert!(!is_kept(&other_ca, &request, &first.key_pem));
+        assert!(!is_kept(
+            &ca,
+            &LeafRequest::server(["localhost"]),
+            &first.key_pem
+        ));
+        assert!(!is_kept(&ca, &request, &ca.key_pem()));
+        assert!(!is_kept(&ca, &request, "damaged"));
+    }
+
+    #[test]
+    fn renewal_is_due_after_two_thirds_of_the_shorter_lifetime() {
+        let ca = new_ca("a").unwrap();
+        let issued = ca.issue(&root_request(HOUR * 9)).unwrap();
+        for (configured, left) in [(9, 3), (90, 3), (3, 7)] {
+            let due = ca.renewal_time(
+                &root_request(HOUR * configured),
+                &issued.cert_pem,
+                &issued.key_pem,
+            );
+            assert_eq!(due, Some(issued.not_after - HOUR * left));
+        }
+    }
+
+    #[test]
+    fn a_ca_is_renewed_with_the_same_key_even_after_its_expiry() {
+        for ca in [new_ca("a").unwrap(), new_tenant_ca("a").unwrap()] {
+            let after = |tenths: u32| SystemTime::now() + CA_LIFETIME / 10 * tenths;
+            assert!(ca.renewed(after(6)).unwrap().is_none());
+            for now in [after(7), after(11)] {
+                let renewed = ca.renewed(now).unwrap().unwrap();
+                assert_eq!(renewed.key_pem(), ca.key_pem());
+                assert!(renewed.renewed(now).unwrap().is_none());
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The limits that the author of a Tenant may set.
+
+use super::binding::Reservation;
+use crate::api::cluster::parse_bytes;
+use crate::api::tenant::TenantSpec;
+use std::collections::HashMap;
+
+/// Limits by name, as in the server's API.
+pub(super) type Limits = HashMap<String, i64>;
+
+/// The others, such as `weight`, could be raised above the server's defaults at the cost of other
+/// tenants. The operator leaves those to the platform's administrators.
+pub(super) const SETTABLE: [&str; 13] = [
+    "auto-compaction-seconds",
+    "deleted-keys",
+    "key-bytes",
+    "keys",
+    "leases",
+    "requests-per-second",
+    "roles",
+    "streams",
+    "units-per-second",
+    "user-quota-bytes",
+    "users",
+    "value-bytes",
+    "watches",
+];
+
+/// Validates the limits, and returns what the spec asks to reserve.
+pub(super) fn requested(spec: &TenantSpec) -> Result<Reservation, String> {
+    if let Some(name) = spec
+        .limits
+        .keys()
+        .find(|name| !SETTABLE.contains(&name.as_str()))
+    {
+        return Err(format!(
+            "A Tenant cannot set the limit {name}, but only {}.",
+            SETTABLE.join(", ")
+        ));
+    }
+    let bytes = parse_bytes(&spec.quota).ok_or("The quota must be a size such as 500Mi.")?;
+    Ok(Reservation {
+        bytes,
+        connections: spec.connections,
+    })
+}
+
+/// The limits for the server, capped by the cluster's `default-limits`, and the first capped one.
+pub(super) fn effective(
+    spec: &TenantSpec,
+    granted: Reservation,
+    defaults: &Limits,
+) -> (Limits, Option<String>) {
+    let mut limits = spec.limits.clone();
+    limits.retain(|name, _| SETTABLE.contains(&name.as_str()));
+    limits.insert("bytes".to_owned(), granted.bytes);
+    limits.insert("connections".to_owned(), granted.connections);
+    let mut capped = None;
+    for (name, value) in &mut limits {
+        match defaults.get(name) {
+            // Here, 0 keeps the history for ever.
+            Some(0) if name == "auto-compaction-seconds" => {}
+            Some(&most) if most < *value => {
+                *value = most;
+                capped.get_or_insert(format!(
+                    "The platform caps the limit {name} at {most}. Ask for no more."
+                ));
+            }
+            _ => {}
+        }
+    }
+    (limits.into_iter().collect(), capped)
+}
+
+/// What these limits need of a cluster's capacity.
+pub(super) fn reservation(limits: &Limits) -> Reservation {
+    let value = |name| limits.get(name).copied().unwrap_or_default();
+    Reservation {
+        bytes: value("bytes"),
+        connections: value("connections"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn limits_raise_neither_a_share_nor_a_reservation() {
+        for name in [
+            "weight",
+            "bytes",
+            "connections",
+            "request-bytes",
+            "txn-operations",
+        ] {
+            let spec = serde_json::from_value(json!({"limits": {name: 1000}})).unwrap();
+            assert!(requested(&spec).is_err());
+            let (limits, _) = effective(&spec, Reservation::default(), &Limits::new());
+            assert_ne!(limits.get(name), Some(&1000));
+        }
+    }
+
+    #[test]
+    fn the_default_limits_are_upper_bounds() {
+        let spec = serde_json::from_value(json!({"limits": {"keys": 11, "users": 9}})).unwrap();
+        let names = ["bytes", "keys", "users"];
+        let defaults = names.map(|name| (name.to_owned(), 10)).into();
+        let (limits, capped) = effective(&spec, requested(&spec).unwrap(), &defaults);
+        assert_eq!(names.map(|name| limits[name]), [10, 10, 9]);
+        assert!(capped.is_some());
+    }
+}

@@ -1,0 +1,256 @@
+//! Fills a new tenant from the continuous backup of another, with a Job.
+//!
+//! An import can continue only from the same snapshot, which vanishes with the Job's pod. So each
+//! attempt gets a new tenant. No client has had credentials for the discarded one.
+
+use super::binding::{self, Binding, RestoreSource};
+use super::fleet::{CA_ENTRY, Fleet, Stored, TENANT_LABEL, now_unix};
+use crate::api::tenant::{RestoreFrom, Tenant};
+use crate::cluster::pod::{BackupAccess, backup_access};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::objects::{self, CLIENT_PORT};
+use crate::pki;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Secret};
+use k8s_openapi::jiff::Timestamp;
+use kube::{Resource, ResourceExt, api::DeleteParams};
+use serde_json::json;
+use std::time::Duration;
+
+/// Bounds the pods that one namespace starts in the operator's.
+const RESTORES_PER_NAMESPACE_MAX: usize = 4;
+const JOB_DEADLINE: Duration = Duration::from_hours(6);
+const RETRY_MIN_SECONDS: i64 = 20;
+const RETRY_MAX_SECONDS: i64 = 3600;
+const SNAPSHOT_FILE: &str = "/tmp/tenant.db";
+
+pub(super) enum Progress {
+    Complete,
+    /// The caller deletes the tenant and its binding.
+    StartAgain,
+}
+
+/// Finds the backup that `from` means. Only bindings of this namespace can be reached.
+pub(super) fn source(
+    fleet: &Fleet,
+    tenant: &Tenant,
+    namespace_uid: &str,
+    from: &RestoreFrom,
+) -> Result<RestoreSource> {
+    let bindings = fleet.bindings.lock();
+    let found = bindings.get(&binding::key(namespace_uid, &from.tenant));
+    let Some(
+        found @ Binding {
+            uid: Some(uid),
+            restore: None,
+            ..
+        },
+    ) = found
+    else {
+        let message = format!(
+            "This namespace has no present or retained Tenant {} to restore from.",
+            from.tenant
+        );
+        return Err(Error::blocked("RestoreSourceNotFound", message));
+    };
+    let restoring = bindings
+        .values()
+        .filter(|other| other.namespace_uid == namespace_uid && other.restore.is_some());
+    if restoring.count() >= RESTORES_PER_NAMESPACE_MAX {
+        return Err(Error::blocked(
+            "Restoring",
+            "The restore waits for others in this namespace.",
+        ));
+    }
+    let cluster = found.cluster_at(unix(from.at.as_deref())?).to_owned();
+    let source = RestoreSource {
+        cluster,
+        uid: uid.clone(),
+        at: from.at.clone(),
+        requester: tenant.uid(),
+    };
+    access(fleet, &source)?;
+    Ok(source)
+}
+
+/// No time means the newest state.
+fn unix(at: Option<&str>) -> Result<i64> {
+    let parsed = at.map_or(Ok(Timestamp::MAX), str::parse);
+    let invalid = |_| {
+        Error::blocked(
+            "Invalid",
+            "restoreFrom.at must be a time such as 2026-01-31T23:59:59Z.",
+        )
+    };
+    Ok(parsed.map_err(invalid)?.as_second())
+}
+
+fn created_at_unix(object: &impl Resource) -> i64 {
+    object
+        .creation_timestamp()
+        .map_or(0, |time| time.0.as_second())
+}
+
+/// The access to the backup, with the flags that select `source` in it.
+fn access(fleet: &Fleet, source: &RestoreSource) -> Result<BackupAccess> {
+    let cluster = fleet.cluster(&source.cluster)?;
+    let mut access = backup_access(&cluster, &fleet.context.settings).ok_or_else(|| {
+        Error::blocked(
+            "NoBackup",
+            format!("The cluster {} has no backup. An earlier restoreFrom.at may be in that of an earlier cluster.", source.cluster),
+        )
+    })?;
+    access.flags.push(format!("--tenant={}", source.uid));
+    access
+        .flags
+        .extend(source.at.iter().map(|at| format!("--at={at}")));
+    Ok(access)
+}
+
+/// Starts or checks the Job. Until that has succeeded, the error says how far it is.
+pub(super) async fn advance(
+    fleet: &Fleet,
+    tenant: &Tenant,
+    stored: &mut Stored,
+) -> Result<Progress> {
+    let (context, binding) = (&fleet.context, &stored.binding);
+    let Some(source) = &binding.restore else {
+        return Ok(Progress::Complete);
+    };
+    if source.requester != tenant.uid() {
+        return Ok(Progress::StartAgain);
+    }
+    let (jobs, name) = (context.api::<Job>(), &binding.tenant_name);
+    let job = match jobs.get_opt(name).await? {
+        Some(job) => job,
+        None => {
+            objects::create_once(&jobs, &new_job(context, binding, access(fleet, source)?)?).await?
+        }
+    };
+    if has_condition(&job, "Complete") {
+        stored.binding.restore = None;
+        fleet.save(stored).await?;
+        delete_job(context, &stored.binding).await?;
+        return Ok(Progress::Complete);
+    }
+    if has_condition(&job, "Failed") {
+        // Waiting for as long as all earlier attempts took is an exponential back-off.
+        let back_off = (created_at_unix(&job) - created_at_unix(tenant))
+            .clamp(RETRY_MIN_SECONDS, RETRY_MAX_SECONDS);
+        if now_unix() > created_at_unix(&job) + back_off {
+            return Ok(Progress::StartAgain);
+        }
+        // The Job's log can name other tenants.
+        let message = format!(
+            "The restore failed and is retried. Check restoreFrom.at and the quota, or ask the platform's administrator for `kubectl logs job/{name} -c download`, or `-c import`."
+        );
+        return Err(Error::blocked("RestoreFailed", message));
+    }
+    ensure_job_secret(context, stored, &job).await?;
+    Err(Error::blocked(
+        "Restoring",
+        "The tenant is being restored. Its Secret appears afterwards.",
+    ))
+}
+
+fn has_condition(job: &Job, type_: &str) -> bool {
+    let mut conditions = job
+        .status
+        .iter()
+        .flat_map(|status| &status.conditions)
+        .flatten();
+    conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
+}
+
+/// The credentials of the new tenant's root. Kubernetes deletes them with the Job.
+async fn ensure_job_secret(context: &Context, stored: &Stored, job: &Job) -> Result<()> {
+    let (api, name) = (context.api::<Secret>(), job.name_any());
+    if api.get_opt(&name).await?.is_none() {
+        let root =
+            pki::read_ca(&stored.secret, CA_ENTRY)?.issue(&pki::root_request(JOB_DEADLINE))?;
+        let mut metadata = objects::metadata(&name, &[(TENANT_LABEL, &name)]);
+        metadata.owner_references = job.owner_ref(&()).map(|owner| vec![owner]);
+        let cas = context.cas();
+        let texts = [
+            ("ca.crt", cas.server.cert_pem()),
+            ("tls.crt", &root.cert_pem),
+            ("tls.key", &root.key_pem),
+        ];
+        objects::create_once(&api, &objects::secret(metadata, &texts)).await?;
+    }
+    Ok(())
+}
+
+fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result<Job> {
+    let (
+        BackupAccess {
+            mut pod,
+            container,
+            flags,
+        },
+        name,
+    ) = (access, &binding.tenant_name);
+    let (mut download, mut import) = (container.clone(), container);
+    download["name"] = "download".into();
+    download["command"] = json!([
+        "/usr/local/bin/holdfastctl",
+        "backup",
+        "restore",
+        "--output",
+        SNAPSHOT_FILE
+    ]);
+    download["args"] = flags.into();
+    let host = objects::service_host(&binding.cluster, &context.settings.namespace);
+    import["name"] = "import".into();
+    import["command"] = json!([
+        "/usr/local/bin/holdfastctl",
+        "snapshot",
+        "restore",
+        SNAPSHOT_FILE
+    ]);
+    import["args"] = json!([
+        format!("--to-tenant={name}"),
+        format!("--endpoints=https://{host}:{CLIENT_PORT}"),
+        "--cacert=/etc/tenant/ca.crt",
+        "--cert=/etc/tenant/tls.crt",
+        "--key=/etc/tenant/tls.key",
+        // Clients that have seen later revisions of the original then list again.
+        "--bump-revision=1000000000",
+        "--mark-compacted",
+    ]);
+    // The import needs nothing that opens the backups of other tenants.
+    import["envFrom"] = json!([]);
+    import["volumeMounts"] = json!([
+        {"name": "tmp", "mountPath": "/tmp"},
+        {"name": "tenant", "mountPath": "/etc/tenant", "readOnly": true},
+    ]);
+    if let Some(volumes) = pod["volumes"].as_array_mut() {
+        volumes
+            .push(json!({"name": "tenant", "secret": {"secretName": name, "defaultMode": 0o440}}));
+    }
+    pod["restartPolicy"] = "Never".into();
+    pod["initContainers"] = json!([download]);
+    pod["containers"] = json!([import]);
+    let metadata = objects::metadata(name, &[(TENANT_LABEL, name)]);
+    Ok(serde_json::from_value(json!({
+        "metadata": metadata,
+        "spec": {
+            "backoffLimit": 0,
+            "activeDeadlineSeconds": JOB_DEADLINE.as_secs(),
+            "ttlSecondsAfterFinished": 2 * RETRY_MAX_SECONDS,
+            "template": {"metadata": {"labels": metadata.labels}, "spec": pod},
+        },
+    }))?)
+}
+
+pub(super) async fn delete_job(context: &Context, binding: &Binding) -> Result<()> {
+    // By default, deleting a Job leaves its pods.
+    match context
+        .api::<Job>()
+        .delete(&binding.tenant_name, &DeleteParams::background())
+        .await
+    {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        result => Ok(result.map(drop)?),
+    }
+}
