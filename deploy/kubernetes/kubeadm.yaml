@@ -1,5 +1,5 @@
 # A control plane that keeps its data in the tenant `acme` of a Holdfast cluster, for
-# `kubeadm init --config`. docs/operations/kubernetes.md shows how to create the tenant and these
+# `kubeadm init --config`. `holdfastctl tenant create acme --out acme` creates the tenant and these
 # files.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration

@@ -17,7 +17,7 @@ import uuid
 from pathlib import Path
 from urllib.parse import quote
 
-PROGRAMS = {"holdfast": "holdfast-server", "holdfastctl": "holdfast-ctl"}
+PROGRAMS = {"holdfast": "holdfast-server", "holdfastctl": "holdfast-ctl", "holdfast-operator": "holdfast-operator"}
 LICENSE_FILE = re.compile(r"licen[cs]e|copying|notice|unlicense", re.IGNORECASE)
 
 
@@ -162,6 +162,8 @@ def main(target, directory):
         digest = hashlib.sha256((directory / program).read_bytes()).hexdigest()
         components.append({"type": "file", "bom-ref": program, "name": program,
                            "hashes": [{"alg": "SHA-256", "content": digest}]})
+        if program == "holdfast-operator":
+            components[-1]["description"] = roots["description"]
         uses[program] = {crate_url(crate, version), *(part["purl"] for part, _ in runtime)}
         uses[product["purl"]].add(program)
 

@@ -1,8 +1,8 @@
 apiVersion: v2
 name: holdfast
-description: A hardened, multi-tenant key-value store with the etcd v3 API
+description: The operator of Holdfast, a multi-tenant key-value store with the etcd v3 API
 type: application
 version: 0.1.0
 appVersion: 0.1.0
 kubeVersion: ">=1.30.0-0"
-keywords: [etcd, key-value, raft]
+keywords: [etcd, key-value, operator, raft]

@@ -1,8 +1,8 @@
 //! The long suites. An ignored test that this file does not assign is in tier 2.
 
 use crate::tools::{
-    BBOLT, CHROMIUM, ETCD, GO, JAVA, KUBERNETES, MINIO, NPM, PACKAGING, PATRONI, PROMETHEUS,
-    PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
+    BBOLT, CHROMIUM, ETCD, GO, JAVA, KUBERNETES, KUBERNETES_NODE, MINIO, NPM, PACKAGING, PATRONI,
+    PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
 };
 use Action::{Ignored, Repeat, Script, Upgrade};
 
@@ -168,10 +168,10 @@ pub(crate) const SUITES: &[Suite] = &[
         variable: None,
     },
     Suite {
-        name: "kubernetes/helm",
-        about: "the Helm chart on a real control plane",
-        tools: &[&[SCRIPTING, KUBERNETES, MINIO, PYTHON]],
-        action: Script("deploy/helm/drill"),
+        name: "kubernetes/operator",
+        about: "the operator, its chart and moves of tenants, with real pods",
+        tools: &[KUBERNETES_NODE, &[SCRIPTING, GO, KUBERNETES, MINIO]],
+        action: Script("tests/operator/run"),
         variable: None,
     },
     Suite {

@@ -73,6 +73,19 @@ pub(crate) const KUBERNETES: Tool = Tool {
         None,
     ),
 };
+/// What a node with real pods needs besides [`KUBERNETES`].
+pub(crate) const KUBERNETES_NODE: &[Tool] = &[
+    debian("binutils busybox-static", "hash strip busybox"),
+    debian("nftables procps", "hash nft sysctl"),
+    debian(
+        "containerd containernetworking-plugins runc",
+        "hash containerd ctr runc && ls /usr/lib/cni/bridge",
+    ),
+    Tool {
+        check: "hash coredns",
+        source: Source::CondaForge("coredns=1.8", None),
+    },
+];
 const VAULT: Tool = Tool {
     check: "hash vault",
     source: Source::CondaForge("vault=2.0", None),

@@ -1,77 +1,5 @@
-# The fields of custom resources that the chart and deploy/kubernetes use, for deploy/helm/drill.
-# These are our own minimal schemas, not the definitions of cert-manager, the Prometheus operator
-# and Kamaji. The API server refuses every other field. Before you add one, look up its name and
-# type in the API reference of its project.
----
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: certificates.cert-manager.io}
-spec:
-  group: cert-manager.io
-  names: {kind: Certificate, plural: certificates}
-  scope: Namespaced
-  versions:
-  - name: v1
-    served: true
-    storage: true
-    schema:
-      openAPIV3Schema:
-        type: object
-        required: [spec]
-        properties:
-          spec:
-            type: object
-            required: [secretName, issuerRef]
-            properties:
-              secretName: {type: string}
-              secretTemplate:
-                type: object
-                properties:
-                  labels: {type: object, additionalProperties: {type: string}}
-              duration: {type: string, pattern: '^([0-9]+[hms])+$'}
-              isCA: {type: boolean}
-              commonName: {type: string, maxLength: 64}
-              dnsNames: {type: array, items: {type: string}}
-              ipAddresses: {type: array, items: {type: string}}
-              usages:
-                type: array
-                items:
-                  type: string
-                  enum: [digital signature, cert sign, crl sign, server auth, client auth]
-              privateKey:
-                type: object
-                properties:
-                  algorithm: {type: string, enum: [ECDSA]}
-                  size: {type: integer}
-                  encoding: {type: string, enum: [PKCS8]}
-                  rotationPolicy: {type: string, enum: [Never, Always]}
-              issuerRef:
-                type: object
-                required: [name]
-                properties: {name: {type: string}, kind: {type: string}, group: {type: string}}
----
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: issuers.cert-manager.io}
-spec:
-  group: cert-manager.io
-  names: {kind: Issuer, plural: issuers}
-  scope: Namespaced
-  versions:
-  - name: v1
-    served: true
-    storage: true
-    schema:
-      openAPIV3Schema:
-        type: object
-        required: [spec]
-        properties:
-          spec:
-            type: object
-            oneOf: [required: [selfSigned], required: [ca]]
-            properties:
-              selfSigned: {type: object}
-              ca: {type: object, required: [secretName], properties: {secretName: {type: string}}}
+# Minimal schemas of our own for the Prometheus operator and Kamaji. The API server refuses every
+# other field. Before you add one, look up its name and type in the API reference of its project.
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -96,7 +24,14 @@ spec:
               selector:
                 type: object
                 properties:
-                  matchLabels: {type: object, additionalProperties: {type: string}}
+                  matchExpressions:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        key: {type: string}
+                        operator: {type: string}
+                        values: {type: array, items: {type: string}}
               endpoints:
                 type: array
                 items:
@@ -113,6 +48,7 @@ spec:
                         properties:
                           action: {type: string, enum: [replace]}
                           sourceLabels: {type: array, items: {type: string}}
+                          regex: {type: string}
                           targetLabel: {type: string}
                           replacement: {type: string}
 ---
@@ -175,6 +111,7 @@ spec:
             type: object
             required: [driver, endpoints]
             properties:
+              exclusive: {type: boolean}
               driver: {type: string, enum: [etcd]}
               endpoints: {type: array, minItems: 1, items: {type: string}}
               tlsConfig:

@@ -1,0 +1,56 @@
+{{- $operator := .Values.operator -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "holdfast.namespaced" (list . "holdfast-operator") | nindent 2 }}
+spec:
+  replicas: {{ $operator.replicas }}
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast-operator}
+  template:
+    metadata:
+      labels: {{ merge (dict "app.kubernetes.io/name" "holdfast-operator") $operator.podLabels | toJson }}
+      annotations: {{ toJson $operator.podAnnotations }}
+    spec:
+      serviceAccountName: holdfast-operator
+      # Each tenant has a Service here, which would add eight variables.
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      securityContext: {{ toJson $operator.podSecurityContext }}
+      {{- pick $operator "nodeSelector" "tolerations" "affinity" "priorityClassName" | toYaml | nindent 6 }}
+      containers:
+        - name: operator
+          image: {{ include "holdfast.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [/usr/local/bin/holdfast-operator, run]
+          args:
+            - --image={{ include "holdfast.image" . }}
+            - --image-pull-policy={{ .Values.image.pullPolicy }}
+            {{- range .Values.imagePullSecrets }}
+            - --image-pull-secret={{ .name }}
+            {{- end }}
+            - --cluster-domain={{ .Values.clusterDomain }}
+            - --certificate-lifetime={{ .Values.certificateLifetime }}
+            - --listen-metrics={{ $operator.listenAddress }}:8080
+            {{- if $operator.debug }}
+            - --debug
+            {{- end }}
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          ports:
+            - {name: metrics, containerPort: 8080}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          resources: {{ toJson $operator.resources }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}

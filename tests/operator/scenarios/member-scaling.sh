@@ -1,0 +1,17 @@
+# A cluster grows to five members and shrinks to three, without a restart of the first three.
+use_clusters
+new_tenant shop
+before=$(processes)
+start_checker shop
+
+configure --set clusters.main.members=5
+wait_for_clusters
+has_voters 5
+via=$(url main-4.main-members) eventually has_key shop
+
+configure
+wait_for_clusters
+has_voters 3
+eventually refuses NotFound k get pod main-3
+finish_checker '3, 5, 3'
+[[ $(processes) == "$before" ]]

@@ -1,0 +1,44 @@
+# The Secrets work in each format, as their consumers use them.
+use_clusters
+new_tenant plain
+k -n apps delete secret plain
+eventually fetch plain
+has_key plain
+change 'secret: {name: renamed}' tenant plain -n apps
+eventually fetch renamed
+eventually refuses NotFound k -n apps get secret plain
+
+order_tenant capi 'secret: {name: web, format: ClusterAPI}'
+eventually is_ready tenant capi -n apps
+client=web-apiserver-etcd-client
+fetch "$client"
+# Even its last third outlasts a machine of one year.
+prints 'will not expire' openssl x509 -checkend $((3 * 366 * 86400)) -noout -in "$client/tls.crt"
+fetch web-etcd
+cp web-etcd/tls.crt "$client/ca.crt"
+eventually as "$client" put /registry/a b
+as "$client" compaction 2
+refuses 'permission denied' as "$client" user add mallory --no-password
+
+# Kamaji reads the entries that the DataStore names, and signs a certificate for each control plane.
+new_tenant kamaji 'secret: {format: Kamaji}'
+store=datastore/$(name_of kamaji)
+field .spec.exclusive "$store"
+entry() { field ".spec.tlsConfig.$1.secretReference | select(.namespace == \"apps\") | .name + \"/\" + .keyPath" "$store"; }
+mkdir plane
+field '"https://" + .spec.endpoints[0]' "$store" >plane/endpoint
+cp "$(entry certificateAuthority.certificate)" plane/ca.crt
+cp "$(entry clientCertificate.certificate)" plane/tls.crt
+cp "$(entry clientCertificate.privateKey)" plane/tls.key
+as plane user add plane --no-password
+as plane user grant-role plane root
+openssl req -new -key plane/tls.key -subj /CN=plane |
+    openssl x509 -req -CA plane/ca.crt -CAkey "$(entry certificateAuthority.privateKey)" \
+        -extfile <(echo extendedKeyUsage=clientAuth) -out plane/tls.crt
+has_key plane kamaji
+k -n apps delete tenant kamaji
+refuses NotFound k get "$store"
+
+# Keys that would vanish with a pod are not created, and neither is their tenant.
+refuses 'would be lost' on main-0 tenant create by-hand --out /tmp/by-hand
+not on main-0 tenant get by-hand

@@ -1,0 +1,24 @@
+# With DNS caches of 30 s, an upgrade restarts the leader last, and hardly pauses writes.
+use_clusters
+cache_dns
+new_tenant hosted
+start_api_server hosted
+last=$(leader main)
+
+start_checker hosted
+configure --set clusters.main.image=registry.example/holdfast:0.2.0,clusters.main.settings.max-connection-age=15s
+wait_for_clusters
+finish_checker upgrade
+field 'all(.items[].spec.containers[0].image; endswith(":0.2.0"))' pod main-{0,1,2}
+prints "$last" field '.items | max_by(.metadata.creationTimestamp).metadata.name' pod main-{0,1,2}
+# A stale address pauses writes for 20 to 30 s. One request that times out takes 5 s.
+((pause_ms < 10000))
+
+# The API server has about 60 connections, and the last member starts without any.
+is_balanced() {
+    for pod in main-{0,1,2}; do
+        metric "$pod" "holdfast_tenant_connections{tenant=\"$(name_of hosted)\"}"
+    done | jq -ces '., length == 3 and min > add / 5'
+}
+eventually is_balanced
+eventually all_types_work
