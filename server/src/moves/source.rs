@@ -37,6 +37,8 @@ const COPIES_MAX: usize = 2;
 const MOVED_KEPT_SECS: u64 = 3_600;
 /// How long the target can confirm an abort again, if the source fails before it has reopened.
 const DISCARDED_KEPT_SECS: u32 = 7 * 86_400;
+const CATCHING_UP: &str =
+    "catching up with new writes; if this lasts, lower the tenant's limit units-per-second";
 const UNKNOWN: &str = "the tenant stays fenced, because the target may have opened: if another cluster serves it, delete it here; otherwise force the abort";
 
 /// Refuses a tenant whose state is incomplete or doubtful.
@@ -182,10 +184,15 @@ impl Sender {
             _ => None,
         };
         let mut export = self.export(tenant).await?;
+        let mut compared = copy.revision;
         match copy.state() {
             CopyState::Empty | CopyState::Complete => {}
-            CopyState::Following if export.compacted <= copy.revision => {}
-            // Rows that the copy lacks may be pruned, among them deletions.
+            // The last task may have ended before it compared its rows, or committed the abort.
+            // The copy compacts only rows that were equal, and both sides have all later ones.
+            CopyState::Following if export.compacted <= copy.compacted => {
+                compared = copy.compacted;
+            }
+            // Rows that must be sent or compared may be pruned, among them deletions.
             CopyState::Copying | CopyState::Following if !was_fenced => {
                 return self.commit(MoveStep::Restart).await;
             }
@@ -193,14 +200,15 @@ impl Sender {
         }
         let mut is_final = was_fenced;
         loop {
-            let bytes = self.round(&export, &mut copy).await?;
+            let bytes = self.round(&export, &mut copy, compared).await?;
+            compared = export.revision;
             drop(turn.take());
             if is_final {
                 return self.open(export).await;
             }
             let (_, _, last) = self.state()?;
             match last.phase {
-                _ if bytes > FENCE_AFTER_BYTES => {}
+                _ if bytes > FENCE_AFTER_BYTES => self.report(CATCHING_UP).await,
                 MovePhase::Copying => self.commit(MoveStep::Follow).await?,
                 MovePhase::Following if !last.hold => self.fence().await?,
                 _ => {
@@ -221,36 +229,35 @@ impl Sender {
         }
     }
 
-    /// Sends the rows that the copy lacks, and compares them. Returns their bytes.
+    /// Sends the rows that the copy lacks, and compares those after the revision `compared`.
+    /// Returns the bytes that it has sent.
     async fn round(
         &mut self,
         export: &Arc<Export>,
         copy: &mut TransferResponse,
+        compared: i64,
     ) -> Result<u64, Status> {
-        let (after, mut bytes, begun) = (copy.revision, 0, Instant::now());
-        if after < export.revision {
-            let mut steps = export.row_steps(after);
-            while let (Some(step), rest) =
-                read(move || Ok((steps.next().transpose()?, steps))).await?
-            {
-                steps = rest;
-                bytes += self.import(step).await?;
-                if begun.elapsed() > REPORT_INTERVAL {
-                    let all = self.state()?.0.size_bytes();
-                    self.report(&format!(
-                        "sent {} MB; the tenant has {} MB",
-                        bytes / 1_000_000,
-                        all / 1_000_000
-                    ))
-                    .await;
-                }
+        let (mut bytes, begun) = (0, Instant::now());
+        let mut steps = export.row_steps(copy.revision);
+        while let (Some(step), rest) = read(move || Ok((steps.next().transpose()?, steps))).await? {
+            steps = rest;
+            bytes += self.import(step).await?;
+            if begun.elapsed() > REPORT_INTERVAL {
+                let message = match copy.state() {
+                    CopyState::Empty => {
+                        let [sent, all] =
+                            [bytes, self.state()?.0.size_bytes()].map(|it| it / 1_000_000);
+                        format!("sent {sent} MB; the tenant has {all} MB")
+                    }
+                    _ => CATCHING_UP.to_owned(),
+                };
+                self.report(&message).await;
             }
+        }
+        if compared < export.revision {
             let export = export.clone();
-            self.compare(
-                Step::HashRowsAfter(after),
-                read(move || export.hash_rows(after)),
-            )
-            .await?;
+            let own = read(move || export.hash_rows(compared));
+            self.compare(Step::HashRowsAfter(compared), own).await?;
         }
         // Only now, because the target would prune rows that are compared.
         if copy.state() == CopyState::Empty || copy.compacted < export.compacted {

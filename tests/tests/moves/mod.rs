@@ -4,6 +4,7 @@ mod backups;
 mod contents;
 mod faults;
 mod gate;
+mod old_disk;
 mod refusals;
 mod side;
 mod traffic;
