@@ -25,12 +25,13 @@ chmod 0700 "$(volume data-main-0)/data"
 k delete pod main-0
 eventually prints '^0$' metric main-0 etcd_server_has_leader
 throughout 10 not on main-0 put a b --command-timeout=1s
-reports 'NoQuorum.*spec.restore to a new value' hfc main
+reports 'NoQuorum.*never forces one.*Lost quorum' hfc main
 [[ $(field .data secret holdfast-ca) == "$cas" ]]
 
 configure --set-string "clusters.main.restore.timeline=$timeline"
 reports RestorePending hfc main
-k delete pvc data-main-{0,1,2}
+# Members that an earlier scenario removed have left claims, too.
+k delete pvc -l holdfast.io/cluster=main,holdfast.io/volume=data
 wait_for_clusters
 eventually has_key shop
 eventually is_ready tenant shop -n apps
