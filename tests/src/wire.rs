@@ -9,6 +9,16 @@ pub fn b(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
+/// A value that cannot be compressed. Unlike `rand`, this is fast without optimisation.
+///
+/// # Panics
+/// If the system has no source of randomness.
+pub fn random_value(bytes: usize) -> Bytes {
+    let mut value = vec![0; bytes];
+    aws_lc_rs::rand::fill(&mut value).unwrap();
+    value.into()
+}
+
 /// The end of the range of all keys that start with `prefix`
 /// (docs/internals/etcd-behaviour.md §3.2, item 2).
 pub fn prefix_end(prefix: &[u8]) -> Bytes {

@@ -11,7 +11,7 @@ use holdfast_tests::{
     Kind, PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions, Link},
     event_text, eventually, holdfast_only, is_reference, soon, watch_prefix,
-    wire::{everything, get, put, put_leased, revision, values},
+    wire::{everything, get, put, put_leased, random_value, revision, values},
 };
 use std::time::Duration;
 
@@ -214,10 +214,8 @@ async fn a_snapshot_comes_over_a_slow_link() {
     cluster.kill(away);
     let raw = cluster.raw(leader);
     for index in 0..SLOW_LINK_VALUES {
-        // Random data cannot be compressed.
-        let value: Vec<u8> = (0..100_000).map(|_| rand::random()).collect();
         let request = pb::PutRequest {
-            value: value.into(),
+            value: random_value(100_000),
             ..put(&format!("w/{index}"), "")
         };
         raw.put(request).await.unwrap();

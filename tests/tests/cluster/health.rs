@@ -13,7 +13,7 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only,
     security::holdfastctl,
-    wire::put,
+    wire::{put, random_value},
 };
 use std::{fs, os::unix::fs::FileExt, path::Path, process::Command};
 
@@ -254,11 +254,9 @@ async fn damaged_blocks_of_a_follower_are_reported_and_do_not_stop_the_tenant() 
         cluster.raw(cluster.leader().await),
         cluster.follower().await,
     );
-    let mut value = vec![0_u8; 256 << 10];
-    rand::fill(&mut value[..]);
     for key in 0..88 {
         let request = pb::PutRequest {
-            value: value.clone().into(),
+            value: random_value(256 << 10),
             ..put(&key.to_string(), "")
         };
         raw.put(request).await.unwrap();

@@ -5,7 +5,7 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions},
     eventually,
     fault_disk::{Fault, FaultDisk},
-    wire::{keys, put, range},
+    wire::{keys, put, random_value, range},
 };
 use rustix::io::Errno;
 
@@ -26,7 +26,7 @@ async fn a_start_that_ends_at_any_write_loses_nothing() {
         let raw = server.raw().await;
         for index in 0..PUTS {
             let mut request = put(&format!("k/{index:04}"), "");
-            request.value = (0..VALUE_BYTES).map(|_| rand::random()).collect();
+            request.value = random_value(VALUE_BYTES);
             raw.put(request).await.unwrap();
         }
         server.kill();

@@ -6,7 +6,7 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions},
     eventually,
     fault_disk::{Fault, FaultDisk},
-    wire::put,
+    wire::{put, random_value},
 };
 use std::time::{Duration, Instant};
 
@@ -31,13 +31,12 @@ async fn a_slow_receiver_does_not_fill_the_leaders_disk() {
     cluster.lead(0).await;
     leading.set_capacity(DISK_BYTES);
     let raw = cluster.raw(0);
-    let value = || -> Vec<u8> { (0..VALUE_BYTES).map(|_| rand::random()).collect() };
-    let values: Vec<_> = (0..KEYS).map(|_| value()).collect();
+    let values: Vec<_> = (0..KEYS).map(|_| random_value(VALUE_BYTES)).collect();
     cluster.kill(1);
     let (begun, mut slowest, mut written, mut is_back) = (Instant::now(), Duration::ZERO, 0, false);
     while begun.elapsed() < LOAD {
         let mut request = put(&format!("k/{}", written % KEYS), "");
-        request.value = values[written % KEYS].clone().into();
+        request.value = values[written % KEYS].clone();
         let at = Instant::now();
         let answer = eventually(PATIENCE, "a put is taken", async || {
             raw.put(request.clone()).await.ok()

@@ -3,7 +3,7 @@
 
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, ThinDisk,
-    wire::{get, put},
+    wire::{get, put, random_value},
 };
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,6 @@ async fn what_a_volume_lost_when_it_was_full_comes_back_from_the_log() {
     let raw = server.raw().await;
     let mut taken = 0;
     let begun = Instant::now();
-    // Random values, which cannot be compressed.
-    let value = || -> Vec<u8> { (0..VALUE_BYTES).map(|_| rand::random()).collect() };
     let met = |server: &mut Server| {
         let lines = server.log().lines();
         let has_stopped = lines
@@ -39,7 +37,7 @@ async fn what_a_volume_lost_when_it_was_full_comes_back_from_the_log() {
     while !met(&mut server) {
         assert!(begun.elapsed() < FILLING, "it did not meet the full volume");
         let mut request = put(&format!("a/{taken:06}"), "");
-        request.value = value().into();
+        request.value = random_value(VALUE_BYTES);
         let answer = tokio::time::timeout(PATIENCE, raw.put(request)).await;
         taken += usize::from(matches!(answer, Ok(Ok(_))));
     }
