@@ -1,7 +1,10 @@
 # Faults of the network, of processes and of volumes.
 
 # Ends all faults of the network.
-heal() { nft 'add table ip faults; delete table ip faults'; }
+heal() {
+    nft 'add table ip faults; delete table ip faults'
+    kill -CONT "$(<"$work/kube-proxy.pid")"
+}
 # Adds a rule for packets between pods. Those of the scenario and the kubelet are not forwarded.
 filter() {
     nft "add table ip faults; add chain ip faults pods { type filter hook forward priority -10; }
@@ -28,6 +31,17 @@ cache_dns() {
     for n in {0..7}; do
         nft "add rule ip faults dns ip saddr & 0.0.0.7 == 0.0.0.$n udp dport 53 dnat to 10.77.0.1:530$n"
     done
+}
+
+# Delays changes of Services by up to 3 s, as in a busy cluster, until the file `lag` is removed.
+lag_services() {
+    local proxy
+    proxy=$(<"$work/kube-proxy.pid")
+    touch lag
+    while [[ -e lag ]]; do
+        kill -STOP "$proxy" && sleep 3
+        kill -CONT "$proxy" && sleep 0.3
+    done &
 }
 
 container() { field '.status.containerStatuses[0].containerID | ltrimstr("containerd://")' pod "$@"; }

@@ -145,6 +145,7 @@ conntrack: {maxPerCore: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}  
 END
     spawn kubelet --config=kubelet.yaml --kubeconfig="$KUBECONFIG" --node-ip=10.77.0.1
     spawn kube-proxy --config=proxy.yaml
+    echo $! >kube-proxy.pid
     eventually kubectl wait node/node --for=condition=Ready --timeout=1s
 }
 

@@ -1,4 +1,5 @@
-# With DNS caches of 30 s, an upgrade restarts the leader last, and hardly pauses writes.
+# With DNS caches of 30 s and a slow kube-proxy, an upgrade restarts the leader last, and hardly
+# pauses writes.
 use_clusters
 cache_dns
 new_tenant hosted
@@ -6,13 +7,18 @@ start_api_server hosted
 last=$(leader main)
 
 start_checker hosted
+lag_services
 configure --set clusters.main.image=registry.example/holdfast:0.2.0,clusters.main.settings.max-connection-age=15s
 wait_for_clusters
+rm lag
 finish_checker upgrade
 field 'all(.items[].spec.containers[0].image; endswith(":0.2.0"))' pod main-{0,1,2}
 prints "$last" field '.items | max_by(.metadata.creationTimestamp).metadata.name' pod main-{0,1,2}
 # A stale address pauses writes for 20 to 30 s. One request that times out takes 5 s.
 ((pause_ms < 10000))
+# The checker's few connections can miss a stale route, but hardly all those of the API server.
+k -n apps logs hosted >api.log
+not grep -E 'dial tcp [0-9.]+:2379: (i/o timeout|connect: )' api.log
 
 # The API server has about 60 connections, and the last member starts without any.
 is_balanced() {

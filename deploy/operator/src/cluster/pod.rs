@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 
 /// Connections beyond the tenants' reservations: administrators, and clients that reconnect.
 const SPARE_CONNECTIONS: u64 = 1000;
+/// Time for all nodes to remove a pod from the Services. A client that is routed to the address of
+/// a deleted pod gets no answer, and gRPC waits 20 s before it dials again.
+pub(super) const ENDPOINT_REMOVAL_SECONDS: i64 = 5;
 /// The beginnings of flags that `settings` must not have, besides those that the operator passes.
 const RESERVED_FLAGS: [&str; 10] = [
     "auto-tls",
@@ -231,6 +234,11 @@ fn server(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Re
     container["livenessProbe"] = probe("/livez", 10, 10, 6);
     // A member that is cut off must soon leave the Services, or its clients return to it.
     container["readinessProbe"] = probe("/readyz", 1, 2, 3);
+    // A cluster that is being founded has no clients.
+    if record.is_founded {
+        let sleep = json!({"sleep": {"seconds": ENDPOINT_REMOVAL_SECONDS}});
+        container["lifecycle"] = json!({"preStop": sleep});
+    }
     Ok(container)
 }
 
