@@ -9,9 +9,11 @@ wait_for_clusters
 has_voters 5
 via=$(url main-4.main-members) eventually has_key shop
 
+lag_services
 configure
 wait_for_clusters
 has_voters 3
 eventually refuses NotFound k get pod main-3
+rm lag
 finish_checker '3, 5, 3'
 [[ $(processes) == "$before" ]]

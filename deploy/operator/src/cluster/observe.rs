@@ -1,6 +1,7 @@
 //! Reads the state of a cluster from the API server and the members, never from a cache.
 
 use super::names::{self, COMPONENT_LABEL, FOUNDER_ANNOTATION, MEMBER_ANNOTATION};
+use super::pod::ENDPOINT_REMOVAL_SECONDS;
 use super::record::Record;
 use super::step::{Process, Slot, View};
 use crate::api::cluster::MEMBERS_MAX;
@@ -152,6 +153,7 @@ impl Inventory {
             slot.process = process(pod);
             slot.pod_age_seconds = seconds_since(pod.metadata.creation_timestamp.as_ref());
             slot.has_restarted = server(pod).is_some_and(|it| it.restart_count > 0);
+            slot.is_endpoint = is_endpoint(pod);
             slot.is_founder = pod.annotations().contains_key(FOUNDER_ANNOTATION);
             // The successor of a terminating pod has the current template.
             slot.is_outdated = slot.process != Process::Absent
@@ -286,6 +288,15 @@ fn seconds_since(time: Option<&Time>) -> i64 {
 fn server(pod: &Pod) -> Option<&ContainerStatus> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     containers.iter().find(|it| it.name == names::CONTAINER)
+}
+
+fn is_endpoint(pod: &Pod) -> bool {
+    let conditions = pod.status.iter().flat_map(|it| &it.conditions);
+    let ready = conditions.flatten().find(|it| it.type_ == "Ready");
+    ready.is_some_and(|it| {
+        it.status == "True"
+            || seconds_since(it.last_transition_time.as_ref()) <= ENDPOINT_REMOVAL_SECONDS
+    })
 }
 
 fn process(pod: &Pod) -> Process {

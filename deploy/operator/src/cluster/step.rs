@@ -34,6 +34,8 @@ pub(super) struct Slot {
     pub(super) is_founder: bool,
     /// The pod is ready, and has caught up: it has just served a linearizable read as `member`.
     pub(super) is_healthy: bool,
+    /// The pod is ready, or was so recently that a node may still route clients to it.
+    pub(super) is_endpoint: bool,
     /// The members to which this one has a stream.
     pub(super) links: BTreeSet<u64>,
     /// On the leader: why the condition `BackedUp` is false.
@@ -179,7 +181,12 @@ pub(super) fn decide(view: &View) -> Step {
 fn follow_membership(view: &View) -> Option<Step> {
     let needed = view.members().next_back()?.ordinal + 1;
     if view.replicas < needed || view.replicas > needed.max(view.wanted) {
-        return Some(Step::SetReplicas(needed));
+        // A removed member exits by itself, so no preStop hook keeps the pod's address.
+        let mut surplus = view.pods().filter(|slot| slot.ordinal >= needed);
+        return Some(match surplus.any(|slot| slot.is_endpoint) {
+            true => Step::Wait("RemovingMember"),
+            false => Step::SetReplicas(needed),
+        });
     }
     let mut healthy = view
         .members()
@@ -407,6 +414,16 @@ mod tests {
             .check(|v| v.add_learner(1), Restart(1))
             .check(|v| v.stop(1, Process::Pending), Wait("AddingMember"))
             .check(|v| v.stop(1, Process::Running { seconds: 1 }), Promote(1));
+    }
+
+    #[test]
+    fn the_pod_of_a_removed_member_stays_until_it_has_left_the_services() {
+        healthy(5)
+            .check(|v| v.slots[3].is_endpoint = true, Done)
+            .check(|v| v.slots[4].is_endpoint = true, Done)
+            .check(|v| v.wanted = 3, Remove(4))
+            .check(|v| v.slots[4].member = None, Wait("RemovingMember"))
+            .check(|v| v.slots[4].is_endpoint = false, SetReplicas(4));
     }
 
     #[test]
