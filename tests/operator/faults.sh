@@ -33,14 +33,15 @@ cache_dns() {
     done
 }
 
-# Delays changes of Services by up to 3 s, as in a busy cluster, until the file `lag` is removed.
+# Delays changes of Services by seconds, as in a busy cluster, until the file `lag` is removed.
 lag_services() {
     local proxy
     proxy=$(<"$work/kube-proxy.pid")
     touch lag
     while [[ -e lag ]]; do
         kill -STOP "$proxy" && sleep 3
-        kill -CONT "$proxy" && sleep 0.3
+        # It applies changes at most once a second.
+        kill -CONT "$proxy" && sleep 1.2
     done &
 }
 

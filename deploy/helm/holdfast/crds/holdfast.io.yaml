@@ -274,6 +274,15 @@ spec:
                     description: An account of your own, for example with a cloud role for the backup.
                     nullable: true
                     type: string
+                  shutdownDelaySeconds:
+                    description: |-
+                      How long a member serves after its pod is deleted, so that it leaves all Services first. The
+                      default, 10, suits 100 tenants. Add a second for every further 20.
+                    format: uint32
+                    maximum: 600.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   tolerations:
                     default: []
                     description: As in a pod.

@@ -256,6 +256,18 @@ pub(crate) struct PodOptions {
     pub(crate) security_context: Option<Object>,
     /// Whether pods have IPv6 addresses.
     pub(crate) ipv6: bool,
+    /// How long a member serves after its pod is deleted, so that it leaves all Services first. The
+    /// default, 10, suits 100 tenants. Add a second for every further 20.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 600))]
+    pub(crate) shutdown_delay_seconds: Option<u32>,
+}
+
+impl PodOptions {
+    /// Each tenant has a Service, and kube-controller-manager updates 20 per second by default.
+    pub(crate) fn shutdown_delay_seconds(&self) -> i64 {
+        self.shutdown_delay_seconds.unwrap_or(10).into()
+    }
 }
 
 /// What the operator last observed.

@@ -143,7 +143,7 @@ impl Pass<'_> {
         let applied = Box::pin(self.apply(&record)).await;
         let revision = applied.as_ref().ok().and_then(Option::as_ref);
         let (view, channel) = inventory
-            .observe(context, cluster.spec.members, &record, revision)
+            .observe(context, &cluster.spec, &record, revision)
             .await?;
         self.set_observed(&view);
         self.set_backed_up(&view).await;

@@ -1,10 +1,9 @@
 //! Reads the state of a cluster from the API server and the members, never from a cache.
 
 use super::names::{self, COMPONENT_LABEL, FOUNDER_ANNOTATION, MEMBER_ANNOTATION};
-use super::pod::ENDPOINT_REMOVAL_SECONDS;
 use super::record::Record;
 use super::step::{Process, Slot, View};
-use crate::api::cluster::MEMBERS_MAX;
+use crate::api::cluster::{HoldfastClusterSpec, MEMBERS_MAX};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::objects::{CLUSTER_LABEL, METRICS_PORT};
@@ -83,7 +82,7 @@ impl Inventory {
     pub(super) async fn observe(
         &self,
         context: &Context,
-        wanted: u32,
+        spec: &HoldfastClusterSpec,
         record: &Record,
         revision: Option<&String>,
     ) -> Result<(View, Option<Channel>)> {
@@ -101,6 +100,9 @@ impl Inventory {
         for (ordinal, (answer, metrics)) in (0..).zip(&probes) {
             let url = names::peer_url(&names::pod(&self.cluster, ordinal), &context.settings);
             let mut slot = self.slot(ordinal, cluster_id, revision);
+            slot.is_endpoint = self
+                .pod(ordinal)
+                .is_some_and(|pod| was_ready_within(pod, spec.pod.shutdown_delay_seconds()));
             if let Some(at) = members.iter().position(|it| it.peer_ur_ls.contains(&url)) {
                 let member = members.swap_remove(at);
                 slot.member = Some(member.id);
@@ -127,7 +129,7 @@ impl Inventory {
             return Err(Error::blocked("UnknownMember", message));
         }
         let view = View {
-            wanted,
+            wanted: spec.members,
             replicas: record.replicas,
             is_founded: record.is_founded,
             cluster_id,
@@ -153,7 +155,6 @@ impl Inventory {
             slot.process = process(pod);
             slot.pod_age_seconds = seconds_since(pod.metadata.creation_timestamp.as_ref());
             slot.has_restarted = server(pod).is_some_and(|it| it.restart_count > 0);
-            slot.is_endpoint = is_endpoint(pod);
             slot.is_founder = pod.annotations().contains_key(FOUNDER_ANNOTATION);
             // The successor of a terminating pod has the current template.
             slot.is_outdated = slot.process != Process::Absent
@@ -290,12 +291,11 @@ fn server(pod: &Pod) -> Option<&ContainerStatus> {
     containers.iter().find(|it| it.name == names::CONTAINER)
 }
 
-fn is_endpoint(pod: &Pod) -> bool {
+fn was_ready_within(pod: &Pod, seconds: i64) -> bool {
     let conditions = pod.status.iter().flat_map(|it| &it.conditions);
     let ready = conditions.flatten().find(|it| it.type_ == "Ready");
     ready.is_some_and(|it| {
-        it.status == "True"
-            || seconds_since(it.last_transition_time.as_ref()) <= ENDPOINT_REMOVAL_SECONDS
+        it.status == "True" || seconds_since(it.last_transition_time.as_ref()) <= seconds
     })
 }
 

@@ -12,9 +12,8 @@ use std::collections::BTreeMap;
 
 /// Connections beyond the tenants' reservations: administrators, and clients that reconnect.
 const SPARE_CONNECTIONS: u64 = 1000;
-/// Time for all nodes to remove a pod from the Services. A client that is routed to the address of
-/// a deleted pod gets no answer, and gRPC waits 20 s before it dials again.
-pub(super) const ENDPOINT_REMOVAL_SECONDS: i64 = 5;
+/// The time from SIGTERM to SIGKILL. It is Kubernetes' default for a pod without a preStop hook.
+const STOP_SECONDS: i64 = 30;
 /// The beginnings of flags that `settings` must not have, besides those that the operator passes.
 const RESERVED_FLAGS: [&str; 10] = [
     "auto-tls",
@@ -84,7 +83,12 @@ pub(super) fn template(
         "kubectl.kubernetes.io/default-container".to_owned(),
         names::CONTAINER.to_owned(),
     );
-    if !record.is_founded {
+    if record.is_founded {
+        // A client that is routed to a vanished pod gets no answer, and gRPC then waits for 20 s.
+        let delay = options.shutdown_delay_seconds();
+        pod["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": delay}}});
+        pod["terminationGracePeriodSeconds"] = (delay + STOP_SECONDS).into();
+    } else {
         annotations.insert(FOUNDER_ANNOTATION.to_owned(), "true".to_owned());
         pod["initContainers"] = restore(cluster, settings, record).into_iter().collect();
     }
@@ -234,11 +238,6 @@ fn server(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Re
     container["livenessProbe"] = probe("/livez", 10, 10, 6);
     // A member that is cut off must soon leave the Services, or its clients return to it.
     container["readinessProbe"] = probe("/readyz", 1, 2, 3);
-    // A cluster that is being founded has no clients.
-    if record.is_founded {
-        let sleep = json!({"sleep": {"seconds": ENDPOINT_REMOVAL_SECONDS}});
-        container["lifecycle"] = json!({"preStop": sleep});
-    }
     Ok(container)
 }
 
@@ -405,6 +404,13 @@ mod tests {
         let founded = rendered(spec, true).unwrap();
         assert!(founded.contains("--initial-cluster-state=existing"));
         assert!(!founded.contains("restore") && !founded.contains(FOUNDER_ANNOTATION));
+    }
+
+    #[test]
+    fn the_shutdown_delay_does_not_shorten_the_time_to_stop() {
+        let pod = rendered(json!({"pod": {"shutdownDelaySeconds": 55}}), true).unwrap();
+        assert!(pod.contains(r#""preStop":{"sleep":{"seconds":55}}"#));
+        assert!(pod.contains(r#""terminationGracePeriodSeconds":85"#));
     }
 
     #[test]
