@@ -16,4 +16,6 @@ has_voters 3
 eventually refuses NotFound k get pod main-3
 rm lag
 finish_checker '3, 5, 3'
+# A route to a vanished pod pauses writes for 20 s.
+((pause_ms < 10000))
 [[ $(processes) == "$before" ]]
