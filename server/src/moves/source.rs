@@ -75,11 +75,13 @@ pub(super) async fn run(node: Arc<Node>) {
             };
             let aborts = matches!(last.phase, MovePhase::Aborting | MovePhase::Aborted);
             let key = (term, record.uid, last.id, aborts);
+            // The id is left out, because the copy may have begun again just before an abort.
+            let was_sending = |&(old_term, uid, _, aborts): &_| {
+                (old_term, uid, aborts) == (term, record.uid, false)
+            };
             if let Some(task) = before.remove(&key) {
                 tasks.extend((!task.is_finished()).then_some((key, task)));
-            } else if last.phase.is_sending()
-                || before.contains_key(&(term, record.uid, last.id, false))
-            {
+            } else if last.phase.is_sending() || before.keys().any(was_sending) {
                 let sender = Sender {
                     client: Client::new(&node, &last.target_urls),
                     node: node.clone(),

@@ -50,7 +50,7 @@ impl Fleet for Receiver {
         let term = leading_term(&self.node).ok_or_else(|| {
             Status::aborted("this member does not lead; the URLs must lead to all members")
         })?;
-        let call = Transfer {
+        let mut call = Transfer {
             node: &self.node,
             client_tls: self.client_tls.as_deref(),
             term,
@@ -58,6 +58,10 @@ impl Fleet for Receiver {
             id: number(&request.move_id)?,
         };
         self.node.raft.linearizable().await.map_err(failed)?;
+        if let Some(Step::DiscardSeconds(0)) = request.step {
+            // A source that aborts before its fence may not have offered its latest copy yet.
+            call.id = call.earlier_copy().unwrap_or(call.id);
+        }
         if let Some((_, tenant)) = call.copy() {
             self.node.until_applied(&tenant).await.map_err(failed)?;
         }
@@ -105,6 +109,13 @@ impl Transfer<'_> {
             _ => CopyState::Empty,
         };
         Some((state, tenant))
+    }
+
+    /// The id of an unopened copy that an offer of this move would replace.
+    fn earlier_copy(&self) -> Option<u128> {
+        let (_, record) = find(self.node, self.uid)?;
+        let id = record.last_move.as_ref()?.id;
+        (record.is_receiving() && id < self.id).then_some(id)
     }
 
     /// Returns the checksum, if the step asks for one.

@@ -6,5 +6,6 @@ mod faults;
 mod gate;
 mod old_disk;
 mod refusals;
+mod restarted_copy;
 mod side;
 mod traffic;

@@ -9,9 +9,10 @@ use holdfast_login::unix_now;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Command, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, TenantChange,
-    TenantError, TenantRecord,
+    TenantError, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
+use std::sync::Arc;
 use tonic::{Request, Status};
 
 const REFERENCE_BYTES_MAX: usize = 64;
@@ -28,27 +29,42 @@ impl TenantsService<'_> {
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
-            let found = self
-                .state
-                .tenants
-                .registry()
-                .named(&wire.name)
-                .map(|(id, record)| (id, record.clone()));
-            let (id, record) = found.ok_or_else(|| refused(TenantError::NotFound))?;
-            let (move_id, steps) = self.move_steps(id, &record, wire).await?;
-            let mut tenant = None;
-            for step in steps {
-                let change = TenantChange::Move {
-                    uid: record.uid,
-                    id: move_id,
-                    step,
-                };
-                tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            loop {
+                let (id, record) = self.record_named(&wire.name)?;
+                let (move_id, steps) = self.move_steps(id, &record, wire.clone()).await?;
+                let result = self.commit_steps(&call, record.uid, move_id, steps).await;
+                // If the leader has begun the copy again since the read, the steps had a stale id.
+                // Each repetition needs a further restart, and restarts need a failed copy.
+                if result.is_ok() || !was_restarted(&record, &self.record_named(&wire.name)?.1) {
+                    return result;
+                }
             }
-            Ok(pb::TenantMoveResponse { tenant })
         })
         .await
         .map(Reply::new)
+    }
+
+    fn record_named(&self, name: &str) -> Result<(TenantId, Arc<TenantRecord>), Status> {
+        let registry = self.state.tenants.registry();
+        let found = registry
+            .named(name)
+            .map(|(id, record)| (id, record.clone()));
+        found.ok_or_else(|| refused(TenantError::NotFound))
+    }
+
+    async fn commit_steps(
+        &self,
+        call: &Call<'_>,
+        uid: TenantUid,
+        id: u128,
+        steps: Vec<MoveStep>,
+    ) -> Result<pb::TenantMoveResponse, Status> {
+        let mut tenant = None;
+        for step in steps {
+            let change = TenantChange::Move { uid, id, step };
+            tenant = Some(self.change_tenant(call, Command::Tenant(change)).await?);
+        }
+        Ok(pb::TenantMoveResponse { tenant })
     }
 
     async fn move_steps(
@@ -125,6 +141,13 @@ impl TenantsService<'_> {
             ..Move::default()
         })
     }
+}
+
+/// Whether both records have the same move, but another copy ([`MoveStep::Restart`]).
+fn was_restarted(before: &TenantRecord, after: &TenantRecord) -> bool {
+    let moves = before.last_move.as_ref().zip(after.last_move.as_ref());
+    before.uid == after.uid
+        && moves.is_some_and(|(old, new)| old.reference == new.reference && old.id < new.id)
 }
 
 pub(super) fn check_url(url: &str) -> Result<(), Status> {
