@@ -138,6 +138,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::PlatformMonitor,
     ),
     (
+        "/holdfast.admin.v1.Admin/FinalizeUpgrade",
+        Policy::PlatformAdmin,
+    ),
+    (
         "/holdfast.admin.v1.Admin/GetRoleLimits",
         Policy::Authenticated,
     ),
@@ -172,6 +176,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
     (
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Policy::PlatformAdmin,
+    ),
+    (
+        "/holdfast.admin.v1.Admin/UpgradeStatus",
+        Policy::PlatformMonitor,
     ),
     ("/holdfast.admin.v1.Import/ImportBegin", Policy::TenantAdmin),
     (

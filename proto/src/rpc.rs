@@ -146,6 +146,8 @@ mod table {
         Health = Unary "holdfast.admin.v1.Admin" "Health";
         EncryptionStatus = Unary "holdfast.admin.v1.Admin" "EncryptionStatus";
         RotateRootKey = Unary "holdfast.admin.v1.Admin" "RotateRootKey";
+        UpgradeStatus = Unary "holdfast.admin.v1.Admin" "UpgradeStatus";
+        FinalizeUpgrade = Unary "holdfast.admin.v1.Admin" "FinalizeUpgrade";
         TenantCreate = Unary "holdfast.admin.v1.Tenants" "TenantCreate";
         TenantList = Unary "holdfast.admin.v1.Tenants" "TenantList";
         TenantUpdate = Unary "holdfast.admin.v1.Tenants" "TenantUpdate";

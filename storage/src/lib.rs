@@ -9,6 +9,7 @@ pub mod datadir;
 pub mod disk;
 pub mod keyring;
 pub mod lease;
+pub mod level;
 pub mod log;
 pub mod mvcc;
 pub mod planted;

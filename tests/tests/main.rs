@@ -37,4 +37,5 @@ mod security_peers;
 mod stolen_keys;
 mod tenants;
 mod tidy;
+mod upgrades;
 mod watch_memory;

@@ -243,6 +243,10 @@ pub struct Description {
     pub members: Vec<DescribedMember>,
     /// Whether the member in the request was removed.
     pub was_removed: bool,
+    /// Its version of Holdfast; empty for 0.1.0.
+    pub release: String,
+    /// Its data directory refuses programs below this format level; 0 is unknown.
+    pub directory_level: u32,
 }
 
 /// A member in a [`Description`].
@@ -385,6 +389,8 @@ impl Description {
             strict: self.strict,
             leader_id: self.leader,
             was_removed: self.was_removed,
+            release: self.release.clone(),
+            directory_level: self.directory_level,
             members: self
                 .members
                 .iter()
@@ -416,6 +422,7 @@ impl Description {
         )?;
         within(wire.members.len() <= MEMBERS_MAX, "too many members")?;
         within(is_name(&wire.name), "invalid member name")?;
+        within(is_name(&wire.release), "invalid release")?;
         let version = PeerVersion::from_wire(wire.version);
         let version = version.ok_or(OutOfBounds("invalid member version"))?;
         let members = wire.members.into_iter().map(DescribedMember::from_wire);
@@ -433,6 +440,8 @@ impl Description {
             strict: wire.strict,
             leader: wire.leader_id,
             was_removed: wire.was_removed,
+            release: wire.release,
+            directory_level: wire.directory_level,
             members,
         })
     }

@@ -19,7 +19,7 @@ const REFUSAL: &str = "holdfast-refusal";
 pub struct PeerVersion {
     /// The highest format level that the member can read.
     pub level: u32,
-    /// Release version for display, at most 64 bytes.
+    /// The version of etcd's API, at most 64 bytes.
     pub text: String,
 }
 

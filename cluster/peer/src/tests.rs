@@ -160,7 +160,7 @@ impl PeerHandler for Recorder {
                 peer_urls: vec!["http://10.0.0.1:2380".to_owned()],
                 ..DescribedMember::default()
             }],
-            was_removed: false,
+            ..Description::default()
         }
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller};
 use holdfast_consensus::Admission;
 use holdfast_state::{Command, ImportStep, RollbackStep, Tenant, TenantChange, Tenants};
+use holdfast_storage::level::newest_level;
 use std::sync::Arc;
 
 /// Called for each forwarded security change, with the sending member, the tenant, the caller
@@ -32,6 +33,19 @@ impl LogAdmission {
             note,
         }
     }
+
+    /// Whether a command changes nothing of a member but its level, to one that this program reads.
+    /// The member that finalizes an upgrade proposes that for all members.
+    fn is_finalization(&self, command: &Command) -> bool {
+        let Command::MemberPublish { id, version, .. } = command else {
+            return false;
+        };
+        let members = self.tenants.members();
+        let expected = members
+            .get(*id)
+            .map(|member| member.publish_level(version.level));
+        version.level <= newest_level() && expected.as_ref() == Some(command)
+    }
 }
 
 impl Admission for LogAdmission {
@@ -48,7 +62,10 @@ impl Admission for LogAdmission {
                     // It may be a tenant that was just created or removed. Applying the command finds
                     // out.
                     let tenant = self.tenants.get(tenant);
-                    if caller == Caller::Server && !is_of_member(&command, from) {
+                    if caller == Caller::Server
+                        && !is_of_member(&command, from)
+                        && !self.is_finalization(&command)
+                    {
                         return Err("a command that needs a caller has none".to_owned());
                     }
                     self.tenants

@@ -163,6 +163,10 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "The tenant's root must renew or remove it:",
                 "holdfastctl tenant set-client-ca --help",
             ),
+            "upgrade_not_finalized" => (
+                "New features stay off until it is. Finalize it, or go back to the old release. See:",
+                "holdfastctl upgrade status",
+            ),
             "no_backup_key" => (
                 "Snapshots cannot include them. Give all members the same --backup-key-file:",
                 "(umask 077; set -C; openssl rand -hex 32 > backup.key)",

@@ -1,5 +1,6 @@
 //! One sample with the overview's verdict, for `holdfastctl status`.
 
+use holdfast_proto::reported_release;
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -8,6 +9,7 @@ use crate::{
     cluster::{Cluster, LoginRequest},
     format,
     health::{self, Severity, Warning},
+    names,
     rights::RightsCache,
     sampler::{History, Member, Sample, Sampler},
 };
@@ -28,10 +30,11 @@ pub struct ClusterStatus {
 
 impl ClusterStatus {
     /// The headings of [`ClusterStatus::members`].
-    pub const COLUMNS: [&str; 7] = [
+    pub const COLUMNS: [&str; 8] = [
         "member",
         "ID",
         "state",
+        "version",
         "behind",
         "store",
         "reclaimable",
@@ -116,6 +119,10 @@ fn pending_erasures(sample: &Sample) -> String {
     }
 }
 
+fn release(member: &Member) -> Option<String> {
+    Some(names::shown(reported_release(&member.platform()?.release)))
+}
+
 fn row(sample: &Sample, member: &Member) -> Vec<String> {
     let size = |bytes: Option<u64>| bytes.map_or("-".to_owned(), |n| format::bytes(n as f64));
     let behind = member
@@ -126,6 +133,7 @@ fn row(sample: &Sample, member: &Member) -> Vec<String> {
         member.name.clone(),
         format!("{:x}", member.id),
         sample.state_of(member).to_owned(),
+        release(member).unwrap_or_else(|| "-".to_owned()),
         behind.map_or("-".to_owned(), format::number),
         size(member.platform().map(|all| all.store_bytes)),
         size(member.platform().map(|all| all.reclaimable_bytes)),
@@ -139,6 +147,7 @@ fn to_json(sample: &Sample, own: &[Certificate], warnings: &[Warning]) -> Value 
             "name": member.name,
             "id": format!("{:x}", member.id),
             "state": sample.state_of(member),
+            "version": release(member),
             "store_bytes": member.platform().map(|all| all.store_bytes),
             "reclaimable_bytes": member.platform().map(|all| all.reclaimable_bytes),
             "pending_erasures": member.platform().map(|all| all.pending_erasures),

@@ -166,3 +166,16 @@ pub(crate) enum DiscoveryCommand {
         size: i64,
     },
 }
+
+#[derive(Subcommand)]
+pub(crate) enum UpgradeCommand {
+    /// Show each member's release, and whether the cluster can still go back.
+    ///
+    /// Fails if a member does not answer. It needs no quorum.
+    Status,
+    /// Enable the features of the new release. This cannot be undone.
+    ///
+    /// Raises the cluster's format level, so that the previous release can no longer run in it, or
+    /// read its later backups. All members must answer, and run the new release.
+    Finalize,
+}

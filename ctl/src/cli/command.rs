@@ -197,6 +197,9 @@ pub(crate) enum Command {
     /// Manage the encryption at rest (Holdfast only).
     #[command(subcommand)]
     Encryption(access::EncryptionCommand),
+    /// Show and finalize an upgrade to a new release (Holdfast only).
+    #[command(subcommand)]
+    Upgrade(cluster::UpgradeCommand),
     /// Manage the security profile of a cluster (Holdfast only).
     #[command(subcommand)]
     Profile(access::ProfileCommand),

@@ -37,6 +37,7 @@ fn has_fields(command: &Command) -> bool {
         | Command::SupportBundle(_)
         | Command::Tenant(TenantCommand::Rollback(_))
         | Command::Profile(_)
+        | Command::Upgrade(_)
         | Command::Encryption(_)
         | Command::Status
         | Command::Top(_) => false,
@@ -61,6 +62,7 @@ fn has_table(command: &Command) -> bool {
         | Command::Role(RoleCommand::Limit(_))
         | Command::Top(_)
         | Command::Console { .. }
+        | Command::Upgrade(_)
         | Command::Status
         | Command::TokenKey(TokenKeyCommand::List) => true,
         Command::Tenant(command) => !matches!(command, TenantCommand::Rollback(_)),

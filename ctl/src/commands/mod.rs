@@ -34,6 +34,7 @@ mod tenant_move;
 mod token_key;
 mod top;
 mod txn;
+mod upgrade;
 mod user;
 mod watch;
 mod watch_order;
@@ -149,6 +150,7 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
         }
         Command::Encryption(EncryptionCommand::Status) => encryption::status(&context()?).await,
         Command::Encryption(EncryptionCommand::Rotate) => encryption::rotate(&context()?).await,
+        Command::Upgrade(command) => upgrade::run(&context()?, command).await,
         Command::Profile(ProfileCommand::Upgrade { check }) => {
             profile::upgrade(&context()?, *check).await
         }

@@ -13,6 +13,7 @@ pub(crate) mod status;
 mod table;
 mod tenant;
 pub(crate) mod top;
+pub(crate) mod upgrade;
 mod utc;
 
 use std::io::{self, IsTerminal, Write};

@@ -44,6 +44,11 @@ fn add_identity(sampler: &mut Sampler<Node>) {
         |_| Some(env!("CARGO_PKG_VERSION").to_owned()),
     );
     sampler.gauge(
+        "holdfast_format_level",
+        "The cluster's format level. It rises when an upgrade is finalized.",
+        |node| u64::from(node.state.tenants.members().level()),
+    );
+    sampler.gauge(
         "holdfast_encryption_enabled",
         "1 if this member's data directory is encrypted.",
         |node| node.encryption.is_some(),

@@ -216,6 +216,8 @@ pub(crate) fn serve(
         Rpc::HealthCheck => unary!(HealthService::health_check),
         Rpc::RotateTokenKey => unary!(AdminService::rotate_token_key),
         Rpc::ListTokenKeys => unary!(AdminService::list_token_keys),
+        Rpc::UpgradeStatus => unary!(AdminService::upgrade_status),
+        Rpc::FinalizeUpgrade => unary!(AdminService::finalize_upgrade),
         Rpc::UpgradeProfile => unary!(AdminService::upgrade_profile),
         Rpc::GetUserLimits => unary!(AdminService::get_user_limits),
         Rpc::SetUserLimits => unary!(AdminService::set_user_limits),

@@ -16,7 +16,7 @@ pub(crate) enum InitialSetupError {
     #[error("cannot commit the initial auth setup or this member's token key: {0}")]
     Refused(Failure),
     #[error(transparent)]
-    OlderMembers(#[from] Refusal),
+    NotFinalized(#[from] Refusal),
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]

@@ -71,7 +71,8 @@ impl Supervisor<'_> {
     ) -> Result<(), AnyError> {
         let mut reload = tokio::time::interval(RELOAD_INTERVAL);
         let mut clock = ClockWatch::new();
-        let mut unkept = None;
+        let (mut unkept, mut level_error) = (None, None);
+        let mut member_changes = self.node.cluster.member_changes.clone();
         let mut renewal = tokio::time::interval(RENEWAL_INTERVAL);
         let mut endings = tokio::time::interval(ENDINGS_INTERVAL);
         let every = self.notifier.watchdog_interval();
@@ -89,10 +90,12 @@ impl Supervisor<'_> {
                     self.reload(set_by.is_some());
                     self.node.security.tokens.withdraw_keys(unix_now());
                     self.keep_profile(&mut unkept);
+                    self.record_level(&mut level_error);
                     for notice in self.node.security.auditor.notices() {
                         tracing::warn!(%notice, "audit log");
                     }
                 }
+                Ok(()) = member_changes.changed() => self.record_level(&mut level_error),
                 _ = renewal.tick() => self.renew(),
                 _ = endings.tick() => self.tell_endings(),
                 _ = watchdog.tick(), if every.is_some() => self.notifier.alive(),
@@ -113,6 +116,15 @@ impl Supervisor<'_> {
                     *told = text;
                 }
             }
+        }
+    }
+
+    /// Writes a changed format level, and logs each error only once.
+    fn record_level(&self, logged: &mut Option<String>) {
+        if let Err(error) = self.node.record_level(self.data_dir)
+            && logged.replace(error.to_string()) != *logged
+        {
+            tracing::error!(%error, "cannot record the format level in the data directory");
         }
     }
 

@@ -12,6 +12,9 @@ use holdfast_storage::TenantId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// After this time, the report reminds of an upgrade that is not finalized.
+const UPGRADE_REMINDER_SECS: u64 = 7 * 86_400;
+
 fn problem(kind: &str, summary: &str, is_present: bool) -> pb::HealthProblem {
     pb::HealthProblem {
         kind: kind.to_owned(),
@@ -166,6 +169,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             lacks_key,
         ),
         root_key(node),
+        open_upgrade(node),
     ];
     all.extend(transfers(&tenants));
     all.extend(of_leader(node));
@@ -180,6 +184,15 @@ fn root_key(node: &Node) -> pb::HealthProblem {
         .is_some_and(|keys| keys.has_probe_failed());
     let summary = format!("The root key of member {} is unavailable", node.config.name);
     problem("root_key_unavailable", &summary, fails)
+}
+
+fn open_upgrade(node: &Node) -> pb::HealthProblem {
+    let is_old = |started_at| unix_now().saturating_sub(started_at) > UPGRADE_REMINDER_SECS;
+    problem(
+        "upgrade_not_finalized",
+        "An upgrade began over a week ago, and is not finalized",
+        node.upgrade_started_at().is_some_and(is_old),
+    )
 }
 
 /// The problems of the tasks that only a leader runs.
@@ -282,6 +295,7 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
             Some(Err(_)) => "unreadable".to_owned(),
             None => String::new(),
         },
+        release: holdfast_node::version::HOLDFAST.to_owned(),
         verifies: node.verification_interval().is_some(),
         verified_age_seconds: verified_at.map(|at| at.elapsed().as_secs()),
     }

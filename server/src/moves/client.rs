@@ -1,9 +1,10 @@
 //! The source's connection to the leader of the target.
 
+use super::level::{check_levels, check_request};
 use holdfast_certs::{PeerConnector, PeerTls, Target};
 use holdfast_node::Node;
 use holdfast_proto::fleet::fleet_client::FleetClient;
-use holdfast_proto::fleet::{TransferRequest, TransferResponse};
+use holdfast_proto::fleet::{CopyState, TransferRequest, TransferResponse};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -26,6 +27,8 @@ pub(super) struct Client {
     /// The first one is in use.
     urls: Vec<String>,
     connection: Option<(PeerConnector, FleetClient<Channel>)>,
+    /// The format level in the target's last response. It never falls.
+    target_level: u32,
 }
 
 impl Client {
@@ -34,19 +37,40 @@ impl Client {
             tls: node.fleet_tls.clone(),
             urls: urls.to_vec(),
             connection: None,
+            target_level: 0,
         }
     }
 
-    /// Sends a request to the target's leader.
+    /// Sends a request to the target's leader, if that can read it.
     pub(super) async fn call(
         &mut self,
         request: &TransferRequest,
     ) -> Result<TransferResponse, Status> {
+        if check_request(request, self.target_level).is_err() {
+            // The target's level is unknown yet, or may have risen since its last response.
+            let report = TransferRequest {
+                step: None,
+                ..request.clone()
+            };
+            let copy = self.call_leader(&report).await?;
+            if copy.state() == CopyState::Open {
+                // It would skip the step, and the source must not abort.
+                return Ok(copy);
+            }
+            check_request(request, self.target_level)?;
+        }
+        self.call_leader(request).await
+    }
+
+    async fn call_leader(&mut self, request: &TransferRequest) -> Result<TransferResponse, Status> {
         let begun = Instant::now();
         let mut untried = self.urls.len();
         while let (Some(url), Some(_)) = (self.urls.first().cloned(), &self.tls) {
             let error = match self.call_member(&url, request).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    self.target_level = response.level;
+                    return Ok(response);
+                }
                 Err(error) if error.code() == Code::FailedPrecondition => {
                     return Err(Status::failed_precondition(format!(
                         "the target refuses: {}",
@@ -94,7 +118,8 @@ impl Client {
     }
 }
 
-/// Checks that the URLs lead to another cluster, and that both trust each other. Returns its id.
+/// Checks that the URLs lead to another cluster that can read this one's formats, and that both
+/// trust each other. Returns its id.
 pub(crate) async fn check_target(node: &Node, urls: &[String]) -> Result<u64, Status> {
     if node.fleet_tls.is_none() {
         return Err(Status::failed_precondition(NO_FLEET));
@@ -103,9 +128,12 @@ pub(crate) async fn check_target(node: &Node, urls: &[String]) -> Result<u64, St
         tenant_uid: vec![0; 16].into(),
         move_id: vec![0; 16].into(),
         cluster_id: 0,
+        level: node.state.tenants.members().level(),
         step: None,
     };
-    match Client::new(node, urls).call(&request).await?.cluster_id {
+    let target = Client::new(node, urls).call(&request).await?;
+    check_levels(request.level, target.level)?;
+    match target.cluster_id {
         id if id == node.identity.cluster => Err(Status::failed_precondition(
             "the target is the cluster that has the tenant",
         )),

@@ -3,6 +3,7 @@
 //! All errors here are gRPC statuses. FAILED_PRECONDITION aborts a move; any other is retried.
 
 mod client;
+mod level;
 mod listener;
 mod local;
 mod source;

@@ -363,6 +363,7 @@ impl Sender {
             tenant_uid: self.uid.0.to_be_bytes().to_vec().into(),
             move_id: self.id.to_be_bytes().to_vec().into(),
             cluster_id: self.state()?.2.target_cluster,
+            level: self.node.state.tenants.members().level(),
             step,
         };
         let begun = Instant::now();

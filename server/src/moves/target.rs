@@ -1,5 +1,6 @@
 //! The target of a move. Its leader commits the source's steps, and keeps nothing between them.
 
+use super::level::check_request;
 use super::local::{commit, failed, find, leading_term, read};
 use crate::security::tls::ListenerTls;
 use bytes::Bytes;
@@ -65,7 +66,10 @@ impl Fleet for Receiver {
         if let Some((_, tenant)) = call.copy() {
             self.node.until_applied(&tenant).await.map_err(failed)?;
         }
+        let level = self.node.state.tenants.members().level();
+        check_request(&request, level)?;
         let mut response = TransferResponse {
+            level,
             cluster_id: self.node.identity.cluster,
             ..TransferResponse::default()
         };

@@ -64,7 +64,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// The directory was written by a newer version.
-    #[error("data directory {} has format {found}, this program knows formats up to {supported}; use a newer program", path.display())]
+    #[error("data directory {} has format {found}, this program knows formats up to {supported}; use a newer program, because a newer release has created the cluster or finalized its upgrade. The directory was not changed", path.display())]
     NewerFormat {
         /// The directory.
         path: PathBuf,
@@ -74,13 +74,13 @@ pub enum DataDirError {
         supported: u32,
     },
     /// The directory was written by a build from before the first release.
-    #[error("data directory {} has format {found}, this program reads only format {supported}; it was not changed. Start the program that wrote it, and run `holdfastctl snapshot save`. Then use this release's `holdfastctl snapshot restore` with a new directory. Tenants that `snapshot status` does not list need snapshots of their own", path.display())]
+    #[error("data directory {} has format {found}, this program reads formats from {supported} on; it was not changed. Start the program that wrote it, and run `holdfastctl snapshot save`. Then use this release's `holdfastctl snapshot restore` with a new directory. Tenants that `snapshot status` does not list need snapshots of their own", path.display())]
     OlderFormat {
         /// The directory.
         path: PathBuf,
         /// The format found.
         found: u32,
-        /// The format this program knows.
+        /// The oldest format this program knows.
         supported: u32,
     },
     /// The format file is damaged.

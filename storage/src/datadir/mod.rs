@@ -3,7 +3,7 @@
 //! ```text
 //! <data dir>/           0700, owned by the user that runs the node; it, log/ and store/ are locked
 //!                       (flock) while a node runs
-//!   FORMAT              version of this layout
+//!   FORMAT              version of this layout, which follows the cluster's format level
 //!   LOCK                names the node's process, and is locked, too
 //!   identity            which member of which cluster this is
 //!   log/                the raft log (or the directory given as the log's own)
@@ -16,6 +16,7 @@ mod encryption;
 #[cfg(test)]
 mod encryption_tests;
 mod errors;
+mod format;
 mod identity;
 mod locks;
 #[cfg(test)]
@@ -25,7 +26,9 @@ pub use encryption::{EncryptError, encrypt};
 pub use errors::{DataDirError, LookError};
 pub use identity::{Identity, IdentityError, Profile};
 
+use crate::level::FIRST_LEVEL;
 use errors::io_error;
+use format::{FORMAT_FILE, read_level, write_level};
 use locks::Locks;
 use std::{
     ffi::OsStr,
@@ -37,12 +40,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The version of the directory's layout. A directory of another version is refused unchanged.
-/// Builds before the first release used 1 and 2.
-pub const FORMAT_VERSION: u32 = 4;
-
-const FORMAT_FILE: &str = "FORMAT";
-const FORMAT_WORD: &str = "holdfast-data";
 /// Names the log's directory if it is not `log/`. Otherwise a start without `--wal-dir` would
 /// create an empty log.
 const LOG_DIR_FILE: &str = "log-dir";
@@ -101,9 +98,9 @@ impl DataDir {
     /// Checks the version of the directory, if it has one. Changes nothing.
     ///
     /// # Errors
-    /// The version is not [`FORMAT_VERSION`], or cannot be read.
+    /// This program does not know the version, or cannot read it.
     pub fn check_format(path: &Path) -> Result<(), DataDirError> {
-        read_format(path).map(drop)
+        read_level(path).map(drop)
     }
 
     /// Returns the member's identity and the directory of its raft log. Changes nothing.
@@ -157,7 +154,7 @@ impl DataDir {
         if !formatted {
             checks::refuse_foreign(path, accepts_files)?;
         }
-        let found = read_format(path)?;
+        let found = read_level(path)?;
         warnings.extend(checks::repair_mode(path)?);
         // Lock before reading or repairing anything: a second process must not touch what the first
         // one writes.
@@ -166,8 +163,7 @@ impl DataDir {
         if found.is_none() {
             checks::refuse_half(path)?;
             sync_parents(path)?;
-            let text = format!("{FORMAT_WORD} {FORMAT_VERSION}\n");
-            write_atomic(path, FORMAT_FILE, text.as_bytes())?;
+            write_level(path, FIRST_LEVEL)?;
         }
         let log = match wal_dir {
             Some(dir) => {
@@ -361,32 +357,6 @@ fn exists(path: &Path) -> Result<bool, DataDirError> {
 
 fn absolute(path: &Path) -> Result<PathBuf, DataDirError> {
     std::path::absolute(path).map_err(io_error(path))
-}
-
-fn read_format(root: &Path) -> Result<Option<u32>, DataDirError> {
-    let path = root.join(FORMAT_FILE);
-    let text = match std::fs::read(&path) {
-        Ok(text) => text,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(io_error(&path)(e)),
-    };
-    let found = std::str::from_utf8(&text)
-        .ok()
-        .and_then(|t| t.trim_end().strip_prefix(FORMAT_WORD)?.trim().parse().ok());
-    match found {
-        Some(found) if found > FORMAT_VERSION => Err(DataDirError::NewerFormat {
-            path: root.to_owned(),
-            found,
-            supported: FORMAT_VERSION,
-        }),
-        Some(FORMAT_VERSION) => Ok(found),
-        Some(found) if found > 0 => Err(DataDirError::OlderFormat {
-            path: root.to_owned(),
-            found,
-            supported: FORMAT_VERSION,
-        }),
-        _ => Err(DataDirError::BadFormat { path }),
-    }
 }
 
 /// The log's directory, if it is not `log/`.

@@ -336,11 +336,11 @@ pub enum Refusal {
     /// quorum has started.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
-    /// These members run an older release, which could not read the command.
+    /// The command needs this format level, which the cluster has not reached.
     #[error(
-        "etcdserver: the cluster still has members of an older release, which cannot read this: upgrade {0} first"
+        "etcdserver: this needs format level {0}: a platform administrator must upgrade all members, and run `holdfastctl upgrade finalize`"
     )]
-    OlderMembers(String),
+    NotFinalized(u32),
     /// Too few of the members that a change needs are connected. Only the leader can check this;
     /// applying a command never fails with it.
     #[error("etcdserver: unhealthy cluster")]

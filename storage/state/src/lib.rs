@@ -74,9 +74,9 @@ pub use machine::{
     check_stored_level, found_anew,
 };
 pub use membership::{
-    LevelError, MEMBER_IDS_MAX, MEMBER_LEVEL, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX,
-    MEMBER_URLS_MAX, MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership,
-    MembershipFault,
+    MEMBER_IDS_MAX, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
+    MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault,
+    level_record, stored_level,
 };
 pub use options::MachineOptions;
 pub use own_puts::OwnPuts;

@@ -1,8 +1,9 @@
 //! The error for stored state that is unreadable or invalid.
 
-use crate::membership::{LevelError, MembershipFault};
+use crate::membership::MembershipFault;
 use bytes::Bytes;
 use holdfast_storage::TenantId;
+use holdfast_storage::level::LevelError;
 
 /// Why the state cannot be rebuilt from the store.
 #[derive(Debug, thiserror::Error)]

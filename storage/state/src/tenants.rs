@@ -6,7 +6,7 @@ use crate::command::Command;
 use crate::committed::CommittedRows;
 use crate::index::Indexes;
 use crate::lease_shares::LeaseTotals;
-use crate::membership::{FIRST_LEVEL, Membership};
+use crate::membership::Membership;
 use crate::purged::PurgedTenants;
 use crate::read::{self, AnswerLimit, Rows};
 use crate::registry::Registry;
@@ -19,6 +19,7 @@ use crate::verification::Verification;
 use crate::watch::Inbox;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::Store;
+use holdfast_storage::level::FIRST_LEVEL;
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_storage::{Revision, TenantId};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -107,14 +108,15 @@ impl Tenants {
         self.members.read().clone()
     }
 
-    /// Checks that every member can read a command. Must be called before it is proposed.
+    /// Checks that the cluster's format level has this command. Must be called before it is proposed.
     ///
     /// # Errors
-    /// [`Refusal::OlderMembers`].
+    /// [`Refusal::NotFinalized`].
     pub fn check_readable(&self, command: &Command) -> Result<(), Refusal> {
         match command.level() {
             FIRST_LEVEL => Ok(()),
-            level => self.members().require_level(level),
+            level if level <= self.members().level() => Ok(()),
+            level => Err(Refusal::NotFinalized(level)),
         }
     }
 

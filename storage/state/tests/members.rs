@@ -6,9 +6,10 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, UserId};
 use holdfast_state::request::Put;
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, MEMBER_LEVEL, Member, MembershipFault, Refusal,
-    RestoreError, TokenKeyRecord,
+    Alarm, AlarmKind, Answer, Command, Member, MembershipFault, Refusal, RestoreError,
+    TokenKeyRecord,
 };
+use holdfast_storage::level::newest_level;
 use holdfast_storage::{Change, TenantId};
 
 const OTHER: TenantId = TenantId(7);
@@ -131,7 +132,7 @@ fn the_level_of_the_cluster_never_falls() {
 
 #[test]
 fn a_store_of_a_higher_level_stops_the_start() {
-    for (level, is_known) in [(MEMBER_LEVEL, true), (MEMBER_LEVEL + 1, false)] {
+    for (level, is_known) in [(newest_level(), true), (newest_level() + 1, false)] {
         let stored = [record(b'v', &[], &level.to_le_bytes())];
         let mut group = Group::found(&[founder(1)]);
         let store = group.machine().tenants().store();

@@ -6,8 +6,9 @@ use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_auth::Caller;
 use holdfast_replica::{Publication, Replica, Unpublished};
-use holdfast_state::{MEMBER_LEVEL, MemberVersion, Tenant, Tenants};
+use holdfast_state::{MemberVersion, Tenant, Tenants};
 use holdfast_storage::crc32c;
+use holdfast_storage::level::newest_level;
 use std::sync::Arc;
 
 /// All tenants, in the same order in each run.
@@ -186,7 +187,7 @@ impl World {
             client_urls: vec![format!("http://c{id}")],
             instance: instance_of(id),
             version: MemberVersion {
-                level: MEMBER_LEVEL,
+                level: newest_level(),
                 text: "3.7.1".into(),
             },
             key: [id as u8; 32],

@@ -364,6 +364,11 @@ impl Cluster {
         self.options.server.binary = path;
     }
 
+    /// Sets an environment variable for all later starts.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.options.server = self.options.server.clone().env(name, value);
+    }
+
     /// Adds a flag to all later starts.
     pub fn add_flag(&mut self, argument: &str) {
         self.options.server = self.options.server.clone().flag(argument);

@@ -67,7 +67,8 @@ async fn check_table(options: ServerOptions, is_default: bool) {
             eprintln!("{role}: {}", row.path);
             let method = row.path.rsplit('/').next().unwrap();
             let is_added = methods.contains(&method)
-                || (sees_platform && matches!(method, "TenantList" | "EncryptionStatus"));
+                || (sees_platform
+                    && matches!(method, "TenantList" | "EncryptionStatus" | "UpgradeStatus"));
             let answer = with_code(&row, call(&client, &row).await);
             match row.need {
                 Need::Nothing | Need::User => permitted(row.path, answer),

@@ -389,6 +389,8 @@ pub(super) fn rows() -> Vec<Row> {
     rows.push(row("/holdfast.admin.v1.Admin/Health", User, ()));
     rows.push(row("/holdfast.admin.v1.Admin/EncryptionStatus", Root, ()));
     rows.push(row("/holdfast.admin.v1.Admin/RotateRootKey", Root, ()));
+    rows.push(row("/holdfast.admin.v1.Admin/UpgradeStatus", Root, ()));
+    rows.push(row("/holdfast.admin.v1.Admin/FinalizeUpgrade", Root, ()));
     rows.push(row(
         "/holdfast.admin.v1.Admin/UpgradeProfile",
         Root,

@@ -8,8 +8,7 @@
 
 mod churn;
 mod faults;
-mod traffic;
-mod upgrade;
+pub(crate) mod traffic;
 
 use faults::Fault;
 use holdfast_proto::{authpb, etcdserverpb as pb};
@@ -35,7 +34,7 @@ use traffic::{Kind, Load};
 /// Maximum duration of a round. The checks need the complete history of a round in memory.
 const ROUND: Duration = Duration::from_secs(60);
 
-fn number(name: &str) -> Option<u64> {
+pub(crate) fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
 }
 
@@ -143,12 +142,12 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
     stop_and_check_all(works, &cluster).await;
 }
 
-async fn stop_and_check_all(works: Vec<Work>, cluster: &Cluster) {
+pub(crate) async fn stop_and_check_all(works: Vec<Work>, cluster: &Cluster) {
     futures::future::join_all(works.into_iter().map(|work| work.stop_and_check(cluster))).await;
 }
 
 /// Running clients and watchers of one tenant.
-struct Work {
+pub(crate) struct Work {
     tenant: Tenant,
     observers: Vec<Observer>,
     load: Load,
@@ -156,7 +155,17 @@ struct Work {
 }
 
 impl Work {
-    async fn start(cluster: &Cluster, tenant: Tenant, traffic: Kind, random: &mut StdRng) -> Self {
+    /// The calls that were answered so far.
+    pub(crate) fn answered(&self) -> usize {
+        self.load.recorder.answered()
+    }
+
+    pub(crate) async fn start(
+        cluster: &Cluster,
+        tenant: Tenant,
+        traffic: Kind,
+        random: &mut StdRng,
+    ) -> Self {
         let users = [("worker", "k/"), ("guest", "guest/")];
         cluster.enable_auth_in(tenant, &users).await;
         let observers = observe(cluster, tenant, traffic.prefix());
@@ -215,7 +224,7 @@ impl Work {
 }
 
 /// Number of snapshots received by members.
-fn snapshots(cluster: &Cluster) -> usize {
+pub(crate) fn snapshots(cluster: &Cluster) -> usize {
     let said = if is_reference() {
         "\"applied snapshot\""
     } else {

@@ -69,6 +69,8 @@ admin/top Admin/Top Root {"order":"TOP_ORDER_MEMORY","limit":5}
 admin/health Admin/Health User {}
 admin/encryption/status Admin/EncryptionStatus Root {}
 admin/encryption/rotate Admin/RotateRootKey Root {}
+admin/upgrade/status Admin/UpgradeStatus Root {}
+admin/upgrade/finalize Admin/FinalizeUpgrade Root {}
 tenant/create Tenants/TenantCreate Root {"name":"default"}
 tenant/list Tenants/TenantList Root {}
 tenant/update Tenants/TenantUpdate Root {"name":"x","limits":{"keys":1}}

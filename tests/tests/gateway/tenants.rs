@@ -114,7 +114,7 @@ async fn each_tenant_sees_its_own_keys_leases_and_events() {
             || rpc.contains("TokenKey")
             || rpc.ends_with("EncryptionStatus")
             || rpc.ends_with("RotateRootKey")
-            || rpc.ends_with("UpgradeProfile")
+            || rpc.contains("Upgrade")
             || rpc.starts_with("Cluster/") && rpc != "Cluster/MemberList"
             || rpc.ends_with("MoveLeader")
     };

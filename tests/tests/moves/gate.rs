@@ -17,7 +17,7 @@ use tokio::{
 use tonic::Code;
 
 /// The record of `inside`, by a linearizable read.
-pub(super) async fn record(admin: &Raw) -> Option<Tenant> {
+pub(crate) async fn record(admin: &Raw) -> Option<Tenant> {
     eventually(PATIENCE, "the list of tenants", move || async move {
         let request = TenantListRequest {
             name: "inside".to_owned(),
@@ -32,12 +32,12 @@ pub(super) async fn record(admin: &Raw) -> Option<Tenant> {
     .await
 }
 
-pub(super) async fn phase_at(admin: &Raw) -> MovePhase {
+pub(crate) async fn phase_at(admin: &Raw) -> MovePhase {
     let last = record(admin).await.and_then(|tenant| tenant.last_move);
     last.unwrap_or_default().phase()
 }
 
-pub(super) enum Rule {
+pub(crate) enum Rule {
     Open,
     /// Closes when the cluster of this administrator is in this phase.
     CloseIn(MovePhase, Box<Raw>),
@@ -46,14 +46,14 @@ pub(super) enum Rule {
 }
 
 /// Stops on drop.
-pub(super) struct Gate {
-    pub(super) urls: Vec<String>,
+pub(crate) struct Gate {
+    pub(crate) urls: Vec<String>,
     rule: Arc<Mutex<Rule>>,
     listeners: JoinSet<()>,
 }
 
 impl Gate {
-    pub(super) async fn before(ports: Vec<u16>) -> Gate {
+    pub(crate) async fn before(ports: Vec<u16>) -> Gate {
         let mut gate = Gate {
             urls: Vec::new(),
             rule: Arc::new(Mutex::new(Rule::Open)),
@@ -73,11 +73,11 @@ impl Gate {
         gate
     }
 
-    pub(super) async fn set(&self, rule: Rule) {
+    pub(crate) async fn set(&self, rule: Rule) {
         *self.rule.lock().await = rule;
     }
 
-    pub(super) async fn wait_closed(&self) {
+    pub(crate) async fn wait_closed(&self) {
         let is_closed = async || matches!(*self.rule.lock().await, Rule::Closed).then_some(());
         eventually(3 * PATIENCE, "the gate closes", is_closed).await;
     }

@@ -3,9 +3,9 @@
 mod backups;
 mod contents;
 mod faults;
-mod gate;
+pub(crate) mod gate;
 mod old_disk;
 mod refusals;
 mod restarted_copy;
-mod side;
+pub(crate) mod side;
 mod traffic;

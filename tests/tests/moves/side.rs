@@ -13,19 +13,19 @@ use holdfast_tests::{
 use std::{fs, future::ready, process::Command};
 use tempfile::TempDir;
 
-pub(super) struct Side {
+pub(crate) struct Side {
     /// The box keeps the futures of the tests small.
-    pub(super) cluster: Box<Cluster>,
-    pub(super) gate: Gate,
+    pub(crate) cluster: Box<Cluster>,
+    pub(crate) gate: Gate,
     folder: TempDir,
 }
 
 /// Two clusters that trust each other. Only the first has the tenant `inside`.
-pub(super) async fn pair(size: usize) -> (Side, Side) {
+pub(crate) async fn pair(size: usize) -> (Side, Side) {
     pair_with(size, ClusterOptions::new(), ClusterOptions::new()).await
 }
 
-pub(super) async fn pair_with(
+pub(crate) async fn pair_with(
     size: usize,
     source: ClusterOptions,
     target: ClusterOptions,
@@ -39,7 +39,7 @@ pub(super) async fn pair_with(
 
 impl Side {
     /// It trusts all `cas`, and has a certificate of the first.
-    pub(super) async fn start(size: usize, mut options: ClusterOptions, cas: &[&TestCa]) -> Side {
+    pub(crate) async fn start(size: usize, mut options: ClusterOptions, cas: &[&TestCa]) -> Side {
         let folder = tempfile::tempdir().unwrap();
         let leaf = TestLeaf {
             client_auth: true,
@@ -73,17 +73,17 @@ impl Side {
         }
     }
 
-    pub(super) fn admin(&self) -> Raw {
+    pub(crate) fn admin(&self) -> Raw {
         self.cluster.admin(self.cluster.running()[0])
     }
 
     /// A new connection of the root of `inside`.
-    pub(super) fn root(&self) -> Raw {
+    pub(crate) fn root(&self) -> Raw {
         self.cluster.raw(self.cluster.running()[0])
     }
 
     /// `holdfastctl` as a tenant's root.
-    pub(super) fn ctl(&self, tenant: Tenant, arguments: &str) -> Command {
+    pub(crate) fn ctl(&self, tenant: Tenant, arguments: &str) -> Command {
         let running = self.cluster.running().into_iter();
         let endpoints: Vec<_> = running
             .map(|at| self.cluster.member(at).endpoint())
@@ -95,37 +95,37 @@ impl Side {
     }
 
     #[track_caller]
-    pub(super) fn run(&self, tenant: Tenant, arguments: &str) -> String {
+    pub(crate) fn run(&self, tenant: Tenant, arguments: &str) -> String {
         outcome(&mut self.ctl(tenant, arguments)).unwrap()
     }
 
     /// The flag for a move to this cluster.
-    pub(super) fn to(&self) -> String {
+    pub(crate) fn to(&self) -> String {
         format!("--to={}", self.gate.urls.join(","))
     }
 
     /// Starts `tenant move inside` with these flags.
-    pub(super) fn order(&self, flags: &str) -> Running {
+    pub(crate) fn order(&self, flags: &str) -> Running {
         self.order_for("inside", flags)
     }
 
-    pub(super) fn order_for(&self, name: &str, flags: &str) -> Running {
+    pub(crate) fn order_for(&self, name: &str, flags: &str) -> Running {
         Running::start(&mut self.ctl(Tenant::Default, &format!("tenant move {name} {flags}")))
     }
 
-    pub(super) async fn move_to(&self, target: &Side) {
+    pub(crate) async fn move_to(&self, target: &Side) {
         succeeds(self.order(&target.to())).await;
         target.serves().await;
         self.refuses().await;
     }
 
-    pub(super) async fn hold_for(&self, target: &Side) {
+    pub(crate) async fn hold_for(&self, target: &Side) {
         succeeds(self.order(&format!("{} --hold", target.to()))).await;
     }
 
     /// Starts a move, and cuts the link in `phase`. In RECEIVED the target has opened, but the
     /// source does not know it. Returns a command that waits for the end of the move.
-    pub(super) async fn stall(&self, target: &Side, phase: MovePhase) -> Running {
+    pub(crate) async fn stall(&self, target: &Side, phase: MovePhase) -> Running {
         let rule = match phase {
             MovePhase::Following => {
                 self.hold_for(target).await;
@@ -145,17 +145,17 @@ impl Side {
         command
     }
 
-    pub(super) async fn reaches(&self, phase: MovePhase) {
+    pub(crate) async fn reaches(&self, phase: MovePhase) {
         let admin = self.admin();
         let reached = async || (phase_at(&admin).await == phase).then_some(());
         eventually(3 * PATIENCE, phase.as_str_name(), reached).await;
     }
 
-    pub(super) async fn serves(&self) {
+    pub(crate) async fn serves(&self) {
         Box::pin(self.cluster.wait_healthy()).await;
     }
 
-    pub(super) async fn refuses(&self) {
+    pub(crate) async fn refuses(&self) {
         for index in self.cluster.running() {
             let root = self.cluster.raw(index);
             root.put(put("refused", "x")).await.unwrap_err();
@@ -163,7 +163,7 @@ impl Side {
         }
     }
 
-    pub(super) async fn remove_tenant(&self) {
+    pub(crate) async fn remove_tenant(&self) {
         self.run(Tenant::Default, "tenant delete inside --force --grace=0s");
         let admin = self.admin();
         let is_gone = async || record(&admin).await.is_none().then_some(());
@@ -171,7 +171,7 @@ impl Side {
     }
 
     /// Kills and restarts the only member.
-    pub(super) fn crash(&mut self) {
+    pub(crate) fn crash(&mut self) {
         self.cluster.kill(0);
         self.cluster.restart(0);
     }
@@ -184,11 +184,11 @@ async fn is_successful(command: &mut Running) -> bool {
     status.success()
 }
 
-pub(super) async fn succeeds(mut command: Running) {
+pub(crate) async fn succeeds(mut command: Running) {
     assert!(is_successful(&mut command).await, "the command failed");
 }
 
-pub(super) async fn fails_with(mut command: Running, text: &str) {
+pub(crate) async fn fails_with(mut command: Running, text: &str) {
     assert!(!is_successful(&mut command).await, "the command succeeded");
     let said = command.errors.lines().join(" ");
     assert!(said.contains(text), "no {text:?} in {said}");

@@ -112,6 +112,7 @@ async fn nobody_without_the_key_introduces_members() {
             strict: true,
             version: Some(pb::Version::default()),
             members: vec![invented],
+            ..pb::DescribeResponse::default()
         };
         let described = frame(&described);
         Arc::new(move |method| match method {

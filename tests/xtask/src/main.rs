@@ -102,8 +102,8 @@ fn run_suite(suite: &Suite) -> Result {
         Action::Ignored(tests) => nextest::ignored(tests)?,
         Action::Repeat(tests) => nextest::repeated(tests)?,
         Action::Upgrade(tests) => {
-            let mut tests = nextest::ignored(tests)?;
-            tests.envs(releases::variables()?);
+            let mut tests = nextest::of_all_tiers(tests)?;
+            tests.envs([releases::variable()?]);
             tests
         }
         Action::Script(line) => {

@@ -23,6 +23,11 @@ pub(crate) fn repeated(tests: Tests) -> Result<Command> {
     select(tests, "all", &tiers_1_and_2())
 }
 
+/// All of `tests`.
+pub(crate) fn of_all_tiers(tests: Tests) -> Result<Command> {
+    select(tests, "all", "all()")
+}
+
 /// Fails if any prefix matches no test. Otherwise a renamed module would leave its suite unnoticed.
 fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
     tools::install([&tools::NEXTEST])?;

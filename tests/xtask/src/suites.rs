@@ -24,7 +24,7 @@ impl Suite {
 pub(crate) enum Action {
     /// Runs ignored tests. This makes them tier 3.
     Ignored(Tests),
-    /// The same, with the servers of other releases.
+    /// Runs tests of all tiers with the server of the previous release.
     Upgrade(Tests),
     /// Runs tests of tiers 1 and 2 again, with the suite's variable.
     Repeat(Tests),
@@ -176,10 +176,10 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "upgrade",
-        about: "rolling upgrades from the previous release, if any, and to the next format level",
+        about: "from the previous release to this build, back, and the finalization",
         tools: &[],
-        action: Upgrade(blackbox("cluster_faults::upgrade::")),
-        variable: fault_seconds("20"),
+        action: Upgrade(blackbox("upgrades::")),
+        variable: None,
     },
     Suite {
         name: "packages/install",

@@ -63,7 +63,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::LearnerNotReady
         | Refusal::TooManyLearners
         | Refusal::NotEnoughStarted
-        | Refusal::OlderMembers(_)
+        | Refusal::NotFinalized(_)
         | Refusal::MemberInstance => Code::FailedPrecondition,
         Refusal::UnhealthyCluster => Code::Unavailable,
         Refusal::AnswerLost | Refusal::Storage(_) => Code::Internal,

@@ -124,6 +124,14 @@ const PATHS: &[(&str, &str)] = &[
         "admin/encryption/rotate",
         "/holdfast.admin.v1.Admin/RotateRootKey",
     ),
+    (
+        "admin/upgrade/status",
+        "/holdfast.admin.v1.Admin/UpgradeStatus",
+    ),
+    (
+        "admin/upgrade/finalize",
+        "/holdfast.admin.v1.Admin/FinalizeUpgrade",
+    ),
     ("tenant/create", "/holdfast.admin.v1.Tenants/TenantCreate"),
     ("tenant/list", "/holdfast.admin.v1.Tenants/TenantList"),
     ("tenant/update", "/holdfast.admin.v1.Tenants/TenantUpdate"),

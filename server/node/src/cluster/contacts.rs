@@ -202,7 +202,10 @@ mod tests {
                 name: "m2".to_owned(),
                 client_urls: vec!["http://a:2".to_owned()],
                 instance: 102,
-                version: crate::cluster::version(),
+                version: holdfast_state::MemberVersion {
+                    level: 1,
+                    text: "3.7.1".to_owned(),
+                },
             },
             Command::MemberKey {
                 id: 2,

@@ -294,9 +294,7 @@ impl PeerHandler for Handler {
             name: node.config.name.clone(),
             instance: node.identity.instance,
             version: super::peer_version(),
-            // The cluster's profile; this member may need a restart to use it.
-            strict: node.identity.profile == holdfast_config::Profile::Strict
-                || node.state.default_tenant.has_owned_leases(),
+            strict: node.is_cluster_strict(),
             leader: node.raft.status.leader(),
             members: members
                 .iter()
@@ -311,6 +309,8 @@ impl PeerHandler for Handler {
                 })
                 .collect(),
             was_removed: false,
+            release: crate::version::HOLDFAST.to_owned(),
+            directory_level: node.cluster.directory_level.lock().level,
         }
     }
 }

@@ -14,6 +14,7 @@ mod readiness;
 mod refusals;
 mod removals;
 pub mod state;
+mod upgrade;
 mod verification;
 
 pub use audit_search::AuditSearch;
@@ -26,13 +27,15 @@ pub use links::Links;
 pub use publish::publish;
 pub use readiness::{waits_for, wants_vote};
 pub use removals::remove_forced_members;
+pub use upgrade::FinalizeError;
 pub use verification::watch_for_corruption;
 
 use crate::Node;
 use crate::raft::propose::ProposeError;
 use holdfast_consensus::Failure;
 use holdfast_peer::{PeerAddress, PeerVersion};
-use holdfast_state::{LevelError, MEMBER_LEVEL, MemberVersion, Membership};
+use holdfast_state::Membership;
+use holdfast_storage::level::{LevelError, newest_level};
 use state::TimeoutCause;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -41,6 +44,12 @@ impl Node {
     /// Whether this member is a learner, or does not know yet that it is a voter.
     pub fn is_learner(&self) -> bool {
         self.cluster.learner.load(Ordering::Relaxed)
+    }
+
+    /// Whether the cluster has profile `strict`. This member may need a restart to use it.
+    fn is_cluster_strict(&self) -> bool {
+        self.identity.profile == holdfast_config::Profile::Strict
+            || self.state.default_tenant.has_owned_leases()
     }
 
     /// Timeout of a request.
@@ -133,7 +142,7 @@ impl Node {
         self.cluster.discovered_peers.add_to(&mut others);
         self.cluster.net.set_members(&others);
         // The level can rise just while this member goes back to its previous release.
-        if let Err(error) = LevelError::check(members.level()) {
+        if let Err(error) = LevelError::check_cluster(members.level()) {
             let _ = self.cluster.removed_tx.send(error.to_string());
         }
         if members.is_removed(me) {
@@ -148,16 +157,11 @@ impl Node {
 /// How often a request checks for a leader.
 const LOOK_FOR_LEADER: Duration = Duration::from_millis(10);
 
-/// The version that this member reports to others.
-pub fn version() -> MemberVersion {
-    MemberVersion {
-        level: MEMBER_LEVEL,
+/// The version that this member reports to its peers. Unlike the one that it publishes in the log,
+/// this never raises the cluster's level.
+pub fn peer_version() -> PeerVersion {
+    PeerVersion {
+        level: newest_level(),
         text: crate::version::COMPATIBLE.to_owned(),
     }
-}
-
-/// [`version`] in the form of the peer protocol.
-pub fn peer_version() -> PeerVersion {
-    let MemberVersion { level, text } = version();
-    PeerVersion { level, text }
 }

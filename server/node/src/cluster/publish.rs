@@ -1,10 +1,9 @@
 //! Publishes this member's name, client URLs, data directory, version and key to the cluster.
 
-use super::version;
 use crate::Node;
 use crate::raft::propose::ProposeError;
 use holdfast_replica::{Publication, Unpublished};
-use holdfast_state::Refusal;
+use holdfast_state::{MemberVersion, Refusal};
 use holdfast_storage::TenantId;
 use std::time::Duration;
 
@@ -30,19 +29,33 @@ fn publication(node: &Node) -> Publication {
         name: node.config.name.clone(),
         client_urls: client_urls.map(ToString::to_string).collect(),
         instance: node.identity.instance,
-        version: version(),
+        version: MemberVersion {
+            level: node.level_to_publish(),
+            text: crate::version::COMPATIBLE.to_owned(),
+        },
         key: node.cluster.net.public_key(),
     }
 }
 
 /// Publishes changed attributes. Waits for a leader without a timeout.
 pub async fn publish(node: &Node) -> Result<(), PublishError> {
-    let publication = publication(node);
+    let mut has_caught_up = false;
     loop {
-        let command = match publication.compare(&node.state.tenants.members()) {
+        let (publication, members) = (publication(node), node.state.tenants.members());
+        let command = match publication.compare(&members) {
             Unpublished::Nothing => return Ok(()),
             Unpublished::Removed => return Err(PublishError::Removed),
             Unpublished::Wiped => return Err(PublishError::Wiped),
+            // Before the log is replayed, an old cluster can look like a new one.
+            Unpublished::Differs(_)
+                if publication.version.level > members.level() && !has_caught_up =>
+            {
+                has_caught_up = node.linearizable(&node.state.default_tenant).await.is_ok();
+                if has_caught_up {
+                    continue;
+                }
+                None
+            }
             Unpublished::Differs(command) => Some(command),
             Unpublished::NotYetAdded => None,
         };

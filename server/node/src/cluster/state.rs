@@ -39,6 +39,8 @@ pub struct Cluster {
     pub certificate_endings: Mutex<Vec<String>>,
     /// The results of verifications and backups.
     pub findings: Mutex<Findings>,
+    /// What the data directory records about format levels.
+    pub(super) directory_level: Mutex<DirectoryLevel>,
     /// Audit log of the peer port.
     pub audit: Arc<PeerAudit>,
     /// Notifies about membership changes.
@@ -81,6 +83,7 @@ impl Cluster {
             given_up_by: OnceLock::new(),
             certificate_endings: Mutex::default(),
             findings: Mutex::default(),
+            directory_level: Mutex::default(),
             audit,
             member_changes,
             learner: AtomicBool::new(false),
@@ -91,6 +94,15 @@ impl Cluster {
             removed_tx,
         }
     }
+}
+
+/// What the data directory records about format levels.
+#[derive(Clone, Copy, Default)]
+pub(super) struct DirectoryLevel {
+    /// Programs below it refuse the directory. 0 until this process has checked it.
+    pub(super) level: u32,
+    /// When a program with a higher level first served here, in Unix seconds.
+    pub(super) upgrade_started_at: Option<u64>,
 }
 
 /// The likely cause of a request timeout.

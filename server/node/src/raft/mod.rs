@@ -9,7 +9,7 @@ pub mod worker;
 
 use crate::state::observer::StateObserver;
 use holdfast_auth::Caller;
-use holdfast_consensus::{Group, Status, Submission};
+use holdfast_consensus::{Failure, Group, Status, Submission};
 use holdfast_replica::Applier;
 use holdfast_state::{Answer, Command, Tenants};
 use holdfast_storage::TenantId;
@@ -113,6 +113,24 @@ impl Raft {
         term: u64,
         commands: &[(TenantId, Command)],
     ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
+        self.propose_entry(commands, |entry| self.group.submit_in_term(term, entry))
+            .await
+    }
+
+    /// Like [`Raft::propose_all_in_term`], on any member.
+    pub(crate) async fn propose_all(
+        &self,
+        commands: &[(TenantId, Command)],
+    ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
+        self.propose_entry(commands, |entry| self.group.submit(entry))
+            .await
+    }
+
+    async fn propose_entry(
+        &self,
+        commands: &[(TenantId, Command)],
+        submit: impl FnOnce(Submission) -> Result<(), Failure>,
+    ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
         let mut entry = Submission::default();
         let mut pending = Vec::with_capacity(commands.len());
         for (tenant, command) in commands {
@@ -121,9 +139,7 @@ impl Raft {
             entry.tickets.extend(submission.tickets);
             pending.push(expected);
         }
-        self.group
-            .submit_in_term(term, entry)
-            .map_err(ProposeError::Failure)?;
+        submit(entry).map_err(ProposeError::Failure)?;
         let mut results = Vec::with_capacity(pending.len());
         for expected in pending {
             results.push(applied(expected.or_queued().await));

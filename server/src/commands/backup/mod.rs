@@ -19,6 +19,7 @@ use holdfast_backup_file::{
 use holdfast_config::{Config, Outcome};
 use holdfast_state::{Rollback, TenantRecord, TenantRecords};
 use holdfast_storage::TenantId;
+use holdfast_storage::level::first_release;
 use platform::TenantFlags;
 use restore::{Restored, Rows};
 use std::path::Path;
@@ -181,11 +182,19 @@ fn status(contents: &Contents) -> String {
     )
 }
 
+/// A format level with the releases that read it.
+fn level_text(level: u32) -> String {
+    format!("{level}, for Holdfast {} or later", first_release(level))
+}
+
 fn description(path: &Path, contents: &Contents) -> String {
     let records = &contents.records;
     let origin = match contents.format {
-        Format::Holdfast => "Holdfast",
-        Format::Etcd => "etcd",
+        Format::Holdfast => format!(
+            "Holdfast\nformat level: {}",
+            level_text(contents.origin.level)
+        ),
+        Format::Etcd => "etcd".to_owned(),
     };
     let compacted = records
         .compacted

@@ -251,7 +251,11 @@ async fn recover_each(
 
 async fn verify(selection: &Selection, downloads: &Downloads) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
-    let (_, said) = recover_each(selection, &recovery, |_, _, _| {}).await?;
+    let mut level = holdfast_storage::level::FIRST_LEVEL;
+    let note =
+        |_, _, recovered: Recovered| level = level.max(recovered.backup.contents.origin.level);
+    let (_, mut said) = recover_each(selection, &recovery, note).await?;
+    said += &format!("Format level {}\n", super::level_text(level));
     recovery
         .last_restore()
         .await

@@ -8,6 +8,7 @@ use holdfast_backup_file::{BackupError, Contents};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
+use holdfast_storage::level::FIRST_LEVEL;
 use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
 use std::io::ErrorKind;
@@ -36,11 +37,21 @@ pub(super) struct Restored {
 }
 
 impl Restored {
+    /// The format level of the backup, which the new cluster keeps.
+    fn level(&self) -> u32 {
+        let levels = self
+            .tenants
+            .iter()
+            .map(|(_, contents)| contents.origin.level);
+        levels.fold(FIRST_LEVEL, u32::max)
+    }
+
     /// All state records.
     fn records(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let all = self.tenants.iter();
         let all = all.flat_map(|(id, contents)| contents.records.encode(*id));
         all.chain(self.registry.iter().cloned())
+            .chain(holdfast_state::level_record(self.level()))
     }
 }
 
@@ -122,7 +133,7 @@ fn found(
     let token = format!(
         "{} restored from {:x} with {} keys and records {:x}, strict: {}, {:x}",
         config.initial_cluster_token,
-        contents.cluster_id,
+        contents.origin.cluster_id,
         contents.keys,
         checksum(restored),
         config.profile == Profile::Strict,
@@ -138,6 +149,7 @@ fn found(
     store.stage(opened.applied, records.collect());
     store.persist()?;
     store.checkpoint()?;
+    data_dir.raise_level(restored.level())?;
     // Write the identity last: without it, the next start reports an incomplete data directory.
     data_dir.write_identity(&identity)?;
 
@@ -154,6 +166,7 @@ fn found(
         "Restored {what} into {}.\n\
          It is for member {} ({:x}) of the new cluster {:x} of {}, with profile {}.\n\
          The directory is {encryption}.\n\
+         It has format level {}.\n\
          Start each member with the flags that it was restored with.\n",
         config.data_dir.display(),
         config.name,
@@ -161,6 +174,7 @@ fn found(
         identity.cluster_id,
         names.join(", "),
         identity.profile.as_str(),
+        super::level_text(restored.level()),
     ))
 }
 

@@ -2,6 +2,7 @@
 
 mod encryption;
 pub(crate) mod top;
+mod upgrade;
 pub(crate) mod user_limits;
 
 use super::auth::AuthService;

@@ -37,6 +37,9 @@ pub enum ArchiveError {
         /// What is wrong.
         reason: String,
     },
+    /// A newer release has written the timeline.
+    #[error("{0}")]
+    Level(#[from] holdfast_storage::level::LevelError),
     /// The rows of a chain do not fit together.
     #[error("{0}")]
     Contents(#[from] BackupError),

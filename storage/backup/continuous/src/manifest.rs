@@ -2,6 +2,7 @@
 
 use crate::clock::{Period, Stamp, time_text, unix_ms};
 use crate::{Archive, ArchiveError};
+use holdfast_storage::level::{FIRST_LEVEL, LevelError, first_release};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +37,22 @@ pub struct Manifest {
     /// By UID.
     #[prost(btree_map = "string, message", tag = "7")]
     pub(crate) histories: BTreeMap<String, History>,
+    /// The format levels above the first, ascending.
+    #[prost(message, repeated, tag = "8")]
+    levels: Vec<LevelChange>,
+}
+
+/// A rise of the cluster's format level.
+#[derive(Clone, PartialEq, Message)]
+struct LevelChange {
+    #[prost(uint32, tag = "1")]
+    level: u32,
+    /// The first release that reads it.
+    #[prost(string, tag = "2")]
+    release: String,
+    /// The last moment at which the cluster is known to have had the previous level.
+    #[prost(uint64, tag = "3")]
+    after: Stamp,
 }
 
 /// The backups of one tenant.
@@ -146,6 +163,35 @@ impl Manifest {
         self.periods.last().map_or(0, |last| last.to)
     }
 
+    /// The format level of the newest state.
+    pub(crate) fn level(&self) -> u32 {
+        self.level_at(Stamp::MAX)
+    }
+
+    /// The format level that a state of this time needs.
+    pub(crate) fn level_at(&self, time: Stamp) -> u32 {
+        let change = self.levels.iter().rfind(|change| change.after < time);
+        change.map_or(FIRST_LEVEL, |change| change.level)
+    }
+
+    /// Notes the cluster's present level. It was last read at or after the time `checked_at`.
+    pub(crate) fn note_level(&mut self, level: u32, checked_at: Stamp) {
+        if level > self.level() {
+            self.levels.push(LevelChange {
+                level,
+                release: first_release(level).to_owned(),
+                after: checked_at,
+            });
+        }
+    }
+
+    fn check_levels(self) -> Result<Manifest, ArchiveError> {
+        for change in self.levels.iter().rev() {
+            LevelError::check_backup(change.level.into(), change.release.as_bytes())?;
+        }
+        Ok(self)
+    }
+
     pub(crate) fn newest_chain(&mut self, uid: &str) -> Option<&mut Chain> {
         self.histories.get_mut(uid)?.chains.last_mut()
     }
@@ -223,6 +269,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`ArchiveError::NotFound`] if it has none. An older one never replaces a damaged one.
+    /// [`ArchiveError::Level`] if it needs a newer release.
     pub async fn manifest(&self, timeline: &str) -> Result<Manifest, ArchiveError> {
         let (directory, mut tried) = (manifests_of(timeline), None);
         let mut failure = ArchiveError::NotFound(format!("{directory} is missing"));
@@ -235,7 +282,7 @@ impl Archive {
                 .message(&numbered_name(&directory, number), bytes)
                 .await
             {
-                Ok(manifest) => return Ok(manifest),
+                Ok(manifest) => return Manifest::check_levels(manifest),
                 Err(error) => (failure, tried) = (error, newest),
             }
         }

@@ -4,7 +4,7 @@ use crate::ArchiveError;
 use crate::file::Download;
 use crate::manifest::Part;
 use bytes::Bytes;
-use holdfast_backup_file::TemporaryFile;
+use holdfast_backup_file::{Origin, TemporaryFile};
 use holdfast_state::TenantRecords;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row, TenantId};
@@ -36,7 +36,7 @@ pub(crate) fn records(files: &[(&Part, Download)]) -> io::Result<Vec<(Bytes, Byt
 /// has no place for.
 pub(crate) fn merge(
     files: &[(&Part, Download)],
-    (cluster_id, tenant): (u64, TenantId),
+    (origin, tenant): (Origin, TenantId),
     (state, revision): (usize, i64),
     out: &mut TemporaryFile,
 ) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
@@ -89,7 +89,7 @@ pub(crate) fn merge(
                 .get(&row.key[..])
                 .is_some_and(|(kept, _)| *kept == Some(row.revision))
     };
-    holdfast_backup_file::write_rows(head, cluster_id, out, |add| {
+    holdfast_backup_file::write_rows(head, origin, out, |add| {
         read_rows(&mut |row| if is_kept(&row) { add(row) } else { Ok(()) })
     })?;
     Ok(stored)

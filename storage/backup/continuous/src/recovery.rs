@@ -6,7 +6,7 @@ use crate::manifest::REGISTRY;
 use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_backup_file::{Backup, HashCheck, Progress, TemporaryFile};
+use holdfast_backup_file::{Backup, HashCheck, Origin, Progress, TemporaryFile};
 use holdfast_state::{Registry, TenantRecords, TenantUid};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
@@ -203,7 +203,17 @@ impl Recovery {
         let files = self.download_all(&plan).await?;
         let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
         let mut file = TemporaryFile::new(file)?;
-        let ids = (self.manifest.cluster_id, TenantId(plan.chain.tenant_id));
+        let origin = Origin {
+            cluster_id: self.manifest.cluster_id,
+            level: match target {
+                Target::Second(second) => {
+                    let time = self.manifest.stamp(second)?.max(plan.records_time);
+                    self.manifest.level_at(time)
+                }
+                Target::Newest | Target::Revision(_) => self.manifest.level(),
+            },
+        };
+        let ids = (origin, TenantId(plan.chain.tenant_id));
         let other_records = merge::merge(&files, ids, (plan.state, plan.revision), &mut file)?;
         drop(files);
         let source = Box::new(file.close(|file| ClosedFile::new(file, path.to_path_buf()))?);
@@ -359,7 +369,9 @@ async fn only_leaf(archive: &Archive, all: &[String]) -> Result<String, ArchiveE
                 let (cluster, time) = (manifest.cluster_id, time_text(manifest.time()));
                 choices += &format!("\n{id} of cluster {cluster:x} until {time}");
             }
-            Err(error @ (ArchiveError::Store(_) | ArchiveError::Key(_))) => return Err(error),
+            Err(
+                error @ (ArchiveError::Store(_) | ArchiveError::Key(_) | ArchiveError::Level(_)),
+            ) => return Err(error),
             Err(error) => choices += &format!("\n{id}, which cannot be read: {error}"),
         }
     }

@@ -8,6 +8,7 @@ use holdfast_backup_file::ReadAt;
 use holdfast_backup_file::encryption::{
     CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, TAG_BYTES,
 };
+use holdfast_storage::level::FIRST_LEVEL;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
@@ -35,6 +36,8 @@ const REQUEST_TIMEOUT: &str = "60s";
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// The first bytes of a message, with the version of the archive's format.
 const MAGIC: &[u8] = b"HFARCH01";
+/// Replaces it above the first format level, because 0.1.0 would ignore the levels in a manifest.
+const MAGIC_WITH_LEVELS: &[u8] = b"HFARCH02";
 /// The uploader tries again in its next round.
 const RETRIES: usize = 3;
 
@@ -212,8 +215,23 @@ impl Archive {
         name: &str,
         message: &impl Message,
     ) -> Result<bool, ArchiveError> {
+        self.create_at_level(name, message, FIRST_LEVEL).await
+    }
+
+    /// Like [`Archive::create`], for a message that needs a format level.
+    pub(crate) async fn create_at_level(
+        &self,
+        name: &str,
+        message: &impl Message,
+        level: u32,
+    ) -> Result<bool, ArchiveError> {
+        let magic = if level > FIRST_LEVEL {
+            MAGIC_WITH_LEVELS
+        } else {
+            MAGIC
+        };
         let body = message.encode_to_vec();
-        let bytes = [message_header(name, &body), body].concat();
+        let bytes = [magic, &message_hash(name, &body), &body].concat();
         let (mut parts, mut all) = (self.parts(name, &bytes)?, Vec::<Bytes>::new());
         let store = self.store()?;
         if let Some(root) = self.path.clone() {
@@ -241,7 +259,10 @@ impl Archive {
             self.read(name, bytes, |read| all.write_all(read)).await?;
         }
         all.split_at_checked(MAGIC.len() + Sha256::output_size())
-            .filter(|(header, body)| *header == message_header(name, body))
+            .filter(|(header, body)| {
+                let (magic, hash) = header.split_at(MAGIC.len());
+                [MAGIC, MAGIC_WITH_LEVELS].contains(&magic) && hash == message_hash(name, body)
+            })
             .and_then(|(_, body)| M::decode(body).ok())
             .ok_or_else(|| {
                 ArchiveError::object(name, "it is damaged, renamed, or of another release")
@@ -325,9 +346,9 @@ impl Archive {
     }
 }
 
-fn message_header(name: &str, body: &[u8]) -> Vec<u8> {
+fn message_hash(name: &str, body: &[u8]) -> Vec<u8> {
     let hash = Sha256::new().chain_update(name).chain_update(body);
-    [MAGIC, &hash.finalize()[..]].concat()
+    hash.finalize().to_vec()
 }
 
 fn s3(bucket: &str) -> AmazonS3Builder {

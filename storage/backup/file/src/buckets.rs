@@ -29,8 +29,10 @@ pub(crate) const FINISHED_COMPACTION: &str = "finishedCompactRev";
 
 /// What etcd has no place for. etcd ignores this bucket and the following ones, but keeps them.
 pub(crate) const OWN: &str = "holdfast";
+/// The cluster's format level.
 pub(crate) const FORMAT: &str = "format";
-pub(crate) const FORMAT_VERSION: u64 = 1;
+/// The first release that reads this level, as text. Absent at the first level.
+pub(crate) const RELEASE: &str = "release";
 pub(crate) const CLUSTER_ID: &str = "cluster";
 pub(crate) const OWNED_LEASES: &str = "ownedLeases";
 /// The current revision. There may be no row of it.

@@ -3,7 +3,7 @@
 use crate::bolt::{Database, ReadAt};
 use crate::import::Head;
 use crate::rows::{KeptRows, RowReader, kept_rows};
-use crate::{BackupError, Progress, buckets};
+use crate::{BackupError, Origin, Progress, buckets};
 use holdfast_auth::bounds::STATE_BYTES;
 use holdfast_state::TenantRecords;
 use holdfast_storage::lease::LeaseRecord;
@@ -45,8 +45,8 @@ pub struct Contents {
     pub rows: u64,
     /// Everything but the rows.
     pub records: TenantRecords,
-    /// The cluster that wrote it; 0 if the file does not say.
-    pub cluster_id: u64,
+    /// The cluster that wrote it.
+    pub origin: Origin,
     /// What an operator should know before a restore, in whole sentences.
     pub notes: Vec<String>,
     /// The last entry of etcd's log that it contains, and the number of etcd's members.
@@ -150,7 +150,7 @@ impl Contents {
             rows: check.rows,
             keys: check.finish(&mut head.records, &mut head.notes)?,
             records: head.records,
-            cluster_id: head.cluster_id,
+            origin: head.origin,
             notes: head.notes,
             index: head.index,
             members: head.members,
@@ -192,7 +192,7 @@ impl RowCheck {
     pub(crate) fn into_contents(
         self,
         mut records: TenantRecords,
-        cluster_id: u64,
+        origin: Origin,
     ) -> Result<Contents, BackupError> {
         let mut notes = Vec::new();
         Ok(Contents {
@@ -204,7 +204,7 @@ impl RowCheck {
             rows: self.rows,
             keys: self.finish(&mut records, &mut notes)?,
             records,
-            cluster_id,
+            origin,
             notes,
             index: 0,
             members: 0,

@@ -28,6 +28,9 @@ pub enum BackupError {
     /// The buckets contradict each other, or exceed a limit of Holdfast.
     #[error("the contents cannot be restored: {0}")]
     Contents(String),
+    /// A newer release has written it.
+    #[error(transparent)]
+    Level(#[from] holdfast_storage::level::LevelError),
     /// The other tenants of the platform cannot be read.
     #[error(transparent)]
     Platform(#[from] PlatformError),

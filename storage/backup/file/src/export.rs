@@ -6,8 +6,9 @@ use crate::encryption::KeySet;
 use crate::{platform, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
-use holdfast_state::{AlarmKind, RestoreError, Rollback, TenantRecords};
+use holdfast_state::{AlarmKind, RestoreError, Rollback, TenantRecords, stored_level};
 use holdfast_storage::backend::{ReadError, StoreView};
+use holdfast_storage::level::{FIRST_LEVEL, first_release};
 use holdfast_storage::{Revision, Row, TenantId};
 use holdfast_threads::CpuYielder;
 use prost::Message;
@@ -15,6 +16,15 @@ use std::io::{self, Seek, Write};
 
 /// etcd 3.6 refuses a newer version, later ones upgrade it, and earlier ones ignore it.
 const STORAGE_VERSION: &str = "3.6.0";
+
+/// The cluster whose state a backup has.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// Its id; 0 if the file does not say.
+    pub cluster_id: u64,
+    /// Its format level, which a restored cluster keeps. A file of etcd gets the newest.
+    pub level: u32,
+}
 
 /// Why a backup was not written.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +61,8 @@ pub fn write(
         platform::write(&mut file, view, cluster_id, keys)?;
     }
     let records = TenantRecords::read(view, tenant)?;
-    write_database(records, cluster_id, file, |add| {
+    let level = stored_level(view)?;
+    write_database(records, Origin { cluster_id, level }, file, |add| {
         (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?))
     })
 }
@@ -62,27 +73,31 @@ pub fn write(
 /// Those of `out` and `rows`.
 pub fn write_rows(
     records: TenantRecords,
-    cluster_id: u64,
+    origin: Origin,
     out: impl Write + Seek,
     rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
 ) -> io::Result<u64> {
-    write_database(records, cluster_id, FileWriter::new(out), rows)
+    write_database(records, origin, FileWriter::new(out), rows)
 }
 
 /// `rows` passes all rows to its argument, in the order of their revisions.
 pub(crate) fn write_database<E: From<io::Error>>(
     records: TenantRecords,
-    cluster_id: u64,
+    origin: Origin,
     mut file: FileWriter<impl Write + Seek>,
     rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> Result<(), E>,
 ) -> Result<u64, E> {
     let own = [
-        (buckets::FORMAT, buckets::FORMAT_VERSION),
-        (buckets::CLUSTER_ID, cluster_id),
+        (buckets::FORMAT, origin.level.into()),
+        (buckets::CLUSTER_ID, origin.cluster_id),
         (buckets::OWNED_LEASES, records.has_owned_leases.into()),
         (buckets::REVISION, records.revision.unsigned_abs()),
     ];
-    file.add_all(buckets::OWN, own.map(|(key, n)| (key, n.to_be_bytes())))?;
+    let mut own = Vec::from(own.map(|(key, n)| (key, n.to_be_bytes().to_vec())));
+    if origin.level > FIRST_LEVEL {
+        own.push((buckets::RELEASE, first_release(origin.level).into()));
+    }
+    file.add_all(buckets::OWN, own)?;
     let revision = records.revision;
     let compacted = records.compacted.unwrap_or(1).max(1);
     write_records(&mut file, records)?;

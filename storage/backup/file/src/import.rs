@@ -3,10 +3,11 @@
 use crate::bolt::{Database, Element};
 use crate::buckets::{self, ALARM, LEASE, LEASE_OWNERS, META, OWN, parse_revision_key};
 use crate::elements::{SmallBucket, decode, number, small_bucket};
-use crate::{BackupError, users};
+use crate::{BackupError, Origin, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_state::{ALARMS_MAX, Alarm, AlarmKind, TenantRecords};
 use holdfast_storage::lease::{LeaseRecord, Owner};
+use holdfast_storage::level::{LevelError, newest_level};
 
 /// The small buckets of a database.
 pub(crate) struct Head {
@@ -16,7 +17,7 @@ pub(crate) struct Head {
     pub(crate) is_compacting: bool,
     /// Whether Holdfast wrote the file, and no etcd has changed it since.
     pub(crate) is_own: bool,
-    pub(crate) cluster_id: u64,
+    pub(crate) origin: Origin,
     /// The last entry of the log that the file contains.
     pub(crate) index: u64,
     pub(crate) version: String,
@@ -41,11 +42,12 @@ impl Head {
             true => number(OWN, &own, key).map(Option::unwrap_or_default),
             false => Ok(0),
         };
-        let format = own_number(buckets::FORMAT)?;
-        if format > buckets::FORMAT_VERSION {
-            let text = format!("a newer release of Holdfast wrote it, in format {format}");
-            return Err(BackupError::Contents(text));
-        }
+        let release = own.get(buckets::RELEASE.as_bytes());
+        let release = release.map_or(&[][..], |element| &element.value);
+        let level = match is_own {
+            true => LevelError::check_backup(own_number(buckets::FORMAT)?, release)?,
+            false => newest_level(),
+        };
         let mut notes = Vec::new();
         if !is_own && !own.is_empty() {
             let note = "An etcd has changed this backup of Holdfast. Limits of users and roles, the owners of leases, and other tenants are not restored.";
@@ -69,7 +71,10 @@ impl Head {
             },
             is_compacting: compacted != finished,
             is_own,
-            cluster_id: own_number(buckets::CLUSTER_ID)?,
+            origin: Origin {
+                cluster_id: own_number(buckets::CLUSTER_ID)?,
+                level,
+            },
             index: consistent_index.unwrap_or(0),
             version: version.unwrap_or_default(),
             members,

@@ -32,7 +32,7 @@ pub mod wal;
 pub use bolt::ReadAt;
 pub use contents::{BumpError, Contents, Format, REVISION_MAX};
 pub use error::BackupError;
-pub use export::{ExportError, write, write_rows};
+pub use export::{ExportError, Origin, write, write_rows};
 pub use file::{Backup, HashCheck, append_hash};
 pub use for_import::{LeaseTimes, Role, User, Users};
 pub use holdfast_state::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};

@@ -1,7 +1,8 @@
 //! Which members can read a command.
 
 use super::Command;
-use crate::membership::FIRST_LEVEL;
+use holdfast_auth::AuthChange;
+use holdfast_storage::level::{FIRST_LEVEL, TEST_LEVEL, newest_level};
 
 impl Command {
     /// The format level that the cluster needs for this command. A member below it stops at the entry
@@ -10,9 +11,10 @@ impl Command {
     pub(crate) fn level(&self) -> u32 {
         match self {
             // Stands for a new command in the test of upgrades.
-            #[cfg(feature = "next-level")]
-            Command::Auth(holdfast_auth::AuthChange::RoleAdd { name }) if name == "next-level" => {
-                crate::MEMBER_LEVEL
+            Command::Auth(AuthChange::RoleAdd { name })
+                if name == "next-level" && newest_level() == TEST_LEVEL =>
+            {
+                TEST_LEVEL
             }
             Command::Put(_)
             | Command::DeleteRange(_)

@@ -4,10 +4,9 @@ use super::alarm::refresh_alarm_bits;
 use super::{Machine, Outcome};
 use crate::answer::{Alarm, AlarmKind, Answer, Refusal};
 use crate::command::Command;
-use crate::membership::{LevelError, Member, Membership};
+use crate::membership::{Member, Membership, level_record, stored_level};
 use crate::records::{
-    ALARM, GIVEN_UP, LEVEL, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key,
-    token_key,
+    ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key, token_key,
 };
 use crate::restore_error::{RestoreError, damaged};
 use crate::timeline::Timeline;
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::Millis;
+use holdfast_storage::level::{FIRST_LEVEL, LevelError};
 use holdfast_storage::{Change, LogPosition};
 use std::sync::Arc;
 
@@ -168,10 +168,9 @@ fn difference(before: &Membership, after: &Membership) -> Vec<Change> {
         .removed()
         .filter(|id| !before.is_removed(*id))
         .map(|id| Change::PutMeta(removed_key(id), Bytes::from_static(REMOVED_VALUE)));
-    let level = (after.level() != before.level()).then(|| {
-        let value = Bytes::copy_from_slice(&after.level().to_le_bytes());
-        Change::PutMeta(Bytes::from_static(&[LEVEL]), value)
-    });
+    let level = level_record(after.level())
+        .filter(|_| after.level() != before.level())
+        .map(|(key, value)| Change::PutMeta(key, value));
     written.chain(dropped).chain(removed).chain(level).collect()
 }
 
@@ -180,18 +179,7 @@ fn difference(before: &Membership, after: &Membership) -> Vec<Change> {
 /// # Errors
 /// [`RestoreError::Level`], or the record cannot be read.
 pub fn check_stored_level(store: &Store) -> Result<(), RestoreError> {
-    if let Some(level) = stored_level(&store.view())? {
-        LevelError::check(level)?;
-    }
-    Ok(())
-}
-
-fn stored_level(store: &StoreView) -> Result<Option<u32>, RestoreError> {
-    let Some((key, value)) = store.meta(&[LEVEL])?.into_iter().next() else {
-        return Ok(None);
-    };
-    let level = <[u8; 4]>::try_from(&value[..]).map_err(|_| damaged(&key, "no level"))?;
-    Ok(Some(u32::from_le_bytes(level)))
+    Ok(LevelError::check_cluster(stored_level(&store.view())?)?)
 }
 
 /// The stored membership; an empty one if none is stored.
@@ -209,7 +197,7 @@ pub(super) fn stored_members(store: &StoreView) -> Result<Membership, RestoreErr
         removed.push(record_id(&key)?);
     }
     let mut stored = Membership::assemble(members, removed).map_err(RestoreError::Members)?;
-    stored.raised_level = stored_level(store)?;
+    stored.raised_level = Some(stored_level(store)?).filter(|level| *level > FIRST_LEVEL);
     Ok(stored)
 }
 

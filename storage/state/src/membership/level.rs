@@ -1,44 +1,19 @@
-//! Format levels, which let members of two releases share a cluster during a rolling upgrade.
+//! The cluster's format level (`docs/internals/upgrades.md`).
 //!
-//! Each member publishes the level of its build. The cluster's level rises when all members have a
-//! higher one. It never falls, because the log and the store may then hold the new formats.
+//! The level rises when all members have published a higher one, and never falls. That rule is
+//! part of the log's meaning since 0.1.0. So an upgraded member goes on publishing the old level,
+//! and the finalization is one entry that publishes the new level for all members.
 
-use super::Membership;
-use crate::answer::Refusal;
-
-/// The level of the first release, at which every cluster begins.
-pub(crate) const FIRST_LEVEL: u32 = 1;
-
-/// The level of this release. Raise it for each command, record or message that the previous release
-/// cannot read, and for each new effect of a command. Use those only once [`Membership::level`] has
-/// reached it.
-const RELEASE_LEVEL: u32 = 1;
-
-/// The highest format level that this build can read.
-pub const MEMBER_LEVEL: u32 = RELEASE_LEVEL + cfg!(feature = "next-level") as u32;
-
-/// The cluster has this format level, which is above [`MEMBER_LEVEL`].
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the cluster has format level {0}, and this program knows levels up to {MEMBER_LEVEL}: start this member with a newer release"
-)]
-pub struct LevelError(u32);
-
-impl LevelError {
-    /// Checks that this build can be a member of a cluster with this level.
-    ///
-    /// # Errors
-    /// The level is too high.
-    pub fn check(level: u32) -> Result<(), LevelError> {
-        if level > MEMBER_LEVEL {
-            return Err(LevelError(level));
-        }
-        Ok(())
-    }
-}
+use super::{Member, MemberVersion, Membership};
+use crate::command::Command;
+use crate::records::LEVEL;
+use crate::restore_error::{RestoreError, damaged};
+use bytes::Bytes;
+use holdfast_storage::backend::StoreView;
+use holdfast_storage::level::FIRST_LEVEL;
 
 impl Membership {
-    /// The format level of the cluster. Members with a lower one are refused.
+    /// The format level of the cluster. Members that cannot read it are refused.
     pub fn level(&self) -> u32 {
         self.raised_level.unwrap_or(FIRST_LEVEL)
     }
@@ -50,20 +25,38 @@ impl Membership {
             self.raised_level = lowest;
         }
     }
+}
 
-    /// Checks that the cluster has reached a level. The refusal names the members that are below it.
-    pub(crate) fn require_level(&self, level: u32) -> Result<(), Refusal> {
-        if level <= self.level() {
-            return Ok(());
+impl Member {
+    /// The command that publishes a level for this member, and keeps its other attributes.
+    pub fn publish_level(&self, level: u32) -> Command {
+        Command::MemberPublish {
+            id: self.id,
+            name: self.name.clone(),
+            client_urls: self.client_urls.clone(),
+            instance: self.instance,
+            version: MemberVersion {
+                level,
+                text: self.version.text.clone(),
+            },
         }
-        let older: Vec<String> = self
-            .iter()
-            .filter(|member| member.version.level < level)
-            .map(|member| match member.name.as_str() {
-                "" => format!("{:x}", member.id),
-                name => name.to_owned(),
-            })
-            .collect();
-        Err(Refusal::OlderMembers(older.join(", ")))
     }
+}
+
+/// The cluster's format level in a view of the store.
+///
+/// # Errors
+/// [`RestoreError::Read`], [`RestoreError::Record`].
+pub fn stored_level(view: &StoreView) -> Result<u32, RestoreError> {
+    let Some((key, value)) = view.meta(&[LEVEL])?.into_iter().next() else {
+        return Ok(FIRST_LEVEL);
+    };
+    let level = <[u8; 4]>::try_from(&value[..]).map_err(|_| damaged(&key, "no level"))?;
+    Ok(u32::from_le_bytes(level))
+}
+
+/// The state record of a cluster with this level. The first level has none.
+pub fn level_record(level: u32) -> Option<(Bytes, Bytes)> {
+    let value = Bytes::copy_from_slice(&level.to_le_bytes());
+    (level > FIRST_LEVEL).then_some((Bytes::from_static(&[LEVEL]), value))
 }

@@ -7,8 +7,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use level::FIRST_LEVEL;
-pub use level::{LevelError, MEMBER_LEVEL};
+pub use level::{level_record, stored_level};
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +68,7 @@ impl Member {
 /// text, so that 3.10 is above 3.9.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberVersion {
-    /// The build's [`MEMBER_LEVEL`]; 0 is unknown.
+    /// The format level to which the cluster may rise; 0 is unknown. The program may know a higher one.
     pub level: u32,
     /// The version of etcd's API, such as `3.7.1`.
     pub text: String,

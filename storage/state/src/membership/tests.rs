@@ -26,7 +26,7 @@ fn group(members: impl IntoIterator<Item = Member>) -> Membership {
 }
 
 #[test]
-fn nothing_is_proposed_that_a_member_cannot_read() {
+fn the_level_rises_when_all_members_have_published_it() {
     let publish = |id| Command::MemberPublish {
         id,
         name: format!("m{id}"),
@@ -39,20 +39,11 @@ fn nothing_is_proposed_that_a_member_cannot_read() {
         ..member(0xab)
     };
     let mut members = group([member(1), member(2), unnamed]);
-    for (older, command) in [
-        ("m1, m2, ab", publish(1)),
-        ("m2, ab", publish(2)),
-        ("ab", Command::MemberRemove { id: 0xab }),
-    ] {
-        assert_eq!(members.require_level(1), Ok(()));
-        let refusal = members.require_level(2).unwrap_err().to_string();
-        assert!(
-            refusal.ends_with(&format!("upgrade {older} first")),
-            "{refusal}"
-        );
+    for command in [publish(1), publish(2), Command::MemberRemove { id: 0xab }] {
+        assert_eq!(members.level(), 1);
         members = members.after(&command).unwrap();
     }
-    assert_eq!(members.require_level(2), Ok(()));
+    assert_eq!(members.level(), 2);
 }
 
 #[test]

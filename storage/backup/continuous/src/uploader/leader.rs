@@ -6,7 +6,7 @@ use super::tenant::TenantBackup;
 use crate::clock::{Alignment, READING_INTERVAL_MS, Stamp, unix_ms};
 use crate::manifest::{NUMBER_MAX, REGISTRY, manifests_of, numbered_name, timeline_name};
 use crate::{ArchiveError, Chain, Manifest};
-use holdfast_state::{REGISTRY_ID, TenantUid, Timeline};
+use holdfast_state::{REGISTRY_ID, TenantUid, Timeline, stored_level};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -420,10 +420,11 @@ impl Leader {
         }
         let manifest = {
             let mut manifest = shared.manifest.lock();
-            uploader
-                .clock
-                .lock()
-                .extend(shared.alignment, &mut manifest.periods);
+            let (mut periods, checked_at) = (manifest.periods.clone(), manifest.time());
+            uploader.clock.lock().extend(shared.alignment, &mut periods);
+            // The level is read after the clock, so it covers every state in this manifest.
+            manifest.note_level(stored_level(&uploader.tenants.store().view())?, checked_at);
+            manifest.periods = periods;
             manifest.index = uploader.tenants.store().staged_position().index;
             uploader.options.retention.expire(&mut manifest);
             manifest.clone()
@@ -436,7 +437,11 @@ impl Leader {
         }
         if !uploader
             .archive
-            .create(&numbered_name(&directory, number), &manifest)
+            .create_at_level(
+                &numbered_name(&directory, number),
+                &manifest,
+                manifest.level(),
+            )
             .await?
         {
             return Err(SUPERSEDED);

@@ -10,7 +10,7 @@ use crate::elements::small_bucket;
 use crate::encryption::{Cipher, Header, KeySet};
 use crate::error::PlatformError;
 use crate::export::write_database;
-use crate::{Backup, BackupError, Contents, Format, Progress};
+use crate::{Backup, BackupError, Contents, Format, Origin, Progress};
 use bytes::Bytes;
 use holdfast_state::{Registry, TenantRecords, staging_id};
 use holdfast_storage::{Revision, Row, TenantId};
@@ -26,7 +26,7 @@ pub struct Platform<'a> {
     /// The target for which `default` is fenced.
     pub fence: Option<String>,
     database: Database<'a>,
-    cluster_id: u64,
+    origin: Origin,
     stream_name: String,
     /// Empty if the file only lists the other tenants.
     stream_header: Bytes,
@@ -70,13 +70,13 @@ impl Backup {
         if Header::parse(&stream_header).is_some() != has(STREAM) {
             return Err(PlatformError::Changed(STREAM).into());
         }
-        let cluster_id = self.contents.cluster_id;
+        let origin = self.contents.origin;
         Ok(Some(Platform {
             registry: Registry::from_records(&records).map_err(invalid)?,
             fence: take(FENCE).map(|target| String::from_utf8_lossy(&target).into_owned()),
             database,
-            cluster_id,
-            stream_name: stream_name(cluster_id, self.contents.records.revision, &hash),
+            origin,
+            stream_name: stream_name(origin.cluster_id, self.contents.records.revision, &hash),
             stream_header,
         }))
     }
@@ -111,7 +111,7 @@ impl Platform<'_> {
     ) -> Result<Vec<OtherTenant>, BackupError> {
         let (mut stream, mut found) = (self.stream(keys, progress)?, Vec::new());
         for (id, name) in self.others().filter(|(id, _)| is_selected(*id)) {
-            let tenant = stream.tenant(id, self.cluster_id, &mut |row| each(id, row));
+            let tenant = stream.tenant(id, self.origin, &mut |row| each(id, row));
             found.push(tenant.map_err(|error| match error {
                 BackupError::Contents(_) => PlatformError::Tenant(name, error.into()).into(),
                 error => error,
@@ -142,7 +142,7 @@ impl Platform<'_> {
         }
         let records = TenantRecords::decode(&stored, id).map_err(invalid)?;
         let (revision, file) = (records.revision, FileWriter::new(out));
-        write_database(records, self.cluster_id, file, |add| {
+        write_database(records, self.origin, file, |add| {
             stream.rows(id, &mut |row| Ok(add(row)?))
         })?;
         Ok(revision)
@@ -226,7 +226,7 @@ impl Stream<'_> {
     fn tenant(
         &mut self,
         id: TenantId,
-        cluster_id: u64,
+        origin: Origin,
         each: EachRow<'_>,
     ) -> Result<OtherTenant, BackupError> {
         let (mut stored, mut check) = (self.records(id)?, RowCheck::new());
@@ -240,7 +240,7 @@ impl Stream<'_> {
         stored.shrink_to_fit();
         Ok(OtherTenant {
             id,
-            contents: check.into_contents(records, cluster_id)?,
+            contents: check.into_contents(records, origin)?,
             migration: stored,
         })
     }

@@ -86,10 +86,10 @@ pub(crate) fn frames() -> Vec<(&'static str, Vec<u8>)> {
         member_id: 2,
         name: "m2".to_owned(),
         instance: 22,
-        version: None,
         strict: true,
         leader_id: 2,
         members: vec![member],
+        ..pb::DescribeResponse::default()
     };
     let seed = |kind: u8, sizes: &[u8], stream: &[u8]| {
         [vec![kind], short(sizes), stream.to_vec()].concat()

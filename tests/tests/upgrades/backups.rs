@@ -1,0 +1,123 @@
+//! A backup has the level of its cluster, and a restore keeps it.
+
+use super::{
+    Release::{self, New, Old},
+    assert_fails, ctl, finalize, is_finalized,
+};
+use holdfast_storage::level::{TEST_LEVEL, first_release};
+use holdfast_tests::{
+    PATIENCE,
+    cluster::{Cluster, ClusterOptions},
+    eventually, holdfast_only, outcome,
+    security::Site,
+    wire::{everything, put},
+};
+use std::{fs, process::Command};
+
+/// The archive, the snapshots and the backup key of one cluster.
+pub(super) struct Backups(Site);
+
+impl Backups {
+    pub(super) fn new() -> Backups {
+        Backups(Site::new())
+    }
+
+    /// The flags of the archive.
+    fn archive(&self) -> String {
+        format!(
+            "--backup-url=file://{} {}",
+            self.0.path("archive").display(),
+            self.0.backup_key()
+        )
+    }
+
+    pub(super) fn options(&self) -> ClusterOptions {
+        let options = ClusterOptions::new().flag("--backup-interval=200ms");
+        self.archive()
+            .split(' ')
+            .fold(options, ClusterOptions::flag)
+    }
+
+    /// Saves a snapshot, and waits until the archive has the same state. Returns the commands that
+    /// restore both.
+    pub(super) async fn of(&self, cluster: &Cluster) -> [String; 2] {
+        let date = outcome(Command::new("date").args(["-ud", "1 second", "+%FT%TZ"])).unwrap();
+        let file = self.0.path(date.trim()).display().to_string();
+        ctl(cluster, &[0], &format!("snapshot save {file}")).unwrap();
+        let flags = format!("{} --at={}", self.archive(), date.trim());
+        let is_covered = async || New.run(&format!("backup verify {flags}")).ok();
+        eventually(3 * PATIENCE, "the archive has that second", is_covered).await;
+        [
+            format!("snapshot restore {file} {}", self.0.backup_key()),
+            format!("backup restore {flags}"),
+        ]
+    }
+}
+
+/// Replaces the data of a cluster's only member, and leaves it stopped.
+pub(super) fn restore(
+    release: Release,
+    command: &str,
+    into: &mut Cluster,
+) -> Result<String, String> {
+    into.kill(0);
+    let (folder, url) = (into.member(0).data_dir(), into.member(0).peer_url());
+    if folder.exists() {
+        fs::remove_dir_all(folder).unwrap();
+    }
+    release.run(&format!(
+        "{command} --name=m0 --initial-cluster=m0={url} --initial-advertise-peer-urls={url} --data-dir={} {}",
+        folder.display(),
+        into.encryption_key().unwrap(),
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_needs() {
+    holdfast_only!();
+    let backups = Backups::new();
+    let mut cluster = Cluster::start(1, Old.with(backups.options().idle_neighbour()));
+    let mut restored = Cluster::start(1, Old.with(ClusterOptions::new().idle_neighbour()));
+    New.roll_out(&mut cluster, &[0]);
+    cluster.raw(0).put(put("key", "value")).await.unwrap();
+    let keys = cluster.raw(0).range(everything()).await.unwrap().kvs;
+    let before = backups.of(&cluster).await;
+    for command in &before {
+        restore(Old, command, &mut restored).unwrap();
+        New.roll_out(&mut restored, &[0]);
+        assert!(!is_finalized(&restored, 0).await, "{command}");
+    }
+
+    finalize(&cluster, 0).await;
+    let needed = format!("Holdfast {} or later", first_release(TEST_LEVEL));
+    let after = backups.of(&cluster).await;
+    let verified = |restore: &str| New.run(&restore.replacen("restore", "verify", 1)).unwrap();
+    assert!(verified(&after[1]).contains(&needed) && !verified(&before[1]).contains(&needed));
+    for command in &after {
+        // 0.1.0 cannot name the release.
+        let refusal = if Old.binary() == New.binary() {
+            &needed
+        } else {
+            "release"
+        };
+        assert_fails(restore(Old, command, &mut restored), refusal);
+        let said = restore(New, command, &mut restored).unwrap();
+        assert!(said.contains(&needed), "{said}");
+        Old.install(&mut restored);
+        assert!(
+            restored
+                .try_restart(0)
+                .unwrap_err()
+                .says("use a newer program")
+        );
+        New.roll_out(&mut restored, &[0]);
+        assert!(is_finalized(&restored, 0).await, "{command}");
+    }
+
+    // This is the way back after a finalization.
+    for command in &before {
+        restore(New, command, &mut restored).unwrap();
+        Old.roll_out(&mut restored, &[0]);
+        assert_eq!(restored.raw(0).range(everything()).await.unwrap().kvs, keys);
+    }
+}
