@@ -21,6 +21,7 @@ mod errors;
 mod expensive_requests;
 mod expensive_search;
 mod extremes;
+mod fixtures;
 mod fleet;
 mod gateway;
 mod go_clients;

@@ -6,7 +6,7 @@ mod http;
 mod identity;
 mod issuer;
 mod login;
-mod oidc;
+pub(crate) mod oidc;
 mod races;
 mod rotation;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -3,12 +3,12 @@
 use crate::{
     Result,
     process::{command, output},
-    suites::{Action, MEASUREMENTS, SUITES, Tests},
+    suites::{Action, MANUAL_TESTS, SUITES, Tests},
     tools,
 };
 use std::process::Command;
 
-/// All ignored tests, except those of long suites and the measurements.
+/// All ignored tests, except those of long suites and the manual ones.
 pub(crate) fn tier_2() -> Command {
     nextest("run --no-tests=fail", "only", &tiers_1_and_2())
 }
@@ -59,7 +59,7 @@ fn tiers_1_and_2() -> String {
         Action::Repeat(_) | Action::Script(_) => None,
     });
     let others: Vec<_> = tier_3
-        .chain(MEASUREMENTS.iter().copied())
+        .chain(MANUAL_TESTS.iter().copied())
         .map(filterset)
         .collect();
     format!("not ({})", others.join(" | "))

@@ -56,13 +56,14 @@ const fn fault_seconds(seconds: &'static str) -> Variable {
     Some(("HOLDFAST_FAULT_SECONDS", seconds))
 }
 
-/// Ignored tests that only print times. No tier runs them.
-pub(crate) const MEASUREMENTS: &[Tests] = &[
+/// Ignored tests that only print times or write fixtures. No tier runs them.
+pub(crate) const MANUAL_TESTS: &[Tests] = &[
     tests("holdfast-peer", "tests::cost::"),
     tests("holdfast-storage", "index_scale::measure_one_million_keys"),
     tests("holdfast-storage", "lease::tests::how_long_"),
     tests("holdfast-state", "install::how_long_"),
     blackbox("tenants::leases::how_long_"),
+    blackbox("fixtures::generate::"),
 ];
 
 pub(crate) const SUITES: &[Suite] = &[

@@ -1,6 +1,6 @@
 //! OpenID Connect for each tenant, with correct and with hostile issuers.
 
-mod provider;
+pub(crate) mod provider;
 mod vault;
 
 use holdfast_certs::testing::{TestCa, TestLeaf};

@@ -22,15 +22,15 @@ pub(super) const CLOSE: &str = "Connection: close\r\n";
 /// For each path, the response and the number of requests that got it.
 type Pages = Arc<Mutex<HashMap<String, (String, usize)>>>;
 
-pub(super) struct Provider {
+pub(crate) struct Provider {
     pub(super) origin: String,
-    pub(super) key: TokenKey,
+    pub(crate) key: TokenKey,
     site: Site,
     pages: Pages,
 }
 
 impl Provider {
-    pub(super) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let site = Site::new();
         let mut settings = ServerTlsSettings::new(site.path("server.crt"), site.path("server.key"));
         settings.alpn = vec!["http/1.1".to_owned()];
@@ -52,12 +52,12 @@ impl Provider {
     }
 
     /// The flags with which a member may fetch from here.
-    pub(super) fn flags(&self) -> [String; 2] {
+    pub(crate) fn flags(&self) -> [String; 2] {
         super::flags(&self.origin, &self.site.path("ca.crt"))
     }
 
     /// Serves a correct issuer with the key id `known`. Returns its URL.
-    pub(super) fn add(&self, name: &str) -> String {
+    pub(crate) fn add(&self, name: &str) -> String {
         let url = format!("{}/{name}", self.origin);
         let document = discovery(&url, &format!("{url}/{KEYS}"));
         self.set(&url, DISCOVERY, &ok(&document));
@@ -65,7 +65,7 @@ impl Provider {
         url
     }
 
-    pub(super) fn keys(&self) -> Value {
+    pub(crate) fn keys(&self) -> Value {
         json!({ "keys": [self.key.jwk("known")] })
     }
 
@@ -92,7 +92,7 @@ impl Provider {
 }
 
 /// The claims of `alice` in the group `developers`.
-pub(super) fn claims(url: &str) -> Value {
+pub(crate) fn claims(url: &str) -> Value {
     json!({
         "iss": url,
         "aud": "holdfast",
