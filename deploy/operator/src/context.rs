@@ -26,6 +26,8 @@ pub(crate) struct Context {
     pub(crate) metrics: Metrics,
     pub(crate) fleet_cas: RwLock<Arc<FleetCas>>,
     pub(crate) channels: Channels,
+    /// Held while a cluster decides whether its upgrade may begin, and records that.
+    pub(crate) upgrade_lock: tokio::sync::Mutex<()>,
 }
 
 impl Context {

@@ -132,6 +132,7 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
         metrics,
         fleet_cas: Arc::new(cas).into(),
         channels: Channels::default(),
+        upgrade_lock: tokio::sync::Mutex::default(),
     });
     let fleet = match tenant::fleet::Fleet::load(context.clone()).await {
         Ok(fleet) => fleet,

@@ -35,6 +35,10 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="BackedUp")].reason
       name: Backup
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Finalized")].reason
+      name: Upgrade
+      priority: 1
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -396,6 +400,28 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              upgrade:
+                default:
+                  finalizeAfter: 168h
+                description: When an upgrade is finalized. Until then, the previous image can be set again.
+                properties:
+                  finalizeAfter:
+                    default: 168h
+                    description: |-
+                      How long all members must be healthy on the new release without a break, such as 168h, or
+                      Never.
+                    pattern: ^([0-9]{1,6}[smh]|Never)$
+                    type: string
+                  finalizeLevel:
+                    description: |-
+                      Finalizes an upgrade to at most this format level as soon as all members are healthy. The
+                      condition Finalized names the level.
+                    format: uint32
+                    maximum: 1000.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                type: object
             type: object
             x-kubernetes-validations:
             - message: restore needs backup.url
@@ -408,7 +434,7 @@ spec:
                 default: []
                 description: |-
                   `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
-                  `BackedUp`: the continuous backup works.
+                  `BackedUp`: the continuous backup works. `Finalized`: the format level is that of the release.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -440,6 +466,12 @@ spec:
                   - type
                   type: object
                 type: array
+              formatLevel:
+                default: 0
+                description: The format level. Tenants cannot move to a cluster with a lower one.
+                format: uint32
+                minimum: 0.0
+                type: integer
               leader:
                 description: The leader's pod.
                 nullable: true

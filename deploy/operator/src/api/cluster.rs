@@ -34,6 +34,7 @@ pub(crate) const AVAILABLE: &str = "Available";
     printcolumn = r#"{"name":"Healthy","type":"integer","jsonPath":".status.readyMembers"}"#,
     printcolumn = r#"{"name":"Leader","type":"string","jsonPath":".status.leader"}"#,
     printcolumn = r#"{"name":"Backup","type":"string","jsonPath":".status.conditions[?(@.type==\"BackedUp\")].reason"}"#,
+    printcolumn = r#"{"name":"Upgrade","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Finalized\")].reason"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[x_kube(validation = Rule::new("!has(self.restore) || has(self.backup)").message("restore needs backup.url"))]
@@ -45,6 +46,9 @@ pub(crate) struct HoldfastClusterSpec {
     pub(crate) members: u32,
     /// The image of the members. The default is the operator's.
     pub(crate) image: Option<String>,
+    /// When an upgrade is finalized. Until then, the previous image can be set again.
+    #[serde(default)]
+    pub(crate) upgrade: Upgrade,
     /// The volumes of each member.
     #[serde(default)]
     pub(crate) storage: Storage,
@@ -136,6 +140,29 @@ pub(crate) struct Backup {
     /// A Secret whose entry backup.key encrypts backups. By default, the operator creates
     /// `<cluster>-backup-key`.
     pub(crate) key_secret: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Upgrade {
+    /// How long all members must be healthy on the new release without a break, such as 168h, or
+    /// Never.
+    #[schemars(regex(pattern = "^([0-9]{1,6}[smh]|Never)$"))]
+    pub(crate) finalize_after: String,
+    /// Finalizes an upgrade to at most this format level as soon as all members are healthy. The
+    /// condition Finalized names the level.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1_000))]
+    pub(crate) finalize_level: Option<u32>,
+}
+
+impl Default for Upgrade {
+    fn default() -> Upgrade {
+        Upgrade {
+            finalize_after: "168h".to_owned(),
+            finalize_level: None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -275,7 +302,7 @@ impl PodOptions {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct HoldfastClusterStatus {
     /// `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
-    /// `BackedUp`: the continuous backup works.
+    /// `BackedUp`: the continuous backup works. `Finalized`: the format level is that of the release.
     pub(crate) conditions: Vec<Condition>,
     /// The generation that the conditions describe.
     pub(crate) observed_generation: Option<i64>,
@@ -285,13 +312,27 @@ pub(crate) struct HoldfastClusterStatus {
     pub(crate) ready_members: u32,
     /// The leader's pod.
     pub(crate) leader: Option<String>,
+    /// The format level. Tenants cannot move to a cluster with a lower one.
+    pub(crate) format_level: u32,
 }
 
 impl HoldfastCluster {
     /// Whether the cluster serves requests, which it also does during an upgrade.
     pub(crate) fn is_available(&self) -> bool {
+        self.true_condition(AVAILABLE).is_some()
+    }
+
+    /// The condition of this type, if it holds.
+    pub(crate) fn true_condition(&self, kind: &str) -> Option<&Condition> {
         let mut conditions = self.status.iter().flat_map(|status| &status.conditions);
-        conditions.any(|condition| condition.type_ == AVAILABLE && condition.status == "True")
+        conditions.find(|condition| condition.type_ == kind && condition.status == "True")
+    }
+
+    /// The last observed format level, or else the first.
+    pub(crate) fn format_level(&self) -> u32 {
+        self.status
+            .as_ref()
+            .map_or(1, |status| status.format_level.max(1))
     }
 }
 

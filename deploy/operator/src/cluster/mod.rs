@@ -17,6 +17,7 @@ mod record;
 mod resources;
 mod secrets;
 mod step;
+mod upgrade;
 
 use crate::api::cluster::{AVAILABLE, HoldfastCluster, HoldfastClusterStatus};
 use crate::checked::Checked;
@@ -138,7 +139,8 @@ struct Pass<'a> {
 impl Pass<'_> {
     async fn converge(&mut self, inventory: &Inventory) -> Result<Action> {
         let (context, cluster) = (self.context, self.cluster);
-        let record = Box::pin(self.record(inventory)).await?;
+        let mut record = Box::pin(self.record(inventory)).await?;
+        let awaited = Box::pin(self.choose_image(&mut record, inventory)).await?;
         // An invalid spec must not hide the loss of the quorum.
         let applied = Box::pin(self.apply(&record)).await;
         let revision = applied.as_ref().ok().and_then(Option::as_ref);
@@ -155,6 +157,17 @@ impl Pass<'_> {
         let grown = resources::grow_volumes(context, cluster, inventory).await;
         if step == Step::Done {
             grown?;
+        }
+        let images = record.images.clone();
+        if step == Step::Done {
+            record.images.note_healthy();
+        }
+        Box::pin(self.finalize_if_due(&view, step == Step::Done, awaited, channel.clone())).await;
+        if self.status.format_level > cluster.format_level() {
+            record.images.previous.clear();
+        }
+        if record.images != images {
+            record.store(context, &inventory.cluster).await?;
         }
         let executor = act::Executor {
             context,
@@ -211,7 +224,9 @@ impl Pass<'_> {
         secrets::ensure_keys(context, cluster, record).await?;
         resources::apply_services(context, cluster, record.replicas).await?;
         resources::apply_policies(context, cluster).await?;
-        resources::apply_stateful_set(context, cluster, record).await
+        let mut admitted = cluster.clone();
+        admitted.spec.image = Some(record.images.current.clone());
+        resources::apply_stateful_set(context, &admitted, record).await
     }
 
     fn set_observed(&mut self, view: &View) {

@@ -1,7 +1,7 @@
 //! The bootstrap record: a ConfigMap that outlives the HoldfastCluster, so that the cluster is
 //! founded exactly once. Every write is a compare-and-swap.
 
-use super::names;
+use super::{names, upgrade::Images};
 use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -23,6 +23,7 @@ pub(super) struct Record {
     pub(super) replicas: u32,
     /// The flags that select the backup from which the cluster is founded, one in each line.
     pub(super) restore: String,
+    pub(super) images: Images,
 }
 
 impl Record {
@@ -34,6 +35,7 @@ impl Record {
             is_founded: false,
             replicas: cluster.spec.members,
             restore: restore_flags(cluster),
+            images: Images::default(),
         }
     }
 
@@ -87,6 +89,12 @@ impl Record {
             is_founded: data.get("state")? != "new",
             replicas: replicas.filter(|replicas| *replicas <= MEMBERS_MAX)?,
             restore: data.remove("restore")?,
+            images: Images {
+                current: data.remove("image").unwrap_or_default(),
+                healthy: data.remove("healthyImage").unwrap_or_default(),
+                previous: data.remove("previousImage").unwrap_or_default(),
+                tried: data.remove("triedImage").unwrap_or_default(),
+            },
         })
     }
 
@@ -99,6 +107,10 @@ impl Record {
             ("founder", &self.founder),
             ("members", &members.collect::<Vec<_>>().join(",")),
             ("restore", &self.restore),
+            ("image", &self.images.current),
+            ("healthyImage", &self.images.healthy),
+            ("previousImage", &self.images.previous),
+            ("triedImage", &self.images.tried),
         ];
         let mut map = ConfigMap {
             metadata: objects::metadata(&names::record(cluster), &[(CLUSTER_LABEL, cluster)]),

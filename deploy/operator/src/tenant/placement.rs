@@ -68,6 +68,11 @@ pub(crate) fn choose(
         "No eligible cluster has a backup, unlike the present one. To accept that, name a targetCluster.",
         &|cluster| named.is_some() || !has_backup || cluster.spec.backup.is_some(),
     )?;
+    let source = clusters.iter().find(|it| it.name_any() == tenant.cluster);
+    require(
+        "All eligible clusters have a lower format level than the present one: upgrade and finalize one.",
+        &|cluster| source.is_none_or(|source| source.format_level() <= cluster.format_level()),
+    )?;
     require(
         "All eligible clusters are unavailable or draining.",
         &|cluster| {

@@ -1,0 +1,334 @@
+//! Gives a new image to one cluster at a time, and finalizes each upgrade after a healthy period.
+
+use super::step::{Process, View};
+use super::{Pass, names, observe::Inventory, record::Record};
+use crate::api::cluster::{HoldfastCluster, Upgrade};
+use crate::checked::Checked;
+use crate::error::Result;
+use crate::status::{self, EventType, READY, set_condition};
+use holdfast_proto::admin::{
+    FinalizeUpgradeRequest, UpgradeStatusRequest, UpgradeStatusResponse, admin_client::AdminClient,
+};
+use k8s_openapi::jiff::Timestamp;
+use kube::{ResourceExt, api::ListParams};
+use std::time::Duration;
+use tonic::{Code, transport::Channel};
+
+/// The type of the condition, and its reason if it holds.
+const FINALIZED: &str = "Finalized";
+
+/// The images of a cluster, in its bootstrap record. An empty one is unknown.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Images {
+    /// The image of new pods.
+    pub(super) current: String,
+    /// The last image with which all members were healthy.
+    pub(super) healthy: String,
+    /// The image before that one, unless the cluster has gone back or was finalized.
+    pub(super) previous: String,
+    /// The image of the last upgrade, if the cluster was ready before it.
+    pub(super) tried: String,
+}
+
+impl Images {
+    fn is_upgrading(&self) -> bool {
+        !self.healthy.is_empty() && self.current != self.healthy
+    }
+
+    /// A founding, the correction of a running upgrade, and the way back never wait.
+    fn waits_for_others(&self, wanted: &str) -> bool {
+        !self.healthy.is_empty() && !self.is_upgrading() && wanted != self.previous
+    }
+
+    /// Whether other clusters must not get the image `wanted`: this one is being upgraded, or has
+    /// failed with that image.
+    fn blocks(&self, wanted: &str, is_ready: bool) -> bool {
+        self.is_upgrading() || (self.current == wanted && !is_ready)
+    }
+
+    /// Whether the cluster has gone back from this image, and still wants `own` instead.
+    fn rejects(&self, wanted: &str, own: &str) -> bool {
+        self.tried == wanted && self.current != wanted && own != wanted
+    }
+
+    fn begin(&mut self, wanted: &str, is_ready: bool) {
+        if wanted != self.healthy && wanted != self.previous {
+            (if is_ready { wanted } else { "" }).clone_into(&mut self.tried);
+        }
+        wanted.clone_into(&mut self.current);
+    }
+
+    /// Notes that all members are healthy with the current image. Returns whether that is new.
+    pub(super) fn note_healthy(&mut self) -> bool {
+        if self.healthy == self.current {
+            return false;
+        }
+        let replaced = std::mem::replace(&mut self.healthy, self.current.clone());
+        let has_gone_back = self.previous == self.current;
+        self.previous = if has_gone_back {
+            String::new()
+        } else {
+            replaced
+        };
+        true
+    }
+}
+
+impl Pass<'_> {
+    fn wanted_image(&self) -> &String {
+        self.cluster
+            .spec
+            .image
+            .as_ref()
+            .unwrap_or(&self.context.settings.image)
+    }
+
+    /// Records the image that new pods get. Returns the cluster for which a newer one waits.
+    pub(super) async fn choose_image(
+        &self,
+        record: &mut Record,
+        inventory: &Inventory,
+    ) -> Result<Option<String>> {
+        let (wanted, before) = (self.wanted_image(), record.images.clone());
+        if before.current == *wanted {
+            return Ok(None);
+        }
+        let images = &mut record.images;
+        if images.current.is_empty() && record.is_founded {
+            // The record was lost, or is of 0.1.0.
+            let specs = inventory.pods.iter().filter_map(|pod| pod.spec.as_ref());
+            let servers = specs
+                .flat_map(|spec| &spec.containers)
+                .filter(|it| it.name == names::CONTAINER);
+            let running = Vec::from_iter(servers.filter_map(|it| it.image.clone()));
+            images.healthy = running
+                .iter()
+                .find(|it| *it != wanted)
+                .unwrap_or(wanted)
+                .clone();
+            images.current.clone_from(if running.contains(wanted) {
+                wanted
+            } else {
+                &images.healthy
+            });
+        }
+        let _lock = self.context.upgrade_lock.lock().await;
+        let awaited = match images.current != *wanted && images.waits_for_others(wanted) {
+            true => self.blocking_cluster().await?,
+            false => None,
+        };
+        if awaited.is_none() {
+            images.begin(wanted, self.cluster.true_condition(READY).is_some());
+        }
+        if *images != before {
+            record.store(self.context, &inventory.cluster).await?;
+        }
+        Ok(awaited)
+    }
+
+    /// Another cluster that [blocks](Images::blocks) this one's image.
+    async fn blocking_cluster(&self) -> Result<Option<String>> {
+        let api = self.context.api::<Checked<HoldfastCluster>>();
+        for other in api.list(&ListParams::default()).await? {
+            let name = other.name_any();
+            let is_ready = other
+                .valid()
+                .is_some_and(|it| it.true_condition(READY).is_some());
+            let own = other.valid().and_then(|it| it.spec.image.as_ref());
+            let (own, wanted) = (
+                own.unwrap_or(&self.context.settings.image),
+                self.wanted_image(),
+            );
+            if name != self.cluster.name_any()
+                && let Some(record) = Record::load(self.context, &name).await?
+                && (record.images.blocks(wanted, is_ready) || record.images.rejects(wanted, own))
+            {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Also sets the condition `Finalized`. A failure here does not stop the cluster's other steps.
+    pub(super) async fn finalize_if_due(
+        &mut self,
+        view: &View,
+        is_healthy: bool,
+        awaited: Option<String>,
+        channel: Option<Channel>,
+    ) {
+        let (reason, message) = match (awaited, channel) {
+            (Some(other), _) => (
+                "WaitingForCluster",
+                format!(
+                    "the image {} waits for the cluster {other}, which is not ready or has gone back",
+                    self.wanted_image()
+                ),
+            ),
+            (None, Some(channel)) if is_healthy => {
+                let result = self.finalize_healthy(view, AdminClient::new(channel)).await;
+                result.unwrap_or_else(|error| ("Failed", error.to_string()))
+            }
+            _ => (
+                "NotReady",
+                "the format level is checked when the cluster is ready".to_owned(),
+            ),
+        };
+        let (conditions, generation) = (
+            &mut self.status.conditions,
+            self.cluster.metadata.generation,
+        );
+        set_condition(
+            conditions,
+            generation,
+            FINALIZED,
+            reason == FINALIZED,
+            reason,
+            &message,
+        );
+    }
+
+    /// Returns the reason and the message of the condition.
+    async fn finalize_healthy(
+        &mut self,
+        view: &View,
+        mut admin: AdminClient<Channel>,
+    ) -> Result<(&'static str, String)> {
+        let found = match admin.upgrade_status(UpgradeStatusRequest {}).await {
+            // The members run 0.1.0.
+            Err(status) if status.code() == Code::Unimplemented => UpgradeStatusResponse {
+                level: 1,
+                target_level: 1,
+                ..UpgradeStatusResponse::default()
+            },
+            result => result?.into_inner(),
+        };
+        self.status.format_level = found.level;
+        let (level, options) = (found.target_level, &self.cluster.spec.upgrade);
+        let done = format!("the cluster has format level {level}");
+        if found.level == level {
+            return Ok((FINALIZED, done));
+        }
+        if options.finalize_level < Some(level) {
+            if !is_period_over(options, healthy_seconds(self.cluster, view)) {
+                let message = format!(
+                    "the upgrade can still be undone (finalizeAfter: {}): to finalize it now, set spec.upgrade.finalizeLevel to {level}",
+                    options.finalize_after
+                );
+                return Ok(("Reversible", message));
+            }
+            // If the release fails there, this cluster may have to go back, too.
+            if let Some(other) = self.blocking_cluster().await? {
+                let message = format!(
+                    "the finalization of level {level} waits for the cluster {other}, which is not ready or has gone back"
+                );
+                return Ok(("WaitingForCluster", message));
+            }
+        }
+        admin.finalize_upgrade(FinalizeUpgradeRequest {}).await?;
+        self.status.format_level = level;
+        status::event(
+            self.context,
+            self.cluster,
+            EventType::Normal,
+            FINALIZED,
+            &done,
+        )
+        .await;
+        Ok((FINALIZED, done))
+    }
+}
+
+/// How long all members have been healthy. The age of their processes counts, too, because one may
+/// have crashed between two observations.
+fn healthy_seconds(cluster: &HoldfastCluster, view: &View) -> i64 {
+    let ready = cluster.true_condition(READY).map_or(0, |ready| {
+        Timestamp::now().as_second() - ready.last_transition_time.0.as_second()
+    });
+    view.members()
+        .fold(ready, |least, slot| match slot.process {
+            Process::Running { seconds } => least.min(seconds),
+            _ => 0,
+        })
+}
+
+fn is_period_over(options: &Upgrade, healthy_seconds: i64) -> bool {
+    // The schema permits only durations and `Never`.
+    let period = options.finalize_after.parse::<kube::core::Duration>();
+    period.is_ok_and(|period| healthy_seconds >= Duration::from(period).as_secs() as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::step::Slot;
+    use super::*;
+    use serde_json::json;
+
+    /// A cluster that was healthy with each of these images in turn.
+    fn after(history: &[&str]) -> Images {
+        let mut images = Images::default();
+        for image in history {
+            images.current = (*image).to_owned();
+            assert!(images.note_healthy() && !images.note_healthy());
+        }
+        images
+    }
+
+    #[test]
+    fn a_cluster_blocks_others_until_it_is_healthy_with_the_new_image() {
+        let mut images = after(&["1"]);
+        assert!(!images.blocks("2", false));
+        images.current = "2".to_owned();
+        assert!(images.blocks("2", true) && images.blocks("3", true));
+        images.note_healthy();
+        assert!(!images.blocks("2", true));
+        assert!(images.blocks("2", false) && !images.blocks("3", false));
+    }
+
+    #[test]
+    fn a_cluster_that_has_gone_back_rejects_the_image_unless_it_was_broken_before() {
+        for was_ready in [true, false] {
+            let mut images = after(&["1"]);
+            images.begin("2", was_ready);
+            images.begin("1", false);
+            assert_eq!(images.rejects("2", "1"), was_ready);
+            assert!(!images.rejects("2", "2") && !images.rejects("3", "1"));
+        }
+    }
+
+    #[test]
+    fn only_a_new_upgrade_waits_for_other_clusters() {
+        assert!(!after(&[]).waits_for_others("1"));
+        assert!(!after(&["1", "2"]).waits_for_others("1"));
+        let mut images = after(&["1", "2", "1"]);
+        assert!(images.waits_for_others("2"));
+        images.current = "2".to_owned();
+        assert!(!images.waits_for_others("3"));
+    }
+
+    #[test]
+    fn the_period_needs_a_week_of_readiness_without_a_restart() {
+        let is_due = |upgrade, ready_days: i64, running_days: i64| {
+            let since = Timestamp::from_second(Timestamp::now().as_second() - ready_days * 86_400);
+            let ready = json!({"type": READY, "status": "True", "lastTransitionTime": since.unwrap().to_string()});
+            let object = json!({"metadata": {}, "spec": {"upgrade": upgrade}, "status": {"conditions": [ready]}});
+            let cluster: HoldfastCluster = serde_json::from_value(object).unwrap();
+            let process = Process::Running {
+                seconds: running_days * 86_400,
+            };
+            let slots = vec![Slot {
+                member: Some(1),
+                process,
+                ..Slot::default()
+            }];
+            let view = View {
+                slots,
+                ..View::default()
+            };
+            is_period_over(&cluster.spec.upgrade, healthy_seconds(&cluster, &view))
+        };
+        assert!(is_due(json!({}), 7, 7));
+        assert!(!is_due(json!({}), 6, 7) && !is_due(json!({}), 7, 6));
+        assert!(!is_due(json!({"finalizeAfter": "Never"}), 999, 999));
+    }
+}
