@@ -26,6 +26,7 @@
 /* Number of marks, one for each page: the maximum file size is 4 GiB. */
 #define MARK_COUNT (1 << 20)
 #define RULE_COUNT 8
+#define HEAL_POLL_INTERVAL_MS 20
 
 /* How a page differs from the medium. The values are flags. */
 enum {
@@ -78,6 +79,8 @@ struct control {
     /* Not 0 if the limit is a user quota, which `statfs` does not report. */
     uint64_t is_quota;
     struct rule rules[RULE_COUNT];
+    /* How often the tests have removed all rules. Each time ends the delays in progress. */
+    uint64_t heals;
 };
 
 /* An opened file below the root. */

@@ -59,11 +59,22 @@ __attribute__((constructor)) static void begin(void)
     load_state();
 }
 
+/* Sleeps until the delay is over or the disk is healed. The caller must hold no lock. */
+static void delay_call(uint64_t delay_ms, uint64_t heals)
+{
+    while (delay_ms > 0 && __atomic_load_n(&control->heals, __ATOMIC_ACQUIRE) == heals) {
+        uint64_t step_ms = delay_ms < HEAL_POLL_INTERVAL_MS ? delay_ms : HEAL_POLL_INTERVAL_MS;
+        nanosleep(&(struct timespec){.tv_nsec = (long)step_ms * 1000000}, NULL);
+        delay_ms -= step_ms;
+    }
+}
+
 /* Applies the fault rules to a call. Returns 0 or its errno. Reduces `length` for a short write. */
 static int injected(enum operation operation, int fd, int64_t *length)
 {
     char link[64], path[PATH_MAX] = "";
     for (struct rule *rule = control->rules; rule < control->rules + RULE_COUNT; rule++) {
+        uint64_t heals = __atomic_load_n(&control->heals, __ATOMIC_ACQUIRE);
         uint32_t kind = __atomic_load_n(&rule->operation, __ATOMIC_ACQUIRE);
         if (kind != operation && !(kind == SHORT_WRITE && operation == WRITE))
             continue;
@@ -77,15 +88,13 @@ static int injected(enum operation operation, int fd, int64_t *length)
         uint64_t seen = __atomic_fetch_add(&rule->seen, 1, __ATOMIC_RELAXED);
         if (seen < rule->skipped || seen - rule->skipped >= rule->times)
             continue;
-        struct timespec delay = {
-            .tv_sec = (time_t)(rule->delay_ms / 1000),
-            .tv_nsec = (long)(rule->delay_ms % 1000) * 1000000,
-        };
-        nanosleep(&delay, NULL);
+        /* During the delay, another fault may replace the rule. */
+        int error = (int)rule->error;
+        delay_call(rule->delay_ms, heals);
         if (kind == SHORT_WRITE && *length > 1)
             *length /= 2;
-        if (rule->error != 0)
-            return (int)rule->error;
+        if (error != 0)
+            return error;
     }
     return 0;
 }

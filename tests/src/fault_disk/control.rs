@@ -21,7 +21,10 @@ const RULE_BYTES: usize = 128;
 const RULE_COUNT: usize = 8;
 const RULE_SEEN: u64 = 32;
 const RULE_PATH: usize = 40;
-const CONTROL_BYTES: u64 = RULES + (RULE_COUNT * RULE_BYTES) as u64;
+const HEALS: u64 = RULES + (RULE_COUNT * RULE_BYTES) as u64;
+const CONTROL_BYTES: u64 = HEALS + 8;
+
+const ENDLESS_DELAY: Duration = Duration::from_millis(u64::MAX);
 
 #[derive(Clone, Copy, Debug)]
 enum Operation {
@@ -64,6 +67,19 @@ impl Fault {
         Self {
             delay,
             ..Self::new(Operation::Sync, path, None)
+        }
+    }
+
+    /// Each sync blocks until [`super::FaultDisk::heal`], and then succeeds.
+    pub fn hung_sync(path: &str) -> Self {
+        Self::slow_sync(path, ENDLESS_DELAY)
+    }
+
+    /// Each write blocks until [`super::FaultDisk::heal`], and then succeeds.
+    pub fn hung_write(path: &str) -> Self {
+        Self {
+            delay: ENDLESS_DELAY,
+            ..Self::new(Operation::Write, path, None)
         }
     }
 
@@ -193,5 +209,7 @@ impl Control {
             let at = RULES + (index * RULE_BYTES) as u64;
             self.0.write_all_at(&[0; 4], at).unwrap();
         }
+        // This comes last, so that a call that has seen a removed rule also sees the count change.
+        self.set(HEALS, self.number(HEALS) + 1);
     }
 }

@@ -108,7 +108,7 @@ impl FaultDisk {
         self.control.hits(injected)
     }
 
-    /// Disables all faults. Lost data stays lost.
+    /// Disables all faults, and resumes the calls that they delay. Lost data stays lost.
     pub fn heal(&self) {
         self.control.heal();
     }

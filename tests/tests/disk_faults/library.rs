@@ -10,6 +10,8 @@ use std::{
     os::unix::fs::FileExt,
     path::Path,
     process::Command,
+    thread,
+    time::Duration,
 };
 
 /// Environment variable with the steps for [`runs_a_script`], one per line.
@@ -271,6 +273,25 @@ fn a_change_behind_the_library_is_noticed() {
     fs::write(root.join("c"), "c").unwrap();
     let unseen = ["b has gone", "c is new", "a changed in page 1"];
     assert_eq!(disk.unseen_changes(), unseen);
+}
+
+#[test]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+fn a_hung_call_succeeds_when_the_disk_is_healed() {
+    for fault in [Fault::hung_write(""), Fault::hung_sync("")] {
+        let disk = FaultDisk::new();
+        let injected = disk.inject(&fault);
+        thread::scope(|scope| {
+            let script = scope.spawn(|| run(&disk, &["write a 0 10 a", "sync a"]));
+            while disk.hits(injected) == 0 && !script.is_finished() {
+                thread::sleep(Duration::from_millis(10));
+            }
+            thread::sleep(Duration::from_millis(200));
+            assert!(!script.is_finished(), "{fault:?}");
+            disk.heal();
+            assert_eq!(script.join().unwrap(), [""; 0]);
+        });
+    }
 }
 
 fn write_at(path: &Path, offset: u64) {
