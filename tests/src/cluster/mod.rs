@@ -8,6 +8,8 @@ mod membership;
 mod network;
 mod options;
 mod tenants;
+#[cfg(target_os = "linux")]
+mod timer;
 
 pub use certificates::Certificates;
 pub use failover::{Gap, Stop, failover_gap};

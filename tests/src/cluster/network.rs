@@ -5,12 +5,16 @@
 //! between two members can fail separately, also with TLS.
 
 use super::dialer;
+#[cfg(target_os = "linux")]
+use super::timer::sleep_until;
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
     thread,
     time::Duration,
 };
+#[cfg(not(target_os = "linux"))]
+use tokio::time::sleep_until;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -19,13 +23,15 @@ use tokio::{
     },
     runtime::Runtime,
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// Read size. Small, so that a limited bandwidth is distributed evenly.
 const PIECE: usize = 16 * 1024;
 /// Buffered chunks per direction of a connection. If the buffer is full, the sender waits.
 const UNDER_WAY: usize = 256;
+/// Linux's minimum, `TCP_RTO_MIN`.
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The faults in one direction between two members. The default has no faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +45,20 @@ pub struct Link {
     pub delay: Duration,
     /// The bandwidth of each connection.
     pub bytes_per_second: Option<u64>,
+    /// The share of chunks that arrive only after TCP's retransmission timeout. As with a lost
+    /// packet, later data of the connection waits for them. Fast retransmit is not modelled.
+    pub loss_percent: u32,
+}
+
+impl Link {
+    /// The time that one chunk takes.
+    fn draw_delay(&self) -> Duration {
+        if self.loss_percent > 0 && rand::random_ratio(self.loss_percent, 100) {
+            self.delay + RETRANSMISSION_TIMEOUT
+        } else {
+            self.delay
+        }
+    }
 }
 
 type Links = Vec<Vec<Link>>;
@@ -242,11 +262,11 @@ async fn carry(
     let (sender, mut pieces) = mpsc::channel::<(Instant, Vec<u8>)>(UNDER_WAY);
     let delays = links.clone();
     let reading = async move {
+        let mut buffer = vec![0; PIECE];
         loop {
-            let mut piece = vec![0; PIECE];
-            let length = reader.read(&mut piece).await?;
-            piece.truncate(length);
-            let due = Instant::now() + delays.borrow()[from][to].delay;
+            let length = reader.read(&mut buffer).await?;
+            let piece = buffer[..length].to_vec();
+            let due = Instant::now() + delays.borrow()[from][to].draw_delay();
             // An empty chunk marks the end of the stream. It is delayed like any other chunk.
             if sender.send((due, piece)).await.is_err() || length == 0 {
                 return Ok(());
