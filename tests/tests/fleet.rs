@@ -1,4 +1,4 @@
-//! Short runs of all commands of `holdfast-bench`, which checks the responses and events of its
+//! Short runs of the commands of `holdfast-bench`, which checks the responses and events of its
 //! loads. `hostile` runs a few small attacks, and with `HOLDFAST_FULL=1` all of them.
 
 use holdfast_tests::{
@@ -69,6 +69,23 @@ fn all_scenarios_of_the_comparison_get_no_errors() {
         bench()
             .args(["compare", "--members=1", "--rounds=1", "--keys=200"])
             .args(["--warmup=0", "--seconds=0.2", "--restart"]),
+    );
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn requests_with_delayed_syncs_and_links_get_no_errors() {
+    holdfast_only!();
+    check(
+        bench()
+            .args([
+                "latency",
+                "--sync-delay-ms=2",
+                "--round-trip-ms=1",
+                "--rate=50",
+            ])
+            .args(["--rounds=1", "--warmup=0", "--seconds=0.3", "--etcd"])
+            .arg(reference_etcd()),
     );
 }
 

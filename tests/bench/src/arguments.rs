@@ -42,6 +42,11 @@ pub(crate) fn seconds(minimum: f64) -> impl Fn(&str) -> Result<Duration> + Clone
     }
 }
 
+/// Parses a time in milliseconds, which may have a fraction.
+pub(crate) fn milliseconds(text: &str) -> Result<Duration> {
+    Ok(Duration::try_from_secs_f64(text.parse::<f64>()? / 1e3)?)
+}
+
 /// Whether `name` is among the `given` names. Without names, everything is selected.
 pub(crate) fn is_selected(given: &[String], name: &str) -> bool {
     given.is_empty() || given.iter().any(|given| given == name)

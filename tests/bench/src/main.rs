@@ -18,7 +18,7 @@ mod scenarios;
 mod servers;
 
 use clap::Parser;
-use scenarios::{compare, endpoints, neighbours, platform};
+use scenarios::{compare, endpoints, faults, latency, neighbours, platform};
 use std::process::ExitCode;
 
 /// The client's CPU cost affects the results. The system allocator would add a tenth to it.
@@ -36,6 +36,10 @@ enum Command {
     Compare(compare::Arguments),
     /// Measure a busy client alone, and beside a quiet one that puts 20 small keys a second
     Neighbours(neighbours::Arguments),
+    /// Measure single gets and puts, on an idle cluster and beside another tenant's puts
+    Latency(latency::Arguments),
+    /// Measure what etcd's Go client notices of one member with a bad disk or bad links
+    Faults(faults::Arguments),
     /// Measure disk space, memory and recovery with many Kubernetes control planes as tenants
     Platform(platform::Arguments),
     /// Measure what a well-behaved client B and root notice while a client A attacks the server
@@ -49,6 +53,8 @@ fn main() -> ExitCode {
     let passed = match Command::parse() {
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Neighbours(arguments) => neighbours::run(&arguments),
+        Command::Latency(arguments) => latency::run(&arguments),
+        Command::Faults(arguments) => faults::run(&arguments),
         Command::Platform(arguments) => platform::run(&arguments),
         Command::Hostile(arguments) => hostile::run(&arguments),
         Command::Load(arguments) => endpoints::run(&arguments),
@@ -74,6 +80,8 @@ mod tests {
         for line in [
             "compare put get",
             "neighbours",
+            "latency --sync-delay-ms=2 --round-trip-ms=0.5",
+            "faults deaf slow-syncs --on=leader",
             "platform",
             "hostile weights",
             "load put",
@@ -83,6 +91,7 @@ mod tests {
         for line in [
             "fly",
             "compare fly",
+            "compare --sync-delay-ms=-1",
             "compare --rounds=0",
             "compare --seconds=0",
             "compare --warmup=-1",

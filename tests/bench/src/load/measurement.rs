@@ -25,10 +25,10 @@ const OPEN_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) struct Timing {
     /// Length of each measurement
     #[arg(long, default_value = "5", value_parser = seconds(0.1))]
-    seconds: Duration,
+    pub(crate) seconds: Duration,
     /// Length of the load before each measurement
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds(0.0))]
-    warmup: Duration,
+    pub(crate) warmup: Duration,
 }
 
 pub(crate) struct Measurement {

@@ -3,7 +3,7 @@
 use crate::{
     arguments::count,
     report::{Outcome, Run, Series},
-    servers::{Program, Scratch, ServerArguments},
+    servers::{Delays, Program, Scratch, ServerArguments},
 };
 use anyhow::{Context, Result};
 use std::{path::PathBuf, thread::available_parallelism};
@@ -16,8 +16,18 @@ pub(super) struct ComparisonArguments {
     /// Another Holdfast binary to compare with
     #[arg(long, value_name = "PATH")]
     before: Option<PathBuf>,
+    /// Flags for that binary instead of --server-flags; may be empty
+    #[arg(
+        long,
+        value_name = "FLAGS",
+        allow_hyphen_values = true,
+        requires = "before"
+    )]
+    before_flags: Option<String>,
     #[command(flatten)]
     servers: ServerArguments,
+    #[command(flatten)]
+    delays: Delays,
     /// Measurements of each server, whose median is printed
     #[arg(long, default_value = "3", value_parser = count)]
     rounds: usize,
@@ -35,14 +45,24 @@ impl Comparison {
         let (servers, rounds) = (&arguments.servers, arguments.rounds);
         let mut programs = vec![servers.holdfast()?];
         if let Some(path) = &arguments.before {
-            programs.push(servers.program("before", path)?);
+            let mut before = servers.program("before", path)?;
+            if let Some(flags) = &arguments.before_flags {
+                before.flags = flags.split_whitespace().map(str::to_owned).collect();
+            }
+            programs.push(before);
         }
         if let Some(path) = &arguments.etcd {
             programs.push(servers.etcd(path)?);
         }
+        for program in &mut programs {
+            program.delays = arguments.delays;
+        }
         let (members, cores) = (servers.members, available_parallelism()?);
         println!("All have mTLS and users. Holdfast has profile strict, audit log and tenants.");
         println!("Members: {members}. Rounds: {rounds}. Cores for members and client: {cores}.");
+        let [sync, round_trip] = [arguments.delays.sync, arguments.delays.round_trip]
+            .map(|delay| delay.unwrap_or_default().as_micros() as f64 / 1e3);
+        println!("Added to each sync: {sync} ms. To round trips between members: {round_trip} ms.");
         Ok(Self {
             programs,
             rounds,

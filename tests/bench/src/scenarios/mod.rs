@@ -4,6 +4,8 @@ pub(crate) mod compare;
 mod comparison;
 mod control_plane;
 pub(crate) mod endpoints;
+pub(crate) mod faults;
+pub(crate) mod latency;
 pub(crate) mod neighbours;
 pub(crate) mod platform;
 mod scenario;

@@ -3,7 +3,10 @@
 //! Clients and peers use mutual TLS, and authentication is on. Holdfast runs with profile `strict`,
 //! which includes the audit log.
 
-use super::program::Program;
+use super::{
+    delays::{SlowDisks, link},
+    program::Program,
+};
 use crate::client::{
     dialer::Dialer,
     grpc::Connection,
@@ -37,7 +40,7 @@ const ETCD_QUOTA_BYTES: u64 = 8 << 30;
 /// A client certificate, and how to connect with it.
 #[derive(Clone)]
 pub(crate) struct Identity {
-    tls: ClientTlsSettings,
+    pub(crate) tls: ClientTlsSettings,
     /// One for each member, the leader first.
     pub(crate) dialers: Vec<Dialer>,
 }
@@ -68,6 +71,7 @@ pub(crate) struct Deployment {
     pub(super) cluster: Cluster,
     /// The index of the member that won the first election.
     pub(super) leader: usize,
+    pub(super) slow_disks: Option<SlowDisks>,
     client_certificates: TempDir,
 }
 
@@ -84,12 +88,28 @@ impl Deployment {
         } else {
             (ClusterOptions::platform(), HOLDFAST_QUOTA_BYTES)
         };
-        let options = options
+        let mut options = options
             .binary(program.path.clone())
             .idle_neighbour()
             .flag(format!("--quota-backend-bytes={quota_bytes}"));
+        let slow_disks = program
+            .delays
+            .sync
+            .map(|_| SlowDisks::build())
+            .transpose()?;
+        if let Some(disks) = &slow_disks {
+            options = disks.wrap(program, options)?;
+        }
+        if program.delays.round_trip.is_some() {
+            options = options.links();
+        }
         let flags = flags.iter().chain(&program.flags);
         let cluster = Cluster::start(program.members, flags.fold(options, ClusterOptions::flag));
+        if let Some(round_trip) = program.delays.round_trip {
+            for member in cluster.all() {
+                cluster.network().surround(member, link(round_trip));
+            }
+        }
         let runtime = runtime()?;
         if program.is_etcd {
             runtime.block_on(cluster.enable_auth(&[]));
@@ -99,6 +119,7 @@ impl Deployment {
             runtime,
             program: program.clone(),
             cluster,
+            slow_disks,
             client_certificates: TempDir::new()?,
         })
     }
@@ -108,6 +129,14 @@ impl Deployment {
         members
             .map(|index| self.cluster.member(index).pid())
             .collect()
+    }
+
+    /// The client URL of each member, the leader first.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        let mut members = self.cluster.all();
+        members.rotate_left(self.leader);
+        let endpoint = |index| self.cluster.member(index).endpoint();
+        members.into_iter().map(endpoint).collect()
     }
 
     /// The data directory of the leader.
@@ -188,10 +217,8 @@ impl Deployment {
             key_file: Some(directory.join(format!("{name}.key"))),
             ..ClientTlsSettings::default()
         };
-        let mut members = self.cluster.all();
-        members.rotate_left(self.leader);
-        let dialer = |index| Dialer::new(&self.cluster.member(index).endpoint(), &tls);
-        let dialers = members.into_iter().map(dialer).collect::<Result<_>>()?;
+        let dialer = |endpoint: &String| Dialer::new(endpoint, &tls);
+        let dialers = self.endpoints().iter().map(dialer).collect::<Result<_>>()?;
         Ok(Identity { tls, dialers })
     }
 

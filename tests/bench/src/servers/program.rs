@@ -1,5 +1,6 @@
 //! The server binaries of a run, and their settings.
 
+use super::Delays;
 use crate::arguments::count;
 use anyhow::{Context, Result};
 use std::{
@@ -37,7 +38,8 @@ pub(crate) struct Program {
     pub(crate) members: usize,
     pub(super) is_unencrypted: bool,
     pub(super) path: PathBuf,
-    pub(super) flags: Vec<String>,
+    pub(crate) flags: Vec<String>,
+    pub(crate) delays: Delays,
 }
 
 impl ServerArguments {
@@ -79,6 +81,7 @@ impl ServerArguments {
             is_unencrypted,
             path,
             flags: flags.split_whitespace().map(str::to_owned).collect(),
+            delays: Delays::default(),
         })
     }
 }
