@@ -6,7 +6,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
     /// Entries, votes and terms are acknowledged without a sync of the log.
-    AckBeforeSync,
+    SyncSkipped,
     /// The vote is missing in the hard state that is written.
     VoteNotKept,
     /// An old term is written in the hard state.
@@ -70,11 +70,21 @@ pub enum Defect {
     PrunedRowsKept,
     /// A member does not publish its attributes to the others.
     PublicationForgotten,
+    /// A vote is sent before the sync that records it has ended.
+    VoteSentBeforeSync,
+    /// Entries are acknowledged before their sync has ended.
+    AckSentBeforeSync,
+    /// A leader counts its own copy of an entry before the sync.
+    LeaderCountsUnsynced,
+    /// Committed entries are applied before the sync, so a checkpoint can be ahead of the log.
+    CheckpointAheadOfLog,
+    /// A read joins a ReadIndex round that began before it arrived.
+    ReadJoinsEarlierRound,
 }
 
 /// All of them.
-pub const DEFECTS: [Defect; 32] = [
-    Defect::AckBeforeSync,
+pub const DEFECTS: [Defect; 37] = [
+    Defect::SyncSkipped,
     Defect::VoteNotKept,
     Defect::TermNotKept,
     Defect::TermSentBeforeSync,
@@ -106,6 +116,11 @@ pub const DEFECTS: [Defect; 32] = [
     Defect::FailedCheckpointCounts,
     Defect::PrunedRowsKept,
     Defect::PublicationForgotten,
+    Defect::VoteSentBeforeSync,
+    Defect::AckSentBeforeSync,
+    Defect::LeaderCountsUnsynced,
+    Defect::CheckpointAheadOfLog,
+    Defect::ReadJoinsEarlierRound,
 ];
 
 #[cfg(feature = "planted")]

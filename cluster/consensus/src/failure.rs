@@ -43,6 +43,9 @@ pub enum CoreError {
     /// The log failed.
     #[error(transparent)]
     Log(#[from] LogError),
+    /// The thread that writes the log cannot be started.
+    #[error("cannot start the thread for the raft log: {0}")]
+    Thread(std::io::Error),
     /// Raft rejected its own state.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),

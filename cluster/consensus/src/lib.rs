@@ -3,7 +3,7 @@
 //! A [`Core`] is one member of a raft group, as a synchronous, deterministic value. Time arrives as
 //! ticks, and files are accessed through [`holdfast_storage::disk::Disk`]: one thread with a seed
 //! can run a whole cluster. A [`Group`] shares a core between the submitting threads and its own
-//! thread. Nothing here is a process-wide singleton.
+//! two. Nothing here is a process-wide singleton.
 //!
 //! This crate must not know what a command means, who sent it, or how answers travel.
 
@@ -24,7 +24,7 @@ mod submission;
 mod validate;
 mod waiters;
 
-pub use crate::core::{Core, CoreOptions, Io, LogAllowance, Outbox, founding_voters};
+pub use crate::core::{Core, CoreOptions, Io, LogAllowance, LogJob, Outbox, founding_voters};
 pub use failure::{CoreError, Failure};
 pub use group::{Completions, Group, GroupOptions, Peers};
 pub use machine::{

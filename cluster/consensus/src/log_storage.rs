@@ -1,4 +1,4 @@
-//! The log as raft's storage.
+//! The log as raft's storage: the entries on the disk, and those that wait for their sync.
 
 use crate::conf_state;
 use crate::machine::Members;
@@ -9,6 +9,7 @@ use holdfast_storage::log::{Entry, HardState, LogError, RaftLog};
 use raft::eraftpb::{Entry as RaftEntry, HardState as RaftHardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::{RefCell, RefMut};
+use std::collections::VecDeque;
 
 /// What raft gets when it reads entries for a follower; see `core/flow_control.rs`.
 #[derive(Clone, Copy)]
@@ -21,7 +22,11 @@ pub(crate) enum AppendReads {
 }
 
 pub(crate) struct LogStorage<D: Disk> {
+    /// The synced entries.
     pub(crate) log: RaftLog<D>,
+    /// Consecutive entries up to the end. They hide those of `log` from their first index on.
+    unsynced: VecDeque<RaftEntry>,
+    unsynced_bytes: u64,
     /// The index that the state machine had applied at startup, at least the log's mark.
     pub(crate) applied: u64,
     /// The members at the applied position.
@@ -34,11 +39,70 @@ impl<D: Disk> LogStorage<D> {
     pub(crate) fn new(log: RaftLog<D>, applied: u64, members: Members) -> LogStorage<D> {
         LogStorage {
             log,
+            unsynced: VecDeque::new(),
+            unsynced_bytes: 0,
             applied,
             members,
             append_reads: AppendReads::Deferred,
             wanted: RefCell::default(),
         }
+    }
+
+    pub(crate) fn unsynced(&self) -> &VecDeque<RaftEntry> {
+        &self.unsynced
+    }
+
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced_bytes
+    }
+
+    /// The index up to which the entries are synced.
+    pub(crate) fn synced_index(&self) -> u64 {
+        self.unsynced
+            .front()
+            .map_or(self.log.last_index(), |first| first.index - 1)
+    }
+
+    /// The index of the last entry, synced or not.
+    pub(crate) fn end_index(&self) -> u64 {
+        self.synced_index() + self.unsynced.len() as u64
+    }
+
+    /// Adds an entry. It replaces the entry of its index, and all after it.
+    pub(crate) fn push(&mut self, entry: RaftEntry) {
+        while let Some(replaced) = self.unsynced.pop_back_if(|last| last.index >= entry.index) {
+            self.unsynced_bytes -= memory_bytes(&replaced);
+        }
+        self.unsynced_bytes += memory_bytes(&entry);
+        self.unsynced.push_back(entry);
+    }
+
+    /// Drops the unsynced entries up to `index`, because `log` has them or a snapshot now.
+    pub(crate) fn mark_synced(&mut self, index: u64) {
+        while let Some(synced) = self.unsynced.pop_front_if(|first| first.index <= index) {
+            self.unsynced_bytes -= memory_bytes(&synced);
+        }
+    }
+
+    /// The unsynced ones among the entries `low..high`.
+    fn unsynced_range(&self, low: u64, high: u64) -> impl Iterator<Item = &RaftEntry> {
+        let first = self.synced_index() + 1;
+        let offset = |index: u64| (index.saturating_sub(first) as usize).min(self.unsynced.len());
+        self.unsynced.range(offset(low)..offset(high.max(low)))
+    }
+
+    /// Whether the entries behind `after`, up to `last`, have more than `max_bytes`.
+    pub(crate) fn exceed(&self, after: u64, last: u64, max_bytes: u64) -> bool {
+        let unsynced: u64 = self
+            .unsynced_range(after + 1, last + 1)
+            .map(memory_bytes)
+            .sum();
+        let synced = last.min(self.synced_index());
+        max_bytes.checked_sub(unsynced).is_none_or(|left| {
+            self.log
+                .reach_back(synced, synced.saturating_sub(after), left)
+                > after
+        })
     }
 
     /// Raft's requests for snapshots, and the one offered to it. Must not be held while raft works.
@@ -73,11 +137,34 @@ impl<D: Disk> Storage for LogStorage<D> {
             _ => {}
         }
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
-        let entries = self.log.entries(low, high, max_bytes).map_err(lower)?;
-        entries.into_iter().map(to_raft_entry).collect()
+        let synced_high = high.min(self.synced_index() + 1).max(low);
+        let mut entries = Vec::new();
+        if low < synced_high {
+            let synced = self
+                .log
+                .entries(low, synced_high, max_bytes)
+                .map_err(lower)?;
+            entries = synced
+                .into_iter()
+                .map(to_raft_entry)
+                .collect::<Result<_, _>>()?;
+        }
+        if synced_high < high && low + entries.len() as u64 == synced_high {
+            let mut bytes: u64 = entries.iter().map(memory_bytes).sum();
+            let fitting = self.unsynced_range(low, high).take_while(|entry| {
+                bytes += memory_bytes(entry);
+                bytes <= max_bytes || entry.index == low
+            });
+            entries.extend(fitting.cloned());
+        }
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
+        if index > self.synced_index() {
+            let entry = self.unsynced_range(index, u64::MAX).next();
+            return Ok(entry.ok_or(StorageError::Unavailable)?.term);
+        }
         self.log
             .term(index)
             .map_err(lower)?
@@ -89,7 +176,7 @@ impl<D: Disk> Storage for LogStorage<D> {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.log.last_index())
+        Ok(self.end_index())
     }
 
     fn snapshot(&self, least: u64, to: u64) -> raft::Result<Snapshot> {
@@ -110,6 +197,10 @@ impl<D: Disk> Storage for LogStorage<D> {
             }
         }
     }
+}
+
+fn memory_bytes(entry: &RaftEntry) -> u64 {
+    (size_of::<RaftEntry>() + entry.data.len() + entry.context.len()) as u64
 }
 
 fn lower(error: LogError) -> raft::Error {

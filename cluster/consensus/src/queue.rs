@@ -36,6 +36,8 @@ pub(crate) struct Queue {
     pub(crate) tasks: Vec<Task>,
     pub(crate) task_bytes: usize,
     pub(crate) stopped: bool,
+    /// Whether the log's thread has work.
+    pub(crate) has_write: bool,
 }
 
 impl Queue {

@@ -1,5 +1,8 @@
 //! Linearizable reads: one round of ReadIndex serves all reads that wait when it begins.
 //!
+//! Rounds overlap, so that a read waits for one round trip only. It never joins an earlier round,
+//! because a write may have been acknowledged since that began.
+//!
 //! A round's context is never reused. Raft silently ignores a context that it has already, and a
 //! late answer to an earlier round must not count for this one. If a round is lost, with its
 //! messages, its leader or its term, a new one begins with a new context. This is correct for the
@@ -9,6 +12,9 @@ use crate::submission::Ticket;
 use bytes::BufMut;
 use holdfast_storage::planted::{Defect, is_planted};
 use std::collections::VecDeque;
+
+/// Rounds in flight. Beyond it, reads wait, and share the next round.
+const ROUNDS_MAX: usize = 8;
 
 struct Round {
     context: Vec<u8>,
@@ -36,7 +42,8 @@ pub(crate) struct Reads {
     waiting: Vec<Ticket>,
     /// The tick at which the oldest of them was submitted.
     oldest: u64,
-    round: Option<Round>,
+    /// The oldest first.
+    in_flight: VecDeque<Round>,
     /// Reads that wait for entries to be applied, in order.
     confirmed: VecDeque<Confirmed>,
 }
@@ -49,12 +56,17 @@ impl Reads {
             rounds: 0,
             waiting: Vec::new(),
             oldest: u64::MAX,
-            round: None,
+            in_flight: VecDeque::new(),
             confirmed: VecDeque::new(),
         }
     }
 
     pub(crate) fn add(&mut self, tickets: Vec<Ticket>, now: u64) {
+        if is_planted(Defect::ReadJoinsEarlierRound)
+            && let Some(round) = self.in_flight.back_mut()
+        {
+            return round.tickets.extend(tickets);
+        }
         self.oldest = self.oldest.min(now);
         self.waiting.extend(tickets);
     }
@@ -67,7 +79,7 @@ impl Reads {
             self.oldest = u64::MAX;
             tickets.append(&mut self.waiting);
         }
-        if let Some(mut round) = self.round.take_if(|round| round.oldest < tick) {
+        while let Some(mut round) = self.in_flight.pop_front_if(|round| round.oldest < tick) {
             tickets.append(&mut round.tickets);
         }
         while let Some(round) = self.confirmed.pop_front_if(|round| round.oldest < tick) {
@@ -76,9 +88,8 @@ impl Reads {
         tickets
     }
 
-    /// The context of a round to begin now. That is needed if reads wait and no round is in
-    /// progress, or if that round was lost: its term or leader has changed, or it began before
-    /// `deadline`.
+    /// The context of a round to begin now. That is needed if reads wait, or if a round was lost:
+    /// its term or leader has changed, or it began before `deadline`.
     pub(crate) fn begin(
         &mut self,
         term: u64,
@@ -86,10 +97,10 @@ impl Reads {
         now: u64,
         deadline: u64,
     ) -> Option<Vec<u8>> {
-        if let Some(round) = &self.round
-            && (round.term != term || round.leader != leader || round.since < deadline)
-            && let Some(lost) = self.round.take()
-        {
+        let is_lost = |round: &mut Round| {
+            round.term != term || round.leader != leader || round.since < deadline
+        };
+        while let Some(lost) = self.in_flight.pop_front_if(is_lost) {
             self.oldest = self.oldest.min(lost.oldest);
             self.waiting.extend(lost.tickets);
         }
@@ -100,7 +111,7 @@ impl Reads {
                 tickets: std::mem::take(&mut self.waiting),
             });
         }
-        if leader == 0 || self.round.is_some() || self.waiting.is_empty() {
+        if leader == 0 || self.in_flight.len() == ROUNDS_MAX || self.waiting.is_empty() {
             return None;
         }
         if !is_planted(Defect::ReusedReadContext) {
@@ -110,7 +121,7 @@ impl Reads {
         for number in [self.member, self.incarnation, term, self.rounds] {
             context.put_u64_le(number);
         }
-        self.round = Some(Round {
+        self.in_flight.push_back(Round {
             context: context.clone(),
             tickets: std::mem::take(&mut self.waiting),
             since: now,
@@ -123,12 +134,12 @@ impl Reads {
 
     /// Handles a round's answer: everything up to `index` was committed when the round began.
     pub(crate) fn confirm(&mut self, context: &[u8], index: u64) {
-        if self
-            .round
-            .as_ref()
-            .is_some_and(|round| round.context == context)
-            && let Some(round) = self.round.take()
-        {
+        let answered = self
+            .in_flight
+            .iter()
+            .position(|round| round.context == context);
+        // The reads of earlier rounds arrived before this one began, too.
+        for round in self.in_flight.drain(..answered.map_or(0, |at| at + 1)) {
             self.confirmed.push_back(Confirmed {
                 index,
                 oldest: round.oldest,
@@ -154,12 +165,7 @@ impl Reads {
     pub(crate) fn take_all(&mut self) -> Vec<Ticket> {
         self.oldest = u64::MAX;
         let mut tickets = std::mem::take(&mut self.waiting);
-        tickets.extend(
-            self.round
-                .take()
-                .into_iter()
-                .flat_map(|round| round.tickets),
-        );
+        tickets.extend(self.in_flight.drain(..).flat_map(|round| round.tickets));
         tickets.extend(self.confirmed.drain(..).flat_map(|round| round.tickets));
         tickets
     }
@@ -181,11 +187,23 @@ mod tests {
         reads.add(vec![early], 0);
         let first = reads.begin(1, 1, 0, 0).unwrap();
         reads.add(vec![late], 0);
+        let second = reads.begin(1, 1, 0, 0).unwrap();
         reads.confirm(&first, 5);
         assert_eq!(reads.readable(5), [early]);
-        let second = reads.begin(1, 1, 0, 0).unwrap();
         reads.confirm(&second, 6);
         assert_eq!(reads.readable(5), []);
         assert_eq!(reads.readable(6), [late]);
+    }
+
+    #[test]
+    fn rounds_are_bounded_and_a_later_answer_replaces_lost_ones() {
+        let mut reads = Reads::new(1, 1);
+        let contexts = Vec::from_iter((0..2 * ROUNDS_MAX).filter_map(|_| {
+            reads.add(vec![Ticket::NOBODY], 0);
+            reads.begin(1, 1, 0, 0)
+        }));
+        assert_eq!(contexts.len(), ROUNDS_MAX);
+        reads.confirm(&contexts[1], 5);
+        assert_eq!(reads.readable(5).len(), 2);
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// moments.
 #[derive(Debug, Default)]
 pub struct Status {
+    pub(crate) ticks: AtomicU64,
     pub(crate) term: AtomicU64,
     pub(crate) leader: AtomicU64,
     pub(crate) committed: AtomicU64,
@@ -48,6 +49,10 @@ impl SizeLimit {
 }
 
 impl Status {
+    /// The number of raft's ticks. It rises unless the thread that drives raft is stuck.
+    pub fn ticks(&self) -> u64 {
+        self.ticks.load(Ordering::Relaxed)
+    }
     /// The current term.
     pub fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)

@@ -124,7 +124,7 @@ fn open(dir: &Path, member: u64) -> Replica<Quiet, RealDisk> {
 fn drive(core: &mut Core<Applier<Quiet>, RealDisk>) {
     let mut done = Vec::new();
     let mut send = |_: &mut Vec<_>| {};
-    core.advance(&mut Io {
+    core.advance_and_write(&mut Io {
         done: &mut done,
         send: &mut send,
     })
@@ -204,7 +204,8 @@ fn two_replicas_in_one_process_serve_their_own_data() {
         replica.checkpointer.persist(store, Millis(0)).unwrap();
         let core = &mut replica.core;
         let cut = |cut: &holdfast_replica::LogCut| {
-            core.cut_log(cut.position, cut.allowance).unwrap();
+            core.cut_log(cut.position, cut.allowance);
+            core.write_now(&mut Vec::new()).unwrap();
             Ok(())
         };
         replica

@@ -59,11 +59,9 @@ const KEEP_BYTES: u64 = 256 << 20;
 const TICKS_PER_HEARTBEAT: u32 = 10;
 /// Limit for the commands that wait to be written to the log, in bytes.
 const QUEUE_BYTES: usize = 64 << 20;
-/// Maximum number of commands that a connection's thread writes to the log itself. This saves a
-/// single client the switch to another thread.
+/// Maximum number of commands that a connection's thread passes to raft itself. This saves a single
+/// client the switch to another thread.
 const INLINE_COMMANDS: usize = 16;
-/// Maximum sync duration for this: a sync blocks the thread's other connections.
-const INLINE_SYNC: Duration = Duration::from_micros(400);
 
 /// Long-term share of CPU time for password hashing: about ten logins per second on two cores,
 /// after a burst of about 250.
@@ -349,7 +347,6 @@ fn group_options(config: &Config) -> GroupOptions {
         tick: tick(config),
         queue_bytes: QUEUE_BYTES,
         inline_commands: INLINE_COMMANDS,
-        inline_sync: INLINE_SYNC,
     }
 }
 

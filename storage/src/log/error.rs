@@ -66,6 +66,9 @@ pub enum LogError {
     /// recovery at the next startup reads what is there.
     #[error("raft log: an earlier write or sync failed")]
     Poisoned,
+    /// A [`super::LogWrite`] has begun, and is not finished.
+    #[error("another write of the raft log is in progress")]
+    Busy,
     /// An append leaves out indexes.
     #[error("raft log: entry {found} leaves a gap, the next index is {expected}")]
     Gap {

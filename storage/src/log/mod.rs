@@ -1,7 +1,10 @@
 //! The raft log: entries, hard state and compaction marks, stored in segment files. It is the only
 //! point of durability.
 //!
-//! One thread uses [`RaftLog`]. The log knows only that entries have an index and a term. An
+//! One thread at a time uses [`RaftLog`]. It can hand a [`LogWrite`] to another thread, and go on
+//! reading while that waits for the disk.
+//!
+//! The log knows only that entries have an index and a term. An
 //! entry's kind, data and context, and the bytes of a configuration, are opaque to it. Positions in
 //! it are [`LogPosition`]s.
 //!
@@ -92,16 +95,17 @@
 //! The same is done after a partial write, before the append is refused for lack of space. Every
 //! batch behind the barrier has a *synced* value that no earlier header has. So no new header
 //! equals an old one, and no old frame continues the chain of a new one.
-//! chain of a new one.
 
 mod cache;
 mod error;
 mod format;
+mod log_write;
 mod raft_log;
 mod recovery;
 mod scan;
 mod sealed_entry;
 mod segment;
+mod segments;
 mod spares;
 mod state;
 mod sync_note;
@@ -109,6 +113,7 @@ mod writer;
 
 pub use error::LogError;
 pub use format::{FORMAT_VERSION, HeaderFault, Placement, Record, SegmentHeader};
+pub use log_write::LogWrite;
 pub use raft_log::RaftLog;
 pub use scan::{Placed, Scan, Tail, scan_segment};
 pub use spares::SparePool;

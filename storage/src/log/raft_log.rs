@@ -2,14 +2,16 @@
 
 use super::cache::Cache;
 use super::format::{Record, decode_frame};
+use super::log_write::{Change, LogWrite};
 use super::sealed_entry;
+use super::segments::Segments;
 use super::spares::SparePool;
 use super::state::{LogState, Place};
 use super::writer::Writer;
 use super::{Entry, HardState, LogBatch, LogError, MAX_CONF_STATE_BYTES};
 use crate::LogPosition;
-use crate::disk::{Disk, DiskFile, Purpose, RealDisk};
-use crate::keyring::{KeyId, KeyOwner};
+use crate::disk::{Disk, DiskFile, RealDisk};
+use crate::keyring::{KeyId, KeyOwner, Keyring};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -25,7 +27,10 @@ const READ_BYTES: usize = 1024 * 1024;
 pub struct RaftLog<D: Disk = RealDisk> {
     pub(super) state: LogState,
     pub(super) cache: Cache,
-    pub(super) writer: Writer<D>,
+    pub(super) segments: Segments<D>,
+    pub(super) keyring: Option<Arc<Keyring>>,
+    /// `None` while a [`LogWrite`] has it.
+    pub(super) writer: Option<Box<Writer<D>>>,
     pub(super) sync: bool,
     /// The oldest key of an entry that recovery could find. It rises only with a synced cut, because
     /// a crash can bring back replaced entries.
@@ -38,69 +43,91 @@ impl<D: Disk> RaftLog<D> {
     /// have terms that never decrease. The first one replaces the entry of its index and all after
     /// it.
     pub fn append(&mut self, batch: LogBatch<'_>) -> Result<(), LogError> {
-        self.writer.check()?;
-        self.check_entries(batch.entries)?;
-        if batch.entries.is_empty() && batch.hard_state.is_none() {
-            return Ok(());
-        }
-        let hard_state = batch.hard_state.map(Record::HardState);
-        let keyring = self
-            .writer
-            .keyring
-            .as_deref()
-            .filter(|_| !batch.entries.is_empty());
-        let sealed = keyring
-            .map(|keyring| sealed_entry::seal(keyring, batch.entries))
-            .transpose();
-        let (key, sealed) = sealed
-            .map_err(|error| {
-                LogError::io(
-                    self.writer.disk.path(""),
-                    "encrypt",
-                    std::io::Error::other(error),
-                )
-            })?
-            .unzip();
-        self.oldest_key = self.oldest_key.or(key);
-        let entries = sealed_entry::records(batch.entries, sealed.as_deref());
-        // A hard state alone is tiny, and without it this member could not take part in elections.
-        let purpose = if batch.entries.is_empty() {
-            Purpose::Reclaim
-        } else {
-            Purpose::Accepted
-        };
-        let records = hard_state.into_iter().chain(entries);
-        self.writer.write(records, &self.state, purpose)?;
+        let write = self.begin_append(batch.entries.to_vec(), batch.hard_state)?;
+        self.finish(write)
+    }
 
-        if let Some(hard_state) = batch.hard_state {
-            self.state.hard_state = hard_state;
+    /// Begins an [append](RaftLog::append), without using the disk.
+    pub fn begin_append(
+        &mut self,
+        entries: Vec<Entry>,
+        hard_state: Option<HardState>,
+    ) -> Result<LogWrite<D>, LogError> {
+        self.check()?;
+        self.check_entries(&entries)?;
+        self.begin(Change::Append(entries, hard_state))
+    }
+
+    fn begin(&mut self, change: Change) -> Result<LogWrite<D>, LogError> {
+        Ok(LogWrite {
+            writer: self.writer.take().ok_or(LogError::Busy)?,
+            state: self.state.without_entries(),
+            change,
+            syncs_appends: self.sync,
+            key: None,
+            result: None,
+        })
+    }
+
+    /// Whether a write has begun, and is not finished. No other one can begin until then.
+    pub fn is_busy(&self) -> bool {
+        self.writer.is_none()
+    }
+
+    /// Makes a write visible, or returns its error. After [`LogWrite::sync`], it does not use the
+    /// disk. Otherwise it first does what is missing, except for the sync of an append.
+    pub fn finish(&mut self, mut write: LogWrite<D>) -> Result<(), LogError> {
+        if write.write() && !matches!(write.change, Change::Append(..)) {
+            write.sync();
         }
-        if let Some(first) = batch.entries.first() {
-            self.cache.truncate(first.index);
-        }
-        let sequence = self.writer.newest.sequence;
-        for (entry, &placement) in batch.entries.iter().zip(&self.writer.placed) {
-            self.state.put_entry(
-                entry.index,
-                Place {
-                    term: entry.term,
-                    sequence,
-                    key,
-                    placement,
-                },
-            );
-            self.cache.push(entry.clone());
+        let (writer, key) = (self.writer.insert(write.writer), write.key);
+        self.segments.follow(&writer.newest);
+        self.oldest_key = self.oldest_key.or(key);
+        write.result.transpose()?;
+        match write.change {
+            Change::Append(entries, hard_state) => {
+                self.state.hard_state = hard_state.unwrap_or(self.state.hard_state);
+                if let Some(first) = entries.first() {
+                    self.cache.truncate(first.index);
+                }
+                let sequence = writer.newest.sequence;
+                for (entry, &placement) in entries.into_iter().zip(&writer.placed) {
+                    let place = Place {
+                        term: entry.term,
+                        sequence,
+                        key,
+                        placement,
+                    };
+                    self.state.put_entry(entry.index, place);
+                    self.cache.push(entry);
+                }
+            }
+            Change::Snapshot(position, conf_state, hard_state) => {
+                self.cache.truncate(0);
+                self.state.put_snapshot(position, hard_state, conf_state);
+                self.retire_segments();
+            }
+            Change::Mark(position, conf_state) => {
+                self.cache.drop_to(position.index);
+                self.state.put_mark(position, conf_state);
+                self.retire_segments();
+            }
         }
         Ok(())
+    }
+
+    /// Fails after a write or sync has failed.
+    fn check(&self) -> Result<(), LogError> {
+        self.writer.as_deref().map_or(Ok(()), Writer::check)
     }
 
     /// Makes all appends durable with one `fdatasync` (none if nothing was appended since). Does
     /// nothing with [`super::LogOptions::sync`] off.
     pub fn sync(&mut self) -> Result<(), LogError> {
         if self.sync {
-            self.writer.sync()
+            self.writer.as_mut().ok_or(LogError::Busy)?.sync()
         } else {
-            self.writer.check()
+            self.check()
         }
     }
 
@@ -113,34 +140,34 @@ impl<D: Disk> RaftLog<D> {
         conf_state: Bytes,
         hard_state: HardState,
     ) -> Result<(), LogError> {
-        self.writer.check()?;
+        self.check()?;
         check_conf_state(&conf_state)?;
         if position.index < self.state.mark.index {
             return Err(self.compacted(position.index));
         }
         check_index(position.index)?;
-        let record = Record::Snapshot {
-            position,
-            hard_state,
-            conf_state: &conf_state,
-        };
-        self.writer
-            .write(std::iter::once(record), &self.state, Purpose::Reclaim)?;
-        self.writer.sync()?;
-        self.cache.truncate(0);
-        self.state.put_snapshot(position, hard_state, conf_state);
-        self.retire_segments();
-        Ok(())
+        let write = self.begin(Change::Snapshot(position, conf_state, hard_state))?;
+        self.finish(write)
     }
 
     /// Removes the entries up to `position`, but records its term and the configuration there. The
     /// mark is durable on return; only then do unneeded segments go to the [`SparePool`]. A
     /// position before the mark changes nothing.
     pub fn compact_to(&mut self, position: LogPosition, conf_state: Bytes) -> Result<(), LogError> {
-        self.writer.check()?;
+        let write = self.begin_compaction(position, conf_state)?;
+        write.map_or(Ok(()), |write| self.finish(write))
+    }
+
+    /// Begins [`RaftLog::compact_to`], without using the disk. `None` if it would change nothing.
+    pub fn begin_compaction(
+        &mut self,
+        position: LogPosition,
+        conf_state: Bytes,
+    ) -> Result<Option<LogWrite<D>>, LogError> {
+        self.check()?;
         check_conf_state(&conf_state)?;
         if position.index < self.state.mark.index {
-            return Ok(());
+            return Ok(None);
         }
         match self.state.term(position.index) {
             Some(term) if term == position.term => {}
@@ -154,19 +181,9 @@ impl<D: Disk> RaftLog<D> {
             None => return Err(self.unavailable(position.index)),
         }
         if position == self.state.mark && conf_state == self.state.conf_state {
-            return Ok(());
+            return Ok(None);
         }
-        let record = Record::Mark {
-            position,
-            conf_state: &conf_state,
-        };
-        self.writer
-            .write(std::iter::once(record), &self.state, Purpose::Reclaim)?;
-        self.writer.sync()?;
-        self.cache.drop_to(position.index);
-        self.state.put_mark(position, conf_state);
-        self.retire_segments();
-        Ok(())
+        self.begin(Change::Mark(position, conf_state)).map(Some)
     }
 
     /// Syncs everything, including the file `synced`, even if [`super::LogOptions::sync`] is off.
@@ -176,13 +193,21 @@ impl<D: Disk> RaftLog<D> {
 
     /// Like [`RaftLog::close`], for callers that only have a reference.
     pub fn seal(&mut self) -> Result<(), LogError> {
-        self.writer.sync()?;
-        self.writer.note.sync(&*self.writer.disk)
+        let writer = self.writer.as_mut().ok_or(LogError::Busy)?;
+        writer.sync()?;
+        writer.note.sync(&*writer.disk)
     }
 
-    /// The log will never need an older key, even after a crash. `None` in a plain log.
+    /// The log will never need an older key, even after a crash. `None` in a plain log, and
+    /// during a write, whose key is not known yet.
     pub fn oldest_needed_key(&self) -> Option<KeyId> {
-        let newest = self.writer.keyring.as_ref()?.key_of(KeyOwner::Log).ok()?;
+        let newest = self
+            .writer
+            .as_ref()?
+            .keyring
+            .as_ref()?
+            .key_of(KeyOwner::Log)
+            .ok()?;
         Some(self.oldest_key.unwrap_or(newest.id()))
     }
 
@@ -194,18 +219,18 @@ impl<D: Disk> RaftLog<D> {
 
     /// The pool of spare segments, for the thread that maintains it.
     pub fn spares(&self) -> Arc<SparePool<D>> {
-        Arc::clone(&self.writer.spares)
+        Arc::clone(&self.segments.spares)
     }
 
     /// The disk space of the log in bytes, without spare segments.
     pub fn disk_bytes(&self) -> u64 {
-        self.writer.disk_bytes_from(0)
+        self.segments.disk_bytes_from(0)
     }
 
     /// Bytes of the segments that hold the entries behind `index`.
     pub fn disk_bytes_behind(&self, index: u64) -> u64 {
         match self.state.place(index.saturating_add(1)) {
-            Some(place) => self.writer.disk_bytes_from(place.sequence),
+            Some(place) => self.segments.disk_bytes_from(place.sequence),
             None => 0,
         }
     }
@@ -216,7 +241,7 @@ impl<D: Disk> RaftLog<D> {
         if bytes == 0 {
             return self.last_index();
         }
-        let sequence = self.writer.first_sequence_within(bytes);
+        let sequence = self.segments.first_sequence_within(bytes);
         match self.state.first_from(sequence) {
             Some(first) => first - 1,
             None => self.last_index(),
@@ -251,7 +276,7 @@ impl<D: Disk> RaftLog<D> {
     /// The term of an entry, or of the mark. `None` behind the last entry, `Compacted` before the
     /// mark.
     pub fn term(&self, index: u64) -> Result<Option<u64>, LogError> {
-        self.writer.check()?;
+        self.check()?;
         if index < self.state.mark.index {
             return Err(self.compacted(index));
         }
@@ -280,7 +305,7 @@ impl<D: Disk> RaftLog<D> {
     /// `Compacted` or `Unavailable` if not all of the range is in the log. What is read
     /// from disk is verified again; `Damaged` if it changed.
     pub fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
-        self.writer.check()?;
+        self.check()?;
         if low < self.first_index() {
             return Err(self.compacted(low));
         }
@@ -321,7 +346,7 @@ impl<D: Disk> RaftLog<D> {
         else {
             return Err(self.unavailable(low));
         };
-        let Some(segment) = self.writer.segment(sequence) else {
+        let Some(segment) = self.segments.segment(sequence) else {
             return Err(self.unavailable(low));
         };
         let places = (low..high).map_while(|index| {
@@ -334,7 +359,7 @@ impl<D: Disk> RaftLog<D> {
         });
         let bytes = places.clone().map(|(.., reach)| reach).max().unwrap_or(0);
         let mut bytes = vec![0; bytes];
-        let file = || self.writer.disk.path(&segment.name);
+        let file = || self.segments.disk.path(&segment.name);
         segment
             .file
             .read_at(&mut bytes, first.offset.into())
@@ -358,7 +383,7 @@ impl<D: Disk> RaftLog<D> {
                     },
                     ..,
                 )) if found == index && term == place.term => {
-                    entries.push(match &self.writer.keyring {
+                    entries.push(match &self.keyring {
                         Some(keyring) => sealed_entry::open(keyring, record)
                             .map_err(|error| damaged(format!("entry {index}: {error}")))?,
                         None => Entry {
@@ -413,8 +438,8 @@ impl<D: Disk> RaftLog<D> {
     fn retire_segments(&mut self) {
         self.oldest_key = self.state.oldest_key();
         let needed = self.state.oldest_sequence();
-        self.writer
-            .retire_before(needed.unwrap_or(self.writer.newest.sequence));
+        self.segments
+            .retire_before(needed.unwrap_or(self.segments.newest.sequence));
     }
 
     fn compacted(&self, index: u64) -> LogError {

@@ -9,6 +9,7 @@ use super::format::{
 use super::scan::{Scan, Tail, scan_segment};
 use super::sealed_entry;
 use super::segment::{FreshSegment, Segment, begin_segment, segment_name, segment_sequence};
+use super::segments::Segments;
 use super::spares::SparePool;
 use super::state::LogState;
 use super::sync_note::{self, SyncNote, Synced};
@@ -120,13 +121,19 @@ impl<D: Disk> RaftLog<D> {
                 .map_err(|source| LogError::io(disk.path(&name), "read", source))?;
             spares.retire(name, bytes);
         }
-        let mut writer = Writer {
+        let newest = Arc::new(newest);
+        let mut segments = Segments {
+            disk: disk.clone(),
+            spares: spares.clone(),
+            older: older.into_iter().map(Arc::new).collect(),
+            newest: newest.clone(),
+        };
+        let writer = Writer {
             disk,
             spares,
             segment_bytes,
             seeds,
-            keyring: options.keyring,
-            older,
+            keyring: options.keyring.clone(),
             newest,
             position,
             chain,
@@ -137,17 +144,19 @@ impl<D: Disk> RaftLog<D> {
             placed: Vec::new(),
         };
         writer.note_synced();
-        writer.retire_before(state.oldest_sequence().unwrap_or(writer.newest.sequence));
+        segments.retire_before(state.oldest_sequence().unwrap_or(writer.newest.sequence));
         let recovered = Recovered {
             tail_cut,
-            segments: writer.older.len() + 1,
+            segments: segments.older.len() + 1,
             entries: state.len(),
         };
         let log = RaftLog {
             oldest_key: state.oldest_key(),
             state,
             cache: Cache::new(options.cache_bytes),
-            writer,
+            segments,
+            keyring: options.keyring,
+            writer: Some(Box::new(writer)),
             sync: options.sync,
         };
         Ok((log, recovered))

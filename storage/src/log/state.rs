@@ -120,6 +120,16 @@ impl LogState {
         (self.mark.index + 1 < self.first).then(|| (self.mark.index + 1, self.first - 1))
     }
 
+    /// A copy with only what a new segment begins with.
+    pub(super) fn without_entries(&self) -> LogState {
+        LogState {
+            mark: self.mark,
+            conf_state: self.conf_state.clone(),
+            hard_state: self.hard_state,
+            ..LogState::starting_at(self.next_index())
+        }
+    }
+
     /// The records that a new segment begins with.
     pub(super) fn checkpoint(&self) -> [Record<'_>; 2] {
         let mark = Record::Mark {

@@ -11,7 +11,6 @@ use super::state::LogState;
 use super::sync_note::{SyncNote, Synced};
 use crate::disk::{Disk, DiskFile, Purpose};
 use crate::keyring::Keyring;
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ const MARK_ROOM_CAPACITY_MIN: u32 = 8 * 1024;
 /// The encode buffer is freed if a large batch made it longer than this.
 const KEPT_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// The segments, and where the next batch goes.
+/// The newest segment, and where the next batch goes.
 #[derive(Debug)]
 pub(super) struct Writer<D: Disk> {
     pub(super) disk: Arc<D>,
@@ -32,9 +31,7 @@ pub(super) struct Writer<D: Disk> {
     pub(super) segment_bytes: u32,
     pub(super) seeds: Seeds,
     pub(super) keyring: Option<Arc<Keyring>>,
-    /// The segments before the newest one, with consecutive sequence numbers.
-    pub(super) older: VecDeque<Segment<D::File>>,
-    pub(super) newest: Segment<D::File>,
+    pub(super) newest: Arc<Segment<D::File>>,
     /// Where the next batch goes, in the newest segment. All older segments are synced to their
     /// end.
     pub(super) position: u32,
@@ -164,46 +161,6 @@ impl<D: Disk> Writer<D> {
         });
     }
 
-    /// The open segment of that number.
-    pub(super) fn segment(&self, sequence: u64) -> Option<&Segment<D::File>> {
-        if sequence == self.newest.sequence {
-            return Some(&self.newest);
-        }
-        let oldest = self.older.front()?.sequence;
-        self.older
-            .get(usize::try_from(sequence.checked_sub(oldest)?).ok()?)
-    }
-
-    /// Hands the segments before `sequence` to the spare pool.
-    pub(super) fn retire_before(&mut self, sequence: u64) {
-        while let Some(segment) = self.older.pop_front_if(|oldest| oldest.sequence < sequence) {
-            self.spares
-                .retire(segment.name, u64::from(segment.capacity));
-        }
-    }
-
-    /// The length of the segments from this one on.
-    pub(super) fn disk_bytes_from(&self, sequence: u64) -> u64 {
-        let older = self.older.iter().rev();
-        let older = older.take_while(|segment| segment.sequence >= sequence);
-        let older = older.map(|segment| u64::from(segment.capacity));
-        older.sum::<u64>() + u64::from(self.newest.capacity)
-    }
-
-    /// The oldest segment that, together with all newer ones, takes at most `bytes`. The newest one
-    /// if that alone takes more.
-    pub(super) fn first_sequence_within(&self, bytes: u64) -> u64 {
-        let mut left = bytes.saturating_sub(self.newest.capacity.into());
-        let mut first = self.newest.sequence;
-        for segment in self.older.iter().rev() {
-            let Some(rest) = left.checked_sub(segment.capacity.into()) else {
-                break;
-            };
-            (left, first) = (rest, segment.sequence);
-        }
-        first
-    }
-
     fn begin_segment(&mut self, room: (Purpose, usize), state: &LogState) -> Result<(), LogError> {
         self.sync()?;
         let sequence = self.newest.sequence + 1;
@@ -234,8 +191,7 @@ impl<D: Disk> Writer<D> {
             // restart shows what is on disk.
             self.poisoned = !matches!(error, LogError::NoSpace { .. } | LogError::TooLarge { .. });
         })?;
-        self.older
-            .push_back(std::mem::replace(&mut self.newest, segment));
+        self.newest = Arc::new(segment);
         self.position = position;
         self.chain = chain;
         self.synced = position;

@@ -15,6 +15,7 @@ enum Fault {
     BadDisk,
     FullDisk,
     SlowDisk,
+    SlowSync,
     FullStore,
     LostSync,
     Pause,
@@ -29,7 +30,7 @@ impl World {
         }
         let delay = self.random.around(self.plan.faults_every);
         self.schedule(delay, Event::Fault);
-        let mut faults = vec![Fault::BreakLink, Fault::SlowLink];
+        let mut faults = vec![Fault::BreakLink, Fault::SlowLink, Fault::SlowSync];
         let plan = &self.plan;
         if plan.partitions {
             faults.extend([Fault::Partition, Fault::Partition]);
@@ -93,6 +94,7 @@ impl World {
                 let delay = self.random.around(2 * SECOND);
                 self.schedule(delay, Event::Undo(Undo::SlowDisk(place)));
             }
+            Fault::SlowSync => self.delay_syncs(place),
             Fault::FullStore => {
                 self.nodes[place].store.set_full(true);
                 let delay = self.random.around(2 * SECOND);
@@ -122,6 +124,13 @@ impl World {
             }
             Fault::LoseDisk => self.lose_disk(place),
         }
+    }
+
+    /// Makes the syncs of the raft log slow for some time, or lets one hang.
+    fn delay_syncs(&mut self, place: usize) {
+        self.nodes[place].sync_delay = *self.random.pick(&[300 * MILLISECOND, 3 * SECOND]);
+        let delay = self.random.around(2 * SECOND);
+        self.schedule(delay, Event::Undo(Undo::SlowSync(place)));
     }
 
     /// Makes the raft log's disk full for some time.
@@ -170,7 +179,7 @@ impl World {
         self.schedule(delay, Event::Undo(Undo::Partition));
     }
 
-    fn crash(&mut self, place: usize) {
+    pub(crate) fn crash(&mut self, place: usize) {
         if !self.nodes[place].runs() || self.nodes[place].retired {
             return;
         }
@@ -236,6 +245,7 @@ impl World {
         match undo {
             Undo::Partition => self.network.reunite(),
             Undo::SlowDisk(place) => self.nodes[place].disk_delay = 0,
+            Undo::SlowSync(place) => self.nodes[place].sync_delay = 0,
             Undo::SlowLink(from, to) => self.network.slow_down(from, to, 0),
             Undo::FullStore(place) => self.nodes[place].store.set_full(false),
             Undo::FullDisk(place) => self.empty_disk(place),

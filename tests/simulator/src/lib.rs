@@ -1,9 +1,9 @@
 //! Simulates a whole cluster in one thread, from one seed.
 //!
 //! Each member runs the real code: raft driver, log, state machine, store and watch hub. The
-//! environment is simulated. The disk loses unsynced data and tears writes. The network loses,
-//! delays and reorders messages. Clocks run at different speeds, and processes are killed, paused
-//! and replaced. Meanwhile, clients write, read, watch, use leases and lose permissions, and each
+//! environment is simulated. The disk syncs late, loses unsynced data and tears writes. The network
+//! loses, delays and reorders messages. Clocks run at different speeds, and processes are killed,
+//! paused and replaced. Meanwhile, clients write, read, watch, use leases and lose permissions. Each
 //! response is checked at once.
 //!
 //! * `Truth` has every entry that any member applied. `Model` is a simple etcd that determines the
@@ -16,6 +16,7 @@ mod counters;
 mod death;
 mod delivery;
 mod faults;
+mod log_writes;
 mod members;
 mod model;
 mod neighbours;

@@ -8,7 +8,7 @@ use crate::watch::encode;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use holdfast_consensus::{
-    Completed, CoreOptions, Io, MemberChange, Members, Observer, Outgoing, Ticket,
+    Completed, CoreOptions, Io, LogJob, MemberChange, Members, Observer, Outgoing, Ticket,
 };
 use holdfast_replica::{
     Applier, DiskRoom, Expiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, of_raft,
@@ -213,6 +213,8 @@ pub(crate) enum Input {
         packet: Packet,
     },
     Tick,
+    /// [`Process::log_job`] has run.
+    LogSynced,
     /// Commands that only the leader of this term may propose.
     ProposeInTerm {
         term: u64,
@@ -245,6 +247,10 @@ pub(crate) enum Input {
 pub(crate) struct Process {
     pub(crate) replica: Replica<Witness, MemDisk>,
     pub(crate) tenant: Arc<Tenant>,
+    /// The running write of the log.
+    pub(crate) log_job: Option<LogJob<MemDisk>>,
+    /// The error of such a write, which ends the process.
+    pub(crate) log_error: Option<String>,
     clock: Arc<AtomicU64>,
     /// What each ticket belongs to.
     pub(crate) waiting: HashMap<u32, Waiting>,
@@ -347,6 +353,9 @@ impl Process {
         done: &mut Completed<Replicated>,
         sent: &mut Vec<(u64, Packet)>,
     ) -> Result<(), String> {
+        if let Some(error) = self.log_error.take() {
+            return Err(error);
+        }
         let mut failed = None;
         let mut send = |outgoing: &mut Vec<Outgoing<StoreView>>| {
             for outgoing in outgoing.drain(..) {
@@ -393,6 +402,8 @@ pub(crate) struct Node {
     /// Until then, the process is paused or waits for its disk.
     pub(crate) busy_until: Micros,
     pub(crate) disk_delay: Micros,
+    /// Mean duration of a sync of the log during a fault. The process goes on meanwhile.
+    pub(crate) sync_delay: Micros,
     /// Speed of the member's clock in permille of real time.
     pub(crate) rate: u64,
     /// The member never runs again.
@@ -425,6 +436,7 @@ impl Node {
             run_scheduled: false,
             busy_until: 0,
             disk_delay: 0,
+            sync_delay: 0,
             rate,
             retired: false,
             last_term: None,
@@ -523,6 +535,8 @@ impl Node {
         self.process = Some(Process {
             replica,
             tenant,
+            log_job: None,
+            log_error: None,
             clock,
             waiting: HashMap::new(),
             next_ticket: 0,

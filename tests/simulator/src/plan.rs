@@ -28,6 +28,10 @@ pub(crate) struct Plan {
     pub(crate) datagrams: bool,
     pub(crate) drop_permille: u64,
     pub(crate) latency: Micros,
+    /// Mean duration of a write of the log.
+    pub(crate) sync_time: Micros,
+    /// How often a process crashes just before such a write is synced.
+    pub(crate) crash_in_sync_permille: u64,
     /// Mean time between faults; 0 for no faults.
     pub(crate) faults_every: Micros,
     /// Mean time between requests of a client.
@@ -80,6 +84,8 @@ impl Plan {
             datagrams: random.percent(35),
             drop_permille: *random.pick(&[0, 0, 10, 50, 150]),
             latency,
+            sync_time: *random.pick(&[100, 2 * MILLISECOND, 10 * MILLISECOND, 40 * MILLISECOND]),
+            crash_in_sync_permille: *random.pick(&[0, 0, 0, 5, 40]),
             faults_every: *random.pick(&[0, SECOND / 5, SECOND / 2, SECOND, SECOND]),
             think: *random.pick(&[40, 100, 200, 300, 500]) * MILLISECOND,
             upkeep_every,

@@ -21,7 +21,7 @@ impl World {
         for place in 0..self.nodes.len() {
             self.empty_disk(place);
             let node = &mut self.nodes[place];
-            node.disk_delay = 0;
+            (node.disk_delay, node.sync_delay) = (0, 0);
             node.busy_until = node.busy_until.min(self.now);
             node.store.set_full(false);
             if node.incarnation > 0 && !node.retired {

@@ -76,7 +76,7 @@ impl World {
         let mut is_cut = false;
         checkpointer
             .checkpoint(store, &status, &disks, now, false, |log| {
-                core.cut_log(log.position, log.allowance)?;
+                core.cut_log(log.position, log.allowance);
                 is_cut = true;
                 Ok(())
             })

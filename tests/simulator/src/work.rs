@@ -31,9 +31,13 @@ impl World {
         let (id, applied_before) = (node.id, process.dispatched());
         let (mut done, mut sent) = (Vec::new(), Vec::new());
         for input in inputs {
+            if process.log_error.is_some() {
+                break;
+            }
             self.feed(place, &mut process, input, &mut done, &mut sent);
         }
         let result = process.advance(&mut done, &mut sent);
+        let result = result.and_then(|()| self.begin_log_write(place, &mut process));
         self.schedule_backlogs(place, &mut process);
         let applied = process.dispatched();
         if result.is_ok() {
@@ -169,6 +173,13 @@ impl World {
         let core = &mut process.replica.core;
         match input {
             Input::Tick => core.tick(done),
+            Input::LogSynced => {
+                let result = process
+                    .log_job
+                    .take()
+                    .map(|job| core.finish_write(job, done));
+                process.log_error = result.and_then(Result::err).map(|it| it.to_string());
+            }
             Input::Packet { from, packet } => match packet {
                 Packet::Message(bytes) => {
                     if let Err(fault) = core.receive(from, bytes, done) {

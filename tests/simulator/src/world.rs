@@ -41,6 +41,11 @@ pub(crate) enum Event {
         place: usize,
         incarnation: u64,
     },
+    /// A write of the log ends.
+    LogSync {
+        place: usize,
+        incarnation: u64,
+    },
     Fault,
     Undo(Undo),
     Admin,
@@ -58,6 +63,7 @@ pub(crate) enum Event {
 pub(crate) enum Undo {
     Partition,
     SlowDisk(usize),
+    SlowSync(usize),
     FullDisk(usize),
     SlowLink(usize, usize),
     FullStore(usize),
@@ -234,6 +240,7 @@ impl World {
                 place,
                 incarnation,
             } => self.run_backlog(place, incarnation, tenant),
+            Event::LogSync { place, incarnation } => self.sync_log(place, incarnation),
             Event::Fault => self.fault(),
             Event::Undo(undo) => self.undo(undo),
             Event::Admin => self.administrate(),

@@ -4,8 +4,9 @@
 use holdfast_simulator::{Counters, run};
 
 /// Seeds that found a defect in the past. 9564: the only voter stepped down with a full log, and
-/// campaigned with an entry that was not on its disk.
-const ONCE: [u64; 1] = [9_564];
+/// campaigned with an entry that was not on its disk. 4618: a snapshot and unsynced entries came
+/// in one round.
+const ONCE: [u64; 2] = [9_564, 4_618];
 
 /// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
 fn quick_or_full<T>(quick: T, full: T) -> T {

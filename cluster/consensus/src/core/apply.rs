@@ -4,7 +4,7 @@
 //! after a cost of [`APPLY_COST_MAX`], and while the state machine cannot take them. They stay in the
 //! log and are read from there later, so they take no memory.
 
-use super::{Core, Io, Stalled, fail};
+use super::{Core, Io, fail};
 use crate::failure::{CoreError, Failure};
 use crate::machine::{APPLY_COST_MAX, Admission, Done, StateMachine};
 use crate::proposals::Origin;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::Disk;
 use raft::eraftpb::{Entry as RaftEntry, EntryType};
-use raft::{GetEntriesContext, Storage};
+use raft::{GetEntriesContext, StateRole, Storage};
 use std::sync::atomic::Ordering;
 
 /// Maximum bytes of committed entries that are read from the log, or postponed, at once.
@@ -116,6 +116,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let Applying { blocked_by, .. } = &self.applying;
         self.applying.is_late()
             && !self.status.disk_full()
+            && self.writes.synced.commit >= self.writes.needed_commit
             && blocked_by
                 .as_ref()
                 .is_none_or(|data| self.machine.can_apply(data))
@@ -156,25 +157,20 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             }
         }
         if self.applying.applied > self.node.raft.raft_log.applied {
-            self.publish_applied(io)?;
+            self.publish_applied(io);
         }
         Ok(())
     }
 
     /// Reports the applied index to raft, to readers and in the status.
-    pub(super) fn publish_applied(&mut self, io: &mut Io<'_, M>) -> Result<(), CoreError> {
-        let applied = self.applying.applied;
-        self.node.advance_apply_to(applied);
-        if std::mem::take(&mut self.members_changed) && !self.settle_members()? {
-            self.stalled = Some(Stalled::Members);
-            self.fail_in_flight(Failure::DiskFilled, io.done);
-            return Ok(());
+    pub(super) fn publish_applied(&mut self, io: &mut Io<'_, M>) {
+        self.node.advance_apply_to(self.applying.applied);
+        let raft = &mut self.node.raft;
+        if self.status.removed() && raft.state == StateRole::Leader {
+            // Raft has no progress of a leader that is not a member, and must not be asked for it.
+            let term = raft.term;
+            raft.become_follower(term, 0);
         }
-        self.end_round(io);
-        Ok(())
-    }
-
-    pub(super) fn end_round(&mut self, io: &mut Io<'_, M>) {
         self.publish();
         let readable = self.reads.readable(self.applying.applied);
         io.done
@@ -184,7 +180,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Whether other members must send no more entries: this member has to store or apply the
     /// earlier ones first.
     pub(super) fn is_behind(&self) -> bool {
-        self.applying.is_far_behind() || self.admission.is_behind()
+        self.applying.is_far_behind() || self.admission.is_behind() || self.is_log_behind()
     }
 
     /// The next entries to apply, among those that raft handed over.
@@ -198,6 +194,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Whether an entry is the next one, and can be applied now.
     fn may_apply(&mut self, entry: &RaftEntry) -> bool {
         if entry.index != self.applying.applied + 1 || self.applying.cost_left == 0 {
+            return false;
+        }
+        if !is_plain(entry) && self.writes.synced.commit < entry.index {
+            // That the change is committed must survive a power failure. With the old configuration,
+            // this member might wait for the vote of a member that was removed since.
+            self.writes.needed_commit = entry.index;
             return false;
         }
         self.applying.blocked_by = commands(entry).filter(|data| !self.machine.can_apply(data));
@@ -223,7 +225,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.applying.cost_left = self.applying.cost_left.saturating_sub(cost.map_err(fault)?);
         if !is_plain(&entry) {
             self.follow_members().map_err(fault)?;
-            self.members_changed = true;
         }
         self.complete(position, origin, io.done)?;
         self.status.applied.store(position.index, Ordering::Release);

@@ -1,27 +1,24 @@
-//! Does the work that raft requests: send, append, sync, apply.
+//! Does the work that raft requests: send, queue for the log, apply.
 
-use super::apply::is_plain;
 use super::propose::to_conf_change;
-use super::{Core, Io, Stalled, UnsyncedRound};
+use super::{Core, Io};
 use crate::conf_state;
 use crate::failure::{CoreError, Failure};
-use crate::log_storage::{from_raft_entry, from_raft_state};
 use crate::machine::{MemberChange, Members, Outgoing, StateMachine};
 use crate::message::{self, PeerMessage};
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::log::{Entry, HardState, LogBatch, LogError};
 use holdfast_storage::planted::{Defect, is_planted};
 use raft::eraftpb::{Message, MessageType};
 use raft::{SnapshotStatus, StateRole};
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 /// Maximum rounds of work in one call; raft requests far fewer.
 const ROUNDS_MAX: usize = 10_000;
 
 impl<M: StateMachine, D: Disk> Core<M, D> {
-    /// Does all the work that raft requests: send, append, one sync, apply.
+    /// Does all the work that raft requests, except for the writes of [`Core::begin_write`]. It waits
+    /// for the disk only to install a snapshot.
     ///
     /// # Errors
     /// [`CoreError`]: the process must stop.
@@ -33,26 +30,40 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             });
         }
         self.check_history()?;
-        if self.status.disk_full() && !self.resume(io)? {
+        if self.status.disk_full() {
             // These were accepted at the moment when the disk filled up.
             self.fail_in_flight(Failure::DiskFull, io.done);
             return Ok(());
         }
+        self.send_or_hold(Vec::new());
+        self.flush(io);
         self.applying.begin_advance();
         self.apply_postponed(io)?;
         self.begin_work(io);
         let mut rounds = 0;
-        while !self.status.disk_full()
-            && self.node.has_ready()
-            && rounds < ROUNDS_MAX
-            && !self.applying.has_postponed_much()
-        {
+        while self.node.has_ready() && rounds < ROUNDS_MAX && !self.applying.has_postponed_much() {
             rounds += 1;
             self.round(io)?;
             self.begin_work(io);
         }
+        if rounds == 0 {
+            // For example, the disk has room again.
+            self.publish();
+        }
         self.prepare_snapshot()?;
         self.flush(io);
+        Ok(())
+    }
+
+    /// [`Core::advance`] with all writes of the log, for a caller that has no thread for them.
+    ///
+    /// # Errors
+    /// [`CoreError`]: the process must stop.
+    pub fn advance_and_write(&mut self, io: &mut Io<'_, M>) -> Result<(), CoreError> {
+        self.advance(io)?;
+        while self.write_now(io.done)? {
+            self.advance(io)?;
+        }
         Ok(())
     }
 
@@ -79,7 +90,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .now
             .saturating_sub((self.options.election_ticks as u64 / 2).max(1));
         // A leader that has committed nothing in its term does not answer, so it is not asked.
-        let leader = if self.node.raft.commit_to_current_term() {
+        let leader = if self.node.raft.commit_to_current_term() && !self.is_suspended() {
             leader
         } else {
             0
@@ -92,130 +103,62 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     pub(super) fn round(&mut self, io: &mut Io<'_, M>) -> Result<(), CoreError> {
         let mut ready = self.node.ready();
-        let hard_state = ready.hs().map(from_raft_state);
-        // A leader sends entries before its own disk has them. Its copy counts only after the sync.
-        let mut messages = ready.take_messages();
-        if !self.is_new_term(hard_state) || is_planted(Defect::TermSentBeforeSync) {
-            self.post(std::mem::take(&mut messages));
+        let snapshot_index = ready.snapshot().get_metadata().index;
+        if snapshot_index != 0 {
+            self.install(ready.snapshot(), io)?;
         }
-        self.flush(io);
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx, state.index);
         }
-        if ready.snapshot().get_metadata().index != 0 {
-            self.install(ready.snapshot(), hard_state, io)?;
-        }
-        let mut committed = ready.take_committed_entries();
-        if committed.iter().all(is_plain) {
-            // Applied before the sync, so that clients get their answers sooner.
-            self.apply(std::mem::take(&mut committed), io)?;
-        }
-        self.finish_round(
-            UnsyncedRound {
-                ready,
-                messages,
-                committed,
-            },
-            io,
-        )
-    }
-
-    /// The part of a round that needs space on the log's disk. Without space it waits in `stalled`.
-    fn finish_round(&mut self, round: UnsyncedRound, io: &mut Io<'_, M>) -> Result<(), CoreError> {
-        let ready = &round.ready;
-        let entries: Vec<Entry> = ready.entries().iter().map(from_raft_entry).collect();
-        let hard_state = ready.hs().map(from_raft_state);
-        if !self.persist(&entries, hard_state, ready.must_sync())? {
-            self.stalled = Some(Stalled::Round(Box::new(round)));
-            self.fail_in_flight(Failure::DiskFilled, io.done);
-            return Ok(());
-        }
-        let UnsyncedRound {
-            mut ready,
-            mut messages,
-            mut committed,
-        } = round;
-        messages.extend(ready.take_persisted_messages());
-        self.post(messages);
-        self.flush(io);
-        let mut light = self.node.advance_append(ready);
-        if let Some(commit) = light.commit_index() {
-            self.status.committed.store(commit, Ordering::Relaxed);
-        }
-        let messages = light.take_messages();
-        self.post(messages);
-        self.flush(io);
-        committed.extend(light.take_committed_entries());
-        self.apply(committed, io)?;
-        self.publish_applied(io)
-    }
-
-    /// Retries the work that found no space on the log's disk. Returns whether the member goes on.
-    fn resume(&mut self, io: &mut Io<'_, M>) -> Result<bool, CoreError> {
-        if self.now < self.resume_at {
-            return Ok(false);
-        }
-        self.resume_at = self.now + self.options.heartbeat_ticks as u64;
-        let Some(stalled) = self.stalled.take() else {
-            return Ok(false);
+        // Raft lets all messages of a follower wait for the sync, although only some need it.
+        let messages = match self.node.raft.state {
+            StateRole::Leader => ready.take_messages(),
+            _ => ready.take_persisted_messages(),
         };
-        self.status.disk_full.store(false, Ordering::Relaxed);
-        match stalled {
-            Stalled::Round(round) => self.finish_round(*round, io)?,
-            Stalled::Members => {
-                if self.settle_members()? {
-                    self.end_round(io);
-                } else {
-                    self.stalled = Some(Stalled::Members);
-                }
-            }
-        }
-        if self.status.disk_full() {
-            return Ok(false);
-        }
-        tracing::info!(
-            "the raft log's disk has room again: this member accepts writes and votes again"
-        );
-        Ok(true)
+        let (number, entries) = (ready.number(), ready.take_entries());
+        // These are also synced here, so the store is never ahead of the log.
+        let committed = ready.take_committed_entries();
+        self.node.advance_append_async(ready);
+        // An installed snapshot is synced, even if entries of the same round are not.
+        self.node.raft.on_persist_snap(snapshot_index);
+        self.queue_entries(number, entries);
+        // A leader sends entries before its own disk has them. Its copy counts only after the sync.
+        self.send_or_hold(messages);
+        self.flush(io);
+        self.apply(committed, io)?;
+        self.publish_applied(io);
+        Ok(())
     }
 
-    /// Whether the log lacks this term or vote. Then no other member may learn of them before the
-    /// sync: after a power failure, this member would use the same term again, for another vote or
-    /// other entries. Raft ensures this for candidates, but the only voter becomes candidate and
-    /// leader within one round.
-    fn is_new_term(&self, hard_state: Option<HardState>) -> bool {
-        let synced = self.node.store().log.hard_state();
-        hard_state.is_some_and(|state| (state.term, state.vote) != (synced.term, synced.vote))
-    }
-
-    /// Puts raft's messages into the outbox.
-    pub(super) fn post(&mut self, messages: Vec<Message>) {
-        for message in messages {
-            let to = message.to;
-            if message.msg_type != MessageType::MsgSnapshot {
-                let bytes = message::encode(&PeerMessage::Raft(message));
-                self.outbox.push(Outgoing::Message { to, bytes });
-                continue;
+    /// Puts one of raft's messages into the outbox.
+    pub(super) fn post(&mut self, message: Message) {
+        if self.is_obsolete(&message) {
+            return;
+        }
+        let to = message.to;
+        if message.msg_type != MessageType::MsgSnapshot {
+            let bytes = message::encode(&PeerMessage::Raft(message));
+            self.outbox.push(Outgoing::Message { to, bytes });
+            return;
+        }
+        let metadata = message.get_snapshot().get_metadata();
+        let position = LogPosition {
+            index: metadata.index,
+            term: metadata.term,
+        };
+        match self.prepared.take_if(|prepared| prepared.to == to) {
+            Some(prepared) => {
+                self.node.store().wanted().offer = None;
+                self.transfers.begin(to, position.index, self.now);
+                self.outbox.push(Outgoing::Snapshot {
+                    to,
+                    position,
+                    message: message::encode(&PeerMessage::Raft(message)),
+                    view: prepared.view,
+                });
             }
-            let metadata = message.get_snapshot().get_metadata();
-            let position = LogPosition {
-                index: metadata.index,
-                term: metadata.term,
-            };
-            match self.prepared.take_if(|prepared| prepared.to == to) {
-                Some(prepared) => {
-                    self.node.store().wanted().offer = None;
-                    self.transfers.begin(to, position.index, self.now);
-                    self.outbox.push(Outgoing::Snapshot {
-                        to,
-                        position,
-                        message: message::encode(&PeerMessage::Raft(message)),
-                        view: prepared.view,
-                    });
-                }
-                // The view is no longer available; raft asks again.
-                None => self.node.report_snapshot(to, SnapshotStatus::Failure),
-            }
+            // The view is no longer available; raft asks again.
+            None => self.node.report_snapshot(to, SnapshotStatus::Failure),
         }
     }
 
@@ -224,89 +167,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             (io.send)(&mut self.outbox);
             self.outbox.clear();
         }
-    }
-
-    /// Appends and syncs. Returns `false` when the disk is full: the member then takes no part
-    /// until there is space.
-    pub(super) fn persist(
-        &mut self,
-        entries: &[Entry],
-        hard_state: Option<HardState>,
-        must_sync: bool,
-    ) -> Result<bool, CoreError> {
-        self.observer.writing(true);
-        let persisted = self.append_and_sync(entries, hard_state, must_sync);
-        self.observer.writing(false);
-        persisted
-    }
-
-    fn append_and_sync(
-        &mut self,
-        entries: &[Entry],
-        hard_state: Option<HardState>,
-        must_sync: bool,
-    ) -> Result<bool, CoreError> {
-        let hard_state = hard_state.map(|state| HardState {
-            term: state.term - u64::from(is_planted(Defect::TermNotKept)),
-            vote: if is_planted(Defect::VoteNotKept) {
-                0
-            } else {
-                state.vote
-            },
-            ..state
-        });
-        let log = &mut self.node.mut_store().log;
-        let begun = Instant::now();
-        let appended = log.append(LogBatch {
-            entries,
-            hard_state,
-        });
-        match appended {
-            Ok(()) => self.told_full = false,
-            Err(error @ LogError::NoSpace { .. }) => {
-                if !std::mem::replace(&mut self.told_full, true) {
-                    tracing::error!(%error, "the raft log's disk is full: this member accepts no writes until there is room");
-                }
-                self.status.disk_full.store(true, Ordering::Relaxed);
-                if self.members.len() > 1 {
-                    // This member takes no part any more, so the others elect another leader.
-                    self.status.leads.store(false, Ordering::Release);
-                    self.status.leader.store(0, Ordering::Release);
-                    self.machine.follow();
-                    // If it leads again in this term, lease times must restart.
-                    self.led_term = 0;
-                }
-                return Ok(false);
-            }
-            Err(error) => return Err(error.into()),
-        }
-        self.observer.written(begun.elapsed());
-        self.observer
-            .appended(entries.iter().map(|entry| entry.data.len()).sum());
-        if must_sync && !is_planted(Defect::AckBeforeSync) {
-            let begun = Instant::now();
-            log.sync()?;
-            self.observer.synced(begun.elapsed());
-        }
-        Ok(true)
-    }
-
-    /// Called after a membership change, when raft has finished the round. Returns `false` when the
-    /// disk is full.
-    pub(super) fn settle_members(&mut self) -> Result<bool, CoreError> {
-        let raft = &mut self.node.raft;
-        if self.status.removed() && raft.state == StateRole::Leader {
-            // Raft has no progress of a leader that is not a member, and must not be asked for it.
-            let term = raft.term;
-            raft.become_follower(term, 0);
-        }
-        // That the change is committed must survive a power failure. With the old configuration,
-        // this member might wait for the vote of a member that was removed since.
-        let mut hard_state = from_raft_state(&raft.hard_state());
-        // Raft may know of entries that reach the log only with its next round.
-        let last = self.node.store().log.last_index();
-        hard_state.commit = hard_state.commit.min(last);
-        self.persist(&[], Some(hard_state), true)
     }
 
     /// Informs raft of a membership change that an entry made.

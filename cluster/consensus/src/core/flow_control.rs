@@ -47,12 +47,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let Some(progress) = raft.prs().get(to) else {
             return false;
         };
-        let (log, next) = (&raft.store().log, progress.next_idx);
-        let sent = log.last_index().min(next.saturating_sub(1));
-        let entries = sent.saturating_sub(progress.matched).min(WINDOW_ENTRIES);
+        let (store, next) = (raft.store(), progress.next_idx);
+        let sent = store.end_index().min(next.saturating_sub(1));
         let is_full = progress.state == ProgressState::Replicate
-            && log.reach_back(sent, entries, WINDOW_BYTES) > progress.matched;
-        let is_in_log = (log.first_index()..=log.last_index()).contains(&next);
+            && (sent > progress.matched + WINDOW_ENTRIES
+                || store.exceed(progress.matched, sent, WINDOW_BYTES));
+        let is_in_log = (store.log.first_index()..=store.end_index()).contains(&next);
         // A full window also stops the new entries, which raft sends by itself.
         let messages = match is_full {
             true => progress.ins.count().max(1),

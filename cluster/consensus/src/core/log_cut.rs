@@ -1,11 +1,10 @@
 //! Decides how much of the log is kept for other members.
 
-use super::{Core, encoded};
+use super::Core;
 use crate::machine::StateMachine;
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::keyring::KeyId;
-use holdfast_storage::log::LogError;
 use raft::StateRole;
 use std::sync::atomic::Ordering;
 
@@ -48,15 +47,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Cuts the log up to `checkpointed`, which the store has, except for entries that other
     /// members may still need. These are the last ones, and on the leader also those that slow
     /// members do not have yet, as far as `allowance` permits. A member that needs more gets a
-    /// snapshot.
-    ///
-    /// # Errors
-    /// [`LogError`]; after a failed write or sync the process must stop.
-    pub fn cut_log(
-        &mut self,
-        checkpointed: LogPosition,
-        allowance: LogAllowance,
-    ) -> Result<(), LogError> {
+    /// snapshot. The cut is the next [write](Core::begin_write).
+    pub fn cut_log(&mut self, checkpointed: LogPosition, allowance: LogAllowance) {
         let raft = &self.node.raft;
         // Raft may not count the last entries as applied yet, and will not while the log is full.
         // So the log is cut only as far as raft counts them.
@@ -74,47 +66,26 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             );
             index = index.min(keep);
         }
-        self.compact_log(index)
+        self.request_cut(index);
     }
 
     /// Cuts the entries of keys before `kept`, up to `checkpointed`. Only a member that catches up
-    /// after a snapshot delays that. Returns the oldest key that an encrypted log still needs.
-    ///
-    /// # Errors
-    /// As [`Core::cut_log`].
-    pub fn expire_log_keys(
-        &mut self,
-        checkpointed: LogPosition,
-        kept: KeyId,
-    ) -> Result<Option<KeyId>, LogError> {
+    /// after a snapshot delays that.
+    pub fn expire_log_keys(&mut self, checkpointed: LogPosition, kept: KeyId) {
         let expired = self.node.store().log.last_index_before_key(kept);
         let applied = checkpointed.index.min(self.node.raft.raft_log.applied);
-        self.compact_log(expired.min(applied).min(self.transfers.least()))?;
-        Ok(self.node.store().log.oldest_needed_key())
+        self.request_cut(expired.min(applied).min(self.transfers.least()));
     }
 
-    fn compact_log(&mut self, index: u64) -> Result<(), LogError> {
-        let log = &self.node.store().log;
-        if index <= log.mark().index {
-            return Ok(());
+    /// The oldest key that an encrypted log still needs; `None` during a write.
+    pub fn oldest_needed_log_key(&self) -> Option<KeyId> {
+        self.node.store().log.oldest_needed_key()
+    }
+
+    fn request_cut(&mut self, index: u64) {
+        if index > self.node.store().log.mark().index {
+            self.writes.cut = self.writes.cut.max(Some(index));
         }
-        let Some(term) = log.term(index)? else {
-            return Ok(());
-        };
-        // The configuration in the mark is read only if there is no state that names the members,
-        // so it need not be the one at the mark.
-        let conf_state = encoded(&self.members);
-        let log = &mut self.node.mut_store().log;
-        match log.compact_to(LogPosition { index, term }, conf_state) {
-            Ok(()) => {}
-            Err(error @ LogError::NoSpace { .. }) => {
-                tracing::warn!(%error, "cannot compact the raft log");
-            }
-            Err(error) => return Err(error),
-        }
-        let bytes = log.disk_bytes();
-        self.status.log_bytes.store(bytes, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Updates [`Status::catch_up_log_bytes`](crate::Status::catch_up_log_bytes), once per tick.

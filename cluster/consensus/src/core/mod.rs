@@ -5,6 +5,8 @@ mod conditions;
 mod drive;
 mod flow_control;
 mod log_cut;
+mod log_job;
+mod log_writes;
 mod peers;
 mod propose;
 mod replaced_history;
@@ -12,6 +14,7 @@ mod snapshot;
 mod start;
 
 pub use log_cut::LogAllowance;
+pub use log_job::LogJob;
 pub(crate) use replaced_history::committed_term;
 pub use start::founding_voters;
 
@@ -31,10 +34,10 @@ use bytes::Bytes;
 use conditions::Conditions;
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::log::{HardState, LogError, RaftLog, SparePool};
+use holdfast_storage::log::{HardState, LogBatch, LogError, RaftLog, SparePool};
 use holdfast_storage::planted::{Defect, is_planted};
-use raft::eraftpb::{Entry as RaftEntry, Message};
-use raft::{Config, RawNode, ReadOnlyOption, Ready, StateRole};
+use log_job::LogWrites;
+use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 use start::{check_reach, record_installed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,8 +76,8 @@ pub struct CoreOptions {
 pub struct Io<'a, M: StateMachine> {
     /// Completed commands and reads, with their tickets.
     pub done: &'a mut Completed<M>,
-    /// Sends the messages in the list and empties it. Also called before the log is synced, so that
-    /// followers work while this member's disk does.
+    /// Sends the messages in the list and empties it. Also called before entries are applied, so
+    /// that the other members work meanwhile.
     pub send: &'a mut (dyn FnMut(&mut Outbox<M>) + 'a),
 }
 
@@ -99,8 +102,7 @@ pub struct Core<M: StateMachine, D: Disk> {
     machine: M,
     admission: M::Admission,
     applying: Applying,
-    /// The membership has changed since raft was last informed of applied entries.
-    members_changed: bool,
+    writes: LogWrites,
     members: Members,
     proposals: Proposals,
     waiters: Waiters,
@@ -122,32 +124,9 @@ pub struct Core<M: StateMachine, D: Disk> {
     fast_election: Option<FastElection>,
     led_term: u64,
     lost_data: Option<u64>,
-    /// Work that waits for space on the log's disk, while [`Status::disk_full`].
-    stalled: Option<Stalled>,
-    /// The tick of the next retry.
-    resume_at: u64,
-    told_full: bool,
     /// Sent to the others when the leader has another entry than the one committed here.
     question: Option<replaced_history::Question>,
     outcomes: Vec<M::Outcome>,
-}
-
-/// Work that found no space on the log's disk. Raft has begun it, and does nothing else until it is
-/// finished.
-enum Stalled {
-    /// Appending a round's entries and hard state, and what follows.
-    Round(Box<UnsyncedRound>),
-    /// Recording that a membership change is committed.
-    Members,
-}
-
-/// The rest of a raft round, before its entries and hard state are synced.
-struct UnsyncedRound {
-    ready: Ready,
-    /// Sent after the sync.
-    messages: Vec<Message>,
-    /// Applied after the sync.
-    committed: Vec<RaftEntry>,
 }
 
 /// Maximum bytes of uncommitted entries. Above it, proposals are refused.
@@ -210,6 +189,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
         check_reach(&log, applied)?;
         let applied_index = applied.index.max(mark.index);
+        let writes = LogWrites::new(log.hard_state());
         let store = LogStorage::new(log, applied_index, members.clone());
         let config = Config {
             id: options.member,
@@ -238,7 +218,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             admission: machine.admission(),
             machine,
             applying: Applying::new(applied_index),
-            members_changed: false,
+            writes,
             members,
             prepared: None,
             transfers: Transfers::default(),
@@ -254,9 +234,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             fast_election: None,
             led_term: 0,
             lost_data: None,
-            stalled: None,
-            resume_at: 0,
-            told_full: false,
             question: None,
             outcomes: Vec::new(),
         };
@@ -317,10 +294,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Advances the time by one tick.
     pub fn tick(&mut self, done: &mut Completed<M>) {
         self.now += 1;
-        if self.status.disk_full() {
-            // Raft has begun work that this member cannot finish yet.
-            return;
+        self.status.ticks.store(self.now, Ordering::Relaxed);
+        if self.is_suspended() {
+            return self.expire_requests(done);
         }
+        self.leave_leadership_if_hung();
+        let may_campaign = self.may_campaign();
         self.track_catch_up();
         self.tell_condition();
         let raft = &mut self.node.raft;
@@ -353,20 +332,25 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // serve clients before it has applied them.
             raft.election_elapsed = 0;
         }
-        if raft.raft_log.persisted < raft.raft_log.last_index() && raft.state != StateRole::Leader {
-            // The only voter wins immediately, so its disk must have the entries with which it
-            // leads. It may have stepped down because the disk was full.
-            raft.election_elapsed = 0;
+        if !may_campaign && raft.state != StateRole::Leader {
+            let before_last_tick = raft.randomized_election_timeout().saturating_sub(2);
+            raft.election_elapsed = raft.election_elapsed.min(before_last_tick);
         }
         let before = raft.election_elapsed;
         self.node.tick();
         if self.node.raft.election_elapsed <= before {
             self.campaigns += 1;
         }
+        self.expire_requests(done);
+    }
+
+    /// Gives up the commands, reads and snapshots that have waited for too long.
+    fn expire_requests(&mut self, done: &mut Completed<M>) {
+        let timeout = self.options.election_ticks as u64;
         let oldest = self.now.saturating_sub(self.options.patience_ticks);
         let given_up = self.proposals.take_before(oldest);
         fail(given_up, Failure::NoLeader, done);
-        let lost = self.now.saturating_sub(2 * span as u64);
+        let lost = self.now.saturating_sub(2 * timeout);
         fail(
             self.proposals.take_lost(lost),
             Failure::ConnectionLost,
@@ -375,7 +359,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         fail(self.reads.take_before(oldest), Failure::NoLeader, done);
         if let Some(prepared) = self
             .prepared
-            .take_if(|prepared| prepared.since + 4 * (least as u64) < self.now)
+            .take_if(|prepared| prepared.since + 4 * timeout < self.now)
         {
             // The member that needed it no longer asks.
             tracing::debug!(
@@ -428,6 +412,17 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     pub fn seal_log(&mut self) -> Result<(), LogError> {
         if self.status.disk_full() {
             return Ok(());
+        }
+        let (hard_state, log) = (Some(self.stored_state()), &self.node.store().log);
+        if !self.must_sync() && hard_state != Some(log.hard_state()) {
+            match self.node.mut_store().log.append(LogBatch {
+                entries: &[],
+                hard_state,
+            }) {
+                // The commit index is only a hint.
+                Ok(()) | Err(LogError::NoSpace { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
         self.node.mut_store().log.seal()
     }

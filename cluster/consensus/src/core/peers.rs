@@ -87,7 +87,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     pub(super) fn step(&mut self, from: u64, message: Message) -> Result<(), MessageFault> {
-        if self.status.disk_full() {
+        if self.is_suspended()
+            || (message.msg_type == MessageType::MsgTimeoutNow && !self.may_campaign())
+        {
             return Ok(());
         }
         if message.msg_type == MessageType::MsgReadIndex
@@ -191,10 +193,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 incarnation,
                 sequence,
             };
-            if self.status.disk_full()
-                || self.is_behind()
-                || self.node.propose(origin.encode(), data.into()).is_err()
-            {
+            if self.is_behind() || self.node.propose(origin.encode(), data.into()).is_err() {
                 overloaded.push(sequence);
             } else if is_planted(Defect::ForwardTakenAndRefused) {
                 refused.push(sequence);

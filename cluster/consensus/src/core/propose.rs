@@ -62,6 +62,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let raft = &self.node.raft;
         let (term, leader, now) = (raft.term, raft.leader_id, self.now);
         if raft.state == StateRole::Leader && raft.lead_transferee.is_none() {
+            if self.is_log_behind() {
+                return fail(tickets, Failure::Overloaded, done);
+            }
             let sequence = self.proposals.next();
             let origin = self.origin(sequence);
             match self.node.propose(origin.encode(), data.into()) {

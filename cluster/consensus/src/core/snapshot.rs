@@ -60,7 +60,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Accepts a completely received snapshot with its message, and returns whether it will be
-    /// installed. Otherwise it is dropped.
+    /// installed. Otherwise it is dropped, as it is during a write of the log.
     ///
     /// # Errors
     /// [`MessageFault`]: the message is invalid, or the snapshot does not match it.
@@ -96,7 +96,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // The snapshot is old, or this member has those entries by now.
             return Ok(false);
         }
-        if !self.machine.can_install(&incoming) {
+        if !self.machine.can_install(&incoming) || self.node.store().log.is_busy() {
             return Ok(false);
         }
         let before = self.incoming.replace((position, incoming));
@@ -178,7 +178,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     pub(super) fn install(
         &mut self,
         snapshot: &Snapshot,
-        hard_state: Option<HardState>,
         io: &mut Io<'_, M>,
     ) -> Result<(), CoreError> {
         let metadata = snapshot.get_metadata();
@@ -188,6 +187,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         };
         let Some((_, incoming)) = self.incoming.take_if(|(at, _)| *at == position) else {
             return Err(snapshot_fault(position, "its content is missing".into()));
+        };
+        // Entries behind the snapshot may be committed already; they reach the log with the next
+        // batch.
+        let hard_state = HardState {
+            commit: position.index,
+            ..self.stored_state()
         };
         let machine = &mut self.machine;
         machine
@@ -205,12 +210,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 .recorded()
                 .map_err(|reason| snapshot_fault(position, reason))?;
         }
-        let log = &mut self.node.mut_store().log;
-        let mut hard_state = hard_state.unwrap_or_else(|| log.hard_state());
-        // Entries behind the snapshot may be committed already; they reach the log with the next
-        // batch.
-        hard_state.commit = position.index;
-        log.install_snapshot(position, encoded(&self.members), hard_state)?;
+        let store = self.node.mut_store();
+        store
+            .log
+            .install_snapshot(position, encoded(&self.members), hard_state)?;
+        store.mark_synced(u64::MAX);
+        self.writes.synced = hard_state;
         machine
             .recorded()
             .map_err(|reason| snapshot_fault(position, reason))?;

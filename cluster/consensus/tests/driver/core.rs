@@ -81,7 +81,7 @@ impl Member {
     }
 
     fn advance(&mut self) -> Result<(), CoreError> {
-        self.core.advance(&mut Io {
+        self.core.advance_and_write(&mut Io {
             done: &mut self.done,
             send: &mut |outgoing| assert!(outgoing.is_empty(), "there is nobody else"),
         })
@@ -209,8 +209,8 @@ fn a_log_is_cut_as_far_as_raft_has_applied_it_and_no_further() {
     };
     member
         .core
-        .cut_log(ahead, LogAllowance::AFTER_SNAPSHOTS_ONLY)
-        .unwrap();
+        .cut_log(ahead, LogAllowance::AFTER_SNAPSHOTS_ONLY);
+    member.core.write_now(&mut Vec::new()).unwrap();
     member.write(9000..9001);
     drop(member);
     let mut again = start(&disk, last).unwrap();
@@ -227,10 +227,8 @@ fn a_cut_log_goes_on_from_the_applied_position_and_refuses_an_older_one() {
     }
     let log = member.applied();
     let cut = log[400].0;
-    member
-        .core
-        .cut_log(cut, LogAllowance::AFTER_SNAPSHOTS_ONLY)
-        .unwrap();
+    member.core.cut_log(cut, LogAllowance::AFTER_SNAPSHOTS_ONLY);
+    member.core.write_now(&mut Vec::new()).unwrap();
     member.write(9000..9001);
     drop(member);
 
@@ -352,11 +350,8 @@ fn crash_run(seed: u64) {
             if dice.below(10) == 0 {
                 let all = member.applied();
                 let at = all[dice.below(all.len() as u64) as usize].0;
-                if member
-                    .core
-                    .cut_log(at, LogAllowance::AFTER_SNAPSHOTS_ONLY)
-                    .is_err()
-                {
+                member.core.cut_log(at, LogAllowance::AFTER_SNAPSHOTS_ONLY);
+                if member.core.write_now(&mut Vec::new()).is_err() {
                     break;
                 }
                 mark = mark.max(at.index);
@@ -565,10 +560,9 @@ fn an_expired_log_key_is_needed_until_a_checkpoint_has_its_last_entry() {
     for (checkpointed, needed, replayed) in
         [(log[0].0, old, vec![1, 2]), (log[1].0, newest(), vec![2])]
     {
-        assert_eq!(
-            member.core.expire_log_keys(checkpointed, newest()).unwrap(),
-            Some(needed)
-        );
+        member.core.expire_log_keys(checkpointed, newest());
+        member.advance().unwrap();
+        assert_eq!(member.core.oldest_needed_log_key(), Some(needed));
         keyring.remove_log_keys_before(needed).unwrap();
         let mut again = start_with(&disk.fork(), checkpointed, Some(keyring.clone())).unwrap();
         again.advance().unwrap();

@@ -68,7 +68,7 @@ impl Cluster {
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
-        let result = member.core.advance(&mut Io {
+        let result = member.core.advance_and_write(&mut Io {
             done: &mut Vec::new(),
             send: &mut |outgoing| {
                 for packet in outgoing.drain(..) {

@@ -32,6 +32,8 @@ pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) links: BTreeMap<(u64, u64), VecDeque<Packet>>,
     pub(crate) cut: BTreeSet<u64>,
+    /// Members whose logs are not written.
+    pub(crate) hung: BTreeSet<u64>,
     pub(crate) incarnations: u64,
     pub(crate) snapshots: usize,
     /// Bytes of all delivered messages.
@@ -116,9 +118,13 @@ impl Cluster {
         let member = self.members.get_mut(&id).unwrap();
         let links = &mut self.links;
         let cut = &self.cut;
-        member
-            .core
-            .advance(&mut Io {
+        let advance = match self.hung.contains(&id) {
+            true => Core::advance,
+            false => Core::advance_and_write,
+        };
+        advance(
+            &mut member.core,
+            &mut Io {
                 done: &mut member.done,
                 send: &mut |outgoing| {
                     for packet in outgoing.drain(..) {
@@ -133,8 +139,9 @@ impl Cluster {
                         }
                     }
                 },
-            })
-            .unwrap();
+            },
+        )
+        .unwrap();
     }
 
     /// Carries one packet over each link.
@@ -249,7 +256,8 @@ impl Cluster {
             behind: self.kept_for_those_behind,
             ..LogAllowance::AFTER_SNAPSHOTS_ONLY
         };
-        member.core.cut_log(position, allowance).unwrap();
+        member.core.cut_log(position, allowance);
+        member.core.write_now(&mut Vec::new()).unwrap();
     }
 
     pub(crate) fn take(&mut self, id: u64) -> Completed<Machine> {

@@ -190,13 +190,13 @@ fn no_entry_is_noted_as_committed_before_it_is_in_the_log() {
     let member = cluster.members.get_mut(&late).unwrap();
     member.core.machine().takes_long = true;
     member.core.machine().long_cost = 0;
-    member.disk.fail_sync(2);
-    let ended = member.core.advance(&mut Io {
+    let advanced = member.core.advance(&mut Io {
         done: &mut member.done,
         send: &mut |outgoing| outgoing.clear(),
     });
-    ended.unwrap_err();
-    // Only synced data survives.
+    advanced.unwrap();
+    assert!(member.core.write_now(&mut member.done).unwrap());
+    // Only the first batch survives.
     member.disk.crash(&mut |_| 0);
     cluster.restart(late);
 }
@@ -310,7 +310,8 @@ fn the_last_entries_are_kept_only_as_far_as_the_disk_allows() {
             recent,
             ..LogAllowance::AFTER_SNAPSHOTS_ONLY
         };
-        member.core.cut_log(position, allowance).unwrap();
+        member.core.cut_log(position, allowance);
+        member.core.write_now(&mut Vec::new()).unwrap();
         cluster.cut.clear();
         for _ in 0..10 {
             cluster.tick();

@@ -3,6 +3,7 @@
 
 mod flow_control;
 mod harness;
+mod hung_disks;
 mod log;
 
 use crate::machine::{LEARNER, LONG, REMOVE, VOTER};
@@ -282,7 +283,7 @@ fn a_learner_hears_of_no_term_that_the_only_voter_may_forget() {
     let mut sent_at = Vec::new();
     let disk = voter.disk.clone();
     let mut advance = |sent_at: &mut Vec<u64>| {
-        voter.core.advance(&mut Io {
+        voter.core.advance_and_write(&mut Io {
             done: &mut voter.done,
             send: &mut |outgoing| sent_at.extend(outgoing.drain(..).map(|_| disk.syncs())),
         })

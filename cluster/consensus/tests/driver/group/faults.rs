@@ -42,27 +42,6 @@ fn a_fault_ends_the_group_and_fails_what_waits() {
     }
 }
 
-#[test]
-fn a_fault_met_by_a_submitter_ends_the_group() {
-    let disk = MemDisk::new();
-    let collector = Arc::new(Collector::default());
-    let group = group(&disk, collector.clone(), options());
-    group.submit(submission(0, 0..1)).unwrap();
-    disk.fail_sync(1);
-    // Accepted, and failed like everything else in flight.
-    let _ = group.submit(submission(0, 1..3));
-    let runner = spawn(&group);
-    assert!(matches!(runner.join().unwrap(), Err(CoreError::Log(_))));
-    let done = collector.wait_for(3);
-    check_outcomes(&done, 3);
-    assert!(
-        done[1..]
-            .iter()
-            .all(|(_, outcome)| *outcome == Err(Failure::Stopped))
-    );
-    assert_eq!(group.submit(submission(1, 0..1)), Err(Failure::Stopped));
-}
-
 /// Raft panics when it cannot read its log.
 #[test]
 fn after_a_failed_log_cut_no_thread_drives_raft() {

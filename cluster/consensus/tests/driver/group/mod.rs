@@ -79,7 +79,6 @@ fn options() -> GroupOptions {
         tick: Duration::from_millis(5),
         queue_bytes: 1 << 20,
         inline_commands: 16,
-        inline_sync: DEADLINE,
     }
 }
 
@@ -275,7 +274,7 @@ fn what_was_completed_is_there_after_a_restart() {
         Arc::new(Counter::default()),
     )
     .unwrap();
-    core.advance(&mut Io {
+    core.advance_and_write(&mut Io {
         done: &mut Vec::new(),
         send: &mut |outgoing| assert!(outgoing.is_empty()),
     })
@@ -333,42 +332,14 @@ fn the_queue_is_bounded_and_what_was_taken_is_still_served() {
 }
 
 #[test]
-fn a_lone_submitter_drives_the_core_itself() {
-    let collector = Arc::new(Collector::default());
-    let group = group(&MemDisk::new(), collector.clone(), options());
-    // No thread runs the group, so each command was completed here, before `submit` returned.
-    for n in 0..20 {
-        group.submit(submission(0, n..n + 1)).unwrap();
-        let done = collector.done.lock();
-        assert_eq!(done.len(), n as usize + 1);
-        assert_eq!(done[n as usize].1, Ok((n, thread::current().id())));
-    }
-    // More commands than a submitter may drive wait for the group's thread.
-    group.submit(submission(1, 0..17)).unwrap();
-    assert_eq!(collector.done.lock().len(), 20);
-    let runner = spawn(&group);
-    let done = collector.wait_for(37);
-    assert!(
-        done[20..]
-            .iter()
-            .all(|(_, outcome)| outcome.unwrap().1 == runner.thread().id())
-    );
-    group.stop();
-    runner.join().unwrap().unwrap();
-}
-
-#[test]
-fn a_slow_disk_turns_the_inline_path_off() {
-    let collector = Arc::new(Collector::default());
-    let options = GroupOptions {
-        inline_sync: Duration::ZERO,
-        ..options()
-    };
-    let group = group(&MemDisk::new(), collector.clone(), options);
+fn a_submitter_never_waits_for_the_disk() {
+    let (disk, collector) = (MemDisk::new(), Arc::new(Collector::default()));
+    let group = group(&disk, collector.clone(), options());
     group.submit(submission(0, 0..1)).unwrap();
+    // No thread runs the group yet, so nothing is synced.
     assert!(collector.done.lock().is_empty());
     let runner = spawn(&group);
-    assert_eq!(collector.wait_for(1)[0].1, Ok((0, runner.thread().id())));
+    assert!(collector.wait_for(1)[0].1.is_ok());
     group.stop();
     runner.join().unwrap().unwrap();
 }
@@ -418,7 +389,7 @@ fn a_submitter_is_not_kept_busy_with_the_commands_of_others() {
     let group = group(&MemDisk::new(), refill.clone(), options());
     let _ = refill.group.set(group.clone());
     group.submit(submission(0, 0..1)).unwrap();
-    assert_eq!(refill.by_submitter.load(Ordering::Relaxed), 1);
+    assert_eq!(refill.by_submitter.load(Ordering::Relaxed), 0);
     let runner = spawn(&group);
     let deadline = Instant::now() + DEADLINE;
     while refill.by_others.load(Ordering::Relaxed) < 100 {

@@ -228,7 +228,10 @@ impl Group {
                 let position = member.core.machine().state.position;
                 member
                     .core
-                    .cut_log(position, LogAllowance::AFTER_SNAPSHOTS_ONLY)
+                    .cut_log(position, LogAllowance::AFTER_SNAPSHOTS_ONLY);
+                member
+                    .core
+                    .write_now(&mut Vec::new())
                     .expect("a log to be cut");
             }
         }
@@ -345,7 +348,7 @@ impl Group {
         if member.ended {
             return false;
         }
-        let result = member.core.advance(&mut Io {
+        let result = member.core.advance_and_write(&mut Io {
             done: &mut member.done,
             send: &mut |outgoing| {
                 for packet in outgoing.drain(..) {

@@ -1,12 +1,13 @@
 //! A raft group shared between threads, with batched submission and completion, and group commit
 //! without timers.
 //!
-//! Commands are submitted to a queue. The group's thread drains it into as few entries as possible,
-//! which one sync makes durable; later commands form the next batch. If little is waiting and no
-//! thread drives the core, the submitting thread drives it itself: a single client then waits for
-//! no other thread.
+//! Commands are submitted to a queue. The group's thread drains it into as few entries as possible.
+//! If little is waiting and no thread drives the core, the submitting thread drives it itself, which
+//! saves a thread switch. Only the log's own thread waits for the syncs of entries.
 
-use crate::core::{Core, Io, LogAllowance};
+mod log_thread;
+
+use crate::core::{Core, Io};
 use crate::failure::{CoreError, Failure};
 use crate::machine::{Completed, Done, MemberChange, Members, Outgoing, Progress, StateMachine};
 use crate::message::MessageFault;
@@ -15,11 +16,10 @@ use crate::status::Status;
 use crate::submission::{Submission, Ticket, pack};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::keyring::KeyId;
 use holdfast_storage::log::SparePool;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// Receives the outcomes of commands and reads, in batches.
@@ -49,8 +49,6 @@ pub struct GroupOptions {
     pub queue_bytes: usize,
     /// Maximum commands for which a submitting thread drives the core itself.
     pub inline_commands: usize,
-    /// Submitting threads drive the core only if a sync takes less than this: it blocks them.
-    pub inline_sync: Duration,
 }
 
 /// Maximum bytes of other members' messages that wait for the core. More are dropped, as on a
@@ -74,8 +72,10 @@ pub struct Group<M: StateMachine, D: Disk> {
     completions: Arc<dyn Completions<M::Outcome>>,
     peers: Arc<dyn Peers<M::View>>,
     options: GroupOptions,
-    /// Smoothed duration of driving the core once, nanoseconds.
-    drive_nanos: AtomicU64,
+    /// Held from the beginning to the end of each write of the log, and taken before `core`.
+    log_writer: Mutex<()>,
+    /// Wakes the log's thread for [`Queue::has_write`].
+    write_wanted: Condvar,
     pending: AtomicUsize,
     failed: AtomicBool,
     fault: Mutex<Option<CoreError>>,
@@ -101,7 +101,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             completions,
             peers,
             options,
-            drive_nanos: AtomicU64::new(0),
+            log_writer: Mutex::default(),
+            write_wanted: Condvar::new(),
             pending: AtomicUsize::new(0),
             failed: AtomicBool::new(false),
             fault: Mutex::new(None),
@@ -160,15 +161,10 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         Ok(())
     }
 
-    /// Drives the core on the calling thread if that is quick and no other thread does. Otherwise
+    /// Drives the core on the calling thread if little waits and no other thread does. Otherwise
     /// wakes the group's thread.
     fn drive_or_wake(&self, is_small: bool) {
-        let quick =
-            self.drive_nanos.load(Ordering::Relaxed) < self.options.inline_sync.as_nanos() as u64;
-        if is_small
-            && quick
-            && let Some(mut core) = self.core.try_lock()
-        {
+        if is_small && let Some(mut core) = self.core.try_lock() {
             // One round only: the group's thread handles later commands of other threads, so that
             // this thread can return to its own work.
             let result = self.drive(&mut core);
@@ -204,8 +200,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         Ok(())
     }
 
-    /// Handles another member's messages, in order. May sync the log before it returns. For
-    /// `are_late` see [`Core::receive_at`].
+    /// Handles another member's messages, in order. For `are_late` see [`Core::receive_at`].
     pub fn deliver(&self, from: u64, messages: Vec<Bytes>, are_late: bool) {
         {
             let mut queue = self.queue.lock();
@@ -217,17 +212,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 queue.tasks.push(Task::Message(from, message, are_late));
             }
         }
-        if let Some(mut core) = self.core.try_lock() {
-            // The thread that carries messages has no other work.
-            if let Err(error) = self.drive(&mut core) {
-                self.fail(&mut core, error);
-            }
-            drop(core);
-            if self.queue.lock().is_empty() {
-                return;
-            }
-        }
-        self.arrived.notify_one();
+        // The thread that carries messages has no other work.
+        self.drive_or_wake(true);
     }
 
     /// Whether this member needs a snapshot; see [`Core::wants`].
@@ -248,6 +234,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         message: Bytes,
         incoming: M::Incoming,
     ) -> Result<bool, MessageFault> {
+        let _writer = self.log_writer.lock();
         let mut core = self.core.lock();
         if self.failed.load(Ordering::Relaxed) {
             return Ok(false);
@@ -338,12 +325,23 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.core.lock().progress()
     }
 
-    /// Drives the group until it is stopped. Needs its own thread.
+    /// Drives the group until it is stopped. Needs its own thread, and starts `hf-log`.
     ///
     /// # Errors
     /// The [`CoreError`] that stopped the member, on whichever thread it occurred, except for errors
     /// that [`Group::cut_log`] has returned.
     pub fn run(&self) -> Result<(), CoreError> {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("hf-log".to_owned());
+            thread
+                .spawn_scoped(scope, || self.write_until_stopped())
+                .map_err(CoreError::Thread)?;
+            self.drive_until_stopped()
+        })?;
+        self.fault.lock().take().map_or(Ok(()), Err)
+    }
+
+    fn drive_until_stopped(&self) -> Result<(), CoreError> {
         let mut next_tick = Instant::now() + self.options.tick;
         loop {
             let wake_at = match self.status.leads_alone() {
@@ -359,9 +357,10 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 }
                 queue.stopped && queue.is_empty()
             };
+            let _writer = stopped.then(|| self.log_writer.lock());
             let mut core = self.core.lock();
             if self.failed.load(Ordering::Relaxed) {
-                return self.fault.lock().take().map_or(Ok(()), Err);
+                return Ok(());
             }
             let mut ticks = 0;
             let now = Instant::now();
@@ -383,8 +382,13 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 self.give_up(&mut core);
                 return Err(error);
             }
+            if stopped && core.must_sync() && core.has_write() {
+                // Before the end, entries are synced, and committed ones are applied and answered.
+                drop(core);
+                self.write_next()?;
+                continue;
+            }
             if stopped && core.has_entries_to_apply() {
-                // Before the end, committed entries are applied and answered.
                 continue;
             }
             if stopped {
@@ -413,40 +417,6 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         }
     }
 
-    /// Cuts the log up to a position that the store has checkpointed.
-    ///
-    /// # Errors
-    /// [`CoreError`]: the process must stop.
-    pub fn cut_log(
-        &self,
-        position: holdfast_storage::LogPosition,
-        allowance: LogAllowance,
-    ) -> Result<(), CoreError> {
-        let mut core = self.core.lock();
-        let cut = core.cut_log(position, allowance);
-        if cut.is_err() {
-            self.give_up(&mut core);
-        }
-        Ok(cut?)
-    }
-
-    /// See [`Core::expire_log_keys`].
-    ///
-    /// # Errors
-    /// [`CoreError`]: the process must stop.
-    pub fn expire_log_keys(
-        &self,
-        checkpointed: holdfast_storage::LogPosition,
-        kept: KeyId,
-    ) -> Result<Option<KeyId>, CoreError> {
-        let mut core = self.core.lock();
-        let needed = core.expire_log_keys(checkpointed, kept);
-        if needed.is_err() {
-            self.give_up(&mut core);
-        }
-        Ok(needed?)
-    }
-
     /// The log's spare segments, for the thread that maintains them.
     pub fn spares(&self) -> Arc<SparePool<D>> {
         self.core.lock().spares()
@@ -468,6 +438,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             // Set under the queue's lock: a submitter sees it, or its command is among those taken
             // here.
             self.failed.store(true, Ordering::Relaxed);
+            self.write_wanted.notify_one();
             queue.bytes = 0;
             queue.commands = 0;
             queue.task_bytes = 0;
@@ -500,8 +471,6 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         }
         let mut done = Vec::new();
         let round = self.queue.lock().take_round();
-        let begun = Instant::now();
-        let took_any = !round.submissions.is_empty() || !round.tasks.is_empty();
         let peers = &self.peers;
         let advance = |core: &mut Core<M, D>, done: &mut Completed<M>| {
             core.advance(&mut Io {
@@ -529,17 +498,15 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             }
         }
         let result = advance(core, &mut done);
+        if core.has_write() {
+            self.queue.lock().has_write = true;
+            self.write_wanted.notify_one();
+        }
         if core.has_entries_to_apply() {
             self.task(Task::Apply);
         }
         // Also after a failure: what was applied before is durable.
         self.hand_over(&mut done);
-        if took_any {
-            let nanos = begun.elapsed().as_nanos() as u64;
-            let before = self.drive_nanos.load(Ordering::Relaxed);
-            self.drive_nanos
-                .store(before - before / 8 + nanos / 8, Ordering::Relaxed);
-        }
         result
     }
 
