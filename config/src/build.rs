@@ -55,6 +55,8 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         tls_handshake_timeout: settings.time(Key::TlsHandshakeTimeout)?,
         max_connections: settings.number(Key::MaxConnections)?,
         max_connection_age: settings.time_or_never(Key::MaxConnectionAge)?,
+        refuse_clients_when_degraded: settings.boolean(Key::RefuseClientsWhenDegraded)?,
+        leader_priority: settings.number(Key::LeaderPriority)?,
         max_pending_handshakes: settings.number(Key::MaxPendingHandshakes)?,
         max_watches_per_stream: settings.number(Key::MaxWatchesPerStream)?,
         max_leases: settings.number(Key::MaxLeases)?,

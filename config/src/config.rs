@@ -51,6 +51,10 @@ pub struct Config {
     pub max_connections: usize,
     /// The age at which a client's HTTP/2 connection is drained.
     pub max_connection_age: Option<Duration>,
+    /// Whether a degraded member turns clients away, as an unavailable one does.
+    pub refuse_clients_when_degraded: bool,
+    /// The healthy voter with the highest priority leads.
+    pub leader_priority: u32,
     /// Maximum concurrent TLS handshakes.
     pub max_pending_handshakes: usize,
     /// Maximum watches per watch stream.

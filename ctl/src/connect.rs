@@ -2,6 +2,7 @@
 //! endpoint.
 
 use std::{
+    collections::VecDeque,
     error::Error as StdError,
     future::Future,
     sync::{
@@ -22,6 +23,9 @@ use holdfast_proto::{
         StatusRequest, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
         lease_client::LeaseClient, maintenance_client::MaintenanceClient,
         watch_client::WatchClient,
+    },
+    health::{
+        HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
     },
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -119,7 +123,7 @@ impl<'a> Client<'a> {
 
     /// Runs `request` on the first reachable endpoint, within the command timeout. If none is
     /// reachable, retries all until the dial timeout has passed, in case a server is still
-    /// starting.
+    /// starting. A member that refuses other clients is tried last.
     pub(crate) async fn call<T, R>(
         &self,
         retry: Retry,
@@ -131,8 +135,18 @@ impl<'a> Client<'a> {
         let deadline = Instant::now() + self.globals.dial_timeout;
         loop {
             let (mut last, mut may_recover) = (None, false);
-            for endpoint in &self.globals.endpoints {
+            let endpoints = self.globals.endpoints.iter();
+            let mut turns = VecDeque::from_iter(endpoints.map(|endpoint| (endpoint, true)));
+            while let Some((endpoint, may_skip)) = turns.pop_front() {
                 let link = match self.link(endpoint).await {
+                    Ok(link)
+                        if may_skip
+                            && !turns.is_empty()
+                            && Box::pin(self.refuses_clients(&link)).await =>
+                    {
+                        turns.push_back((endpoint, false));
+                        continue;
+                    }
                     Ok(link) => link,
                     Err(LinkError::Unreachable(failure)) => {
                         (last, may_recover) = (Some(failure), true);
@@ -160,6 +174,17 @@ impl<'a> Client<'a> {
             }
             sleep(ROUND_PAUSE).await;
         }
+    }
+
+    /// An error is left to the request, which explains it.
+    async fn refuses_clients(&self, link: &Link) -> bool {
+        let mut health = HealthClient::new(WithoutDetails(link.channel.clone()));
+        let answer = timeout(
+            self.globals.dial_timeout,
+            health.check(HealthCheckRequest::default()),
+        )
+        .await;
+        matches!(answer, Ok(Ok(answer)) if answer.get_ref().status() == ServingStatus::NotServing)
     }
 
     /// Replaces the error of a request with advice, if the endpoint or the TLS flags are its cause.

@@ -132,6 +132,8 @@ tests:
         values: '_x300'
       - series: 'holdfast_health_problems{job="holdfast", kind="no_space", tenant="acme"}'
         values: '0x300'
+      - series: 'holdfast_member_health{job="holdfast", instance="n1", verdict="healthy"}'
+        values: '1x300'
       - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n1"}'
         values: '10x300'
       - series: 'holdfast_backup_failures_total{job="holdfast", instance="n1"}'
@@ -836,7 +838,31 @@ tests:
         values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="root_key_unavailable"}'
         values: '1x60'
+      - series: 'holdfast_member_health{job="holdfast", instance="n1", verdict="degraded", cause="log_disk"}'
+        values: '1x60'
+      - series: 'holdfast_member_health{job="holdfast", instance="n2", verdict="healthy"}'
+        values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n2", kind="disk_hangs"}'
+        values: '1x60'
     alert_rule_test:
+      - alertname: HoldfastDiskHangs
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast, instance: n2}
+            exp_annotations:
+              summary: A disk of n2 hangs, and the majority may depend on it.
+              description: >-
+                Writes may have stopped. Run "holdfastctl status", and repair the storage.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdiskhangs
+      - alertname: HoldfastMemberSick
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast, instance: n1, verdict: degraded, cause: log_disk}
+            exp_annotations:
+              summary: Member n1 is degraded (log_disk).
+              description: >-
+                The cluster depends on the other members. Run "holdfastctl status", and repair the disk or link.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembersick
       - alertname: HoldfastTenantCorrupt
         eval_time: 1h
         exp_alerts:

@@ -77,6 +77,25 @@ groups:
             members give the reason.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemberunreachable
       # Members are scraped at different moments, so only an older index is comparable.
+      - alert: HoldfastMemberSick
+        # A fault that comes and goes counts, too.
+        expr: max by (job, instance, verdict, cause) (max_over_time(holdfast_member_health{job="holdfast", verdict!="healthy"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Member {{ $labels.instance }} is {{ $labels.verdict }} ({{ $labels.cause }}).'
+          description: >-
+            The cluster depends on the other members. Run "holdfastctl status", and repair the disk or link.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmembersick
+      - alert: HoldfastDiskHangs
+        expr: max by (job, instance) (holdfast_health_problems{job="holdfast", kind="disk_hangs"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A disk of {{ $labels.instance }} hangs, and the majority may depend on it.'
+          description: >-
+            Writes may have stopped. Run "holdfastctl status", and repair the storage.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdiskhangs
       - alert: HoldfastMemberBehind
         expr: |
           max by (job) (etcd_server_proposals_committed_total{job="holdfast"} offset 2m)
@@ -245,7 +264,7 @@ groups:
             Writes are refused or time out. Check that the cluster has a quorum and a stable leader.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastproposalsfail
       - alert: HoldfastConnectionsRefused
-        expr: increase(holdfast_connections_refused_total{job="holdfast"}[5m]) > 0
+        expr: increase(holdfast_connections_refused_total{job="holdfast", reason!="sick_member"}[5m]) > 0
         for: 6m
         labels: {severity: warning}
         annotations:

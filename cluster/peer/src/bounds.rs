@@ -77,8 +77,14 @@ pub(super) const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 pub(super) const BACK_OFF_MIN: Duration = Duration::from_millis(50);
 /// Maximum back-off before reconnecting to a member.
 pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(1);
-/// Interval for measuring round-trip times, and for checking certificates and stalled connections.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval for measuring round-trip times. It is short, so that packet loss shows.
+pub(super) const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(100);
+/// A probe behind more bytes than this measures the load, not the link. Its delay then counts only
+/// beyond [`BUSY_LINK_DELAY`].
+pub(super) const BUSY_LINK_BYTES: usize = 512 << 10;
+pub(super) const BUSY_LINK_DELAY: Duration = Duration::from_secs(5);
+/// Interval for checking certificates and stalled connections.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time limit for the answer to a ping on an incoming connection. On a slow link, it waits behind a
 /// whole window of data. A dead member is detected much earlier, because no bytes arrive.

@@ -71,8 +71,7 @@ impl MemberClocks {
     }
 }
 
-/// Maximum age of a reliable measurement. While there are messages, clocks are measured every
-/// second.
+/// Maximum age of a reliable measurement. Clocks are measured with each probe.
 const MEASURED: Duration = Duration::from_secs(5);
 
 /// Age of a message, by the sender's clock.

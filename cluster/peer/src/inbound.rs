@@ -21,7 +21,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Maximum unsent acks. Members request one per second. A member that requests more without reading
+/// Maximum unsent acks. Members request one at a time. A member that requests more without reading
 /// them loses some.
 const ACKS_WAITING: usize = 8;
 
@@ -73,8 +73,7 @@ pub(super) async fn messages(
     let (acks, answers) = mpsc::channel(ACKS_WAITING);
     let welcome = pb::Ack {
         welcome: Some(served.shared.me.hello(hello.from)),
-        probe: 0,
-        clock_ms: 0,
+        ..pb::Ack::default()
     };
     // This cannot fail: the channel is still empty.
     let _ = acks.try_send(Ok(Frame::data(frame(&welcome))));
@@ -125,9 +124,10 @@ async fn read(
                 welcome: None,
                 probe: batch.probe,
                 clock_ms: unix_millis(),
+                health: *served.shared.report.lock(),
             };
             let _ = acks.try_send(Ok(Frame::data(frame(&ack))));
-            // Send the ack before this thread waits for the disk, so that only the network delay is
+            // Send the ack before this thread handles the messages, so that only the network delay is
             // measured.
             tokio::task::yield_now().await;
         }

@@ -5,7 +5,7 @@
 //! the member's own address, with a certificate for that host. Once the member list has the key,
 //! only that key is accepted.
 
-use super::bounds::{KEY_DEADLINE, PROBE_INTERVAL};
+use super::bounds::{CHECK_INTERVAL, KEY_DEADLINE};
 use super::dial::{CallError, Connection};
 use super::handler::{Description, PeerHandler};
 use super::hello::{Hello, Known, Refusal};
@@ -63,7 +63,7 @@ pub(super) async fn check_when_known(
 ) -> Result<(), Refusal> {
     let begun = tokio::time::Instant::now();
     loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let known = handler.check(hello);
         match known.and_then(|known| shared.learned_keys.check(hello.from, &known, Some(proven))) {
             Err(Refusal::NotMet | Refusal::UnknownMember) if begun.elapsed() < KEY_DEADLINE => {}

@@ -16,6 +16,7 @@ mod dial;
 pub mod frames;
 mod handler;
 mod handshakes;
+mod health;
 mod hello;
 mod inbound;
 mod interruptions;

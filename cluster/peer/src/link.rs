@@ -2,7 +2,7 @@
 //! the cluster.
 
 use super::bounds::{
-    BACK_OFF_MAX, BACK_OFF_MIN, HELLO_BYTES_MAX, HELLO_DEADLINE, PROBE_INTERVAL, URLS_MAX,
+    BACK_OFF_MAX, BACK_OFF_MIN, CHECK_INTERVAL, HELLO_BYTES_MAX, HELLO_DEADLINE, URLS_MAX,
 };
 use super::dial::{CallError, Connection, Requests};
 use super::frames::{Frames, frame};
@@ -34,6 +34,10 @@ pub(super) struct Link {
     pub(super) snapshotting: AtomicBool,
     /// Number of consecutive failed snapshots.
     pub(super) snapshot_failures: AtomicU32,
+    /// The member's last report on the current stream.
+    pub(super) report: Mutex<Option<pb::HealthReport>>,
+    /// Whether no process listened at any of its URLs at the last attempt.
+    pub(super) is_gone: AtomicBool,
     urls: Mutex<Vec<String>>,
     series: PeerSeries,
     /// Sends calls, while the stream is up.
@@ -76,6 +80,8 @@ impl Link {
             outbox: Arc::new(Outbox::new(series.clone())),
             snapshotting: AtomicBool::new(false),
             snapshot_failures: AtomicU32::new(0),
+            report: Mutex::default(),
+            is_gone: AtomicBool::new(false),
             urls: Mutex::new(urls),
             series,
             up: watch::Sender::new(None),
@@ -178,7 +184,9 @@ impl Dialling<'_> {
     /// Reports that the member's process has ended, if the stream broke and no process listens at
     /// any URL.
     fn conclude(&mut self, urls: usize) {
-        if urls > 0 && self.closed == urls && std::mem::take(&mut self.was_up) {
+        let is_gone = urls > 0 && self.closed == urls;
+        self.link.is_gone.store(is_gone, Ordering::Relaxed);
+        if is_gone && std::mem::take(&mut self.was_up) {
             self.handler.gone(self.link.id);
         }
     }
@@ -202,6 +210,8 @@ impl Dialling<'_> {
         link.up
             .send_replace(Some(begun.connection.requests.clone()));
         link.outbox.open();
+        link.outbox.request_probe();
+        link.is_gone.store(false, Ordering::Relaxed);
         link.snapshot_failures.store(0, Ordering::Relaxed);
         tracing::info!("remote-peer-id" = %format_args!("{:x}", link.id), url, "established a stream to a member");
         // Reset the state even if this task is aborted.
@@ -275,6 +285,7 @@ impl Dialling<'_> {
                     Ok(Some(bytes)) => match pb::Ack::decode(bytes) {
                         Ok(ack) if ack.welcome.is_none() => {
                             if let Some(took) = link.outbox.probe_returned(ack.probe) {
+                                *link.report.lock() = ack.health;
                                 link.series.round_trip.observe(took.as_secs_f64());
                                 self.shared.clocks.measured(link.id, ack.clock_ms, took);
                             }
@@ -295,7 +306,7 @@ impl Dialling<'_> {
         let most = self.shared.write_timeout;
         let stalling = async {
             loop {
-                tokio::time::sleep(PROBE_INTERVAL).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
                 let waited = link.outbox.waiting();
                 if waited > most {
                     return Ended::Stalled(waited);
@@ -366,6 +377,7 @@ impl Drop for Down<'_> {
     fn drop(&mut self) {
         self.0.up.send_replace(None);
         self.0.outbox.close();
+        *self.0.report.lock() = None;
         self.0.series.active.set(0);
     }
 }

@@ -78,7 +78,7 @@ pub struct PeerAddress {
 /// Traffic with all other members. Clones share their state.
 #[derive(Clone)]
 pub struct PeerNet {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     thread: Arc<Mutex<Thread>>,
     runtime: Handle,
 }
@@ -108,9 +108,13 @@ pub(super) struct Shared {
     pub(super) hosts: RwLock<Arc<[String]>>,
     pub(super) sending: Semaphore,
     pub(super) receiving: Arc<Semaphore>,
+    /// What this member reports about its health.
+    pub(super) report: Mutex<Option<pb::HealthReport>>,
+    /// How late the timer of the probes is.
+    pub(super) scheduling: holdfast_health::Stopwatch,
     handler: OnceLock<Arc<dyn PeerHandler>>,
     /// Links to the other members, ordered by ID.
-    links: RwLock<Vec<Arc<Link>>>,
+    pub(super) links: RwLock<Vec<Arc<Link>>>,
     wake_signal: WakeSignal,
     stop: Notify,
 }
@@ -126,7 +130,7 @@ impl Shared {
             .ok_or_else(|| Status::unavailable("the member is starting"))
     }
 
-    fn link(&self, id: u64) -> Option<Arc<Link>> {
+    pub(super) fn link(&self, id: u64) -> Option<Arc<Link>> {
         let links = self.links.read();
         let found = links.binary_search_by_key(&id, |link| link.id).ok()?;
         links.get(found).cloned()
@@ -179,6 +183,8 @@ impl PeerNet {
             hosts: RwLock::new(Arc::from([])),
             sending: Semaphore::new(SNAPSHOTS_SENT),
             receiving: Arc::new(Semaphore::new(1)),
+            report: Mutex::default(),
+            scheduling: holdfast_health::Stopwatch::default(),
             handler: OnceLock::new(),
             links: RwLock::default(),
             wake_signal: WakeSignal::default(),
@@ -231,6 +237,7 @@ impl PeerNet {
                         }
                     });
                 }
+                tokio::spawn(shared.clone().probe_links());
                 tokio::select! {
                     () = shared.clone().handle_wakeups(handler) => {}
                     () = shared.stop.notified() => {}

@@ -1,13 +1,14 @@
 //! The message queue for one member, and the stream body that drains it.
 
 use super::bounds::{
-    BATCH_BYTES, BATCH_MESSAGES_MAX, PROBE_INTERVAL, QUEUE_BYTES_MAX, QUEUE_MESSAGES_DOWN,
-    QUEUE_MESSAGES_MAX,
+    BATCH_BYTES, BATCH_MESSAGES_MAX, BUSY_LINK_BYTES, BUSY_LINK_DELAY, QUEUE_BYTES_MAX,
+    QUEUE_MESSAGES_DOWN, QUEUE_MESSAGES_MAX,
 };
 use super::clocks::unix_millis;
 use super::frames::frame_batch;
 use crate::metrics::PeerSeries;
 use bytes::Bytes;
+use holdfast_health::Stopwatch;
 use http_body::Frame;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -45,6 +46,8 @@ impl WakeSignal {
 pub(super) struct Outbox {
     state: Mutex<State>,
     series: PeerSeries,
+    /// Runs from the request of a probe to its response, also across broken streams.
+    pub(super) round_trip: Stopwatch,
 }
 
 #[derive(Default)]
@@ -65,6 +68,10 @@ struct State {
     /// The last probe and the time at which it was sent; 0 after its response.
     probe: u64,
     probed_at: Option<Instant>,
+    /// Whether a probe is to be sent even without messages.
+    is_probe_due: bool,
+    /// Bytes sent since the last probe.
+    unprobed_bytes: usize,
 }
 
 impl State {
@@ -80,6 +87,7 @@ impl Outbox {
         Outbox {
             state: Mutex::default(),
             series,
+            round_trip: Stopwatch::default(),
         }
     }
 
@@ -189,6 +197,27 @@ impl Outbox {
             .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
+    /// Sends a probe, unless one is in flight.
+    pub(super) fn request_probe(&self) {
+        let mut state = self.state.lock();
+        if state.probe != 0 {
+            return;
+        }
+        let is_busy = state.unprobed_bytes + state.bytes > BUSY_LINK_BYTES;
+        let excused = if is_busy {
+            BUSY_LINK_DELAY
+        } else {
+            Duration::ZERO
+        };
+        self.round_trip.start(Instant::now() + excused);
+        state.is_probe_due = true;
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
     /// Handles the response to a probe. Returns the round-trip time if it is the current probe.
     pub(super) fn probe_returned(&self, probe: u64) -> Option<Duration> {
         let mut state = self.state.lock();
@@ -196,6 +225,7 @@ impl Outbox {
             return None;
         }
         state.probe = 0;
+        self.round_trip.stop();
         state.probed_at.map(|at| at.elapsed())
     }
 
@@ -211,7 +241,7 @@ impl Outbox {
         if state.session != session {
             return Poll::Ready(None);
         }
-        if !state.up || state.queue.is_empty() {
+        if !state.up || (state.queue.is_empty() && !state.is_probe_due) {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -232,10 +262,9 @@ impl Outbox {
         }
         let now = Instant::now();
         state.waiting_since = (!state.queue.is_empty()).then_some(now);
-        let due = state
-            .probed_at
-            .is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL);
-        let probe = if due {
+        state.unprobed_bytes += bytes;
+        let probe = if std::mem::take(&mut state.is_probe_due) {
+            state.unprobed_bytes = 0;
             *next_probe += 1;
             state.probe = *next_probe;
             state.probed_at = Some(now);
@@ -404,11 +433,13 @@ mod tests {
         let (outbox, _) = outbox();
         let mut batches = stream(&outbox, 1);
         outbox.open();
-        outbox.push(Bytes::from_static(b"x"));
+        outbox.request_probe();
         let Poll::Ready(Some(batch)) = take(&mut batches) else {
             panic!("a batch");
         };
         assert!(batch.probe != 0);
+        outbox.request_probe();
+        assert!(take(&mut batches).is_pending());
         assert_eq!(outbox.probe_returned(batch.probe + 1), None);
         assert_eq!(outbox.probe_returned(0), None);
         assert!(outbox.probe_returned(batch.probe).is_some());

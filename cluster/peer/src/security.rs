@@ -1,6 +1,6 @@
 //! Plaintext and TLS connections between members, and the validity of their certificates.
 
-use super::bounds::PROBE_INTERVAL;
+use super::bounds::CHECK_INTERVAL;
 use super::dial::CallError;
 use super::hello::Known;
 use super::resolve::{Origin, Resolver};
@@ -270,7 +270,7 @@ impl Holder {
         let since = Instant::now();
         let mut next_change = tls.listener().next_change(SystemTime::now());
         loop {
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             if tls.is_outdated(&identity, since) {
                 return "the reloaded TLS files no longer accept it".to_owned();
             }

@@ -87,13 +87,13 @@ impl ChangeValidator<'_> {
         Ok(())
     }
 
-    /// The best member for a leadership transfer: the other voter with the most complete log.
-    /// Members with free disk space are preferred.
-    pub fn successor(&self) -> Option<Progress> {
+    /// The best member for a leadership transfer: the other voter with the highest `rank`, and then
+    /// with the most complete log.
+    pub fn successor<R: Ord>(&self, rank: impl Fn(&Progress) -> R) -> Option<Progress> {
         let voters = self.members.voters();
         let others = self.active.iter().copied();
         others
             .filter(|p| p.id != self.me && voters.contains(&p.id))
-            .max_by_key(|p| (!p.is_disk_low, p.matched))
+            .max_by_key(|p| (rank(p), p.matched))
     }
 }

@@ -92,6 +92,10 @@ rows! {
         .strict("1024");
     MaxConnectionAge = Row::new(Holdfast, "max-connection-age", Time(0, EVER), "0s",
         "Age of an HTTP/2 connection, give or take 10%, at which its client is told to connect again. This evens out connections behind a load balancer. 0 disables it.");
+    RefuseClientsWhenDegraded = Row::new(Holdfast, "refuse-clients-when-degraded", Bool, "false",
+        "Turn clients away while this member's disks or links are much slower than the others'. Set it if every client can reach all members. Has no effect in profile etcd.");
+    LeaderPriority = Row::new(Holdfast, "leader-priority", Int(0, 1000), "0",
+        "The leadership moves to the healthy voter with the highest priority. Give the members of a distant site a lower one.");
     MaxPendingHandshakes = Row::new(Holdfast, "max-pending-handshakes", Int(1, 1_000_000), "1024",
         "Maximum concurrent TLS handshakes.");
     MaxWatchesPerStream = Row::new(Holdfast, "max-watches-per-stream", Int(1, 10_000_000), "100000",

@@ -127,6 +127,14 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "Replace that member. Its log and the leader's have the details:",
                 LOG_COMMAND,
             ),
+            "member_degraded" | "member_unavailable" => (
+                "It returns by itself when the cause is gone. Stop no other member. Its log has more:",
+                LOG_COMMAND,
+            ),
+            "disk_hangs" => (
+                "Writes may stop until it is repaired. On that machine, see:",
+                "journalctl -k -n 100",
+            ),
             "corrupt" => (
                 "Writes are refused. Unless a member is damaged, the tenant's root can run:",
                 "holdfastctl alarm disarm",
@@ -174,7 +182,8 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
             _ => ("The leader's log has the details:", LOG_COMMAND),
         };
         all.push(Warning {
-            is_critical: own.contains(&problem)
+            // A member has a verdict only while the others can serve.
+            is_critical: (own.contains(&problem) && !problem.kind.starts_with("member_"))
                 || problem.kind == "damaged"
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),

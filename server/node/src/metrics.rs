@@ -43,6 +43,16 @@ fn add_identity(sampler: &mut Sampler<Node>) {
         "version",
         |_| Some(env!("CARGO_PKG_VERSION").to_owned()),
     );
+    sampler.gauges(
+        "holdfast_member_health",
+        "1 for this member's verdict: healthy, degraded or unavailable. The last two have a cause.",
+        ["verdict", "cause"],
+        |node| {
+            let verdict = node.verdict();
+            let cause = verdict.cause().map_or("", holdfast_health::Cause::name);
+            vec![([verdict.name().to_owned(), cause.to_owned()], 1)]
+        },
+    );
     sampler.gauge(
         "holdfast_format_level",
         "The cluster's format level. It rises when an upgrade is finalized.",

@@ -122,6 +122,7 @@ pub(crate) fn boot(
     let log_observer = Arc::new(LogObserver {
         metrics: metrics.raft.clone(),
         activity: observer.activity.clone(),
+        log_writes: Arc::default(),
     });
     let replica = Replica::start(
         log,

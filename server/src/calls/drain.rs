@@ -2,12 +2,13 @@
 //! (`GOAWAY`), and answers those in flight. Endless streams end with a status that clients retry.
 
 use holdfast_connections::metrics::ConnectionMetrics;
+use holdfast_health::{Cause, Verdict};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// A connection's age ends no stream that is younger, so that a single lease renewal is answered.
+/// A member that still serves ends no younger stream, so that a single lease renewal is answered.
 const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
 
 /// Why a connection is drained, in the order of urgency.
@@ -15,17 +16,32 @@ const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
 pub(crate) enum DrainReason {
     /// It has reached `--max-connection-age`.
     Age,
-    /// This member has had no leader for long.
+    /// This member is much slower than the others.
+    Degraded,
+    /// This member is unavailable, because it has no leader.
     NoLeader,
+    /// This member is unavailable for another cause.
+    Unavailable,
     /// Its tenant moves, or is served by another cluster.
     TenantAway,
 }
 
 impl DrainReason {
+    pub(crate) fn of(verdict: Verdict) -> Option<DrainReason> {
+        match verdict {
+            Verdict::Healthy => None,
+            Verdict::Degraded(_) => Some(DrainReason::Degraded),
+            Verdict::Unavailable(Cause::NoLeader) => Some(DrainReason::NoLeader),
+            Verdict::Unavailable(_) => Some(DrainReason::Unavailable),
+        }
+    }
+
     fn label(self) -> &'static str {
         match self {
             DrainReason::Age => "age",
+            DrainReason::Degraded => "degraded",
             DrainReason::NoLeader => "no_leader",
+            DrainReason::Unavailable => "unavailable",
             DrainReason::TenantAway => "tenant_away",
         }
     }
@@ -34,7 +50,9 @@ impl DrainReason {
     pub(crate) fn status(self) -> Status {
         let cause = match self {
             DrainReason::Age => "the connection has reached its maximum age",
+            DrainReason::Degraded => "this member is degraded",
             DrainReason::NoLeader => "this member cannot reach a leader",
+            DrainReason::Unavailable => "this member is unavailable",
             DrainReason::TenantAway => "the tenant moves to another cluster",
         };
         Status::unavailable(format!("etcdserver: {cause}: connect again"))
@@ -83,7 +101,7 @@ impl Drain {
         let (begun, opened) = (self.begun(least), Instant::now());
         async move {
             let reason = begun.await;
-            if reason == DrainReason::Age {
+            if reason <= DrainReason::Degraded {
                 tokio::time::sleep_until(opened + STREAM_AGE_MIN).await;
             }
             reason

@@ -66,6 +66,8 @@ pub(crate) fn stream_end(connection: &Connection, wants_leader: bool) -> StreamE
     let node = connection.worker.node.clone();
     let mut without_leader = node.cluster.without_leader.subscribe();
     let mut stopping = node.lifecycle.shutdown.subscribe();
+    // The verdict can come first. A client that requires a leader must still learn that there is none.
+    let drained = connection.drain.begun(DrainReason::NoLeader);
     Box::pin(async move {
         // An error means that the node was dropped, and its streams with it.
         let is_over = |without: &bool| *without && wants_leader || node.is_revoked();
@@ -84,6 +86,7 @@ pub(crate) fn stream_end(connection: &Connection, wants_leader: bool) -> StreamE
                 true => status::revoked(),
                 false => status::failed(Failure::NoLeader),
             },
+            DrainReason::NoLeader = drained, if wants_leader => status::failed(Failure::NoLeader),
             () = stops => status::failed(Failure::Stopped),
         }
     })

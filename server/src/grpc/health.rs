@@ -50,12 +50,12 @@ impl<'a> HealthService<'a> {
         }
     }
 
-    /// `false` during shutdown, and while a full disk stops this member but others could serve.
+    /// `false` during shutdown, and while this member is sick or full but others could serve.
     fn is_serving(&self) -> bool {
         let node = self.node;
         let is_full = node.raft.status.disk_full() || node.store.takes_no_more();
         let is_out = is_full && node.state.tenants.members().len() > 1;
-        !*node.lifecycle.shutdown.borrow() && !is_out
+        !*node.lifecycle.shutdown.borrow() && !is_out && !node.refuses_clients()
     }
 
     /// Learners reject health checks, so that load balancers send them no clients.

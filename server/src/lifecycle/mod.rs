@@ -283,6 +283,12 @@ fn start_tasks(
     for task in tasks(node) {
         tokio::spawn(task);
     }
+    let (judged, cannot_judge) = (node.clone(), failed.clone());
+    tokio::spawn(async move {
+        if let Err(error) = cluster::watch_health(&judged).await {
+            let _ = cannot_judge.send(format!("cannot start the health probes: {error}"));
+        }
+    });
     tokio::spawn(async move {
         if let Some(reason) = removed_rx.recv().await {
             tokio::time::sleep(LEAVE_AFTER).await;

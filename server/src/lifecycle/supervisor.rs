@@ -76,7 +76,9 @@ impl Supervisor<'_> {
         let mut renewal = tokio::time::interval(RENEWAL_INTERVAL);
         let mut endings = tokio::time::interval(ENDINGS_INTERVAL);
         let every = self.notifier.watchdog_interval();
-        let mut watchdog = tokio::time::interval(every.unwrap_or(RENEWAL_INTERVAL));
+        let mut watchdog =
+            tokio::time::interval(every.map_or(RENEWAL_INTERVAL, |it| it.min(RELOAD_INTERVAL)));
+        let mut ticks = None;
         loop {
             tokio::select! {
                 () = signals.stop.asked() => return Ok(()),
@@ -98,9 +100,17 @@ impl Supervisor<'_> {
                 Ok(()) = member_changes.changed() => self.record_level(&mut level_error),
                 _ = renewal.tick() => self.renew(),
                 _ = endings.tick() => self.tell_endings(),
-                _ = watchdog.tick(), if every.is_some() => self.notifier.alive(),
+                _ = watchdog.tick(), if every.is_some() => self.feed_watchdog(&mut ticks),
                 failure = failures.recv() => return Err(failure.unwrap_or_default().into()),
             }
+        }
+    }
+
+    /// Resets systemd's watchdog unless raft's loop is stuck. It can wait for a hung disk while it
+    /// installs a snapshot, but a restart would not help then.
+    fn feed_watchdog(&self, ticks: &mut Option<u64>) {
+        if ticks.replace(self.node.raft.status.ticks()) != *ticks || self.node.has_hung_disk() {
+            self.notifier.alive();
         }
     }
 

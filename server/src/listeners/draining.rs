@@ -5,19 +5,24 @@
 
 use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
-use holdfast_config::Profile;
+use holdfast_connections::http2::Peeked;
+use holdfast_node::Node;
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
+use tokio::io::AsyncRead;
 use tokio::time::{sleep, timeout};
 
-/// A member without a leader keeps a connection for half of the outage so far, within these
-/// limits. Clients leave an isolated member quickly, and back off if no member has a leader.
-const LEADERLESS_DELAY_MIN: Duration = Duration::from_secs(1);
-const LEADERLESS_DELAY_MAX: Duration = Duration::from_secs(30);
+/// A verdict drains the open connections within this time, so that they do not all return at once.
+const VERDICT_SPREAD: Duration = Duration::from_millis(500);
+/// How long a member that refuses clients waits for a request on a new connection.
+const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(1);
+/// It keeps a connection with a request for half of its sickness so far, within these limits.
+const REFUSAL_DELAY_MIN: Duration = Duration::from_secs(1);
+const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// A new connection waits for its tenant for a tenth of its client's attempts so far, within these
 /// limits. If an address leads to both clusters, each wrong choice pauses writes for that long.
@@ -47,40 +52,59 @@ pub(super) async fn at_age(connection: &Connection, max_age: Option<Duration>) {
     connection.begin_drain(DrainReason::Age);
 }
 
-/// Drains the connection when this member has had no leader for long.
-async fn without_leader(connection: &Connection) {
+/// Whether to close a new HTTP/2 connection without `SETTINGS`. gRPC's balancers wait for them, and
+/// so skip this member. `holdfastctl` and the operator send their request first, and are served.
+pub(super) async fn turns_away(node: &Node, stream: &mut Peeked<impl AsyncRead + Unpin>) -> bool {
+    node.refuses_clients()
+        && !matches!(
+            timeout(FIRST_REQUEST_WAIT, stream.has_request()).await,
+            Ok(Ok(true))
+        )
+        && node.refuses_clients()
+}
+
+/// Drains the connection whenever the verdict gets worse, and if it came in spite of a refusal.
+async fn while_sick(connection: &Connection) {
     let node = connection.node();
-    // etcd keeps its clients, and some of them never resume a watch.
-    if node.identity.profile == Profile::Etcd {
-        return;
+    let mut changes = node.cluster.verdict.subscribe();
+    let reason = || DrainReason::of(node.verdict_for_clients());
+    let mut known = reason();
+    if node.refuses_clients() {
+        let sickness = node.cluster.verdict_since.lock().elapsed();
+        let delay = (sickness / 2).clamp(REFUSAL_DELAY_MIN, REFUSAL_DELAY_MAX);
+        let _ = timeout(
+            delay.mul_f64(rand::random_range(0.5..1.0)),
+            changes.changed(),
+        )
+        .await;
+        known = known.filter(|_| !node.refuses_clients());
     }
-    node.lifecycle.ready().await;
-    let mut changes = node.cluster.without_leader.subscribe();
-    while changes.wait_for(|without| *without).await.is_ok() {
-        let outage = node.cluster.without_leader_since.lock().elapsed();
-        let delay = (outage / 2).clamp(LEADERLESS_DELAY_MIN, LEADERLESS_DELAY_MAX);
-        let delay = delay.mul_f64(rand::random_range(0.5..1.0));
-        let has_leader = changes.wait_for(|without| !*without);
-        if timeout(delay, has_leader).await.is_err() {
-            return connection.begin_drain(DrainReason::NoLeader);
+    loop {
+        let before = std::mem::replace(&mut known, reason());
+        if let Some(worse) = known.filter(|_| known > before) {
+            sleep(VERDICT_SPREAD.mul_f64(rand::random())).await;
+            connection.begin_drain(worse);
+        }
+        if changes.changed().await.is_err() {
+            return;
         }
     }
 }
 
-/// Drains the connection if the leader is lost. Returns when the connection must be closed, which
-/// only a move requires: a snapshot of a member without a leader may take any time.
+/// Drains the connection if this member is sick. Returns when the connection must be closed, which
+/// only a move requires: a snapshot of a sick member may take any time.
 pub(super) async fn supervise(connection: &Connection) {
     let overdue = async {
         connection.drain.begun(DrainReason::TenantAway).await;
         sleep(AWAY_DRAIN_TIMEOUT).await;
     };
-    let leader = async {
-        without_leader(connection).await;
+    let health = async {
+        while_sick(connection).await;
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = overdue => {}
-        () = leader => {}
+        () = health => {}
     }
 }
 

@@ -20,12 +20,12 @@ use std::time::{Duration, Instant};
 type ClientStream = Peeked<NoticesHangUp>;
 
 /// Serves a connection until it ends. `refusals` limits the log lines about abusive clients.
-/// `max_age` applies only to HTTP/2: closing an idle HTTP/1 connection can fail its next request.
+/// `is_drainable` says whether another member could serve the client.
 pub(crate) async fn serve(
     node: &Node,
     stream: Stream,
     router: Router,
-    max_age: Option<Duration>,
+    is_drainable: bool,
     refusals: &Throttle,
 ) {
     let chose_http2 = stream.chose_http2();
@@ -38,6 +38,15 @@ pub(crate) async fn serve(
             },
             () = stopping(node) => return,
         };
+    if is_http2 && is_drainable && draining::turns_away(node, &mut stream).await {
+        return router
+            .connection
+            .metrics
+            .connections
+            .connection_refused("sick_member");
+    }
+    // Only for HTTP/2: closing an idle HTTP/1 connection can fail its next request.
+    let max_age = node.config.max_connection_age.filter(|_| is_drainable);
     // Boxed, so that a connection has only the memory of its own protocol.
     match is_http2 {
         true => Box::pin(serve_http2(node, stream, router, max_age, refusals)).await,

@@ -252,12 +252,8 @@ async fn serve(
     };
     let ended = ended(listener.tls.clone(), connection.certificate.clone());
     let tenant_ended = tenant_ended(shared, client, connection, away_grace);
-    let max_age = node
-        .config
-        .max_connection_age
-        .filter(|_| listener.is_drainable());
     tokio::select! {
-        () = protocols::serve(node, stream, router, max_age, &shared.refusals) => {}
+        () = protocols::serve(node, stream, router, listener.is_drainable(), &shared.refusals) => {}
         () = draining::supervise(connection), if listener.is_drainable() => {}
         // Close without draining: no request may outlive the client's certificate.
         () = closed(listener) => {}

@@ -3,6 +3,7 @@
 
 use crate::metrics::problems::ProblemGauges;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
+use holdfast_health::Verdict;
 use holdfast_login::unix_now;
 use holdfast_metrics::Registry;
 use holdfast_node::Node;
@@ -171,9 +172,33 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         root_key(node),
         open_upgrade(node),
     ];
+    all.extend(sickness(node));
     all.extend(transfers(&tenants));
     all.extend(of_leader(node));
     all
+}
+
+/// What is wrong with this member. It concerns all tenants.
+pub(crate) fn sickness(node: &Node) -> [pb::HealthProblem; 3] {
+    let verdict = node.verdict();
+    let summary = format!("Member {} is {verdict}", node.config.name);
+    let needed = format!(
+        "A disk of member {} hangs, and the majority may depend on it",
+        node.config.name
+    );
+    [
+        problem(
+            "member_degraded",
+            &summary,
+            matches!(verdict, Verdict::Degraded(_)),
+        ),
+        problem("member_unavailable", &summary, verdict.is_unavailable()),
+        problem(
+            "disk_hangs",
+            &needed,
+            node.has_hung_disk() && !verdict.is_unavailable(),
+        ),
+    ]
 }
 
 /// The member goes on serving, but could not start again.

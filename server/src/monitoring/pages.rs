@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use holdfast_config::{Allowed, Config};
 use holdfast_connections::headers::{allowed_origin, host_permitted};
+use holdfast_health::Verdict;
 use holdfast_metrics::fd_limit;
 use holdfast_state::AlarmKind;
 use serde_json::json;
@@ -33,6 +34,8 @@ pub(crate) trait Probe: Send + Sync {
     fn has_leader(&self) -> bool;
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
+    /// This member's health, as far as it concerns clients.
+    fn verdict(&self) -> Verdict;
     /// Tries a linearizable read and returns the error, if any.
     fn linearizable_read(&self) -> BoxFuture<'_, Result<(), String>>;
     /// Tries a read of this member's local state and returns the error, if any.
@@ -162,6 +165,7 @@ const READYZ: Endpoint = Endpoint {
         Check::SerializableRead,
         Check::LinearizableRead,
         Check::NonLearner,
+        Check::MemberHealth,
     ],
 };
 
@@ -171,6 +175,8 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    /// Not in etcd, so it is listed only if it fails.
+    MemberHealth,
 }
 
 impl Check {
@@ -180,6 +186,7 @@ impl Check {
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
+            Self::MemberHealth => "member_health",
         }
     }
 
@@ -192,6 +199,10 @@ impl Check {
                 Err("rpc not supported for learner".to_owned())
             }
             Self::DataCorruption | Self::NonLearner => Ok(()),
+            Self::MemberHealth => match probe.verdict() {
+                Verdict::Healthy => Ok(()),
+                sick => Err(format!("this member is {sick}")),
+            },
             Self::SerializableRead => probe.serializable_read(),
             Self::LinearizableRead => linearizable_read(probe).await,
         }
@@ -352,6 +363,7 @@ async fn checks(
         let is_news = probe.is_news(name, result.as_ref().err().map(String::as_str));
         // Writing to a String cannot fail.
         let _ = match &result {
+            Ok(()) if *check == Check::MemberHealth => Ok(()),
             Ok(()) => writeln!(lines, "[+]{name} ok"),
             Err(error) => {
                 if is_news {

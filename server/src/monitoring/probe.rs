@@ -7,6 +7,7 @@ use crate::security::client_ca_expiry::{self, NAMED_MAX};
 use futures::future::BoxFuture;
 use holdfast_auth::KeyRange;
 use holdfast_config::Profile;
+use holdfast_health::Verdict;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_node::cluster::waits_for;
 use holdfast_node::raft::errors::unanswered;
@@ -132,6 +133,10 @@ impl Probe for TenantProbe {
         self.probe.node.raft.status.leader() != 0
     }
 
+    fn verdict(&self) -> Verdict {
+        self.probe.node.verdict_for_clients()
+    }
+
     fn is_learner(&self) -> bool {
         self.probe.node.is_learner()
     }
@@ -140,6 +145,10 @@ impl Probe for TenantProbe {
         Box::pin(async {
             if !self.probe.node.lifecycle.is_ready() {
                 return Err(waits_for(&self.probe.node));
+            }
+            // The read would time out only after the prober has given up.
+            if let verdict @ Verdict::Unavailable(_) = self.verdict() {
+                return Err(format!("this member is {verdict}"));
             }
             match self.probe.node.raft.linearizable().await {
                 Ok(()) => self.read(),

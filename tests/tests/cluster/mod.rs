@@ -23,6 +23,8 @@ mod replaced_history;
 mod restore;
 mod situations;
 mod start;
+#[cfg(target_os = "linux")]
+mod verdicts;
 
 use holdfast_tests::{
     cluster::{Cluster, Tenant},

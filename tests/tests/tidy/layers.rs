@@ -50,7 +50,8 @@ const ARROWS: &[&str] = &[
     // cluster/
     "bootstrap: certs config peer proto state storage",
     "consensus: storage",
-    "peer: certs metrics proto streams threads",
+    "health: proto",
+    "peer: certs health metrics proto streams threads",
     "replica: auth consensus shares state storage",
     // server/
     "connections: certs config http2 metrics shares streams threads",
@@ -58,11 +59,11 @@ const ARROWS: &[&str] = &[
     "http2:",
     "json-api: proto",
     "login: auth certs config files metrics peer shares state storage threads",
-    "node: audit auth backup-file bootstrap certs config connections consensus grpc-api kms \
-     login metrics peer proto replica shares state storage streams threads traces",
+    "node: audit auth backup-file bootstrap certs config connections consensus grpc-api health \
+     kms login metrics peer proto replica shares state storage streams threads traces",
     "server: audit auth backup-file bootstrap certs config connections consensus \
-     continuous-backup grpc-api json-api kms login logs metrics node peer proto replica shares \
-     state storage streams terminal threads traces v2-api",
+     continuous-backup grpc-api health json-api kms login logs metrics node peer proto replica \
+     shares state storage streams terminal threads traces v2-api",
     "v2-api: go-syntax proto",
     // ctl/
     "console: certs proto",

@@ -85,9 +85,11 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "faults/cluster-disks",
-        about: "a cluster on disks that fail and lose power",
+        about: "a cluster on disks that fail, hang and lose power",
         tools: &[],
-        action: Ignored(blackbox("disk_faults::cluster::")),
+        action: Ignored(blackbox(
+            "disk_faults::cluster:: cluster::verdicts::memory_",
+        )),
         variable: fault_seconds("240"),
     },
     Suite {

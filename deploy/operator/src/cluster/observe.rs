@@ -110,6 +110,7 @@ impl Inventory {
                 slot.is_leader = first.is_some_and(|first| first.leader == member.id);
                 slot.is_healthy = slot.is_running()
                     && !member.is_learner
+                    && metrics.sickness.is_none()
                     && self
                         .pod(ordinal)
                         .and_then(server)
@@ -120,6 +121,7 @@ impl Inventory {
                 slot.links.clone_from(&metrics.links);
                 slot.backup_problem = metrics.backup_problem;
             }
+            slot.sickness.clone_from(&metrics.sickness);
             slots.push(slot);
         }
         if let Some(pb::Member { id, .. }) = members.first() {
@@ -203,7 +205,12 @@ impl Inventory {
                     )
                 }
                 Process::Running { .. } if !slot.is_healthy => {
-                    "is not ready, or does not answer".to_owned()
+                    format!(
+                        "is {}",
+                        slot.sickness
+                            .as_deref()
+                            .unwrap_or("not ready, or does not answer")
+                    )
                 }
                 Process::Running { .. } => {
                     let other = view
@@ -243,6 +250,7 @@ struct MemberMetrics {
     /// The members to which it has a stream.
     links: BTreeSet<u64>,
     backup_problem: Option<&'static str>,
+    sickness: Option<String>,
 }
 
 async fn scrape(ip: IpAddr) -> io::Result<MemberMetrics> {
@@ -256,6 +264,7 @@ async fn scrape(ip: IpAddr) -> io::Result<MemberMetrics> {
     while let Some(line) = lines.next_line().await? {
         found.links.extend(active_peer(&line));
         found.backup_problem = found.backup_problem.or(backup_problem(&line));
+        found.sickness = found.sickness.or_else(|| sickness(&line));
     }
     Ok(found)
 }
@@ -269,6 +278,14 @@ fn backup_problem(line: &str) -> Option<&'static str> {
         "backup_unknown" => Some("Pending"),
         _ => None,
     }
+}
+
+fn sickness(line: &str) -> Option<String> {
+    let labels = line
+        .strip_prefix("holdfast_member_health{cause=\"")?
+        .strip_suffix("\"} 1")?;
+    let (cause, verdict) = labels.split_once("\",verdict=\"")?;
+    (verdict != "healthy").then(|| format!("{verdict:.20} ({cause:.20})"))
 }
 
 fn active_peer(line: &str) -> Option<u64> {
@@ -393,6 +410,17 @@ mod tests {
         );
         assert_eq!(after(137, &log), Process::Failed);
         assert_eq!(after(1, &format!("{log}disk full\n")), Process::Failed);
+    }
+
+    #[test]
+    fn a_sick_member_is_named_with_its_cause() {
+        let of = |cause, verdict| {
+            sickness(&format!(
+                r#"holdfast_member_health{{cause="{cause}",verdict="{verdict}"}} 1"#
+            ))
+        };
+        assert_eq!(of("log_disk", "degraded").unwrap(), "degraded (log_disk)");
+        assert_eq!(of("", "healthy"), None);
     }
 
     #[test]

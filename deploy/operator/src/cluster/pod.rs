@@ -224,6 +224,19 @@ fn server(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Re
         &mut container["env"],
         client.map(|(name, value)| json!({"name": name, "value": value})),
     );
+    // Clients reach all members through the Services. 0.1.0 would reject a flag, but not this.
+    if !cluster
+        .spec
+        .settings
+        .0
+        .contains_key("refuse-clients-when-degraded")
+    {
+        let name = "HOLDFAST_REFUSE_CLIENTS_WHEN_DEGRADED";
+        append(
+            &mut container["env"],
+            [json!({"name": name, "value": "true"})],
+        );
+    }
     let ports = [
         ("client", CLIENT_PORT),
         ("peer", PEER_PORT),

@@ -38,6 +38,8 @@ pub(super) struct Slot {
     pub(super) is_endpoint: bool,
     /// The members to which this one has a stream.
     pub(super) links: BTreeSet<u64>,
+    /// Its own verdict and the cause, if it is degraded or unavailable.
+    pub(super) sickness: Option<String>,
     /// On the leader: why the condition `BackedUp` is false.
     pub(super) backup_problem: Option<&'static str>,
     pub(super) has_claim: bool,

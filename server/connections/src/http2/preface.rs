@@ -9,6 +9,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 /// How much is read at once. Only a first line within it is examined.
 const FIRST_BYTES: usize = 64;
 
+/// A client's first request must begin within this many bytes to be found.
+const BEFORE_REQUEST_BYTES_MAX: usize = 1024;
+/// The length of a frame's header, and the type of `HEADERS` (RFC 9113 §4.1 and §6.2).
+const FRAME_HEADER_BYTES: usize = 9;
+const HEADERS: u8 = 1;
+
 /// A stream whose first bytes can be examined, and are then read again.
 pub struct Peeked<S> {
     stream: S,
@@ -40,6 +46,28 @@ impl<S: AsyncRead + Unpin> Peeked<S> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         Ok(self.first.starts_with(PREFACE))
+    }
+
+    /// Waits until a client of HTTP/2 begins a request. It may be cancelled.
+    ///
+    /// # Errors
+    /// The stream has broken.
+    pub async fn has_request(&mut self) -> io::Result<bool> {
+        let (mut buffer, mut frame_at) = ([0; FIRST_BYTES], PREFACE.len());
+        while frame_at < BEFORE_REQUEST_BYTES_MAX {
+            match self.first.get(frame_at..) {
+                Some([_, _, _, HEADERS, ..]) => return Ok(true),
+                Some(&[high, middle, low, _, ..]) => {
+                    frame_at +=
+                        FRAME_HEADER_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
+                }
+                _ => match self.stream.read(&mut buffer).await? {
+                    0 => break,
+                    read => self.first.extend(&buffer[..read]),
+                },
+            }
+        }
+        Ok(false)
     }
 }
 

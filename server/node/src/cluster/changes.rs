@@ -253,7 +253,7 @@ impl Node {
             let members = self.state.tenants.members();
             self.validator(&members).check(command)?;
             if change == MemberChange::Remove(self.identity.member) {
-                self.step_down(&members).await?;
+                self.step_down().await?;
                 // The next leader proposes the change.
                 return Err(ProposeError::Failure(Failure::NotLeader).into());
             }
@@ -280,6 +280,7 @@ impl Node {
         let connected = self.cluster.net.connected();
         let mut active = self.raft.group.progress();
         active.retain(|p| p.active && (p.id == me || connected.contains(&p.id)));
+        active.retain(|p| !self.is_unavailable(p.id));
         ChangeValidator {
             me,
             members,
@@ -288,12 +289,19 @@ impl Node {
         }
     }
 
-    /// Transfers leadership to the voter with the most complete log.
+    /// The voter that should lead after this member.
+    pub(super) fn successor(&self) -> Option<holdfast_consensus::Progress> {
+        let (members, net) = (self.state.tenants.members(), &self.cluster.net);
+        self.validator(&members)
+            .successor(|it| holdfast_health::rank(net.health_of(it.id), it.is_disk_low))
+    }
+
+    /// Transfers leadership to the successor.
     ///
     /// # Errors
     /// No member took over in time.
-    async fn step_down(&self, members: &Membership) -> Result<(), ChangeError> {
-        let Some(next) = self.validator(members).successor() else {
+    async fn step_down(&self) -> Result<(), ChangeError> {
+        let Some(next) = self.successor() else {
             return Err(Refusal::NotEnoughStarted.into());
         };
         self.raft
@@ -314,8 +322,13 @@ impl Node {
     /// result. Returns `false` if this member is not the leader or no such member exists.
     pub fn offer_leadership(&self) -> bool {
         if self.raft.status.leads()
-            && let Some(next) = self.validator(&self.state.tenants.members()).successor()
+            && let Some(next) = self.successor()
             && !next.is_disk_low
+            && self
+                .cluster
+                .net
+                .health_of(next.id)
+                .is_none_or(|it| !it.is_sick)
             && self.raft.group.transfer_leader(next.id).is_ok()
         {
             tracing::info!(
@@ -333,7 +346,7 @@ impl Node {
         if !self.raft.status.leads() {
             return;
         }
-        let Some(next) = self.validator(&self.state.tenants.members()).successor() else {
+        let Some(next) = self.successor() else {
             return;
         };
         let next = next.id;

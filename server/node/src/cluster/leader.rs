@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// How often the leader is checked.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of election timeouts without a leader after which streams that require one are cancelled,
-/// as in etcd. Clients are then also sent to other members.
+/// as in etcd.
 const PATIENCE: u32 = 3;
 
 /// Records when the cluster has no leader. Never returns.
@@ -27,7 +27,6 @@ pub async fn watch_leader(node: &Node) {
         let begun = *since.get_or_insert(now);
         let deadline = begun + node.config.election_timeout * PATIENCE;
         if now > deadline {
-            *node.cluster.without_leader_since.lock() = deadline;
             node.cluster
                 .without_leader
                 .send_if_modified(|without| !std::mem::replace(without, true));

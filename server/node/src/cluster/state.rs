@@ -3,6 +3,7 @@
 use super::discovered_peers::DiscoveredPeers;
 use crate::audit::PeerAudit;
 use holdfast_certs::PeerTls;
+use holdfast_health::Verdict;
 use holdfast_peer::{PeerAddress, PeerNet};
 use holdfast_state::{MachineOptions, Membership};
 use holdfast_storage::TenantId;
@@ -53,8 +54,11 @@ pub struct Cluster {
     pub leaderless: Mutex<Option<Instant>>,
     /// Whether there has been no leader for long.
     pub without_leader: watch::Sender<bool>,
-    /// When `without_leader` last became true.
-    pub without_leader_since: Mutex<Instant>,
+    /// This member's verdict about itself.
+    pub verdict: watch::Sender<Verdict>,
+    pub(super) has_hung_disk: AtomicBool,
+    /// When the verdict last changed.
+    pub verdict_since: Mutex<Instant>,
     /// Receives the reason when this member must stop because the others reject it.
     pub removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
 }
@@ -90,7 +94,9 @@ impl Cluster {
             removed: AtomicBool::new(false),
             leaderless: Mutex::new(None),
             without_leader: watch::Sender::new(false),
-            without_leader_since: Mutex::new(Instant::now()),
+            verdict: watch::Sender::default(),
+            has_hung_disk: AtomicBool::new(false),
+            verdict_since: Mutex::new(Instant::now()),
             removed_tx,
         }
     }

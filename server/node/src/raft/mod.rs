@@ -10,6 +10,7 @@ pub mod worker;
 use crate::state::observer::StateObserver;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, Group, Status, Submission};
+use holdfast_health::Stopwatch;
 use holdfast_replica::Applier;
 use holdfast_state::{Answer, Command, Tenants};
 use holdfast_storage::TenantId;
@@ -39,6 +40,7 @@ pub struct Raft {
     pub activity: Arc<Activity>,
     /// Counts proposals and reads.
     pub metrics: Arc<RaftMetrics>,
+    pub(crate) log_writes: Arc<Stopwatch>,
     tenants: Arc<Tenants>,
 }
 
@@ -57,6 +59,7 @@ impl Raft {
             mailboxes,
             activity: observer.activity.clone(),
             metrics: observer.metrics.clone(),
+            log_writes: observer.log_writes.clone(),
             tenants,
         }
     }
@@ -67,13 +70,16 @@ impl Raft {
             return Ok(());
         }
         let begun = Instant::now();
-        let (ticket, expected) = self.mailbox.register(begun);
-        let result = match self.group.read(&[ticket]) {
-            Ok(()) => readable(expected.await),
-            Err(failure) => Err(ProposeError::Failure(failure)),
-        };
+        let result = self.read_index().await;
         self.metrics.read_index(begun.elapsed(), result.is_ok());
         result
+    }
+
+    /// Like [`Raft::linearizable`], but not counted as a request.
+    pub(crate) async fn read_index(&self) -> Result<(), ProposeError> {
+        let (ticket, expected) = self.mailbox.register(Instant::now());
+        self.group.read(&[ticket]).map_err(ProposeError::Failure)?;
+        readable(expected.await)
     }
 
     /// Proposes a command of the server itself. For tasks outside of workers.

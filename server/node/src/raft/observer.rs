@@ -2,6 +2,7 @@
 
 use super::metrics::RaftMetrics;
 use holdfast_consensus::Observer;
+use holdfast_health::Stopwatch;
 use holdfast_traces::Activity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +13,19 @@ pub struct LogObserver {
     pub metrics: Arc<RaftMetrics>,
     /// Adds up their time.
     pub activity: Arc<Activity>,
+    /// Times them for the member's health.
+    pub log_writes: Arc<Stopwatch>,
 }
 
 impl Observer for LogObserver {
     fn writing(&self, is_writing: bool) {
-        match is_writing {
-            true => self.activity.log_sync.start(Instant::now()),
-            false => self.activity.log_sync.stop(Instant::now()),
+        let now = Instant::now();
+        if is_writing {
+            self.activity.log_sync.start(now);
+            self.log_writes.start(now);
+        } else {
+            self.activity.log_sync.stop(now);
+            self.log_writes.stop();
         }
     }
 

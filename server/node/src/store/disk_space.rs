@@ -16,8 +16,8 @@ use std::time::Instant;
 /// The disks of the raft log and of the store, which may be the same.
 #[derive(Debug)]
 pub struct Disks {
-    log: PathBuf,
-    store: PathBuf,
+    pub(crate) log: PathBuf,
+    pub(crate) store: PathBuf,
     tenant_bytes_max: AtomicU64,
     begun: Instant,
     /// Time of the last measurement, in milliseconds since `begun`.

@@ -122,9 +122,15 @@ impl<'a> AdminService<'a> {
                     .authorize(authorized.caller(), Some(Policy::PlatformMonitor), Whole)
                     .is_ok();
             let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
+            let mut problems = health_report::conditions(&node, &self.connection.tenant);
+            problems.extend(
+                health_report::sickness(&node)
+                    .into_iter()
+                    .filter(|it| it.count > 0),
+            );
             Ok(pb::HealthResponse {
                 tenant: self.tenant.name().to_string(),
-                problems: health_report::conditions(&node, &self.connection.tenant),
+                problems,
                 platform: match sees_all {
                     true => Some(
                         off_runtime(move || health_report::report(&node, &metrics.registry))

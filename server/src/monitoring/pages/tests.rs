@@ -31,6 +31,9 @@ impl Probe for Fake {
     fn has_leader(&self) -> bool {
         self.leader
     }
+    fn verdict(&self) -> Verdict {
+        Verdict::Healthy
+    }
     fn is_learner(&self) -> bool {
         self.learner
     }

@@ -1,0 +1,248 @@
+//! Compares a member's measurements with the reports of the others.
+
+use crate::window::Window;
+use crate::{Cause, HealthReport, Sample, Verdict};
+use crate::{QUIET_ROUNDS, RATIO, RECOVERY_ROUNDS, REPORT_ROUNDS, VERDICT_ROUNDS, WINDOW_ROUNDS};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// What a member knows about another one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Peer {
+    /// The member's ID.
+    pub id: u64,
+    /// The probes of the link to it.
+    pub round_trip: Sample,
+    /// Its last report, unless the link is down or has stalled.
+    pub report: Option<HealthReport>,
+    /// Nothing listens at its URLs. A silent member, in contrast, may serve behind a partition.
+    pub is_gone: bool,
+}
+
+impl Peer {
+    /// Drops `report` if no probe has returned for long.
+    pub fn new(id: u64, round_trip: Sample, report: Option<HealthReport>, is_gone: bool) -> Peer {
+        let report = report.filter(|_| round_trip.stalled_rounds < VERDICT_ROUNDS);
+        Peer {
+            id,
+            round_trip,
+            report,
+            is_gone,
+        }
+    }
+}
+
+/// The measurements of one round.
+#[derive(Clone, Debug, Default)]
+pub struct Round {
+    /// Syncs on the raft log's disk.
+    pub log_disk: Sample,
+    /// Whether that disk is full.
+    pub is_log_full: bool,
+    /// Syncs on the store's disk.
+    pub store_disk: Sample,
+    /// Linearizable reads.
+    pub read: Sample,
+    /// The index of the last applied entry.
+    pub applied: u64,
+    /// How late this member's own timers were. Overload delays its other measurements alike.
+    pub scheduling: Sample,
+    /// The other voters.
+    pub voters: Vec<Peer>,
+    /// Whether this member votes, too.
+    pub is_voter: bool,
+    /// Whether it has begun to serve clients. It gets no verdict before that.
+    pub has_started: bool,
+    /// The leader's ID; 0 for none.
+    pub leader: u64,
+}
+
+impl Round {
+    /// Whether a sync hangs, whatever the state of the other members is.
+    pub fn has_hung_disk(&self) -> bool {
+        self.log_disk.worst(self.store_disk).stalled_rounds >= VERDICT_ROUNDS
+    }
+
+    fn quorum(&self) -> usize {
+        let voters = self.voters.len() + usize::from(self.is_voter);
+        voters / 2 + 1
+    }
+
+    /// Whether the other voters with this property are a majority without this member.
+    fn has_majority(&self, is_counted: impl Fn(&Peer) -> bool) -> bool {
+        let running = self.voters.iter().filter(|peer| !peer.is_gone);
+        running.filter(|peer| is_counted(peer)).count() >= self.quorum()
+    }
+
+    fn longest_stall(&self) -> u32 {
+        self.read
+            .worst(self.log_disk)
+            .worst(self.store_disk)
+            .stalled_rounds
+    }
+
+    fn cause_of_stall(&self) -> Cause {
+        let hangs = |sample: Sample| sample.stalled_rounds >= REPORT_ROUNDS;
+        let leader = self.voters.iter().find(|peer| peer.id == self.leader);
+        if hangs(self.log_disk) || self.is_log_full {
+            Cause::LogDisk
+        } else if hangs(self.store_disk) {
+            Cause::StoreDisk
+        } else if self.leader == 0 {
+            Cause::NoLeader
+        } else if leader.is_some_and(|leader| hangs(leader.round_trip)) {
+            Cause::Links
+        } else {
+            Cause::Behind
+        }
+    }
+}
+
+/// Judges one member, round by round.
+#[derive(Debug, Default)]
+pub struct Judge {
+    floor: Duration,
+    verdict: Verdict,
+    log_disk: Window,
+    store_disk: Window,
+    scheduling: Window,
+    links: BTreeMap<u64, Window>,
+    applied: u64,
+    /// The number of this round. The following fields are such numbers, too.
+    now: u64,
+    progressed_at: u64,
+    stalled_until: u64,
+    sick_until: u64,
+    quiet_from: u64,
+}
+
+impl Judge {
+    /// Delays up to `floor` are never a reason for a verdict.
+    pub fn new(floor: Duration) -> Judge {
+        Judge {
+            floor,
+            ..Judge::default()
+        }
+    }
+
+    /// Returns the verdict after this round, and the report without its fields about leading.
+    pub fn judge(&mut self, round: &Round) -> (Verdict, HealthReport) {
+        self.record(round);
+        let may_be_healthy = |peer: &Peer| peer.report.is_none_or(|it| !it.is_sick);
+        let is_recovering = self.now < self.sick_until && round.has_majority(may_be_healthy);
+        self.verdict = match (self.fault(round), self.verdict.cause()) {
+            (Some(verdict), _) => {
+                self.sick_until = self.after(RECOVERY_ROUNDS);
+                verdict
+            }
+            (None, Some(cause)) if is_recovering => Verdict::Degraded(cause),
+            (None, _) => Verdict::Healthy,
+        };
+        // A short hang is no verdict, but raft's core gives up the leadership for it.
+        if self.verdict.is_sick() || round.log_disk.stalled_rounds > 0 {
+            self.quiet_from = self.after(QUIET_ROUNDS);
+        }
+        let delays = self.delays(round, REPORT_ROUNDS).map(|(_, delay)| delay);
+        let delay = delays
+            .into_iter()
+            .fold(self.scheduling.reached_in(REPORT_ROUNDS), Duration::max);
+        let has_measured = self.now >= u64::from(WINDOW_ROUNDS);
+        let report = HealthReport {
+            delay_ms: has_measured.then_some(delay.as_millis() as u64),
+            has_stalled: self.now < self.stalled_until,
+            is_sick: self.verdict.is_sick(),
+            is_quiet: has_measured && round.has_started && self.now >= self.quiet_from,
+            ..HealthReport::default()
+        };
+        (self.verdict, report)
+    }
+
+    fn after(&self, rounds: u32) -> u64 {
+        self.now + u64::from(rounds)
+    }
+
+    fn record(&mut self, round: &Round) {
+        self.now += 1;
+        let leader = round.voters.iter().find(|peer| peer.id == round.leader);
+        let is_heard =
+            leader.is_none_or(|leader| leader.round_trip.stalled_rounds < VERDICT_ROUNDS);
+        if std::mem::replace(&mut self.applied, round.applied) < round.applied && is_heard {
+            self.progressed_at = self.now;
+        }
+        self.log_disk.push(round.log_disk.longest);
+        self.store_disk.push(round.store_disk.longest);
+        self.scheduling.push(round.scheduling.longest);
+        self.links
+            .retain(|id, _| round.voters.iter().any(|peer| peer.id == *id));
+        for peer in &round.voters {
+            self.links
+                .entry(peer.id)
+                .or_default()
+                .push(peer.round_trip.longest);
+        }
+        if round.longest_stall() >= REPORT_ROUNDS || !round.has_started {
+            self.stalled_until = self.after(WINDOW_ROUNDS);
+        }
+    }
+
+    /// The delays that this member reached in so many rounds.
+    fn delays(&self, round: &Round, rounds: u32) -> [(Cause, Duration); 3] {
+        let mut links = Vec::from_iter(self.links.values().map(|link| link.reached_in(rounds)));
+        links.extend(round.is_voter.then_some(Duration::ZERO));
+        links.sort_unstable();
+        let to_majority = links.get(round.quorum() - 1).copied().unwrap_or_default();
+        [
+            (Cause::LogDisk, self.log_disk.reached_in(rounds)),
+            (Cause::StoreDisk, self.store_disk.reached_in(rounds)),
+            (Cause::Links, to_majority),
+        ]
+    }
+
+    /// The verdict for what is wrong now.
+    fn fault(&self, round: &Round) -> Option<Verdict> {
+        if !round.has_started {
+            return None;
+        }
+        // 0.1.0 answers without a report, and may have the same fault.
+        let may_serve = |peer: &Peer| {
+            peer.report
+                .map_or(peer.round_trip.stalled_rounds > 0, |it| !it.has_stalled)
+        };
+        // A read that only waits behind entries is overload, unless the member is catching up.
+        let is_overloaded = self.now < self.progressed_at + u64::from(REPORT_ROUNDS)
+            && !self.verdict.is_unavailable();
+        let cannot_read = round.read.stalled_rounds >= VERDICT_ROUNDS && !is_overloaded;
+        if (cannot_read || round.has_hung_disk()) && round.has_majority(may_serve) {
+            return Some(Verdict::Unavailable(round.cause_of_stall()));
+        }
+        // A bad link to the leader counts for this member only if the leader's other links are good.
+        let leader = round.voters.iter().find(|peer| peer.id == round.leader);
+        let to_leader = leader.and_then(|leader| {
+            let delay = self.links.get(&leader.id)?.reached_in(VERDICT_ROUNDS);
+            is_far_better(leader, delay).then_some((Cause::Links, delay))
+        });
+        let floor = self
+            .floor
+            .max(RATIO * self.scheduling.reached_in(REPORT_ROUNDS));
+        let mut delays = self
+            .delays(round, VERDICT_ROUNDS)
+            .into_iter()
+            .chain(to_leader);
+        let (cause, _) = delays.find(|(_, delay)| {
+            *delay > floor && round.has_majority(|peer| is_far_better(peer, *delay))
+        })?;
+        Some(Verdict::Degraded(cause))
+    }
+}
+
+fn is_far_better(peer: &Peer, delay: Duration) -> bool {
+    if peer.round_trip.stalled_rounds >= REPORT_ROUNDS {
+        // Its report is too old to show a fault that has hit all members.
+        return false;
+    }
+    let reported = peer
+        .report
+        .filter(|it| !it.is_sick)
+        .and_then(|it| it.delay_ms);
+    reported.is_some_and(|millis| Duration::from_millis(millis) < delay / RATIO)
+}

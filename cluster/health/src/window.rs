@@ -1,0 +1,21 @@
+//! The samples of the last rounds.
+
+use crate::WINDOW_ROUNDS;
+use std::time::Duration;
+
+/// The longest delay of each of the last rounds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Window([Duration; WINDOW_ROUNDS as usize]);
+
+impl Window {
+    pub(crate) fn push(&mut self, delay: Duration) {
+        self.0.rotate_right(1);
+        self.0[0] = delay;
+    }
+
+    /// The delay that was reached in this many rounds, from 1 to [`WINDOW_ROUNDS`].
+    pub(crate) fn reached_in(mut self, rounds: u32) -> Duration {
+        self.0.sort_unstable();
+        self.0[(WINDOW_ROUNDS - rounds) as usize]
+    }
+}

@@ -1,0 +1,287 @@
+//! The verdicts of members with slow or hung disks and bad links, and their effects.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+use super::holdfastctl_in;
+use holdfast_tests::{
+    PATIENCE, RawWatch,
+    cluster::{Cluster, ClusterOptions, Link, Tenant},
+    eventually,
+    fault_disk::{Fault, FaultDisk},
+    holdfast_only, rss_bytes, server_binary, soon, watch_key,
+    wire::{get, put},
+};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::{net::TcpStream, time::sleep};
+
+/// Far above the delays of a busy machine.
+const SLOW: Duration = Duration::from_millis(800);
+/// More than twice the time that a verdict takes.
+const OBSERVATION: Duration = Duration::from_secs(10);
+/// Includes the quiet time.
+const TRANSFER_PATIENCE: Duration = Duration::from_secs(150);
+const REFUSING: &str = "--refuse-clients-when-degraded";
+
+/// The first member leads.
+async fn start(size: usize, mut options: ClusterOptions) -> (Vec<FaultDisk>, Cluster) {
+    let disks = Vec::from_iter((0..size).map(|_| FaultDisk::new()));
+    for (member, disk) in disks.iter().enumerate() {
+        options = options.disk(member, disk);
+    }
+    let cluster = Cluster::start(size, options.links().idle_neighbour());
+    cluster.lead(0).await;
+    (disks, cluster)
+}
+
+async fn wait_verdict(cluster: &Cluster, member: usize, verdict: &str, cause: &str) {
+    let series = format!(r#"holdfast_member_health{{cause="{cause}",verdict="{verdict}"}} 1"#);
+    eventually(2 * PATIENCE, &series, async || {
+        let page = cluster.page(member, "/metrics").await.ok()?;
+        page.text.contains(&series).then_some(())
+    })
+    .await;
+}
+
+async fn wait_leader(cluster: &Cluster, is_wanted: impl Fn(usize) -> bool) {
+    eventually(TRANSFER_PATIENCE, "a transfer", async || {
+        is_wanted(cluster.leader().await).then_some(())
+    })
+    .await;
+}
+
+/// Whether a client that waits for the server's `SETTINGS` gets them, as gRPC's balancers do.
+async fn completes_connection(cluster: &Cluster, member: usize) -> bool {
+    let tls = cluster.certificates().client(Tenant::Default, "root", "h2");
+    let socket = TcpStream::connect(("127.0.0.1", cluster.member(member).port()))
+        .await
+        .unwrap();
+    let mut stream = holdfast_certs::connect(&tls, socket, "localhost")
+        .await
+        .unwrap();
+    stream
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+        .await
+        .unwrap();
+    stream.flush().await.unwrap();
+    soon("a frame or the end", stream.read_u8()).await.is_ok()
+}
+
+/// What `holdfastctl status` prints, if it is given only this member.
+async fn status(cluster: &Cluster, member: usize) -> String {
+    let mut command = tokio::process::Command::new(server_binary().with_file_name("holdfastctl"));
+    command.args(cluster.certificates().client_flags(Tenant::Default, "root"));
+    command.args(["status", "--endpoints", &cluster.member(member).endpoint()]);
+    let output = command.output().await.unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+async fn assert_ok(cluster: &Cluster, path: &str) {
+    let page = cluster.page(0, path).await.unwrap().text;
+    assert!(page.starts_with("HTTP/1.1 200"), "{page}");
+}
+
+async fn assert_nobody_was_sick(cluster: &Cluster) {
+    for member in cluster.running() {
+        let page = cluster.page(member, "/metrics").await.unwrap();
+        assert!(
+            !page.text.contains("holdfast_connections_drained_total{"),
+            "member {member}"
+        );
+        assert!(completes_connection(cluster, member).await);
+    }
+}
+
+/// Opens connections that a verdict would drain.
+async fn watch_all(cluster: &Cluster) -> Vec<RawWatch> {
+    let mut watches = Vec::new();
+    for member in cluster.running() {
+        watches.push(RawWatch::on(&cluster.raw(member), watch_key("k")).await.0);
+    }
+    watches
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts"]
+async fn a_slow_leader_hands_over_drains_once_keeps_serving_and_recovers() {
+    holdfast_only!();
+    let (disks, cluster) = start(3, ClusterOptions::new()).await;
+    let (mut watch, _) = RawWatch::on(&cluster.raw(0), watch_key("k")).await;
+    disks[0].inject(&Fault::slow_sync("log/", SLOW));
+    wait_verdict(&cluster, 0, "degraded", "log_disk").await;
+    wait_leader(&cluster, |leader| leader != 0).await;
+    while soon("the drain", watch.message()).await.is_ok() {}
+    let ready = cluster.page(0, "/readyz").await.unwrap().text;
+    assert!(ready.contains("[-]member_health failed"), "{ready}");
+    assert_ok(&cluster, "/livez").await;
+    let (status, name) = (status(&cluster, 1).await, cluster.member(0).name());
+    assert!(
+        status.contains(&format!("{name} is degraded: the disk of its raft log")),
+        "{status}"
+    );
+
+    assert!(completes_connection(&cluster, 0).await);
+    let (mut watch, _) = RawWatch::on(&cluster.raw(0), watch_key("k")).await;
+    cluster.raw(0).range(get("k")).await.unwrap();
+    disks[0].heal();
+    wait_verdict(&cluster, 0, "healthy", "").await;
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    assert_eq!(watch.next().await.events.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts"]
+async fn a_member_with_lossy_links_refuses_clients_if_it_is_set_to() {
+    holdfast_only!();
+    let (_disks, cluster) = start(3, ClusterOptions::new().flag(REFUSING)).await;
+    cluster.network().surround(
+        2,
+        Link {
+            loss_percent: 70,
+            ..Link::default()
+        },
+    );
+    wait_verdict(&cluster, 2, "degraded", "links").await;
+    assert!(!completes_connection(&cluster, 2).await);
+    let arguments = [
+        "endpoint",
+        "status",
+        "--endpoints",
+        &cluster.member(2).endpoint(),
+    ];
+    holdfastctl_in(&cluster, Tenant::Default, &arguments)
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts"]
+async fn a_member_whose_disk_hangs_refuses_clients_and_returns() {
+    holdfast_only!();
+    Box::pin(hang_each_disk(1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes more than a member may keep in memory"]
+async fn memory_is_bounded_while_a_disk_hangs_under_load() {
+    holdfast_only!();
+    Box::pin(hang_each_disk(700)).await;
+}
+
+async fn hang_each_disk(written_mib: usize) {
+    for (folder, cause) in [("log/", "log_disk"), ("store/", "store_disk")] {
+        let (disks, cluster) = start(3, ClusterOptions::platform()).await;
+        disks[0].inject(&Fault::hung_sync(folder));
+        wait_verdict(&cluster, 0, "unavailable", cause).await;
+        wait_leader(&cluster, |leader| leader != 0).await;
+        assert!(!completes_connection(&cluster, 0).await);
+        let status = status(&cluster, 0).await;
+        assert!(status.contains("is unavailable: the disk"), "{status}");
+
+        let endpoints = [0, 1]
+            .map(|member| cluster.member(member).endpoint())
+            .join(",");
+        let arguments = ["put", "k", "v", "--endpoints", &endpoints];
+        holdfastctl_in(&cluster, Tenant::Default, &arguments)
+            .await
+            .unwrap();
+        let refusal = cluster
+            .admin(1)
+            .member_remove(cluster.id(2).await)
+            .await
+            .unwrap_err();
+        assert!(refusal.message().contains("unhealthy cluster"), "{refusal}");
+
+        let (value, pid) = ("v".repeat(1 << 20), cluster.member(0).pid());
+        let (before, writer) = (rss_bytes(pid), cluster.raw(1));
+        for _ in 0..written_mib {
+            eventually(PATIENCE, "a put", async || {
+                writer.put(put("k", &value)).await.ok()
+            })
+            .await;
+        }
+        let grown = rss_bytes(pid).saturating_sub(before) >> 20;
+        assert!(grown < 500, "{cause}: {grown} MiB");
+        disks[0].heal();
+        eventually(TRANSFER_PATIENCE, "its return", async || {
+            completes_connection(&cluster, 0).await.then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts that must not come"]
+async fn faults_of_all_members_are_no_verdict() {
+    holdfast_only!();
+    let (disks, cluster) = start(3, ClusterOptions::new().flag(REFUSING)).await;
+    let _watches = watch_all(&cluster).await;
+    for (fault, hangs) in [
+        (Fault::slow_sync("", SLOW), 0.0),
+        (Fault::hung_sync(""), 1.0),
+    ] {
+        for disk in &disks {
+            disk.inject(&fault);
+        }
+        let writer = cluster.raw(1);
+        let _ = tokio::join!(writer.put(put("other", "v")), sleep(OBSERVATION));
+        assert_nobody_was_sick(&cluster).await;
+        let series = r#"holdfast_health_problems{kind="disk_hangs",tenant=""}"#;
+        assert!(cluster.metric(1, series).await >= hangs);
+        disks.iter().for_each(FaultDisk::heal);
+    }
+    for member in cluster.all() {
+        cluster.network().surround(
+            member,
+            Link {
+                delay: Duration::from_millis(100),
+                ..Link::default()
+            },
+        );
+    }
+    sleep(OBSERVATION).await;
+    assert_nobody_was_sick(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts that must not come"]
+async fn a_single_member_and_the_last_running_one_keep_their_clients() {
+    holdfast_only!();
+    let (disks, single) = start(1, ClusterOptions::new().flag(REFUSING)).await;
+    let mut three = Cluster::start(3, ClusterOptions::new().idle_neighbour());
+    let _watches = (watch_all(&single).await, watch_all(&three).await);
+    disks[0].inject(&Fault::hung_sync(""));
+    three.kill(1);
+    three.kill(2);
+    sleep(OBSERVATION).await;
+    assert_nobody_was_sick(&single).await;
+    assert_nobody_was_sick(&three).await;
+    disks[0].heal();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts"]
+async fn profile_etcd_moves_the_leadership_but_keeps_its_clients() {
+    holdfast_only!();
+    let (disks, cluster) = start(3, ClusterOptions::etcd().tls()).await;
+    let mut watches = watch_all(&cluster).await;
+    disks[0].inject(&Fault::hung_sync("store/"));
+    wait_verdict(&cluster, 0, "unavailable", "store_disk").await;
+    wait_leader(&cluster, |leader| leader != 0).await;
+    assert_ok(&cluster, "/readyz").await;
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    assert_eq!(watches[0].next().await.events.len(), 1);
+    disks[0].heal();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for a transfer"]
+async fn the_member_with_the_highest_priority_gets_the_leadership() {
+    holdfast_only!();
+    let options = ClusterOptions::new().member_env(2, "HOLDFAST_LEADER_PRIORITY", "5");
+    let (_disks, cluster) = start(3, options).await;
+    wait_leader(&cluster, |leader| leader == 2).await;
+}
