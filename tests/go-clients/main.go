@@ -65,7 +65,7 @@ func main() {
 		// For each input line, print a line once all clients are served again.
 		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 			waitServed(clients)
-			fmt.Fprintln(os.Stderr, "all clients are served")
+			fmt.Fprintln(os.Stderr, "all clients are served; failed attempts:", report.failedAttempts())
 		}
 		cancel()
 	}()

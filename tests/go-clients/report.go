@@ -78,6 +78,16 @@ func (r *report) retried(what string, err error) {
 	r.update(func(r *report) { r.Retried[text]++ })
 }
 
+// failedAttempts returns the number of failed attempts so far.
+func (r *report) failedAttempts() (sum int) {
+	r.update(func(r *report) {
+		for _, count := range r.Retried {
+			sum += count
+		}
+	})
+	return sum
+}
+
 // print writes the report as one line of JSON and returns whether there were no faults.
 func (r *report) print(to io.Writer) bool {
 	r.mu.Lock()

@@ -58,7 +58,7 @@ impl Size {
 }
 
 /// The running program. It is killed on drop.
-struct GoClients {
+pub(crate) struct GoClients {
     process: Child,
     output: Log,
     errors: Log,
@@ -69,18 +69,26 @@ impl GoClients {
         // The listener requires a certificate. It names no user, because the clients log in with
         // passwords.
         let tls = cluster.certificates().client_flags(tenant, "");
-        let endpoints = cluster.running().into_iter();
-        let endpoints: Vec<_> = endpoints
-            .map(|index| cluster.member(index).endpoint())
-            .collect();
-        let mut process = Command::new(program)
-            .arg(format!("-endpoints={}", endpoints.join(",")))
+        let mut command = Command::new(program);
+        command
             .args(tls)
             .arg(format!("-clients={}", size.clients))
             .arg(format!("-users={}", size.users))
             .arg(format!("-user={}", user("{n}")))
             .arg(format!("-password={}", password_of(&user("{n}"))))
-            .args(["-sync=5s", "-duration=1h"])
+            .arg("-sync=5s");
+        Self::spawn(&mut command, cluster)
+    }
+
+    /// Runs the program with the endpoints of all running members.
+    pub(crate) fn spawn(command: &mut Command, cluster: &Cluster) -> Self {
+        let endpoints = cluster.running().into_iter();
+        let endpoints: Vec<_> = endpoints
+            .map(|index| cluster.member(index).endpoint())
+            .collect();
+        let mut process = command
+            .arg(format!("-endpoints={}", endpoints.join(",")))
+            .arg("-duration=1h")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -96,25 +104,27 @@ impl GoClients {
         }
     }
 
-    fn wait_connected(&self) {
+    pub(crate) fn wait_connected(&self) {
         self.wait_says(0, "all clients are connected");
     }
 
-    /// Waits until each client has written, renewed its lease and received events again.
-    fn wait_served(&mut self) {
+    /// Waits until each client has written, renewed its lease and received events again. Returns
+    /// the number of failed attempts since the start.
+    pub(crate) fn wait_served(&mut self) -> u64 {
         let mark = self.errors.len();
         let input = self.process.stdin.as_mut().expect("piped");
         input.write_all(b"served?\n").unwrap();
-        self.wait_says(mark, "all clients are served");
+        let line = self.wait_says(mark, "all clients are served");
+        line.rsplit(' ').next().unwrap().parse().unwrap()
     }
 
-    fn wait_says(&self, mark: usize, text: &str) {
+    fn wait_says(&self, mark: usize, text: &str) -> String {
         let line = self.errors.wait_after(mark, text, CLIENTS_TIMEOUT);
-        assert!(line.is_some(), "{text}: not said\n{}", self.errors.tail(20));
+        line.unwrap_or_else(|| panic!("{text}: not said\n{}", self.errors.tail(20)))
     }
 
     /// Lets the program check the observations of all clients, and returns its report.
-    fn finish(mut self) -> Value {
+    pub(crate) fn finish(mut self) -> Value {
         drop(self.process.stdin.take());
         let report = self.output.wait_after(0, "{", FINISH_TIMEOUT);
         let report = report.unwrap_or_else(|| panic!("no report: {}", self.errors.tail(20)));
@@ -312,7 +322,9 @@ async fn go_clients_notice_nothing_of_what_operators_do() {
                 step.run(&mut cluster).await;
             }
             eprintln!("{} the clients go on", time_of_day());
-            tokio::task::block_in_place(|| programs.iter_mut().for_each(GoClients::wait_served));
+            for clients in &mut programs {
+                tokio::task::block_in_place(|| clients.wait_served());
+            }
         }
     }
     role_changes.abort_all();

@@ -24,6 +24,7 @@ mod extremes;
 mod fixtures;
 mod fleet;
 mod gateway;
+mod go_client_faults;
 mod go_clients;
 mod handbook;
 mod hogs;

@@ -129,6 +129,13 @@ pub(crate) const SUITES: &[Suite] = &[
         variable: fault_seconds("60"),
     },
     Suite {
+        name: "clients/go-faults",
+        about: "etcd's Go client while one member has a bad disk or bad links",
+        tools: &[&[GO]],
+        action: Ignored(blackbox("go_client_faults::")),
+        variable: None,
+    },
+    Suite {
         name: "clients/python",
         about: "the test suites of Python clients",
         tools: &[&[SCRIPTING, PYTHON]],
