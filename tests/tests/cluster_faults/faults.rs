@@ -4,9 +4,13 @@ use super::traffic::Load;
 use holdfast_tests::{
     SmallDisk,
     cluster::{Cluster, Link},
+    fault_disk::{self, FaultDisk},
 };
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
-use std::{env, time::Duration};
+use std::{env, ops::Range, time::Duration};
+
+/// Long enough for a member to be found degraded or unavailable.
+const SICKNESS_MS: Range<u64> = 6_000..8_000;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +34,18 @@ pub(crate) enum Fault {
     FullDisk,
     Replace,
     MoveLeader,
+    Sick(Sickness),
+}
+
+/// A lasting fault of one member, which may be the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sickness {
+    SlowLog,
+    HungLog,
+    SlowStore,
+    HungStore,
+    SlowLinks,
+    Deaf,
 }
 
 impl Fault {
@@ -53,12 +69,18 @@ impl Fault {
         Self::FullDisk,
         Self::Replace,
         Self::MoveLeader,
+        Self::Sick(Sickness::SlowLog),
+        Self::Sick(Sickness::HungLog),
+        Self::Sick(Sickness::SlowStore),
+        Self::Sick(Sickness::HungStore),
+        Self::Sick(Sickness::SlowLinks),
+        Self::Sick(Sickness::Deaf),
     ];
 
     pub(crate) const OF_ONE: &'static [Self] =
         &[Self::KillLeader, Self::StopLeader, Self::PauseLeader];
 
-    /// The fault selected by `HOLDFAST_FAULT`.
+    /// The fault selected by `HOLDFAST_FAULT`, such as `KillAll` or `Sick(HungLog)`.
     pub(crate) fn wanted() -> Option<Self> {
         let name = env::var("HOLDFAST_FAULT").ok()?;
         let found = Self::ALL.iter().find(|fault| format!("{fault:?}") == name);
@@ -71,6 +93,7 @@ pub(crate) async fn inject(
     cluster: &mut Cluster,
     fault: Fault,
     disk: Option<&SmallDisk>,
+    fault_disks: &[FaultDisk],
     load: &Load,
     random: &mut StdRng,
 ) {
@@ -153,10 +176,40 @@ pub(crate) async fn inject(
             cluster.replace(follower).await;
         }
         Fault::MoveLeader => cluster.lead(follower).await,
+        Fault::Sick(sickness) => make_sick(cluster, sickness, fault_disks, random).await,
     }
     if cluster.all().len() > 1 {
         cluster.network().heal();
     }
+}
+
+/// Affects one of the first members, which have the `disks`.
+async fn make_sick(
+    cluster: &Cluster,
+    sickness: Sickness,
+    disks: &[FaultDisk],
+    random: &mut StdRng,
+) {
+    let member = random.random_range(0..disks.len());
+    let slow_sync = |path| fault_disk::Fault::slow_sync(path, Duration::from_millis(300));
+    let hung_sync = fault_disk::Fault::hung_sync;
+    let slow_link = Link {
+        delay: Duration::from_millis(100),
+        ..Link::default()
+    };
+    let inject = |fault| {
+        disks[member].inject(&fault);
+    };
+    match sickness {
+        Sickness::SlowLog => inject(slow_sync("/log/")),
+        Sickness::HungLog => inject(hung_sync("/log/")),
+        Sickness::SlowStore => inject(slow_sync("/store/")),
+        Sickness::HungStore => inject(hung_sync("/store/")),
+        Sickness::SlowLinks => cluster.network().surround(member, slow_link),
+        Sickness::Deaf => cluster.network().deafen(member),
+    }
+    tokio::time::sleep(Duration::from_millis(random.random_range(SICKNESS_MS))).await;
+    disks[member].heal();
 }
 
 async fn kill(cluster: &mut Cluster, members: &[usize], time: Duration) {

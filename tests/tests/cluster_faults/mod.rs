@@ -15,7 +15,9 @@ use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tests::{
     PATIENCE, Raw, SmallDisk,
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, full_size,
+    eventually,
+    fault_disk::FaultDisk,
+    full_size,
     history::History,
     is_reference,
     observed::{Model, Observer, check_order, check_registers, check_sightings, first_seen},
@@ -117,6 +119,11 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
     if let Some(disk) = &disk {
         options = options.data(plan.members - 1, disk.data());
     }
+    // All members but the last have disks that can be slow or hang.
+    let fault_disks: Vec<_> = (1..plan.members).map(|_| FaultDisk::new()).collect();
+    for (member, disk) in fault_disks.iter().enumerate() {
+        options = options.disk(member, disk);
+    }
     let mut cluster = Cluster::start(plan.members, options);
     let mut works = Vec::new();
     for tenant in cluster.tenants() {
@@ -133,7 +140,15 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
         let work = &works[random.random_range(0..works.len())];
         let before = work.load.recorder.answered();
         let began = Instant::now();
-        faults::inject(&mut cluster, kind, disk.as_ref(), &work.load, random).await;
+        faults::inject(
+            &mut cluster,
+            kind,
+            disk.as_ref(),
+            &fault_disks,
+            &work.load,
+            random,
+        )
+        .await;
         cluster.wait_healthy().await;
         let answered = work.load.recorder.answered() - before;
         eprintln!("{kind:?}: {:?}, {answered} calls answered", began.elapsed());
