@@ -9,7 +9,7 @@ mod candidates;
 
 use bytes::Bytes;
 use candidates::{Source, empty_fields, known, nested, of_the_past, writes_with_old_reads};
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_tests::{
     Call, Guarded, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, eventually,
     full_size, holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
@@ -225,8 +225,12 @@ impl Searcher {
                 bystander.beside(at_once(raw, AT_ONCE, send)).await
             }
             Request::Leases => {
+                assert_eq!(raw.leases().await.unwrap().len() as i64, LEASES);
+                // Decoding these responses would occupy both threads of the test. The bystander
+                // could then not send, and that time would count as a delay by the server.
                 let list = |raw: Raw| async move {
-                    assert_eq!(raw.leases().await.unwrap().len() as i64, LEASES);
+                    let list = raw.call_anything(Rpc::LeaseLeases.path(), Bytes::new());
+                    assert!(list.await.unwrap().unwrap().len() as i64 > 4 * LEASES);
                 };
                 bystander.beside(at_once(raw, AT_ONCE, list)).await
             }
