@@ -4,7 +4,7 @@ use super::codec::{
     blob, decode_keys, encode_keys, take_blob, take_count, take_u8, take_unsigned, unsigned,
 };
 use super::{DecodeError, RESERVE};
-use crate::token_key::TokenKeyRecord;
+use crate::membership::token_key::TokenKeyRecord;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::{
     AccessChanges, AuthChange, Caller, KeyRange, LimitChanges, OidcCaller, PasswordHash,

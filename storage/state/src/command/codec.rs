@@ -1,7 +1,7 @@
 //! The bodies of commands, field by field.
 
 use super::{DELETE_RANGE, DecodeError, MAX_TXN_DEPTH, PUT, RESERVE, TXN};
-use crate::answer::{Alarm, AlarmKind};
+use crate::request::answer::{Alarm, AlarmKind};
 use crate::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, RevisionFilter, SortTarget, Txn,
 };

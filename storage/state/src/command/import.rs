@@ -5,8 +5,8 @@ use super::callers::take_text;
 use super::codec::{
     blob, signed, take_blob, take_count, take_flags, take_signed, take_u8, take_unsigned, unsigned,
 };
-use crate::import::{IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
-use crate::rollback::{RollbackPart, RollbackStep};
+use crate::transfer::import::{IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
+use crate::transfer::rollback::{RollbackPart, RollbackStep};
 use bytes::{BufMut, Bytes};
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};

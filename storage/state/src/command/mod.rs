@@ -19,12 +19,12 @@ pub(crate) use import::{
     decode_import, decode_part, decode_rows, encode_import, encode_part, encode_rows,
 };
 
-use crate::answer::{Alarm, AlarmKind};
-use crate::import::ImportStep;
 use crate::membership::MemberVersion;
+use crate::membership::token_key::TokenKeyRecord;
 use crate::registry::{Registration, TenantChange};
+use crate::request::answer::{Alarm, AlarmKind};
 use crate::request::{DeleteRange, Put, Txn};
-use crate::token_key::TokenKeyRecord;
+use crate::transfer::import::ImportStep;
 use bytes::{BufMut, Bytes};
 use callers::{
     decode_auth, decode_caller, decode_token_key, encode_auth, encode_caller, encode_token_key,

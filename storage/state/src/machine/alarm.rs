@@ -1,13 +1,13 @@
 //! Alarms: raising and clearing them, and what is refused while one is raised.
 
 use super::executor::{Executor, Outcome};
-use crate::answer::{Alarm, AlarmKind, Refusal};
 use crate::command::Command;
-use crate::import::ImportStep;
 use crate::records::{BY_QUOTA, alarm_bit, alarm_key};
-use crate::rollback::RollbackStep;
-use crate::state::{Tenant, alarm_bits};
+use crate::request::answer::{Alarm, AlarmKind, Refusal};
+use crate::tenant::{Tenant, alarm_bits};
 use crate::tenants::Tenants;
+use crate::transfer::import::ImportStep;
+use crate::transfer::rollback::RollbackStep;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::Change;

@@ -2,16 +2,16 @@
 
 use super::executor::{Executor, Outcome};
 use super::queued::Context;
-use crate::answer::Refusal;
 use crate::command::Command;
-use crate::import::ImportStep;
-use crate::lease_rules::LeaseUse;
+use crate::leases::rules::LeaseUse;
+use crate::membership::token_key::{KEYS_OF_MEMBER_MAX, TokenKeyRecord};
 use crate::records::{auth_key, token_key};
 use crate::registry::{TenantChange, TenantError};
+use crate::request::answer::Refusal;
 use crate::request::{Op, Txn};
-use crate::rollback::RollbackStep;
-use crate::state::Tenant;
-use crate::token_key::{KEYS_OF_MEMBER_MAX, TokenKeyRecord};
+use crate::tenant::Tenant;
+use crate::transfer::import::ImportStep;
+use crate::transfer::rollback::RollbackStep;
 use crate::watch::{AuthNotice, Message, Rights};
 use holdfast_auth::{
     Access, Affected, AuthChange, AuthState, Caller, Denied, Policy, RecordChange,

@@ -6,9 +6,9 @@
 use super::executor::{Applied, ApplyError, Executor};
 use super::queued::{CommandPosition, QueuedCommand};
 use crate::command::Command;
-use crate::state::Tenant;
+use crate::tenant::Tenant;
 use crate::tenants::Tenants;
-use crate::verification::TenantScan;
+use crate::tenants::verification::TenantScan;
 use futures::channel::oneshot;
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;

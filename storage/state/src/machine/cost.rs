@@ -4,18 +4,18 @@
 //! command, and on which thread it applies one, but never what an applied command does.
 
 use super::auth::collect_leases;
-use crate::answer::Refusal;
-use crate::bounds::ROW_COST;
 use crate::command::Command;
-use crate::import::{IMPORT_ITEMS_MAX, ImportStep};
-use crate::lease_reservation::LeaseReservation;
-use crate::read::{self, AnswerLimit};
-use crate::read_cost::{Counted, Reads, VISITS_PER_COST, check_visits, keys};
+use crate::kv::bounds::ROW_COST;
+use crate::kv::read::{self, AnswerLimit};
+use crate::kv::read_cost::{Counted, Reads, VISITS_PER_COST, check_visits, keys};
+use crate::leases::reservation::LeaseReservation;
 use crate::registry::TenantLimit;
+use crate::request::answer::Refusal;
 use crate::request::{Op, Operand, Put, Txn};
-use crate::rollback::RollbackStep;
-use crate::state::Tenant;
+use crate::tenant::Tenant;
 use crate::tenants::Tenants;
+use crate::transfer::import::{IMPORT_ITEMS_MAX, ImportStep};
+use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_shares::units;
 use holdfast_storage::TenantId;

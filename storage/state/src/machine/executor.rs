@@ -2,19 +2,19 @@
 
 use super::queued::{Context, QueuedCommand};
 use super::{alarm, auth, cost};
-use crate::answer::{Alarm, Answer, DeferredAnswer, Refusal};
-use crate::bounds::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
 use crate::command::{Command, DecodeError};
-use crate::execution::{Execution, Leases};
-use crate::index::Index;
-use crate::read::AnswerLimit;
-use crate::read_cost::{Counted, VISITS_PER_COST, check_visits};
+use crate::kv::bounds::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
+use crate::kv::execution::{Execution, Leases};
+use crate::kv::read::AnswerLimit;
+use crate::kv::read_cost::{Counted, VISITS_PER_COST, check_visits};
+use crate::kv::txn::{self, PendingRows};
 use crate::records::{COMPACTED, REVISION, record_key};
 use crate::registry::TenantError;
+use crate::request::answer::{Alarm, Answer, DeferredAnswer, Refusal};
 use crate::request::{DeleteRange, Put, Txn};
-use crate::state::Tenant;
+use crate::tenant::Tenant;
+use crate::tenant::index::Index;
 use crate::tenants::Tenants;
-use crate::txn::{self, PendingRows};
 use crate::watch::{Deferred, Event, Message, Transaction};
 use bytes::Bytes;
 use holdfast_auth::Caller;

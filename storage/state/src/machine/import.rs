@@ -1,17 +1,17 @@
 //! Applies the steps of an import, and restores its state.
 
 use super::executor::{Executor, Outcome};
-use crate::answer::{Answer, Refusal};
 use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
-use crate::export::decode_record_rows;
-use crate::import::{
+use crate::records::error::{RestoreError, damaged};
+use crate::records::{FENCE, IMPORT, REVISION, auth_key, lease_key, record_key, with_prefix};
+use crate::request::answer::{Answer, Refusal};
+use crate::tenant::Tenant;
+use crate::tenant::serving::phase_of;
+use crate::transfer::export::decode_record_rows;
+use crate::transfer::import::{
     HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep, MOVE_SOURCE,
 };
-use crate::import_phase::phase_of;
-use crate::records::{FENCE, IMPORT, REVISION, auth_key, lease_key, record_key, with_prefix};
-use crate::restore_error::{RestoreError, damaged};
-use crate::rollback::RollbackStep;
-use crate::state::Tenant;
+use crate::transfer::rollback::RollbackStep;
 use crate::watch::Transaction;
 use bytes::Bytes;
 use holdfast_auth::Caller;

@@ -1,9 +1,9 @@
 //! Leases: granting, revoking, and recording their remaining time.
 
 use super::executor::{Executor, Outcome};
-use crate::answer::{Answer, Refusal};
 use crate::records::{OWNED_LEASES, lease_key, record_key};
-use crate::state::Tenant;
+use crate::request::answer::{Answer, Refusal};
+use crate::tenant::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::Change;

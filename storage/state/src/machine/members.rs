@@ -2,14 +2,14 @@
 
 use super::alarm::refresh_alarm_bits;
 use super::{Machine, Outcome};
-use crate::answer::{Alarm, AlarmKind, Answer, Refusal};
 use crate::command::Command;
 use crate::membership::{Member, Membership, level_record, stored_level};
+use crate::records::error::{RestoreError, damaged};
+use crate::records::timeline::Timeline;
 use crate::records::{
     ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key, token_key,
 };
-use crate::restore_error::{RestoreError, damaged};
-use crate::timeline::Timeline;
+use crate::request::answer::{Alarm, AlarmKind, Answer, Refusal};
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreView};

@@ -1,10 +1,10 @@
 //! A command in a backlog, and its state record.
 
 use crate::command::Command;
+use crate::records::error::{RestoreError, damaged};
 use crate::records::{QUEUED, Records, record_key, with_prefix};
 use crate::registry::TenantLimit;
-use crate::restore_error::{RestoreError, damaged};
-use crate::state::Tenant;
+use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::TenantId;

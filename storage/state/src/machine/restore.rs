@@ -8,23 +8,23 @@ use super::import::{restore_fence, restore_import};
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::queued::{CommandPosition, QueuedCommand};
 use super::rollback::restore_rollback;
-use crate::index::{Index, Indexes, attach_keys, build_index};
 use crate::membership::Membership;
-use crate::options::MachineOptions;
+use crate::records::error::{RestoreError, damaged};
+use crate::records::tenant_records::decode_alarm;
 use crate::records::{
     ACCESS_CHANGED, ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT,
     OF_TENANT_IN_CLUSTER, OWNED_LEASES, REMOVED, REVISION, Records, TIMELINE, TOKEN_KEY,
     record_key, revision_record, with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
-use crate::restore_error::{RestoreError, damaged};
-use crate::space::RowBytes;
-use crate::tenant_records::decode_alarm;
+use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
+use crate::tenant::options::MachineOptions;
+use crate::tenant::space::RowBytes;
 
-use crate::rollback::STAGING_BIT;
-use crate::state::{Tenant, TenantState};
+use crate::membership::token_key::TokenKeyRecord;
+use crate::tenant::{Tenant, TenantState};
 use crate::tenants::Tenants;
-use crate::token_key::TokenKeyRecord;
+use crate::transfer::rollback::STAGING_BIT;
 use crate::watch::Inbox;
 use bytes::Bytes;
 use holdfast_auth::AuthState;

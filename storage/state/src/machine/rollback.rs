@@ -2,15 +2,17 @@
 
 use super::executor::Executor;
 use super::import::{Step, nothing};
-use crate::answer::Refusal;
-use crate::bounds::row_bytes;
 use crate::command::{decode_part, encode_part};
-use crate::import::ImportError;
+use crate::kv::bounds::row_bytes;
+use crate::records::error::{RestoreError, damaged};
 use crate::records::{ROLLBACK, record_key, with_prefix};
+use crate::request::answer::Refusal;
 use crate::request::{DeleteRange, Put};
-use crate::restore_error::{RestoreError, damaged};
-use crate::rollback::{Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id};
-use crate::state::Tenant;
+use crate::tenant::Tenant;
+use crate::transfer::import::ImportError;
+use crate::transfer::rollback::{
+    Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id,
+};
 use crate::watch::Message;
 use bytes::{Buf, Bytes};
 use holdfast_auth::KeyRange;

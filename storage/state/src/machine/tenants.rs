@@ -1,15 +1,15 @@
 //! Creating, changing and removing tenants.
 
 use super::{Machine, Outcome};
-use crate::answer::{Answer, Refusal};
 use crate::command::Command;
-use crate::import::MOVE_SOURCE;
-use crate::purged::PurgedData;
 use crate::records::{ACCESS_CHANGED, auth_key, record_key};
 use crate::registry::{
     Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
 };
-use crate::state::{Tenant, TenantState};
+use crate::request::answer::{Answer, Refusal};
+use crate::tenant::{Tenant, TenantState};
+use crate::tenants::purged::PurgedData;
+use crate::transfer::import::MOVE_SOURCE;
 use crate::watch::{AuthNotice, Message, Rights};
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, ROOT, RecordChange, RequiredAccess, RequiredRole,

@@ -5,8 +5,8 @@ use super::{
     MEMBER_IDS_MAX, MEMBER_NAME_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
     MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership,
 };
-use crate::answer::Refusal;
 use crate::command::Command;
+use crate::request::answer::Refusal;
 
 impl Membership {
     /// The membership after a command; unchanged if it is not a membership command.

@@ -7,7 +7,7 @@
 use super::{Member, MemberVersion, Membership};
 use crate::command::Command;
 use crate::records::LEVEL;
-use crate::restore_error::{RestoreError, damaged};
+use crate::records::error::{RestoreError, damaged};
 use bytes::Bytes;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::level::FIRST_LEVEL;

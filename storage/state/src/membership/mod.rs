@@ -6,6 +6,7 @@ mod level;
 mod record;
 #[cfg(test)]
 mod tests;
+pub(crate) mod token_key;
 
 pub use level::{level_record, stored_level};
 

@@ -1,8 +1,8 @@
 //! Queries of a membership, and its records.
 
 use super::*;
-use crate::answer::Refusal;
 use crate::command::Command;
+use crate::request::answer::Refusal;
 use proptest::prelude::*;
 
 fn member(id: u64) -> Member {

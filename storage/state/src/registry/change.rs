@@ -271,7 +271,7 @@ impl Registry {
     pub(super) fn next_id(&self) -> Result<TenantId, TenantError> {
         let number = self.last.0.checked_add(1);
         let is_valid = |number: &u32| {
-            *number < crate::rollback::STAGING_BIT && self.records.len() < TENANTS_MAX
+            *number < crate::transfer::rollback::STAGING_BIT && self.records.len() < TENANTS_MAX
         };
         number
             .filter(is_valid)

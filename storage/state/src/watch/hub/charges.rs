@@ -1,6 +1,6 @@
 //! What the watches of a shard cost their account.
 
-use crate::read::key_bytes;
+use crate::kv::read::key_bytes;
 use holdfast_auth::KeyRange;
 use holdfast_shares::{Account, Charge, OverShare, Resource};
 use std::sync::Arc;

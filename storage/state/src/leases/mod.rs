@@ -1,0 +1,5 @@
+//! The leases of a tenant.
+
+pub(crate) mod reservation;
+pub(crate) mod rules;
+pub(crate) mod shares;

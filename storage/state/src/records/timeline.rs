@@ -1,0 +1,51 @@
+//! The timeline, which distinguishes the histories of a cluster in the continuous backup.
+
+use crate::records::TIMELINE;
+use crate::records::error::{RestoreError, damaged};
+use bytes::{Buf, Bytes};
+use holdfast_storage::Change;
+use holdfast_storage::backend::StoreView;
+
+/// One history of a cluster, from a founding or a restore on. Cluster ids, tenant numbers and
+/// revisions can repeat in another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timeline {
+    /// Random; 0 until a leader has chosen it.
+    pub id: u128,
+    /// The timeline that its first state came from, or 0.
+    pub parent: u128,
+}
+
+impl Timeline {
+    /// That of a store.
+    ///
+    /// # Errors
+    /// [`RestoreError::Read`], [`RestoreError::Record`].
+    pub fn read(view: &StoreView) -> Result<Timeline, RestoreError> {
+        match view.meta(&[TIMELINE])?.pop() {
+            None => Ok(Timeline::default()),
+            Some((_, mut value)) if value.len() == 32 => Ok(Timeline {
+                id: value.get_u128(),
+                parent: value.get_u128(),
+            }),
+            Some((key, _)) => Err(damaged(&key, "its length is not 32 bytes")),
+        }
+    }
+
+    /// A timeline that branches off this one, and has no id yet.
+    pub fn child(self) -> Timeline {
+        let parent = if self.id == 0 { self.parent } else { self.id };
+        Timeline { id: 0, parent }
+    }
+
+    /// Its state record.
+    pub fn record(self) -> (Bytes, Bytes) {
+        let value = [self.id, self.parent].map(u128::to_be_bytes).concat();
+        (Bytes::from_static(&[TIMELINE]), value.into())
+    }
+
+    pub(crate) fn change(self) -> Change {
+        let (key, value) = self.record();
+        Change::PutMeta(key, value)
+    }
+}

@@ -1,0 +1,143 @@
+//! Checks a client's requests against the limits of its tenant, before they enter the log.
+
+use crate::command::Command;
+use crate::registry::TenantLimit;
+use crate::request::answer::Refusal;
+use crate::request::{Op, Put, Txn};
+use crate::tenant::Tenant;
+use crate::transfer::import::ImportStep;
+use bytes::Bytes;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Tenant {
+    /// Checks the limits of keys, values and operations. Reserves new keys until the command is
+    /// applied. Each member does this for its own clients, so with n members there can be n times as
+    /// many keys. Imported history counts only for the number of keys.
+    ///
+    /// # Errors
+    /// [`Refusal::NoSpace`], [`Refusal::KeyTooLong`], [`Refusal::RequestTooLarge`], [`Refusal::TooManyOps`]
+    pub fn check_request_limits(
+        self: &Arc<Self>,
+        command: &Command,
+    ) -> Result<Option<KeyReservation>, Refusal> {
+        match command {
+            Command::Put(put) => {
+                self.check_put(put)?;
+                self.reserve_keys(0, |new| {
+                    new.insert(&put.key);
+                })
+            }
+            Command::Txn(txn) => {
+                self.check_operations(txn)?;
+                visit_puts(txn, &mut |put| self.check_put(put))?;
+                self.reserve_keys(0, |new| {
+                    // The visitor returns no error.
+                    let _ = visit_puts(txn, &mut |put| {
+                        new.insert(&put.key);
+                        Ok(())
+                    });
+                })
+            }
+            Command::Import(ImportStep::Rows { rows, through, .. }) => {
+                // Held puts count as new keys, and deletions make no room: they may be skipped.
+                let held = if *through == 0 {
+                    0
+                } else {
+                    self.held_rows().puts
+                };
+                let puts = rows.iter().filter(|row| !row.tombstone);
+                self.reserve_keys(held, |new| new.extend(puts.map(|row| &row.key)))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Checks the number of operations of a transaction.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyOps`]
+    pub fn check_operations(&self, txn: &Txn) -> Result<(), Refusal> {
+        match self.limit(TenantLimit::TxnOperations) {
+            Some(limit) if txn.operations() > limit => Err(Refusal::TooManyOps),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the length of a key that is written or watched.
+    ///
+    /// # Errors
+    /// [`Refusal::KeyTooLong`]
+    pub fn check_key_length(&self, length: usize) -> Result<(), Refusal> {
+        match self.limit(TenantLimit::KeyBytes) {
+            Some(limit) if length as u64 > limit => Err(Refusal::KeyTooLong {
+                limit: limit as usize,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_put(&self, put: &Put) -> Result<(), Refusal> {
+        self.check_key_length(put.key.len())?;
+        match self.limit(TenantLimit::ValueBytes) {
+            Some(limit) if put.value.len() as u64 > limit => Err(Refusal::RequestTooLarge),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reserves the keys of a command that do not exist yet, and `more`. `collect` adds its keys.
+    fn reserve_keys<'a>(
+        self: &Arc<Self>,
+        more: u64,
+        collect: impl FnOnce(&mut HashSet<&'a Bytes>),
+    ) -> Result<Option<KeyReservation>, Refusal> {
+        let Some(limit) = self.limit(TenantLimit::Keys) else {
+            return Ok(None);
+        };
+        let mut written = HashSet::new();
+        collect(&mut written);
+        let mvcc = self.index()?;
+        let new = written.iter().filter(|key| mvcc.view().get(key).is_none());
+        let new = new.count() as u64 + more;
+        let free = limit.saturating_sub(mvcc.keys() as u64);
+        if new == 0 {
+            return Ok(None);
+        }
+        let take = |reserved: u64| Some(reserved + new).filter(|reserved| *reserved <= free);
+        self.reserved_keys
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .map_err(|_| Refusal::NoSpace)?;
+        // Held until here: keys that are applied meanwhile would count neither as keys nor as reserved.
+        drop(mvcc);
+        Ok(Some(KeyReservation {
+            tenant: self.clone(),
+            keys: new,
+        }))
+    }
+}
+
+/// New keys that one command may add. Must be kept until the command is applied, or its result is
+/// unknown.
+pub struct KeyReservation {
+    tenant: Arc<Tenant>,
+    keys: u64,
+}
+
+impl Drop for KeyReservation {
+    fn drop(&mut self) {
+        let reserved = &self.tenant.reserved_keys;
+        reserved.fetch_sub(self.keys, Ordering::Relaxed);
+    }
+}
+
+fn visit_puts<'a>(
+    txn: &'a Txn,
+    visit: &mut dyn FnMut(&'a Put) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    txn.arms().try_for_each(|op| match op {
+        Op::Put(put) => visit(put),
+        Op::Txn(inner) => visit_puts(inner, visit),
+        Op::Range(_) | Op::DeleteRange(_) => Ok(()),
+    })
+}

@@ -1,0 +1,143 @@
+//! The rows of applied entries, for readers and the watch hub, even while another entry is being
+//! applied.
+
+use crate::kv::read::{AnswerLimit, Rows};
+use crate::kv::txn;
+use crate::registry::TenantLimit;
+use crate::request::answer::Refusal;
+use crate::tenants::Tenants;
+use crate::watch::{History, may_watch};
+use holdfast_auth::{Caller, Denied, KeyRange};
+use holdfast_storage::{Revision, Row, TenantId};
+use std::sync::atomic::Ordering;
+
+/// Maximum rows that are read before they are counted.
+const ROWS_AT_ONCE: usize = 64;
+/// The same in bytes, without the last row.
+const BYTES_AT_ONCE: usize = 256 << 10;
+
+/// Rows of applied entries.
+pub(crate) struct CommittedRows<'a> {
+    pub(crate) tenants: &'a Tenants,
+    pub(crate) tenant: TenantId,
+    pub(crate) limit: AnswerLimit,
+}
+
+impl Rows for CommittedRows<'_> {
+    fn fetch(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
+        let mut rows = Vec::with_capacity(revisions.len());
+        while rows.len() < revisions.len() {
+            let rest = &revisions[rows.len()..];
+            let mut found = self.read(&rest[..rest.len().min(ROWS_AT_ONCE)])?;
+            self.limit.take(&found)?;
+            rows.append(&mut found);
+        }
+        Ok(rows)
+    }
+
+    fn count(&self, bytes: u64) -> Result<(), Refusal> {
+        self.limit.take_bytes(bytes)
+    }
+}
+
+impl CommittedRows<'_> {
+    /// Reads the first of the rows, at least one.
+    fn read(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
+        let store = &self.tenants.store;
+        let unreadable = |error: holdfast_storage::backend::ReadError| {
+            tracing::error!(%error, "cannot read rows from the store");
+            Refusal::Storage(error.to_string())
+        };
+        if let [revision] = revisions {
+            let mut row = store.get(self.tenant, *revision).map_err(unreadable)?;
+            if row.is_none() {
+                let _settled = self.tenants.applying.read();
+                row = store.get(self.tenant, *revision).map_err(unreadable)?;
+            }
+            return match row {
+                Some(row) => Ok(vec![row]),
+                None => Err(txn::missing(*revision)),
+            };
+        }
+        let mut found = Vec::new();
+        store
+            .get_first(self.tenant, revisions, BYTES_AT_ONCE, &mut found)
+            .map_err(unreadable)?;
+        // The reader was too early for these. They are in memory once the entry is applied.
+        for (row, revision) in found
+            .iter_mut()
+            .zip(revisions)
+            .filter(|(row, _)| row.is_none())
+        {
+            *row = self.read(&[*revision])?.pop();
+        }
+        Ok(found.into_iter().flatten().collect())
+    }
+}
+
+impl History for Tenants {
+    fn revision(&self, tenant: TenantId) -> i64 {
+        self.get(tenant).map_or(1, |tenant| tenant.revision())
+    }
+
+    fn compacted(&self, tenant: TenantId) -> i64 {
+        self.get(tenant).map_or(-1, |tenant| tenant.compacted())
+    }
+
+    fn published(&self, tenant: TenantId) -> i64 {
+        self.get(tenant)
+            .map_or(1, |tenant| tenant.published.load(Ordering::Acquire))
+    }
+
+    fn scan(
+        &self,
+        tenant: TenantId,
+        from: i64,
+        through: i64,
+        visit: &mut dyn FnMut(Row) -> bool,
+    ) -> Result<(), String> {
+        let rows = {
+            // Rows of the current entry reach the store at its end, and `through` may be among
+            // them. While a received store replaces this one, the compacted revision that belongs
+            // to its rows is not published yet.
+            let _settled = self.applying.read();
+            self.store.scan(tenant, Revision::first(from), through)
+        };
+        for row in rows {
+            let row = row.map_err(|error| error.to_string())?;
+            if !visit(row) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Option<Row> {
+        let state = self.get(tenant)?;
+        let version = {
+            let mvcc = state.index().ok()?;
+            if main <= mvcc.compacted() {
+                return None;
+            }
+            mvcc.view().get_at(key, main - 1)?
+        };
+        self.row(tenant, version.modified)
+    }
+
+    fn may_watch(&self, tenant: TenantId, caller: &Caller, keys: &KeyRange) -> Result<(), Denied> {
+        let tenant = self.get(tenant).ok_or(Denied::NotPermitted)?;
+        may_watch(&tenant.auth.read(), caller, keys)
+    }
+
+    fn max_watches(&self, tenant: TenantId) -> usize {
+        let tenant = self.get(tenant);
+        let limit = tenant.and_then(|tenant| tenant.limit(TenantLimit::Watches));
+        limit.map_or(usize::MAX, |limit| {
+            usize::try_from(limit).unwrap_or(usize::MAX)
+        })
+    }
+
+    fn row(&self, tenant: TenantId, revision: Revision) -> Option<Row> {
+        self.committed(tenant).fetch(&[revision]).ok()?.pop()
+    }
+}

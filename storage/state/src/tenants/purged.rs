@@ -1,0 +1,90 @@
+//! Finds the data that removed tenants have left in the store.
+
+use crate::records::{OF_TENANT, OF_TENANT_IN_CLUSTER, record_key};
+use crate::registry::Registry;
+use crate::tenant::Tenant;
+use crate::tenants::Tenants;
+use crate::transfer::rollback::staging_id;
+use holdfast_storage::backend::ReadError;
+use holdfast_storage::{Change, TenantId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Tenants that were removed, but whose data is still in the store.
+#[derive(Default)]
+pub(crate) struct PurgedTenants {
+    pub(crate) ids: BTreeSet<TenantId>,
+    /// Their contents in memory, to be freed by [`Tenants::find_purged`].
+    pub(crate) memory: Vec<Arc<Tenant>>,
+    /// How often the store was replaced by a received one.
+    pub(crate) installs: u64,
+}
+
+impl PurgedTenants {
+    pub(crate) fn add(&mut self, tenant: TenantId) {
+        self.ids.insert(tenant);
+    }
+
+    /// The store was replaced by one with `registry`. Its files or the old ones have data of `tenants`.
+    pub(crate) fn replace(&mut self, tenants: Vec<TenantId>, registry: &Registry) {
+        self.installs += 1;
+        self.ids.extend(tenants);
+        self.ids.retain(|id| registry.is_former(*id));
+    }
+}
+
+/// Data in the store that belongs to no tenant any more.
+pub struct PurgedData {
+    pub(crate) tenant: TenantId,
+    pub(crate) installs: u64,
+    pub(crate) changes: Vec<Change>,
+}
+
+impl Tenants {
+    /// The number of removed tenants that files of this member's store may still have data of.
+    pub fn pending_erasures(&self) -> usize {
+        self.purged.lock().ids.len() + self.store.pending_erasures()
+    }
+
+    /// Finds the data of a removed tenant whose backlog is applied, for
+    /// [`crate::Machine::drop_purged`]. `None` if there are no more.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store cannot be read.
+    pub fn find_purged(&self) -> Result<Option<PurgedData>, ReadError> {
+        let (tenant, installs, memory) = {
+            // The entry that has removed a tenant may also have queued commands of it.
+            let _settled = self.applying.read();
+            let purged = &mut *self.purged.lock();
+            let idle = purged
+                .memory
+                .extract_if(.., |tenant| !tenant.lag.has_backlog());
+            let memory: Vec<_> = idle.collect();
+            let is_idle = |id: &TenantId| purged.memory.iter().all(|busy| busy.id != *id);
+            (
+                purged.ids.iter().copied().find(is_idle),
+                purged.installs,
+                memory,
+            )
+        };
+        drop(memory);
+        let Some(tenant) = tenant else {
+            return Ok(None);
+        };
+        let view = self.store.view();
+        let mut changes = Vec::new();
+        for kind in OF_TENANT.into_iter().chain(OF_TENANT_IN_CLUSTER) {
+            let records = view.meta(&record_key(kind, tenant, &[]))?.into_iter();
+            changes.extend(records.map(|(key, _)| Change::DropMeta(key)));
+        }
+        for part in view.row_headers(staging_id(tenant)) {
+            changes.push(Change::DropRow(staging_id(tenant), part?.revision));
+        }
+        changes.push(Change::EraseTenant(tenant));
+        Ok(Some(PurgedData {
+            tenant,
+            installs,
+            changes,
+        }))
+    }
+}

@@ -1,0 +1,5 @@
+//! Brings keys into a running tenant, and out of it: imports, rollbacks and moves.
+
+pub(crate) mod export;
+pub(crate) mod import;
+pub(crate) mod rollback;
