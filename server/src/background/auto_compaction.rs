@@ -6,7 +6,7 @@
 use holdfast_config::{AutoCompaction, Profile};
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
-use holdfast_state::{Command, Refusal, Tenant, TenantLimit};
+use holdfast_state::{Command, Refusal, RequestKind, Tenant, TenantLimit};
 use holdfast_storage::TenantId;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -81,8 +81,8 @@ impl Sample {
             revision: tenant.revision(),
             compacted: tenant.compacted(),
             is_near_quota: tenant.quota_bytes().is_some_and(is_near),
-            is_moving: tenant.check_authoritative().is_err(),
-            is_suspended: !tenant.is_writable(),
+            is_moving: !tenant.serving.permits(RequestKind::ServerWrite),
+            is_suspended: !tenant.serving.permits(RequestKind::Write),
             // Read last, so that the revision is at least this old.
             at: Instant::now(),
         }

@@ -130,7 +130,7 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
         let (before, mut is_running) = (std::mem::take(&mut staging), false);
         let tenants = node.raft.status.leads().then(|| node.state.tenants.all());
         for tenant in tenants.unwrap_or_default() {
-            let state = tenant.rollback();
+            let state = tenant.serving.transfers().rollback;
             let step = match state.phase {
                 RollbackPhase::None | RollbackPhase::Done => continue,
                 // Its last step may be queued.

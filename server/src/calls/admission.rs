@@ -144,7 +144,7 @@ impl<'a> WriteAdmission<'a> {
             }
             Command::Import(ImportStep::Rows { rows, .. }) => {
                 let overhead = rows.len() as u64 * ROW_OVERHEAD_BYTES;
-                command.payload_bytes() + overhead + self.tenant.held_rows().bytes
+                command.payload_bytes() + overhead + self.tenant.serving.transfers().held.bytes
             }
             _ => 0,
         }

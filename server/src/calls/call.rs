@@ -5,6 +5,7 @@ use super::connection::Connection;
 use super::index_load::{load_index, pin_index};
 use super::payer::Payer;
 use super::report::{Ended, Reporter};
+use super::request_kind::request_kind;
 use super::stream::{HeldStream, StreamGuard};
 use super::tasks::boxed;
 use holdfast_auth::{
@@ -17,7 +18,7 @@ use holdfast_login::{How, Identified, token_of};
 use holdfast_node::audit::Entry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{ImportError, IndexPin, TenantError};
+use holdfast_state::{IndexPin, RequestKind};
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
 use std::future::Future;
@@ -201,7 +202,10 @@ impl<'a> Call<'a> {
                 .as_ref()
                 .get(&HAS_LEADER)
                 .is_some_and(|value| value == "true"),
-            is_of_migration: connection.tenant.check_authoritative().is_err()
+            is_of_migration: !connection
+                .tenant
+                .serving
+                .permits(RequestKind::LinearizableRead)
                 && metadata.contains_key(MIGRATION_HEADER),
             for_learners: matches!(rpc, Rpc::Status | Rpc::Snapshot),
             index_pin: pin_index(connection, rpc),
@@ -267,18 +271,14 @@ impl<'a> Call<'a> {
 
     /// Whether this member may serve the call.
     async fn check_member(&self) -> Result<(), Status> {
-        if self.connection.tenant.is_away() {
-            return Err(status::refused(&TenantError::Away.into()));
-        }
+        self.check_served(RequestKind::Connect)?;
         if let Some(status) = &self.failed {
             return Err(status.clone());
         }
         let node = self.connection.node();
-        if self.connection.tenant.is_frozen() {
-            return Err(status::refused(&TenantError::Suspended.into()));
-        }
+        self.check_served(RequestKind::Call)?;
         self.spend_units()?;
-        self.check_import()?;
+        self.check_served(request_kind(self.rpc))?;
         self.check_traffic()?;
         if node.is_revoked() && self.rpc != Rpc::Status {
             return Err(status::revoked());
@@ -304,30 +304,15 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Refuses reads of a state that the source of an import never had. A snapshot would lack leases.
-    fn check_import(&self) -> Result<(), Status> {
-        let tenant = &self.connection.tenant;
-        let refusal = match self.rpc {
-            Rpc::Range | Rpc::RangeStream | Rpc::Txn | Rpc::Watch if tenant.is_copying() => {
-                ImportError::Copying
-            }
-            Rpc::Leader | Rpc::Observe if tenant.is_copying() => ImportError::Copying,
-            // The watch would stay silent while the target changes.
-            Rpc::Watch if tenant.is_fenced() && !self.is_of_migration => ImportError::Fenced,
-            Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive if tenant.is_importing() => {
-                ImportError::Importing
-            }
-            _ => return Ok(()),
+    /// Checks the tenant's serving state. A migration reads both of its sides in any case.
+    pub(crate) fn check_served(&self, kind: RequestKind) -> Result<(), Status> {
+        let kind = match kind {
+            RequestKind::Watch if self.is_of_migration => RequestKind::Read,
+            RequestKind::LinearizableRead if self.is_of_migration => RequestKind::Call,
+            kind => kind,
         };
-        Err(status::refused(&tenant.import_refusal(refusal).into()))
-    }
-
-    /// Refuses a linearizable read if another store may have later writes.
-    pub(crate) fn check_authoritative(&self) -> Result<(), Status> {
-        match self.connection.tenant.check_authoritative() {
-            Err(error) if !self.is_of_migration => Err(status::refused(&error.into())),
-            _ => Ok(()),
-        }
+        let served = self.connection.tenant.serving.check(kind);
+        served.map_err(|refusal| status::refused(&refusal))
     }
 
     /// Charges for the call, unless the account has used too many units. Even then its leases must
@@ -451,7 +436,7 @@ impl<'a> Call<'a> {
         read: Authorized<T>,
     ) -> Result<Authorized<T>, Status> {
         self.connection.linearizable().await?;
-        self.check_authoritative()?;
+        self.check_served(RequestKind::LinearizableRead)?;
         if *read.caller() != Caller::Anonymous {
             return Ok(read);
         }

@@ -12,6 +12,7 @@ pub(crate) mod payer;
 pub(crate) mod quota;
 pub(crate) mod reader;
 pub(crate) mod report;
+mod request_kind;
 pub(crate) mod stream;
 pub(crate) mod tasks;
 pub(crate) mod work;

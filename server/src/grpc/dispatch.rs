@@ -30,8 +30,7 @@ use holdfast_connections::request_body::{
 use holdfast_node::cluster::waits_for;
 use holdfast_proto::encoded::WatchResponse;
 use holdfast_proto::{Rpc, RpcKind};
-use holdfast_state::TenantError;
-use holdfast_state::TenantLimit;
+use holdfast_state::{RequestKind, TenantLimit};
 use holdfast_traces::{Phase, Timeline, count, during};
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -99,10 +98,11 @@ pub(crate) fn admit(
         )));
     }
     // Before authentication, because the users arrive last in a move.
-    if connection.tenant.is_away() {
-        return Err(refuse(TenantError::Away.into()));
-    }
-    Ok(())
+    connection
+        .tenant
+        .serving
+        .check(RequestKind::Connect)
+        .map_err(refuse)
 }
 
 /// Handles a call over gRPC.

@@ -49,7 +49,7 @@ impl<'a> ImportService<'a> {
         call.run(async {
             self.connection.linearizable().await?;
             call.authorize(Look(RequiredRole::Admin)).await?;
-            let (tenant, progress) = (self.tenant, self.tenant.import_progress());
+            let (tenant, progress) = (self.tenant, self.tenant.serving.transfers().import);
             let phase = match &progress {
                 None => pb::ImportPhase::None,
                 Some(progress) if progress.is_following => pb::ImportPhase::Following,
@@ -69,13 +69,13 @@ impl<'a> ImportService<'a> {
                 .map(|record| record.uid);
             Ok(pb::ImportStatusResponse {
                 uid: uid.unwrap_or_default().to_string(),
-                fenced_for: tenant.fence().unwrap_or_default(),
+                fenced_for: tenant.serving.transfers().fence.unwrap_or_default(),
                 user: user.unwrap_or_default().to_owned(),
                 limits: self.import_limits().collect(),
                 tenant: tenant.name().to_string(),
                 phase: phase.into(),
                 source_compacted: progress.as_ref().map_or(0, |p| p.source_compacted),
-                source: progress.map(|p| p.source).unwrap_or_default(),
+                source: progress.map(|p| p.source.encode()).unwrap_or_default(),
                 revision: tenant.revision(),
                 compacted: tenant.compacted().max(0),
                 keys: tenant.keys() as u64,

@@ -7,7 +7,7 @@ use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
 use holdfast_connections::http2::Peeked;
 use holdfast_node::Node;
-use holdfast_state::Tenant;
+use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -124,12 +124,12 @@ impl AwayClients {
     /// if the tenant stays away. That is usually zero, so that grpc-go's calls keep waiting. But
     /// only a failed call shows the reason, so a client that finds no other cluster gets some.
     pub(super) async fn wait(&self, tenant: &Tenant, address: Option<SocketAddr>) -> Duration {
-        if !tenant.is_away() {
+        if tenant.serving.permits(RequestKind::Connect) {
             return Duration::ZERO;
         }
         let begun = Instant::now();
         let (wait, grace) = self.attempt(tenant.id, address.map(|it| it.ip()), begun);
-        while tenant.is_away() && begun.elapsed() < wait {
+        while !tenant.serving.permits(RequestKind::Connect) && begun.elapsed() < wait {
             sleep(AWAY_POLL_INTERVAL).await;
         }
         grace

@@ -25,6 +25,7 @@ use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::{Node, audit, request_timeout};
 use holdfast_shares::Resource;
+use holdfast_state::{RequestKind, ServingState};
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
@@ -238,7 +239,7 @@ async fn serve(
 ) {
     let (node, memory) = (&shared.node, &connection.memory);
     let client_address = connection.client_address;
-    if away_grace.is_zero() && client.tenant.is_away() {
+    if away_grace.is_zero() && !client.tenant.serving.permits(RequestKind::Connect) {
         // So `GOAWAY` is written together with `SETTINGS`, before grpc-go sends a call.
         connection.begin_drain(DrainReason::TenantAway);
     }
@@ -400,8 +401,8 @@ async fn tenant_ended(
     let mut changes = shared.tenants.subscribe(tenant.id);
     // The first look finds a change since the tenant was found.
     changes.mark_changed();
-    let mut was_frozen = tenant.is_frozen();
-    let mut was_fenced = tenant.is_fenced();
+    let mut was_frozen = tenant.serving.is(ServingState::Suspended);
+    let mut was_fenced = tenant.serving.is(ServingState::FencedForMigration);
     loop {
         if changes.changed().await.is_err() {
             return std::future::pending().await;
@@ -409,8 +410,8 @@ async fn tenant_ended(
         if let Some(reason) = tenants::end_of(&shared.node, &client, was_frozen) {
             return reason;
         }
-        was_frozen = tenant.is_frozen();
-        if tenant.is_away() {
+        was_frozen = tenant.serving.is(ServingState::Suspended);
+        if !tenant.serving.permits(RequestKind::Connect) {
             if !away_grace.is_zero() {
                 tokio::time::sleep(away_grace).await;
             }
@@ -418,7 +419,7 @@ async fn tenant_ended(
             continue;
         }
         // Clients then resolve their endpoints again, which may lead to the target.
-        let is_fenced = tenant.is_fenced();
+        let is_fenced = tenant.serving.is(ServingState::FencedForMigration);
         if is_fenced && !was_fenced {
             return "its tenant was fenced";
         }

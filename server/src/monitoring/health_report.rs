@@ -8,7 +8,7 @@ use holdfast_login::unix_now;
 use holdfast_metrics::Registry;
 use holdfast_node::Node;
 use holdfast_proto::admin as pb;
-use holdfast_state::{AlarmKind, Tenant};
+use holdfast_state::{AlarmKind, Serving, ServingState, Tenant};
 use holdfast_storage::TenantId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -81,33 +81,30 @@ fn disk_short(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
 
 /// The states in which tenants refuse writes because their keys move.
 fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 4] {
-    let those = |has: fn(&Tenant) -> bool| {
-        tenants
-            .iter()
-            .filter(|t| has(t))
-            .map(|t| t.name())
-            .collect()
+    let those = |has: &dyn Fn(&Serving) -> bool| {
+        let found = tenants.iter().filter(|tenant| has(&tenant.serving));
+        found.map(|tenant| tenant.name()).collect()
     };
     [
         of_tenants(
             "importing",
             "An import is not finished",
-            those(|tenant| tenant.is_importing() && !tenant.rollback().is_running()),
+            those(&|it| it.transfers().import.is_some() && !it.is(ServingState::RollingBack)),
         ),
         of_tenants(
             "rolling_back",
             "A rollback is not finished",
-            those(|tenant| tenant.rollback().is_running()),
+            those(&|it| it.is(ServingState::RollingBack)),
         ),
         of_tenants(
             "fenced",
             "A migration has set a fence",
-            those(Tenant::is_fenced),
+            those(&|it| it.is(ServingState::FencedForMigration)),
         ),
         of_tenants(
             "fenced_for_move",
             "A move has set a fence",
-            those(Tenant::is_fenced_for_move),
+            those(&|it| it.is(ServingState::FencedForMove)),
         ),
     ]
 }

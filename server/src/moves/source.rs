@@ -10,8 +10,8 @@ use holdfast_node::Node;
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{CopyState, Offer, TransferRequest, TransferResponse};
 use holdfast_state::{
-    AlarmKind, Command, Export, ImportStep, Move, MovePhase, MoveStep, Tenant, TenantChange,
-    TenantRecord, TenantUid,
+    AlarmKind, Command, Export, ImportStep, Move, MovePhase, MoveStep, ServingState, Tenant,
+    TenantChange, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
@@ -43,7 +43,9 @@ const UNKNOWN: &str = "the tenant stays fenced, because the target may have open
 
 /// Refuses a tenant whose state is incomplete or doubtful.
 pub(crate) fn check_movable(tenant: &Tenant) -> Result<(), Status> {
-    if tenant.is_importing() || tenant.is_fenced() {
+    if tenant.serving.transfers().import.is_some()
+        || tenant.serving.is(ServingState::FencedForMigration)
+    {
         Err(Status::failed_precondition(
             "the tenant cannot move during a migration, import or rollback",
         ))
@@ -173,7 +175,7 @@ impl Sender {
 
     /// Copies, follows, fences, compares and opens. It skips what is done already.
     async fn send(&mut self, tenant: &Arc<Tenant>) -> Result<(), Status> {
-        let was_fenced = tenant.is_fenced_for_move();
+        let was_fenced = tenant.serving.is(ServingState::FencedForMove);
         // After the fence, a missing copy may have been open. A new one would hide that.
         let offer = (!was_fenced).then_some(Step::Offer(self.offer()?));
         let mut copy = self.call(offer).await?;
@@ -218,7 +220,7 @@ impl Sender {
                     sleep(POLL_INTERVAL).await;
                 }
             }
-            is_final = tenant.is_fenced_for_move();
+            is_final = tenant.serving.is(ServingState::FencedForMove);
             export = self.export(tenant).await?;
         }
     }

@@ -13,8 +13,8 @@ use holdfast_proto::fleet::fleet_server::Fleet;
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{CopyState, Offer, TransferRequest, TransferResponse};
 use holdfast_state::{
-    Command, ImportStep, MoveStep, REGISTRY_ID, Tenant, TenantChange, TenantLimit, TenantRecord,
-    TenantUid,
+    Command, ImportStep, MoveStep, REGISTRY_ID, RequestKind, Tenant, TenantChange, TenantLimit,
+    TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
 use std::sync::Arc;
@@ -107,9 +107,11 @@ impl Transfer<'_> {
             _ if last.arrived_by == self.id => CopyState::Open,
             id if id != self.id || !record.is_receiving() => return None,
             _ if record.is_deleted() => CopyState::Discarded,
-            _ if !tenant.is_importing() => CopyState::Complete,
-            _ if !tenant.is_copying() => CopyState::Following,
-            _ if tenant.revision() > 1 || tenant.held_rows().bytes > 0 => CopyState::Copying,
+            _ if tenant.serving.transfers().import.is_none() => CopyState::Complete,
+            _ if !tenant.serving.transfers().lacks_history() => CopyState::Following,
+            _ if tenant.revision() > 1 || tenant.serving.transfers().held.bytes > 0 => {
+                CopyState::Copying
+            }
             _ => CopyState::Empty,
         };
         Some((state, tenant))
@@ -146,7 +148,7 @@ impl Transfer<'_> {
                     .as_ref()
                     .map_or(0, |last| last.source_cluster);
                 self.commit(MoveStep::Open(record)).await?;
-                if !tenant.is_away() {
+                if tenant.serving.permits(RequestKind::Connect) {
                     tracing::info!(tenant = %tenant.name(), source = format!("{source:x}"), "received a tenant");
                     self.node
                         .cluster

@@ -5,7 +5,7 @@ use super::client_identity::ClientIdentity;
 use holdfast_certs::{CaError, OwnedCas};
 use holdfast_login::tenant_identity::owned_ca;
 use holdfast_node::Node;
-use holdfast_state::{ClientCa, TenantRecord};
+use holdfast_state::{ClientCa, ServingState, TenantRecord};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -166,7 +166,7 @@ pub(crate) fn end_of(
     };
     if node.state.tenants.get(tenant.id).is_none() {
         Some("its tenant was removed")
-    } else if tenant.is_frozen() && !was_frozen {
+    } else if tenant.serving.is(ServingState::Suspended) && !was_frozen {
         Some("its tenant was suspended")
     } else if tenant.name() != client.tenant_name {
         Some("its tenant was renamed")

@@ -15,6 +15,7 @@ mod membership;
 mod records;
 mod registry;
 pub mod request;
+mod serving;
 mod tenant;
 mod tenants;
 mod transfer;
@@ -54,10 +55,13 @@ pub use request::answer::{
     Refusal, StepAnswer, TxnAnswer,
 };
 pub use request::validate::{validate_put, validate_txn};
+pub use serving::state::ServingState;
+pub use serving::table::RequestKind;
 pub use tenant::admission::KeyReservation;
 pub use tenant::index::IndexPin;
 pub use tenant::lag::Lag;
 pub use tenant::options::MachineOptions;
+pub use tenant::serving::Serving;
 pub use tenant::space::{RowBytes, SpaceRefusal, SpaceReservation};
 pub use tenant::{LEASE_QUOTA_BYTES, Tenant, put_quota_bytes, txn_quota_bytes};
 pub use tenants::Tenants;
@@ -67,6 +71,7 @@ pub use tenants::verification::{TenantHashes, Verification};
 pub use transfer::export::Export;
 pub use transfer::import::{
     HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,
-    ImportProgress, ImportStep,
+    ImportProgress, ImportSource, ImportStep,
 };
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
+pub use transfer::transfers::Transfers;

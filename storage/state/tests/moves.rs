@@ -5,8 +5,8 @@ use crate::tenants::{made, put, root};
 use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
 use holdfast_state::request::DeleteRange;
 use holdfast_state::{
-    Command, Export, ImportStep, MovePhase, MoveStep, Refusal, Tenant, TenantChange, TenantError,
-    TenantRecord, TenantUid,
+    Command, Export, ImportStep, MovePhase, MoveStep, Refusal, RequestKind, ServingState, Tenant,
+    TenantChange, TenantError, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
 use std::sync::Arc;
@@ -158,11 +158,17 @@ fn a_fenced_source_changes_nothing_until_it_is_reopened() {
         MoveStep::Restart,
         MoveStep::Abort("test".into()),
     ] {
-        assert!(source.step(MOVE, step).unwrap().is_fenced());
+        source.step(MOVE, step).unwrap();
+        assert_eq!(source.record().serving_state(), ServingState::FencedForMove);
         source.group.machine().queue_after(0);
         assert_eq!(source.write(put("key", 0)), away);
         assert_eq!(source.internal(Command::LeaseRevoke { id: 5 }), away);
-        assert!(source.tenant().check_authoritative().is_err());
+        assert!(
+            !source
+                .tenant()
+                .serving
+                .permits(RequestKind::LinearizableRead)
+        );
     }
     source.step(MOVE, MoveStep::Reopen).unwrap();
     assert_eq!(source.step(MOVE, MoveStep::Fence), Ok(MovePhase::Aborted));
@@ -201,7 +207,7 @@ fn a_copy_is_either_opened_or_discarded() {
         .step(MOVE + 1, MoveStep::Open(source.record()))
         .unwrap();
     assert!(
-        target.tenant().is_away(),
+        !target.tenant().serving.permits(RequestKind::Connect),
         "this member has not applied the users"
     );
     assert_eq!(

@@ -48,7 +48,7 @@ fn commit(id: u64, parts: u64, leases_max: u64) -> ImportStep {
 }
 
 fn complete(node: &mut Node) {
-    while node.tenant(ID).rollback().is_running() {
+    while node.tenant(ID).serving.transfers().rollback.is_running() {
         let tenant = node.tenant(ID);
         assert_eq!(
             node.machine().tenants().snapshot(&tenant).err(),
@@ -83,14 +83,14 @@ fn readers_see_the_old_or_the_new_contents() {
         apply(node, step).unwrap();
     }
     assert_eq!(contents(node), (1_100, vec![1]));
-    assert!(!node.tenant(ID).is_importing());
+    assert!(node.tenant(ID).serving.transfers().import.is_none());
     apply(node, commit(3, 2, 9)).unwrap();
     for step in [ImportStep::Follow { compacted: 0 }, stage(4, 0, 0..1)] {
         assert_eq!(apply(node, step), Err(ImportError::RollingBack.into()));
     }
     complete(node);
     apply(node, commit(3, 2, 9)).unwrap();
-    assert!(!node.tenant(ID).is_importing());
+    assert!(node.tenant(ID).serving.transfers().import.is_none());
     assert_eq!(contents(node), (3, vec![3]));
     assert_eq!(has_rows(node), [ID]);
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
 use holdfast_state::request::{Order, Put, Range, RevisionFilter};
 use holdfast_state::{
-    Answer, Command, Refusal, Registration, TenantChange, TenantError, TenantLimit, TenantLimits,
-    TenantMode, TenantUid,
+    Answer, Command, Refusal, Registration, ServingState, TenantChange, TenantError, TenantLimit,
+    TenantLimits, TenantMode, TenantUid,
 };
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
@@ -128,7 +128,7 @@ fn a_suspended_tenant_keeps_its_leases() {
     let expired = |now| tenant.take_due_leases(owner, Millis(now), 10).expired;
     assert_eq!(expired(11_000), [5]);
     group.apply(&mode(TenantMode::Frozen)).unwrap();
-    assert!(tenant.is_frozen());
+    assert!(tenant.serving.is(ServingState::Suspended));
     assert!(expired(20_000).is_empty());
     group.apply(&mode(TenantMode::Active)).unwrap();
     assert!(group.apply_by(a, &caller, &put("k", 5)).is_ok());

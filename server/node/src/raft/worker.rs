@@ -11,9 +11,7 @@ use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Done, ENTRY_BYTES, Failure, Submission, Ticket};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{
-    Answer, Command, Dispatched, Refusal, Tenant, TenantChange, TenantError, WriteCost,
-};
+use holdfast_state::{Answer, Command, Dispatched, RequestKind, Tenant, TenantChange, WriteCost};
 use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -200,17 +198,11 @@ impl Worker {
         command: Authorized<Command>,
         permit: P,
     ) -> Result<(Answer, P), ProposeError> {
-        if !tenant.is_writable() {
-            let error = if tenant.is_away() {
-                TenantError::Away
-            } else {
-                TenantError::Suspended
-            };
-            return Err(Refusal::from(error).into());
-        }
-        tenant
-            .check_importing(command.caller(), command.request())
-            .map_err(Refusal::from)?;
+        tenant.serving.check(RequestKind::of(
+            tenant.id,
+            command.caller(),
+            command.request(),
+        ))?;
         let begun = Instant::now();
         let proposal = Proposal::new(&self.node, tenant, account, command)?;
         let result = match proposal.try_enter(&self.node, tenant, account) {

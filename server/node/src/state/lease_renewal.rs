@@ -6,7 +6,7 @@ use holdfast_auth::Caller;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_replica::{Renewal, RenewalError};
-use holdfast_state::Tenant;
+use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::lease::Millis;
 use tonic::Status;
 
@@ -28,8 +28,8 @@ pub async fn renew_leases(
     let readable = async || {
         let readable = node.linearizable(tenant).await;
         readable.map_err(|error| errors::unanswered(node, error))?;
-        let checked = tenant.check_authoritative();
-        checked.map_err(|error| status::refused(&error.into()))
+        let checked = tenant.serving.check(RequestKind::LinearizableRead);
+        checked.map_err(|error| status::refused(&error))
     };
     readable().await?;
     let now = || node.state.clock.now();

@@ -114,7 +114,8 @@ impl Store {
     pub fn has_room_for(&self, tenant: &Tenant) -> bool {
         let bytes_max = self.tenant_bytes_max();
         // The parts of a rollback are on the disk before they count for the tenant's size.
-        bytes_max == u64::MAX || tenant.size_bytes() + tenant.staged_rollback_bytes() < bytes_max
+        bytes_max == u64::MAX
+            || tenant.size_bytes() + tenant.serving.transfers().staged_rollback_bytes() < bytes_max
     }
 
     /// Logs that a write was refused by [`Store::has_room_for`].

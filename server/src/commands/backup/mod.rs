@@ -17,7 +17,7 @@ use holdfast_backup_file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, with_progress,
 };
 use holdfast_config::{Config, Outcome};
-use holdfast_state::{Rollback, TenantRecord, TenantRecords};
+use holdfast_state::{Rollback, ServingState, TenantRecord, TenantRecords};
 use holdfast_storage::TenantId;
 use holdfast_storage::level::first_release;
 use platform::TenantFlags;
@@ -221,8 +221,8 @@ fn description(path: &Path, contents: &Contents) -> String {
 
 /// Why a restored cluster would not serve a tenant, as the end of a sentence; usually empty.
 fn absence(record: &TenantRecord) -> &'static str {
-    match record.move_phase() {
-        Some(phase) if phase.is_fenced() => "; fenced by a move",
+    match record.serving_state() {
+        ServingState::FencedForMove => "; fenced by a move",
         _ if record.is_deleted() => {
             "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`"
         }

@@ -20,6 +20,7 @@ use holdfast_proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use holdfast_proto::{Rpc, etcdserverpb as pb};
+use holdfast_state::RequestKind;
 use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -127,7 +128,7 @@ impl<'a> ElectionService<'a> {
     ) -> Result<KeyObserver, Status> {
         let needs = call.authorize(access(Verb::Read, queue)?).await?;
         self.connection.linearizable().await?;
-        call.check_authoritative()?;
+        call.check_served(RequestKind::LinearizableRead)?;
         KeyObserver::new(self.connection, call, needs)
     }
 

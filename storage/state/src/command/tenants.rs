@@ -3,7 +3,7 @@
 use super::callers::take_text;
 use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned};
 use super::{DecodeError, RESERVE};
-use crate::Timeline;
+use crate::records::timeline::Timeline;
 use crate::registry::{
     ClientCa, Move, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode,
     TenantRecord, TenantUid, record,

@@ -255,7 +255,8 @@ impl Tenant {
                 let held = if *through == 0 {
                     0
                 } else {
-                    self.held_rows().rows + self.held_rows().bytes / READ_BYTES_PER_COST
+                    self.serving.transfers().held.rows
+                        + self.serving.transfers().held.bytes / READ_BYTES_PER_COST
                 };
                 // Each row is checked, and then written.
                 1 + 2 * (rows.len() as u64 + held)

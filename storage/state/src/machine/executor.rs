@@ -12,6 +12,7 @@ use crate::records::{COMPACTED, REVISION, record_key};
 use crate::registry::TenantError;
 use crate::request::answer::{Alarm, Answer, DeferredAnswer, Refusal};
 use crate::request::{DeleteRange, Put, Txn};
+use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use crate::tenant::index::Index;
 use crate::tenants::Tenants;
@@ -247,23 +248,14 @@ impl Executor {
         command: &Command,
         now: Millis,
     ) -> Outcome {
-        // The users of a target have not arrived yet. A source must not even expire a lease.
-        let is_of_move = || {
-            *caller == Caller::Server
-                && matches!(
-                    command,
-                    Command::Import(_) | Command::RaiseAlarm(_) | Command::ClearAlarm(_)
-                )
-        };
-        if self.context.is_closed_by_move && !is_of_move() {
-            return Err(TenantError::Away.into());
+        let kind = RequestKind::of(tenant.id, caller, command);
+        let served = tenant.serving.check_at(self.context.serving, kind);
+        // A caller without the permission must learn nothing else. But the users of a move's
+        // target have not arrived yet, and its clients must try the other cluster.
+        if !matches!(served, Err(Refusal::Tenant(TenantError::Away))) {
+            auth::permit(tenant, caller, command)?;
         }
-        // Checked early: a caller without the permission must learn nothing else.
-        auth::permit(tenant, caller, command)?;
-        if *caller != Caller::Server && !self.context.is_writable {
-            return Err(TenantError::Suspended.into());
-        }
-        tenant.check_importing(caller, command)?;
+        served?;
         let alarms = tenant.alarm_bits.load(Ordering::Acquire);
         if alarms != 0 {
             alarm::check_alarms(alarms, command)?;

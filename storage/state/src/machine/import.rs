@@ -1,66 +1,26 @@
 //! Applies the steps of an import, and restores its state.
 
 use super::executor::{Executor, Outcome};
-use crate::command::{Command, decode_import, decode_rows, encode_import, encode_rows};
-use crate::records::error::{RestoreError, damaged};
-use crate::records::{FENCE, IMPORT, REVISION, auth_key, lease_key, record_key, with_prefix};
+use crate::command::{decode_rows, encode_rows};
+use crate::records::{FENCE, IMPORT, REVISION, auth_key, lease_key, record_key};
 use crate::request::answer::{Answer, Refusal};
 use crate::tenant::Tenant;
-use crate::tenant::serving::phase_of;
 use crate::transfer::export::decode_record_rows;
 use crate::transfer::import::{
-    HELD_BYTES_MAX, HeldRows, Import, ImportError, ImportProgress, ImportStep, MOVE_SOURCE,
+    HELD_BYTES_MAX, HeldRows, ImportError, ImportProgress, ImportSource, ImportStep,
 };
-use crate::transfer::rollback::RollbackStep;
+use crate::transfer::transfers::{encode_progress, held_key};
 use crate::watch::Transaction;
 use bytes::Bytes;
-use holdfast_auth::Caller;
 use holdfast_storage::lease::{LeaseRecord, Millis};
 use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, RowHeader};
-use holdfast_storage::{Change, Revision, Row, TenantId};
+use holdfast_storage::{Change, Revision, Row};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// What the step of an import returns instead of an [`Answer`] of its own.
 pub(super) type Step = Result<(), Refusal>;
-
-impl Tenant {
-    /// Refuses the commands that would interfere with an import, on its target or its source.
-    ///
-    /// # Errors
-    /// [`ImportError::Importing`], [`ImportError::RollingBack`], [`ImportError::Fenced`].
-    pub fn check_importing(&self, caller: &Caller, command: &Command) -> Result<(), ImportError> {
-        let interferes = || match command {
-            Command::Put(_)
-            | Command::DeleteRange(_)
-            | Command::Txn(_)
-            | Command::LeaseGrant { .. }
-            | Command::LeaseRevoke { .. } => true,
-            // Members prune at their own pace, and would then differ about rows without a history.
-            Command::Compact { .. } => self.is_copying() || *caller != Caller::Server,
-            Command::Import(ImportStep::Fence { .. }) => self.is_importing(),
-            Command::Import(ImportStep::Rollback(step)) => match step {
-                RollbackStep::Stage(_) => true,
-                RollbackStep::Commit { .. } => !self.rollback().is_running(),
-                RollbackStep::Continue(_) | RollbackStep::Discard(_) => false,
-            },
-            Command::Import(_) => self.is_fenced() || self.rollback().is_running(),
-            // The users of `default` also administer the platform, which does not move.
-            Command::Auth(_) => {
-                self.is_fenced() && self.id != TenantId::DEFAULT && *caller != Caller::Server
-            }
-            _ => false,
-        };
-        if self.is_fenced() && interferes() {
-            Err(ImportError::Fenced)
-        } else if self.is_importing() && interferes() {
-            Err(self.import_refusal(ImportError::Importing))
-        } else {
-            Ok(())
-        }
-    }
-}
 
 impl Executor {
     pub(super) fn import(&mut self, tenant: &Tenant, step: &ImportStep, now: Millis) -> Outcome {
@@ -71,7 +31,9 @@ impl Executor {
             } => self.begin_import(tenant, source, *source_compacted),
             ImportStep::Fence { target, lifts } => self.fence(tenant, target, *lifts, now),
             ImportStep::Rollback(step) => self.roll_back(tenant, step, now),
-            _ if !tenant.is_importing() => Err(ImportError::NotImporting.into()),
+            _ if tenant.serving.transfers().import.is_none() => {
+                Err(ImportError::NotImporting.into())
+            }
             ImportStep::Rows {
                 after,
                 rows,
@@ -90,7 +52,7 @@ impl Executor {
 
     fn fence(&mut self, tenant: &Tenant, target: &str, lifts: bool, now: Millis) -> Step {
         let key = record_key(FENCE, tenant.id, &[]);
-        match (tenant.fence(), lifts) {
+        match (tenant.serving.transfers().fence, lifts) {
             (Some(present), _) if present != target => return Err(ImportError::OtherTarget.into()),
             (Some(_), false) | (None, true) => return Ok(()),
             (None, false) => self
@@ -101,14 +63,19 @@ impl Executor {
                 tenant.restart_leases(now);
             }
         }
-        tenant.set_fence((!lifts).then(|| target.to_owned()));
+        tenant
+            .serving
+            .change_transfers(|all| all.fence = (!lifts).then(|| target.to_owned()));
         self.tenants.registry.write().mark_changed(tenant.id);
         Ok(())
     }
 
     fn begin_import(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) -> Step {
-        match tenant.import_progress() {
-            _ if source == MOVE_SOURCE => return Err(Refusal::Malformed("source of an import")),
+        let source = ImportSource::decode(source);
+        match tenant.serving.transfers().import {
+            _ if source == ImportSource::Move => {
+                return Err(Refusal::Malformed("source of an import"));
+            }
             Some(progress) if progress.source == source => return Ok(()),
             Some(_) => return Err(ImportError::OtherSource.into()),
             None if self.revision(tenant) > 1 || tenant.lease_count() > 0 => {
@@ -120,26 +87,28 @@ impl Executor {
         Ok(())
     }
 
-    pub(super) fn begin_copying(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) {
+    pub(super) fn begin_copying(
+        &mut self,
+        tenant: &Tenant,
+        source: ImportSource,
+        source_compacted: i64,
+    ) {
         let progress = ImportProgress {
-            source: source.to_owned(),
+            source,
             source_compacted,
             is_following: false,
         };
-        let held = HeldRows::default();
-        *tenant.import.lock() = Some(Import { progress, held });
-        self.record_import(tenant);
+        self.set_import(tenant, Some(progress));
     }
 
     /// Stores and publishes the phase of the import.
-    fn record_import(&mut self, tenant: &Tenant) {
-        let (import, key) = (tenant.import.lock(), record_key(IMPORT, tenant.id, &[]));
-        self.changes.push(match &*import {
-            Some(import) => Change::PutMeta(key, encode_progress(&import.progress)),
+    fn set_import(&mut self, tenant: &Tenant, import: Option<ImportProgress>) {
+        let key = record_key(IMPORT, tenant.id, &[]);
+        self.changes.push(match &import {
+            Some(progress) => Change::PutMeta(key, encode_progress(progress)),
             None => Change::DropMeta(key),
         });
-        let phase = phase_of(import.as_ref());
-        tenant.import_phase.store(phase, Ordering::Release);
+        tenant.serving.change_transfers(|all| all.import = import);
     }
 
     fn import_rows(
@@ -150,7 +119,7 @@ impl Executor {
         through: i64,
         held_max: u64,
     ) -> Step {
-        let (revision, held) = (self.revision(tenant), tenant.held_rows());
+        let (revision, held) = (self.revision(tenant), tenant.serving.transfers().held);
         let last = held.last.unwrap_or(Revision::last(revision));
         if after > last {
             return Err(ImportError::Incomplete(revision).into());
@@ -190,7 +159,7 @@ impl Executor {
         let (key, mut record) = (held_key(tenant.id, before.records), Vec::new());
         encode_rows(rows, &mut record);
         self.changes.push(Change::PutMeta(key, record.into()));
-        set_held(tenant, held);
+        tenant.serving.change_transfers(|all| all.held = held);
         Ok(())
     }
 
@@ -221,12 +190,14 @@ impl Executor {
             rows.extend(part.ok_or_else(missing)?);
             self.changes.push(Change::DropMeta(key));
         }
-        set_held(tenant, HeldRows::default());
+        tenant
+            .serving
+            .change_transfers(|all| all.held = HeldRows::default());
         Ok(rows)
     }
 
     fn write_rows(&mut self, tenant: &Tenant, rows: &[Row], through: i64) -> Step {
-        let is_copying = tenant.is_copying();
+        let is_copying = tenant.serving.transfers().lacks_history();
         self.write(tenant, |execution| {
             let mut check = ImportCheck::new(execution.txn.view(), is_copying);
             for row in rows {
@@ -285,10 +256,11 @@ impl Executor {
                 Err(refusal) => return Err(refusal),
             }
         }
-        if let Some(import) = &mut *tenant.import.lock() {
-            import.progress.is_following = true;
-        }
-        self.record_import(tenant);
+        let following = |progress| ImportProgress {
+            is_following: true,
+            ..progress
+        };
+        self.set_import(tenant, tenant.serving.transfers().import.map(following));
         Ok(())
     }
 
@@ -312,7 +284,7 @@ impl Executor {
     }
 
     fn adopt(&mut self, tenant: &Tenant, now: Millis) -> Step {
-        let rows = self.take_held(tenant, tenant.held_rows())?;
+        let rows = self.take_held(tenant, tenant.serving.transfers().held)?;
         let records = decode_record_rows(&rows, tenant.id)
             .ok_or(Refusal::Malformed("users or leases of a move"))?;
         self.import_leases(tenant, &records.leases, now)?;
@@ -333,7 +305,7 @@ impl Executor {
     }
 
     fn finish_import(&mut self, tenant: &Tenant, lease_keys_max: u64, now: Millis) -> Step {
-        if tenant.is_copying() || tenant.held_rows().rows > 0 {
+        if tenant.serving.transfers().lacks_history() || tenant.serving.transfers().held.rows > 0 {
             return Err(ImportError::Incomplete(self.revision(tenant)).into());
         }
         // Keys come before their leases. A key without its lease would be attached to a later lease
@@ -354,14 +326,7 @@ impl Executor {
     pub(super) fn end_import(&mut self, tenant: &Tenant, now: Millis) {
         tenant.leases.lock().end_import();
         tenant.restart_leases(now);
-        *tenant.import.lock() = None;
-        self.record_import(tenant);
-    }
-}
-
-fn set_held(tenant: &Tenant, held: HeldRows) {
-    if let Some(import) = &mut *tenant.import.lock() {
-        import.held = held;
+        self.set_import(tenant, None);
     }
 }
 
@@ -370,66 +335,4 @@ pub(super) fn nothing() -> Answer {
         alarms: Vec::new(),
         revision: 0,
     }
-}
-
-fn held_key(tenant: TenantId, part: u32) -> Bytes {
-    record_key(IMPORT, tenant, &part.to_be_bytes())
-}
-
-fn encode_progress(progress: &ImportProgress) -> Bytes {
-    let mut record = vec![u8::from(progress.is_following)];
-    let begin = ImportStep::Begin {
-        source: progress.source.clone(),
-        source_compacted: progress.source_compacted,
-    };
-    encode_import(&begin, &mut record);
-    record.into()
-}
-
-/// The fence of a tenant among all state records, which are ordered by key.
-pub(super) fn restore_fence(
-    records: &[(Bytes, Bytes)],
-    tenant: TenantId,
-) -> Result<Option<String>, RestoreError> {
-    let found = with_prefix(records, &record_key(FENCE, tenant, &[])).first();
-    found
-        .map(|(key, value)| String::from_utf8(value.to_vec()).map_err(|error| damaged(key, error)))
-        .transpose()
-}
-
-/// The import of a tenant among all state records, which are ordered by key.
-pub(super) fn restore_import(
-    records: &[(Bytes, Bytes)],
-    tenant: TenantId,
-) -> Result<Option<Import>, RestoreError> {
-    let prefix = record_key(IMPORT, tenant, &[]);
-    let Some(((key, value), parts)) = with_prefix(records, &prefix).split_first() else {
-        return Ok(None);
-    };
-    let mut rest = value.slice(value.len().min(1)..);
-    let progress = match (value.first(), decode_import(&mut rest)) {
-        (
-            Some(&phase @ (0 | 1)),
-            Ok(ImportStep::Begin {
-                source,
-                source_compacted,
-            }),
-        ) if *key == prefix && rest.is_empty() => ImportProgress {
-            source,
-            source_compacted,
-            is_following: phase == 1,
-        },
-        _ => return Err(damaged(key, "not the state of an import")),
-    };
-    let mut held = HeldRows::default();
-    for (key, value) in parts {
-        if *key != held_key(tenant, held.records) {
-            return Err(damaged(
-                key,
-                "an earlier part of the transaction is missing",
-            ));
-        }
-        held = held.with(&decode_rows(&mut value.clone()).map_err(|error| damaged(key, error))?);
-    }
-    Ok(Some(Import { progress, held }))
 }

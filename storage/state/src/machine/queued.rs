@@ -4,6 +4,8 @@ use crate::command::Command;
 use crate::records::error::{RestoreError, damaged};
 use crate::records::{QUEUED, Records, record_key, with_prefix};
 use crate::registry::TenantLimit;
+use crate::serving::state::ServingState;
+use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use bytes::{Buf, BufMut, Bytes};
@@ -17,8 +19,8 @@ const OVERHEAD_BYTES: usize = 256;
 /// All that a tenant's command may use of the platform's state, as of its place in the log.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Context {
-    pub(super) is_writable: bool,
-    pub(super) is_closed_by_move: bool,
+    /// The platform's half of the serving state.
+    pub(super) serving: ServingState,
     /// Whether the command raises an alarm for a removed member.
     pub(super) is_member_removed: bool,
     pub(super) keys_max: u64,
@@ -30,8 +32,7 @@ impl Context {
     pub(super) fn of(tenants: &Tenants, tenant: &Tenant, command: &Command) -> Context {
         let limit = |limit| tenant.limit(limit).unwrap_or(u64::MAX);
         Context {
-            is_writable: tenant.is_writable(),
-            is_closed_by_move: tenant.is_closed_by_move(),
+            serving: tenant.serving.of_platform(),
             is_member_removed: matches!(command, Command::RaiseAlarm(alarm)
                 if tenants.members.read().is_removed(alarm.member)),
             keys_max: limit(TenantLimit::Keys),
@@ -65,7 +66,9 @@ impl QueuedCommand {
     /// Copies the command, which would otherwise keep its whole entry in memory.
     pub(super) fn new(position: CommandPosition, context: Context, encoded: &[u8]) -> Self {
         let mut record = Vec::with_capacity(CONTEXT_BYTES + encoded.len());
-        record.put_u8(u8::from(context.is_writable) | u8::from(context.is_closed_by_move) << 1);
+        let is_writable = context.serving.permits(RequestKind::Write);
+        let is_away = !context.serving.permits(RequestKind::Connect);
+        record.put_u8(u8::from(is_writable) | u8::from(is_away) << 1);
         record.put_u8(context.is_member_removed.into());
         for limit in [context.keys_max, context.users_max, context.roles_max] {
             record.put_u64_le(limit);
@@ -110,10 +113,14 @@ impl QueuedCommand {
             effect: key.try_get_u32().ok()?,
         };
         let mut rest = record.clone();
-        let flags = rest.try_get_u8().ok()?;
+        // The record has one number for states that treat all commands alike.
+        let states = [
+            ServingState::ReadOnly,
+            ServingState::Active,
+            ServingState::Elsewhere,
+        ];
         let context = Context {
-            is_writable: flags & 1 != 0,
-            is_closed_by_move: flags & 2 != 0,
+            serving: *states.get(usize::from(rest.try_get_u8().ok()?))?,
             is_member_removed: rest.try_get_u8().ok()? != 0,
             keys_max: rest.try_get_u64_le().ok()?,
             users_max: rest.try_get_u64_le().ok()?,

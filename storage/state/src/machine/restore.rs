@@ -4,11 +4,10 @@ use super::Machine;
 use super::backlogs::{Backlogs, Work};
 use super::cost::INLINE_COST_MAX;
 use super::executor::Executor;
-use super::import::{restore_fence, restore_import};
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::queued::{CommandPosition, QueuedCommand};
-use super::rollback::restore_rollback;
 use crate::membership::Membership;
+use crate::membership::token_key::TokenKeyRecord;
 use crate::records::error::{RestoreError, damaged};
 use crate::records::tenant_records::decode_alarm;
 use crate::records::{
@@ -20,11 +19,10 @@ use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
 use crate::tenant::options::MachineOptions;
 use crate::tenant::space::RowBytes;
-
-use crate::membership::token_key::TokenKeyRecord;
 use crate::tenant::{Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::transfer::rollback::STAGING_BIT;
+use crate::transfer::transfers::Transfers;
 use crate::watch::Inbox;
 use bytes::Bytes;
 use holdfast_auth::AuthState;
@@ -254,12 +252,12 @@ fn restore_tenant(
             .decode(lease, value, now)
             .map_err(|error| damaged(key, error))?;
     }
-    let import = restore_import(records, id)?;
+    let transfers = Transfers::decode(records, id)?;
     let leases = Mutex::new(leases);
     // A tenant that was never written has no rows to read.
     let (mvcc, bytes) = if builds_index || revision == 1 {
         let (mvcc, bytes) = build_index(id, revision, compacted, store.row_headers(id))?;
-        attach_keys(&mvcc, &leases, import.is_some());
+        attach_keys(&mvcc, &leases, transfers.import.is_some());
         (Index::Loaded(mvcc), bytes)
     } else {
         (Index::unread(revision, compacted), RowBytes::default())
@@ -270,9 +268,7 @@ fn restore_tenant(
     let owned_leases = !store.meta(&record_key(OWNED_LEASES, id, &[]))?.is_empty();
     Ok(TenantState {
         owned_leases,
-        import,
-        rollback: restore_rollback(records, id)?,
-        fence: restore_fence(records, id)?,
+        transfers,
         mvcc,
         leases: leases.into_inner(),
         access_changed_at: revision_record(store, ACCESS_CHANGED, id)?

@@ -4,32 +4,31 @@ use super::executor::Executor;
 use super::import::{Step, nothing};
 use crate::command::{decode_part, encode_part};
 use crate::kv::bounds::row_bytes;
-use crate::records::error::{RestoreError, damaged};
-use crate::records::{ROLLBACK, record_key, with_prefix};
+use crate::records::error::RestoreError;
+use crate::records::{ROLLBACK, record_key};
 use crate::request::answer::Refusal;
 use crate::request::{DeleteRange, Put};
 use crate::tenant::Tenant;
-use crate::transfer::import::ImportError;
+use crate::transfer::import::{ImportError, ImportSource};
 use crate::transfer::rollback::{
-    Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id,
+    PARTS_MAX, Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id,
 };
+use crate::transfer::transfers::restore_rollback;
 use crate::watch::Message;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::KeySpan;
 use holdfast_storage::{Change, Revision, Row, TenantId};
 
-/// Maximum parts, because one command discards them all. `holdfastctl` sends 32 GiB in as many.
-const PARTS_MAX: u64 = 65_536;
 /// Keys or leases that one command deletes, and the bytes of those keys: about a millisecond.
 const DELETED_AT_ONCE: usize = 1_000;
 const DELETED_BYTES_AT_ONCE: usize = 512 << 10;
 
 impl Executor {
     pub(super) fn roll_back(&mut self, tenant: &Tenant, step: &RollbackStep, now: Millis) -> Step {
-        let mut state = tenant.rollback();
+        let mut state = tenant.serving.transfers().rollback;
         match *step {
             RollbackStep::Stage(ref part) => state = self.stage_part(tenant, state, part)?,
             RollbackStep::Commit {
@@ -43,7 +42,7 @@ impl Executor {
                         return Err(Refusal::TooManyLeases);
                     }
                     state.phase = Phase::Deleting;
-                    self.begin_copying(tenant, "a rollback", 0);
+                    self.begin_copying(tenant, ImportSource::Named("a rollback".to_owned()), 0);
                     // This wakes the leader's task.
                     self.tenants.registry.write().mark_changed(tenant.id);
                 }
@@ -57,7 +56,7 @@ impl Executor {
             }
             RollbackStep::Continue(_) | RollbackStep::Discard(_) => return Ok(()),
         }
-        *tenant.rollback.lock() = state;
+        tenant.serving.change_transfers(|all| all.rollback = state);
         let numbers = [
             state.phase as u64,
             state.id,
@@ -128,11 +127,10 @@ impl Executor {
 
     /// Removes the staged parts from the store, and returns the state without them.
     fn discard_parts(&mut self, tenant: &Tenant) -> Rollback {
-        let (mut state, id) = (tenant.rollback.lock(), staging_id(tenant.id));
+        let (state, id) = (tenant.serving.transfers().rollback, staging_id(tenant.id));
         self.changes
             .extend((state.first..state.end).map(|part| Change::DropRow(id, place(part))));
-        *state = without_parts(*state);
-        *state
+        without_parts(state)
     }
 
     fn continue_rollback(&mut self, tenant: &Tenant, state: &mut Rollback, now: Millis) -> Step {
@@ -264,37 +262,4 @@ fn without_parts(state: Rollback) -> Rollback {
 /// The revision of a part's row. That of a first row is 2.
 fn place(part: u64) -> Revision {
     Revision::first(2_i64.saturating_add_unsigned(part))
-}
-
-/// The rollback of a tenant among all state records, which are ordered by key.
-pub(super) fn restore_rollback(
-    records: &[(Bytes, Bytes)],
-    tenant: TenantId,
-) -> Result<Rollback, RestoreError> {
-    let Some((key, value)) = with_prefix(records, &record_key(ROLLBACK, tenant, &[])).first()
-    else {
-        return Ok(Rollback::default());
-    };
-    let invalid = || damaged(key, "not the state of a rollback");
-    let mut rest = value.clone();
-    let mut next = || rest.try_get_u64_le().map_err(|_| invalid());
-    let phases = [
-        Phase::None,
-        Phase::Staging,
-        Phase::Deleting,
-        Phase::Writing,
-        Phase::Done,
-    ];
-    let state = Rollback {
-        phase: *phases.get(next()? as usize).ok_or_else(invalid)?,
-        id: next()?,
-        first: next()?,
-        end: next()?,
-        bytes: next()?,
-        keys: next()?,
-        leases: next()?,
-    };
-    let parts = state.end.checked_sub(state.first);
-    let is_valid = rest.is_empty() && parts.is_some_and(|parts| parts <= PARTS_MAX);
-    is_valid.then_some(state).ok_or_else(invalid)
 }

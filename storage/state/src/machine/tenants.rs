@@ -7,9 +7,11 @@ use crate::registry::{
     Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
 };
 use crate::request::answer::{Answer, Refusal};
+use crate::serving::state::ServingState;
+use crate::serving::table::RequestKind;
 use crate::tenant::{Tenant, TenantState};
 use crate::tenants::purged::PurgedData;
-use crate::transfer::import::MOVE_SOURCE;
+use crate::transfer::import::ImportSource;
 use crate::watch::{AuthNotice, Message, Rights};
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, ROOT, RecordChange, RequiredAccess, RequiredRole,
@@ -37,7 +39,7 @@ impl Machine {
                 }
                 self.create_tenant(id, &record, now)?;
                 if let Some(tenant) = tenants.get(id) {
-                    self.executor.begin_copying(&tenant, MOVE_SOURCE, 0);
+                    self.executor.begin_copying(&tenant, ImportSource::Move, 0);
                 }
             }
             TenantEffect::Purged => self.purge_tenant(id),
@@ -74,12 +76,10 @@ impl Machine {
         if tenant.access_changed_at.load(Ordering::Relaxed) > authorized_at {
             return Err(TenantError::StaleRegistration.into());
         }
-        if tenant.is_closed_by_move() {
-            return Err(TenantError::Away.into());
-        }
-        if !tenant.is_writable() {
-            return Err(TenantError::Suspended.into());
-        }
+        tenant
+            .serving
+            .of_platform()
+            .check(RequestKind::Administer)?;
         let applied = {
             let mut registry = self.tenants.registry.write();
             registry.set_client_cas(tenant.id, registration)?
@@ -122,7 +122,8 @@ impl Machine {
             return;
         };
         // First, so that the expiry of leases never sees their old deadlines.
-        if tenant.is_resumed_by(record) {
+        let expires = |state: ServingState| state.permits(RequestKind::ExpireLeases);
+        if expires(record.serving_state()) && !expires(tenant.serving.of_platform()) {
             tenant.restart_leases(now);
         }
         tenant.set_record(record, &self.limits_of(id, record));

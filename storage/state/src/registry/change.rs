@@ -5,7 +5,7 @@ use super::{
     MoveStep, Registration, Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits,
     TenantMode, TenantRecord, TenantUid, check_name, record,
 };
-use crate::Timeline;
+use crate::records::timeline::Timeline;
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@ use super::{Registry, TenantRecord};
 use holdfast_auth::UserLimit;
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use holdfast_storage::TenantId;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// Maximum tenants of a group, deleted ones included until their data is removed.
@@ -389,7 +390,7 @@ pub enum TenantError {
     /// The tenant is suspended, and its mode does not permit the request.
     #[error("etcdserver: the tenant is suspended")]
     Suspended,
-    /// See [`MovePhase::is_away`].
+    /// Another cluster serves the tenant, or may do so.
     #[error(
         "etcdserver: the tenant is not served here, because it moves or has moved between clusters"
     )]

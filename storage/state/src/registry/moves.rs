@@ -2,6 +2,9 @@
 
 use super::change::{AppliedChange, TenantEffect};
 use super::{Registry, TenantError, TenantRecord, TenantUid, check_name, record};
+use crate::registry::TenantMode;
+use crate::serving::state::ServingState;
+use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received, Receiving};
 use holdfast_storage::TenantId;
 
 /// Maximum length in bytes of each text of a [`Move`], and of a tenant's address.
@@ -31,8 +34,6 @@ pub enum MovePhase {
     Received,
 }
 
-use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received, Receiving};
-
 impl MovePhase {
     pub(crate) const ALL: [MovePhase; 8] = [
         Copying, Following, Fenced, Aborting, Aborted, Moved, Receiving, Received,
@@ -41,16 +42,6 @@ impl MovePhase {
     /// Whether the source's leader has work to do.
     pub fn is_sending(self) -> bool {
         matches!(self, Copying | Following | Fenced | Aborting)
-    }
-
-    /// Whether this is a source that does not know yet which side will serve.
-    pub fn is_fenced(self) -> bool {
-        matches!(self, Fenced | Aborting)
-    }
-
-    /// Whether the other cluster serves the tenant, or may do so.
-    pub fn is_away(self) -> bool {
-        matches!(self, Fenced | Aborting | Moved | Receiving)
     }
 }
 
@@ -124,9 +115,23 @@ impl TenantRecord {
         self.last_move.as_ref().map(|last| last.phase)
     }
 
+    /// The platform's half of the tenant's serving state.
+    pub fn serving_state(&self) -> ServingState {
+        match self.move_phase() {
+            Some(Fenced | Aborting) => ServingState::FencedForMove,
+            Some(Moved | Receiving) => ServingState::Elsewhere,
+            Some(Copying | Following | Aborted | Received) | None => match self.mode {
+                _ if self.is_deleted() => ServingState::Suspended,
+                TenantMode::Active => ServingState::Active,
+                TenantMode::ReadOnly => ServingState::ReadOnly,
+                TenantMode::Frozen => ServingState::Suspended,
+            },
+        }
+    }
+
     /// Whether another cluster has the tenant's present data. Backups and restores then omit it.
     pub fn is_elsewhere(&self) -> bool {
-        matches!(self.move_phase(), Some(Moved | Receiving))
+        self.serving_state() == ServingState::Elsewhere
     }
 
     /// Whether this is a copy that has not opened.
@@ -136,7 +141,7 @@ impl TenantRecord {
 
     /// Refuses a change that would not reach the cluster that serves the tenant.
     pub(super) fn check_present(&self) -> Result<(), TenantError> {
-        match self.move_phase().is_some_and(MovePhase::is_away) {
+        match self.is_elsewhere() || self.serving_state() == ServingState::FencedForMove {
             true => Err(TenantError::Away),
             false => Ok(()),
         }
@@ -189,8 +194,7 @@ impl Registry {
                 {
                     Some(id)
                 }
-                Some(last) if last.phase.is_away() => return Err(TenantError::Away),
-                _ => return Err(TenantError::Exists),
+                _ => return record.check_present().and(Err(TenantError::Exists)),
             },
         };
         let id = self.next_id()?;

@@ -7,6 +7,7 @@ use crate::registry::{TenantError, TenantRecord};
 use crate::transfer::import::ImportError;
 use holdfast_auth::{AuthError, Denied};
 use holdfast_storage::{Revision, Row, TenantId};
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// The answer to a range.

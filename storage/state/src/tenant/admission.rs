@@ -45,7 +45,7 @@ impl Tenant {
                 let held = if *through == 0 {
                     0
                 } else {
-                    self.held_rows().puts
+                    self.serving.transfers().held.puts
                 };
                 let puts = rows.iter().filter(|row| !row.tombstone);
                 self.reserve_keys(held, |new| new.extend(puts.map(|row| &row.key)))

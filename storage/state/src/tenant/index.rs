@@ -6,10 +6,11 @@
 use crate::kv::bounds::ROW_OVERHEAD_BYTES;
 use crate::records::error::RestoreError;
 use crate::request::answer::Refusal;
+use crate::serving::state::ServingState;
+use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use crate::tenant::space::RowBytes;
 use crate::tenants::Tenants;
-use crate::transfer::import::ImportError;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::{RowHeaders, Store};
 use holdfast_storage::lease::{LeaseTable, Millis};
@@ -275,10 +276,9 @@ impl Tenant {
     /// Like [`Tenant::index`], for a client's read. A rollback may have begun since its admission.
     pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
         let index = self.index()?;
-        match self.is_copying() {
-            true => Err(self.import_refusal(ImportError::Copying).into()),
-            false => Ok(index),
-        }
+        self.serving
+            .check_at(ServingState::Active, RequestKind::Read)?;
+        Ok(index)
     }
 
     /// A snapshot for work that visits all tenants. It does not count as a use, and an unloaded
@@ -319,7 +319,11 @@ impl Tenant {
         }
         let (mvcc, mut bytes) = built.map_err(|error| failed(&error.to_string()))?;
         if summary.is_unread {
-            attach_keys(&mvcc, &self.leases, self.is_importing());
+            attach_keys(
+                &mvcc,
+                &self.leases,
+                self.serving.transfers().import.is_some(),
+            );
             self.bytes.store(bytes.total, Ordering::Relaxed);
             self.space.swap(&mut bytes);
             *self.mvcc.write() = Index::Loaded(mvcc);

@@ -1,6 +1,7 @@
 //! Finds the leases of a tenant that the leader must revoke or checkpoint.
 
 use crate::request::answer::AlarmKind;
+use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use holdfast_auth::{Caller, UserId};
 use holdfast_shares::Flow;
@@ -15,7 +16,7 @@ impl Tenant {
     /// unless this member is the leader, and while nobody can renew leases, because the tenant is
     /// suspended, importing or fenced.
     pub fn due_lease_owners(&self, now: Millis) -> Vec<OwnerId> {
-        if self.is_frozen() || self.check_authoritative().is_err() {
+        if !self.serving.permits(RequestKind::ExpireLeases) {
             return Vec::new();
         }
         self.leases.lock().due_owners(now, DUE_OWNERS_MAX).collect()
@@ -44,7 +45,7 @@ impl Tenant {
     /// An owner's next leases to revoke and to checkpoint. More may be due if their cost has
     /// reached `cost_max`.
     pub fn take_due_leases(&self, owner: OwnerId, now: Millis, cost_max: usize) -> DueLeases {
-        if self.is_frozen() || self.check_authoritative().is_err() || self.lag.is_full() {
+        if !self.serving.permits(RequestKind::ExpireLeases) || self.lag.is_full() {
             return DueLeases::default();
         }
         // While data is known to be corrupt, revocations would be refused: it is unclear which

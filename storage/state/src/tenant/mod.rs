@@ -14,19 +14,16 @@ use crate::leases::reservation::Reserved;
 use crate::leases::rules::LeaseLife;
 use crate::leases::shares::LeaseShare;
 use crate::records::alarm_bit;
-use crate::registry::{
-    DEFAULT_TENANT, LimitsInUse, MovePhase, TenantLimit, TenantLimits, TenantMode, TenantRecord,
-};
+use crate::registry::{DEFAULT_TENANT, LimitsInUse, TenantLimit, TenantLimits, TenantRecord};
 use crate::request::answer::{Alarm, AlarmKind};
 use crate::request::{Op, Put, Txn};
 use crate::tenant::index::{Index, IndexUse, Indexes};
 use crate::tenant::lag::Lag;
 use crate::tenant::options::MachineOptions;
-use crate::tenant::serving::phase_of;
+use crate::tenant::serving::Serving;
 use crate::tenant::space::{RowBytes, Space};
 use crate::tenants::Tenants;
-use crate::transfer::import::Import;
-use crate::transfer::rollback::Rollback;
+use crate::transfer::transfers::Transfers;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, KeyRange};
 use holdfast_storage::lease::{LeaseTable, Millis, NotPrimary};
@@ -49,7 +46,8 @@ pub struct Tenant {
     /// See [`crate::records::ACCESS_CHANGED`].
     pub(crate) access_changed_at: AtomicU64,
     name: RwLock<Arc<str>>,
-    access: AtomicU8,
+    /// Which requests it serves.
+    pub serving: Serving,
     /// Read through [`Tenant::index`].
     pub(crate) mvcc: RwLock<Index>,
     pub(crate) index_use: IndexUse,
@@ -78,16 +76,7 @@ pub struct Tenant {
     /// Shared, so that long uses can take a reference and do not delay changes.
     pub(crate) auth: RwLock<Arc<AuthState>>,
     limits: LimitsInUse,
-    /// No other lock is taken while this one is held.
-    pub(crate) import: Mutex<Option<Import>>,
-    /// Derived from `import`, for fast checks.
-    pub(crate) import_phase: AtomicU8,
-    /// No other lock is taken while this one is held.
-    pub(crate) fence: Mutex<Option<String>>,
-    /// Derived from `fence`, for fast checks.
-    pub(crate) is_fenced: AtomicBool,
-    /// No other lock is taken while this one is held.
-    pub(crate) rollback: Mutex<Rollback>,
+
     /// New keys of commands in the log, if keys are limited.
     pub(crate) reserved_keys: AtomicU64,
     /// Whether leases belong to their creators, by [`MachineOptions::lease_ownership`] or
@@ -110,9 +99,7 @@ pub(crate) struct TenantState {
     pub(crate) bytes: RowBytes,
     /// Whether [`crate::Command::EnableLeaseOwnership`] was applied.
     pub(crate) owned_leases: bool,
-    pub(crate) import: Option<Import>,
-    pub(crate) fence: Option<String>,
-    pub(crate) rollback: Rollback,
+    pub(crate) transfers: Transfers,
     pub(crate) access_changed_at: u64,
 }
 
@@ -126,9 +113,7 @@ impl TenantState {
             alarms: BTreeSet::new(),
             bytes: RowBytes::default(),
             owned_leases: false,
-            import: None,
-            fence: None,
-            rollback: Rollback::default(),
+            transfers: Transfers::default(),
             access_changed_at: 0,
         }
     }
@@ -177,7 +162,7 @@ impl Tenant {
             lag: Lag::default(),
             access_changed_at: AtomicU64::new(state.access_changed_at),
             name: RwLock::new(record.name.as_str().into()),
-            access: AtomicU8::new(served(record) as u8),
+            serving: Serving::new(record.serving_state(), state.transfers),
             published: AtomicI64::new(state.mvcc.revision()),
             mvcc: RwLock::new(state.mvcc),
             index_use: IndexUse::default(),
@@ -197,11 +182,7 @@ impl Tenant {
             alarms: RwLock::new(state.alarms),
             auth: RwLock::new(auth_of(id, state.auth)),
             limits: LimitsInUse::new(limits),
-            import_phase: AtomicU8::new(phase_of(state.import.as_ref())),
-            import: Mutex::new(state.import),
-            is_fenced: AtomicBool::new(state.fence.is_some()),
-            fence: Mutex::new(state.fence),
-            rollback: Mutex::new(state.rollback),
+
             reserved_keys: AtomicU64::new(0),
             lease_ownership: AtomicBool::new(options.lease_ownership || state.owned_leases),
             replaced: AtomicU64::new(0),
@@ -214,7 +195,7 @@ impl Tenant {
         if *self.name() != *record.name {
             *self.name.write() = record.name.as_str().into();
         }
-        self.access.store(served(record) as u8, Ordering::Release);
+        self.serving.set_of_platform(record.serving_state());
         self.limits.set(limits);
     }
 
@@ -225,32 +206,6 @@ impl Tenant {
     /// The value of a limit; `None` if there is none, or if the server's settings have it.
     pub fn limit(&self, limit: TenantLimit) -> Option<u64> {
         self.limits.get(limit)
-    }
-
-    /// Whether no request is served, because the tenant is suspended or deleted.
-    pub fn is_frozen(&self) -> bool {
-        self.access.load(Ordering::Acquire) == Served::Nothing as u8
-    }
-
-    /// See [`MovePhase::is_fenced`].
-    pub fn is_fenced_for_move(&self) -> bool {
-        self.access.load(Ordering::Acquire) == Served::FencedForMove as u8
-    }
-
-    /// See [`MovePhase::is_away`]. Unlike [`Tenant::is_away`], it does not depend on the backlog.
-    pub(crate) fn is_closed_by_move(&self) -> bool {
-        self.access.load(Ordering::Acquire) >= Served::FencedForMove as u8
-    }
-
-    /// Whether this record ends a time in which no lease could be renewed.
-    pub(crate) fn is_resumed_by(&self, record: &TenantRecord) -> bool {
-        (self.is_frozen() || self.is_closed_by_move())
-            && matches!(served(record), Served::Everything | Served::Reads)
-    }
-
-    /// Whether requests that change something are served.
-    pub fn is_writable(&self) -> bool {
-        self.access.load(Ordering::Acquire) == Served::Everything as u8
     }
 
     /// Replaces the state and returns the previous one, to be dropped where that delays nobody. The
@@ -267,11 +222,8 @@ impl Tenant {
         std::mem::swap(&mut *mvcc, &mut state.mvcc);
         std::mem::swap(&mut *leases, &mut state.leases);
         std::mem::swap(&mut *alarms, &mut state.alarms);
-        let phase = phase_of(state.import.as_ref());
-        self.import_phase.store(phase, Ordering::Release);
-        std::mem::swap(&mut *self.import.lock(), &mut state.import);
-        self.set_fence(state.fence.take());
-        *self.rollback.lock() = state.rollback;
+        self.serving
+            .change_transfers(|own| std::mem::swap(own, &mut state.transfers));
         self.access_changed_at
             .store(state.access_changed_at, Ordering::Relaxed);
         state.bytes.total = self.bytes.swap(state.bytes.total, Ordering::Relaxed);
@@ -529,27 +481,6 @@ pub(crate) fn hash_of_auth(state: &AuthState) -> u32 {
             crc32c(hash, part)
         })
     })
-}
-
-/// The requests that a tenant is served.
-#[derive(Clone, Copy)]
-enum Served {
-    Everything = 0,
-    Reads = 1,
-    Nothing = 2,
-    FencedForMove = 3,
-    Elsewhere = 4,
-}
-
-fn served(record: &TenantRecord) -> Served {
-    match record.mode {
-        _ if record.move_phase().is_some_and(MovePhase::is_fenced) => Served::FencedForMove,
-        _ if record.move_phase().is_some_and(MovePhase::is_away) => Served::Elsewhere,
-        _ if record.is_deleted() => Served::Nothing,
-        TenantMode::Active => Served::Everything,
-        TenantMode::ReadOnly => Served::Reads,
-        TenantMode::Frozen => Served::Nothing,
-    }
 }
 
 pub(crate) fn alarm_bits(alarms: &BTreeSet<Alarm>) -> u8 {

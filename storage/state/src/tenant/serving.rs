@@ -1,111 +1,80 @@
-//! Whether a tenant is importing, fenced or rolling back, which decides what its clients may do.
+//! The present serving state of a tenant.
 
-use crate::tenant::Tenant;
-use crate::transfer::import::{HeldRows, Import, ImportError, ImportProgress, MOVE_SOURCE};
-use crate::transfer::rollback::{Rollback, RollbackPhase};
-use std::sync::atomic::Ordering;
+use crate::request::answer::Refusal;
+use crate::serving::state::ServingState;
+use crate::serving::table::RequestKind;
+use crate::transfer::transfers::Transfers;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU8, Ordering};
 
-/// The values of [`Tenant::import_phase`].
-const NOT_IMPORTING: u8 = 0;
-
-const COPYING: u8 = 1;
-
-const FOLLOWING: u8 = 2;
-
-pub(crate) fn phase_of(import: Option<&Import>) -> u8 {
-    match import {
-        None => NOT_IMPORTING,
-        Some(import) if import.progress.is_following => FOLLOWING,
-        Some(_) => COPYING,
-    }
+/// Both halves of a tenant's [`ServingState`], which requests read without a lock, and its
+/// [`Transfers`]. It is replicated state: what only this member knows is not in it.
+pub struct Serving {
+    of_platform: AtomicU8,
+    /// Derived from `transfers`.
+    of_tenant: AtomicU8,
+    /// No other lock is taken while this one is held.
+    transfers: Mutex<Transfers>,
 }
 
-impl Tenant {
-    /// Whether an import is in progress.
-    pub fn is_importing(&self) -> bool {
-        self.import_phase.load(Ordering::Acquire) != NOT_IMPORTING
-    }
+fn load(state: &AtomicU8) -> ServingState {
+    ServingState::ALL[usize::from(state.load(Ordering::Acquire))]
+}
 
-    /// Whether an import is in progress whose keys must not be read yet.
-    pub fn is_copying(&self) -> bool {
-        self.import_phase.load(Ordering::Acquire) == COPYING
-    }
-
-    /// The refusal `of_import`, unless the import in progress is a rollback.
-    pub fn import_refusal(&self, of_import: ImportError) -> ImportError {
-        match self.rollback().is_running() {
-            true => ImportError::RollingBack,
-            false => of_import,
+impl Serving {
+    pub(crate) fn new(of_platform: ServingState, transfers: Transfers) -> Serving {
+        Serving {
+            of_platform: AtomicU8::new(of_platform as u8),
+            of_tenant: AtomicU8::new(transfers.serving_state() as u8),
+            transfers: Mutex::new(transfers),
         }
     }
 
-    /// Whether this member must not serve the tenant, because of a move. On the target, that lasts
-    /// until this member has applied all that was received.
-    pub fn is_away(&self) -> bool {
-        let is_of_move = |import: &Import| import.progress.source == MOVE_SOURCE;
-        self.is_closed_by_move()
-            || (self.is_importing() && self.import.lock().as_ref().is_some_and(is_of_move))
-    }
-
-    /// Whether a migration has fenced the tenant.
-    pub fn is_fenced(&self) -> bool {
-        self.is_fenced.load(Ordering::Acquire)
-    }
-
-    /// The target for which the tenant is fenced.
-    pub fn fence(&self) -> Option<String> {
-        self.fence.lock().clone()
-    }
-
-    pub(crate) fn set_fence(&self, target: Option<String>) {
-        self.is_fenced.store(target.is_some(), Ordering::Release);
-        *self.fence.lock() = target;
-    }
-
-    /// Checks that no other store accepts writes for these keys. Linearizable reads and renewals of
-    /// leases need that, after their ReadIndex.
+    /// Checks that the tenant serves a request now.
     ///
     /// # Errors
-    /// [`ImportError::Fenced`], [`ImportError::Following`], [`ImportError::RollingBack`].
-    pub fn check_authoritative(&self) -> Result<(), ImportError> {
-        if self.is_fenced() || self.is_closed_by_move() {
-            Err(ImportError::Fenced)
-        } else if self.is_importing() {
-            Err(self.import_refusal(ImportError::Following))
-        } else {
-            Ok(())
-        }
+    /// See [`ServingState::check`].
+    pub fn check(&self, kind: RequestKind) -> Result<(), Refusal> {
+        self.check_at(self.of_platform(), kind)
     }
 
-    /// How far the import is, if one is in progress.
-    pub fn import_progress(&self) -> Option<ImportProgress> {
-        let import = self.import.lock();
-        import.as_ref().map(|import| import.progress.clone())
+    /// The same for a command. `of_platform` is the state at its position in the log.
+    pub(crate) fn check_at(
+        &self,
+        of_platform: ServingState,
+        kind: RequestKind,
+    ) -> Result<(), Refusal> {
+        of_platform.check(kind)?;
+        load(&self.of_tenant).check(kind)
     }
 
-    /// The rows that wait for the rest of their transaction.
-    pub fn held_rows(&self) -> HeldRows {
-        let import = self.import.lock();
-        import
-            .as_ref()
-            .map(|import| import.held)
-            .unwrap_or_default()
+    /// Whether [`Serving::check`] succeeds.
+    pub fn permits(&self, kind: RequestKind) -> bool {
+        self.check(kind).is_ok()
     }
 
-    /// The logical size of the parts of a rollback that is not committed.
-    pub fn staged_rollback_bytes(&self) -> u64 {
-        match self.rollback() {
-            Rollback {
-                phase: RollbackPhase::Staging,
-                bytes,
-                ..
-            } => bytes,
-            _ => 0,
-        }
+    /// Whether one half has this state, for reports. Requests use [`Serving::check`].
+    pub fn is(&self, state: ServingState) -> bool {
+        self.of_platform() == state || load(&self.of_tenant) == state
     }
 
-    /// The state of the latest rollback.
-    pub fn rollback(&self) -> Rollback {
-        *self.rollback.lock()
+    pub(crate) fn of_platform(&self) -> ServingState {
+        load(&self.of_platform)
+    }
+
+    pub(crate) fn set_of_platform(&self, state: ServingState) {
+        self.of_platform.store(state as u8, Ordering::Release);
+    }
+
+    /// A copy of the tenant's import, fence and rollback.
+    pub fn transfers(&self) -> Transfers {
+        self.transfers.lock().clone()
+    }
+
+    pub(crate) fn change_transfers(&self, change: impl FnOnce(&mut Transfers)) {
+        let mut transfers = self.transfers.lock();
+        change(&mut transfers);
+        self.of_tenant
+            .store(transfers.serving_state() as u8, Ordering::Release);
     }
 }

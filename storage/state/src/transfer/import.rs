@@ -15,8 +15,6 @@ use holdfast_storage::{Revision, Row};
 
 /// Maximum length of [`ImportStep::Begin::source`] in bytes.
 pub const IMPORT_SOURCE_BYTES_MAX: usize = 256;
-/// The [`ImportProgress::source`] of a move. No client can choose it.
-pub(crate) const MOVE_SOURCE: &str = "a move";
 /// Maximum rows or leases of one step: some milliseconds of work.
 pub const IMPORT_ITEMS_MAX: usize = 4_096;
 /// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
@@ -122,21 +120,44 @@ pub enum ImportError {
     LeaseMissing(i64),
 }
 
+/// Who sends the steps of an import.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportSource {
+    /// The tenant's root, with this name for the source.
+    Named(String),
+    /// The leader of another cluster.
+    Move,
+}
+
+impl ImportSource {
+    /// Level 1 stores [`ImportSource::Move`] as this name, which no client can choose.
+    const MOVE: &str = "a move";
+
+    pub(crate) fn decode(text: &str) -> ImportSource {
+        match text {
+            Self::MOVE => ImportSource::Move,
+            name => ImportSource::Named(name.to_owned()),
+        }
+    }
+
+    /// Its form in records and responses.
+    pub fn encode(&self) -> String {
+        match self {
+            ImportSource::Named(name) => name.clone(),
+            ImportSource::Move => Self::MOVE.to_owned(),
+        }
+    }
+}
+
 /// How far an import is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportProgress {
     /// See [`ImportStep::Begin`].
-    pub source: String,
+    pub source: ImportSource,
     /// See [`ImportStep::Begin`].
     pub source_compacted: i64,
     /// Whether [`ImportStep::Follow`] was applied.
     pub is_following: bool,
-}
-
-/// The replicated state of an import.
-pub(crate) struct Import {
-    pub(crate) progress: ImportProgress,
-    pub(crate) held: HeldRows,
 }
 
 /// The first rows of a transaction that does not fit into one command. They wait in the store.

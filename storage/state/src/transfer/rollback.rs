@@ -12,6 +12,9 @@ use holdfast_storage::{Row, TenantId};
 /// records, they would all be in memory at startup.
 pub(crate) const STAGING_BIT: u32 = TenantId::STAGING_BIT;
 
+/// Maximum parts, because one command discards them all. `holdfastctl` sends 32 GiB in as many.
+pub(crate) const PARTS_MAX: u64 = 65_536;
+
 /// The number under which the store has the staged parts of a tenant.
 pub fn staging_id(tenant: TenantId) -> TenantId {
     TenantId(tenant.0 | STAGING_BIT)

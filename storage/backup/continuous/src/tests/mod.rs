@@ -196,7 +196,7 @@ async fn a_rollback_begins_a_chain_and_its_steps_are_not_backed_up() {
         }
     ));
     let tenant = world.tenants().get(ACME).unwrap();
-    while tenant.is_importing() {
+    while tenant.serving.transfers().import.is_some() {
         world.tick().await;
         world.round_within(u64::MAX).await;
         assert_eq!(world.health(), (Some(0), false));

@@ -169,7 +169,7 @@ impl Uploader {
             let read = |tenant: &Arc<Tenant>| {
                 (
                     tenant.id,
-                    if tenant.is_importing() {
+                    if tenant.serving.transfers().import.is_some() {
                         1
                     } else {
                         tenant.revision()

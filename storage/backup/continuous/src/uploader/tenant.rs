@@ -89,7 +89,7 @@ impl TenantBackup {
         } = &self.source;
         let tenants = &shared.uploader.tenants;
         let present = match tenants.get(*id) {
-            Some(tenant) if !tenant.is_importing() => {
+            Some(tenant) if tenant.serving.transfers().import.is_none() => {
                 (tenant.revision(), tenant.compacted().max(0), false)
             }
             other => (1, 0, other.is_some()),

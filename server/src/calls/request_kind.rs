@@ -1,0 +1,33 @@
+//! The row of each RPC in the table of serving states.
+
+use holdfast_proto::Rpc;
+use holdfast_state::RequestKind;
+
+/// What an RPC needs to begin. Its commands and linearizable reads are checked when they happen.
+#[rustfmt::skip]
+pub(super) fn request_kind(rpc: Rpc) -> RequestKind {
+    match rpc {
+        Rpc::Range | Rpc::RangeStream | Rpc::Txn | Rpc::Leader | Rpc::Observe => RequestKind::Read,
+        Rpc::Watch => RequestKind::Watch,
+        Rpc::Snapshot | Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive => RequestKind::ReadLeases,
+        Rpc::Put | Rpc::DeleteRange | Rpc::Compact | Rpc::LeaseGrant | Rpc::LeaseRevoke
+        | Rpc::LeaseLeases | Rpc::MemberAdd | Rpc::MemberRemove | Rpc::MemberUpdate
+        | Rpc::MemberList | Rpc::MemberPromote | Rpc::Alarm | Rpc::Status | Rpc::Defragment
+        | Rpc::Hash | Rpc::HashKv | Rpc::MoveLeader | Rpc::Downgrade | Rpc::AuthEnable
+        | Rpc::AuthDisable | Rpc::AuthStatus | Rpc::Authenticate | Rpc::UserAdd | Rpc::UserGet
+        | Rpc::UserList | Rpc::UserDelete | Rpc::UserChangePassword | Rpc::UserGrantRole
+        | Rpc::UserRevokeRole | Rpc::RoleAdd | Rpc::RoleGet | Rpc::RoleList | Rpc::RoleDelete
+        | Rpc::RoleGrantPermission | Rpc::RoleRevokePermission | Rpc::HealthCheck | Rpc::HealthWatch
+        | Rpc::Reflection | Rpc::ReflectionAlpha | Rpc::RotateTokenKey | Rpc::ListTokenKeys
+        | Rpc::UpgradeProfile | Rpc::GetUserLimits | Rpc::SetUserLimits | Rpc::GetRoleLimits
+        | Rpc::SetRoleLimits | Rpc::Top | Rpc::Health | Rpc::EncryptionStatus | Rpc::RotateRootKey
+        | Rpc::UpgradeStatus | Rpc::FinalizeUpgrade | Rpc::TenantCreate | Rpc::TenantList
+        | Rpc::TenantUpdate | Rpc::TenantRename | Rpc::TenantSetMode | Rpc::TenantDelete
+        | Rpc::TenantUndelete | Rpc::TenantMove | Rpc::TenantRegisterClientCas | Rpc::TenantGetOwn
+        | Rpc::TenantSetClientCas | Rpc::TenantAudit | Rpc::AccessExport | Rpc::AccessApply
+        | Rpc::WhoAmI | Rpc::CanI | Rpc::WhoCan | Rpc::ImportBegin | Rpc::ImportCommit
+        | Rpc::ImportFence | Rpc::ImportFinish | Rpc::ImportFollow | Rpc::ImportLeases
+        | Rpc::ImportRows | Rpc::ImportStage | Rpc::ImportStatus | Rpc::Lock | Rpc::Unlock
+        | Rpc::Campaign | Rpc::Proclaim | Rpc::Resign => RequestKind::Call,
+    }
+}

@@ -1,0 +1,56 @@
+//! The states of a tenant.
+
+/// What a tenant serves. [`ServingState::check`] has the table.
+///
+/// ```text
+///       set by the platform                       set by the tenant's root
+///
+///   ReadOnly, Suspended <──────> ┌────────┐ ───> Copying ───> Following ──┐
+///                                │        │ <─────────────────────────────┘
+///         FencedForMove <──────> │ Active │ <──> RollingBack
+///               ↓                │        │
+///           Elsewhere ─────────> └────────┘ <──> FencedForMigration
+/// ```
+///
+/// The two halves are independent: the platform can suspend a tenant that imports. A request must
+/// then be permitted in both states. The platform's half changes when an entry is dispatched, and
+/// the tenant's half in the order of its backlog.
+///
+/// A *fence* stops a source whose keys go to a target, so that only one of them accepts writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ServingState {
+    /// It serves all requests.
+    Active,
+    /// The platform has stopped its writes. Leases are renewed, and expire.
+    #[default]
+    ReadOnly,
+    /// The platform has frozen or deleted it. The time of leases stops.
+    Suspended,
+    /// It is the source of a move, and does not know yet which side will serve.
+    FencedForMove,
+    /// It has moved away, or it is the target's copy and has not opened.
+    Elsewhere,
+    /// An import copies the history, so the keys are in no state that its source ever had.
+    Copying,
+    /// An import follows its source, which may have later writes.
+    Following,
+    /// A committed rollback replaces its contents.
+    RollingBack,
+    /// It is the source of a migration, whose target may have later writes.
+    FencedForMigration,
+}
+
+impl ServingState {
+    /// All states, in the order of their declaration.
+    pub const ALL: [ServingState; 9] = [
+        ServingState::Active,
+        ServingState::ReadOnly,
+        ServingState::Suspended,
+        ServingState::FencedForMove,
+        ServingState::Elsewhere,
+        ServingState::Copying,
+        ServingState::Following,
+        ServingState::RollingBack,
+        ServingState::FencedForMigration,
+    ];
+}
