@@ -148,19 +148,20 @@ impl Renewal {
         for &id in leases {
             if permitted.insert(id) {
                 tenant
-                    .may_use_lease(&access, caller, id, LeaseUse::KeepAlive)
+                    .leases
+                    .permit(&access, caller, id, LeaseUse::KeepAlive)
                     .map_err(RenewalError::Denied)?;
             }
-            let renewed = tenant.renew_lease(id, now());
+            let renewed = tenant.leases.renew(id, now());
             let renewed = renewed.map_err(|_| RenewalError::NotLeader)?;
             match renewed {
                 Some((_, true)) => renewal.cleared.push((id, 0)),
-                None if tenant.has_lease(id) => renewal.expired.push(id),
+                None if tenant.leases.contains(id) => renewal.expired.push(id),
                 _ => {}
             }
             renewal.ttls.push(renewed.map_or(0, |(ttl, _)| ttl));
         }
-        if tenant.is_alarmed(AlarmKind::Corrupt) {
+        if tenant.alarms.has(AlarmKind::Corrupt) {
             // No lease expires during the alarm.
             renewal.expired.clear();
         }

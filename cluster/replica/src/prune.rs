@@ -43,7 +43,7 @@ pub fn prune(
         unsized_rows: Ok(0),
     };
     let mut dropped = Vec::new();
-    let mut step = Some(tenant.prune(max.min(STEP_ROWS)));
+    let mut step = Some(tenant.index.prune(max.min(STEP_ROWS)));
     while let Some((revisions, is_done)) = step {
         for revision in &revisions {
             match tenants.store().get(tenant.id, *revision) {
@@ -62,7 +62,7 @@ pub fn prune(
         if is_done || is_full || revisions.is_empty() {
             break;
         }
-        step = tenant.prune_more(STEP_ROWS.min(max - pruned.rows));
+        step = tenant.index.prune_more(STEP_ROWS.min(max - pruned.rows));
     }
     if pruned.rows > 0 && !is_planted(Defect::PrunedRowsKept) {
         drop_rows(dropped, bytes);

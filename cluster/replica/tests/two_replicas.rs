@@ -171,7 +171,7 @@ fn two_replicas_in_one_process_serve_their_own_data() {
     for (replica, sink) in replicas.iter_mut().zip(&sinks) {
         drive(&mut replica.core);
         let tenant = replica.tenants.get(TenantId::DEFAULT).unwrap();
-        tenant.watch_stream_opened();
+        tenant.watches.stream_opened();
         let inbox = replica.tenants.inbox();
         inbox.push(Message::Open {
             stream: StreamId(1),

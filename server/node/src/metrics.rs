@@ -159,14 +159,14 @@ fn add_default_tenant(sampler: &mut Sampler<Node>) {
     sampler.gauge(
         "etcd_debugging_mvcc_watch_stream_total",
         "Open watch streams.",
-        |node| node.state.default_tenant.watch_stream_count(),
+        |node| node.state.default_tenant.watches.stream_count(),
     );
     sampler.gauges(
         "etcd_debugging_server_alarms",
         "1 for each alarm that is raised.",
         ["server_id", "alarm_type"],
         |node| {
-            let alarms = node.state.default_tenant.alarms().into_iter();
+            let alarms = node.state.default_tenant.alarms.list().into_iter();
             let labels =
                 alarms.map(|alarm| [format!("{:x}", alarm.member), alarm.kind.name().to_owned()]);
             labels.map(|labels| (labels, 1)).collect()

@@ -37,14 +37,14 @@ struct Job {
 impl Job {
     /// Ends the pins that it has waited for too long. Later ones get their own time.
     fn expire_pins(&mut self, tenant: &Tenant) {
-        if !tenant.has_pinned_rows() {
+        if !tenant.index.has_pinned_rows() {
             self.pinned_since = None;
             return;
         }
         let now = (Instant::now(), tenant.compacted());
         let (since, compacted) = *self.pinned_since.get_or_insert(now);
         if since.elapsed() >= PINNED_MAX {
-            tenant.unpin_rows(compacted);
+            tenant.index.unpin_rows(compacted);
             self.pinned_since = None;
         }
     }
@@ -157,7 +157,7 @@ fn remove_revisions(
         return Batch::NOTHING;
     };
     // The end of the load requests it again.
-    if tenant.is_loading() || (job.batches == 0 && node.store.compaction.is_done(&tenant)) {
+    if tenant.index.is_loading() || (job.batches == 0 && node.store.compaction.is_done(&tenant)) {
         return Batch::NOTHING;
     }
     job.expire_pins(&tenant);

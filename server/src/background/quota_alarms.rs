@@ -29,7 +29,7 @@ pub(crate) async fn clear_when_free(node: Arc<Node>) {
             continue;
         }
         for tenant in node.state.tenants.all() {
-            if !tenant.is_alarmed(AlarmKind::NoSpace)
+            if !tenant.alarms.has(AlarmKind::NoSpace)
                 || tenant.lag.has_backlog()
                 || !tenant.has_space(tenant.quota_bytes().unwrap_or(0) / FREE_PARTS)
             {

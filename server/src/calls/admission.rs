@@ -176,7 +176,7 @@ impl<'a> WriteAdmission<'a> {
             Command::LeaseGrant { id, .. } => Ok(vec![reserve(*id)?]),
             Command::Import(ImportStep::Leases(all)) => {
                 let ids = all.iter().map(|(id, _)| *id);
-                ids.filter(|id| !tenant.has_lease(*id))
+                ids.filter(|id| !tenant.leases.contains(*id))
                     .map(reserve)
                     .collect()
             }

@@ -296,7 +296,7 @@ impl<'a> Call<'a> {
             return Err(status::failed(Failure::NoLeader));
         }
         if self.index_pin.is_some()
-            && !self.connection.tenant.is_index_loaded()
+            && !self.connection.tenant.index.is_loaded()
             && self.counts_for_tenant()
         {
             during(Phase::Store, boxed(load_index(self.connection))).await?;

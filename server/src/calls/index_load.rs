@@ -32,7 +32,7 @@ pub(crate) fn pin_index(connection: &Connection, rpc: Rpc) -> Option<IndexPin<'_
             | Rpc::Resign
     );
     (needs_index && connection.tenant.id != TenantId::DEFAULT)
-        .then(|| connection.tenant.pin_index())
+        .then(|| connection.tenant.index.pin())
 }
 
 /// Waits until the index is loaded.
@@ -43,7 +43,7 @@ pub(crate) async fn load_index(connection: &Connection) -> Result<(), Status> {
     );
     let loaded = detached(async move {
         let loading = lock.lock_owned().await;
-        if tenant.is_index_loaded() {
+        if tenant.index.is_loaded() {
             return Ok(());
         }
         let loaded = off_runtime(move || {

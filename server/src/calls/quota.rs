@@ -112,7 +112,7 @@ impl<'a> Quota<'a> {
     /// Like [`Quota::check_disk_space`], and also while NOSPACE is raised.
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
         self.check_disk_space()?;
-        if self.tenant.is_alarmed(AlarmKind::NoSpace) {
+        if self.tenant.alarms.has(AlarmKind::NoSpace) {
             return Err(alarm_raised(self.tenant));
         }
         Ok(())

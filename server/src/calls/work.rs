@@ -105,7 +105,7 @@ impl<'a> Estimator<'a> {
     /// Maximum number of rows that a range returns without its limit.
     fn rows_of_range(&self, range: &Range, puts: &OwnPuts<'_>) -> u64 {
         let stored = match range.revision > 0 {
-            true => self.tenant.stored_keys(&range.keys),
+            true => self.tenant.index.stored_keys(&range.keys),
             false => self.rows_in(&range.keys),
         };
         // Commands before it in the log may add keys to a range that is empty now.
@@ -139,8 +139,8 @@ impl<'a> Estimator<'a> {
         // A read of the past also visits keys that were deleted since, and may return them.
         let (keys, rows) = match of_the_past {
             true => (
-                self.tenant.stored_keys(&range.keys),
-                self.tenant.stored_keys(&KeyRange::All),
+                self.tenant.index.stored_keys(&range.keys),
+                self.tenant.index.stored_keys(&KeyRange::All),
             ),
             false => (self.keys_in(&range.keys), self.tenant.keys() as u64),
         };

@@ -137,10 +137,10 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     let expiry = |tenant: &Tenant| registry.get(tenant.id)?.first_ca_expiry();
     let expiring = those(&|tenant| expiry(tenant).is_some_and(|at| at < soon));
     drop(registry);
-    let alarmed = |kind| those(&|tenant| tenant.is_alarmed(kind));
+    let alarmed = |kind| those(&|tenant| tenant.alarms.has(kind));
     let nearly_full = those(&|tenant| {
         let is_near = |quota| tenant.size_bytes() > quota / 10 * 9;
-        tenant.quota_bytes().is_some_and(is_near) && !tenant.is_alarmed(AlarmKind::NoSpace)
+        tenant.quota_bytes().is_some_and(is_near) && !tenant.alarms.has(AlarmKind::NoSpace)
     });
     let mut all = vec![
         damaged,

@@ -69,7 +69,7 @@ impl TenantProbe {
 
     /// Reads the key `health`, as etcd does.
     fn read(&self) -> Result<(), String> {
-        if !self.tenant.is_index_loaded() {
+        if !self.tenant.index.is_loaded() {
             // A probe must not load the index of an idle tenant.
             return Ok(());
         }
@@ -102,7 +102,7 @@ fn tenant_gauges(node: &Node) -> Vec<TenantGauges> {
         }
     }
     let (all, idle) = (tenants.all(), TenantTraffic::default());
-    let loaded = all.iter().filter(|tenant| !tenant.is_loading());
+    let loaded = all.iter().filter(|tenant| !tenant.index.is_loading());
     loaded
         .map(|tenant| gauges_of(tenant, traffic.find(tenant.id).as_deref().unwrap_or(&idle)))
         .collect()
@@ -114,18 +114,18 @@ fn gauges_of(tenant: &Tenant, traffic: &TenantTraffic) -> TenantGauges {
         name: tenant.name(),
         counts: traffic.counts(),
         connections: traffic.connections(),
-        watch_streams: tenant.watch_stream_count() as u64,
+        watch_streams: tenant.watches.stream_count() as u64,
         keys: tenant.keys() as u64,
-        leases: tenant.lease_count() as u64,
+        leases: tenant.leases.count() as u64,
         db_size_bytes: tenant.size_bytes(),
         quota_bytes: tenant.quota_bytes(),
-        has_no_space: tenant.is_alarmed(AlarmKind::NoSpace),
+        has_no_space: tenant.alarms.has(AlarmKind::NoSpace),
     }
 }
 
 impl Probe for TenantProbe {
     fn alarms(&self) -> Vec<AlarmKind> {
-        let alarms = self.tenant.alarms();
+        let alarms = self.tenant.alarms.list();
         alarms.into_iter().map(|alarm| alarm.kind).collect()
     }
 

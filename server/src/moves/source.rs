@@ -49,7 +49,7 @@ pub(crate) fn check_movable(tenant: &Tenant) -> Result<(), Status> {
         Err(Status::failed_precondition(
             "the tenant cannot move during a migration, import or rollback",
         ))
-    } else if tenant.is_alarmed(AlarmKind::Corrupt) {
+    } else if tenant.alarms.has(AlarmKind::Corrupt) {
         Err(Status::failed_precondition(
             "the tenant cannot move while it has the alarm CORRUPT",
         ))
@@ -323,7 +323,7 @@ impl Sender {
         Ok(Offer {
             record: record.encode(),
             bytes: tenant.size_bytes(),
-            leases: tenant.lease_count() as u64,
+            leases: tenant.leases.count() as u64,
             is_strict: self.node.identity.profile == Profile::Strict,
         })
     }

@@ -55,9 +55,9 @@ pub(crate) fn obstacles(node: &Node) -> Vec<String> {
 
 /// Changes of behaviour that may affect users.
 pub(crate) fn changes(node: &Node) -> Vec<String> {
-    let leases = node.state.default_tenant.lease_count();
+    let leases = node.state.default_tenant.leases.count();
     let mut changes = Vec::new();
-    if leases > 0 && !node.state.default_tenant.has_owned_leases() {
+    if leases > 0 && !node.state.default_tenant.leases.are_owned() {
         changes.push(format!(
             "{leases} leases belong to the users who created them: other users need role root, or WRITE on all of their keys; those of deleted users expire"
         ));
@@ -78,7 +78,7 @@ pub(crate) fn changes(node: &Node) -> Vec<String> {
 /// # Errors
 /// The file `identity` cannot be read or written.
 pub(crate) fn keep_profile(node: &Node, data_dir: &DataDir) -> Result<bool, IdentityError> {
-    if node.identity.profile == Profile::Strict || !node.state.default_tenant.has_owned_leases() {
+    if node.identity.profile == Profile::Strict || !node.state.default_tenant.leases.are_owned() {
         return Ok(false);
     }
     let Some(mut identity) = data_dir.identity()? else {

@@ -26,12 +26,13 @@ pub use command::{
 };
 pub use kv::bounds::{ANSWER_BYTES_MAX, APPLIED_ROWS_MAX, ROW_OVERHEAD_BYTES};
 pub use kv::own_puts::OwnPuts;
+pub use leases::owners::GrantReservation;
 pub use leases::reservation::LeaseReservation;
-pub use leases::rules::{LeaseLife, LeaseUse};
-pub use leases::shares::GrantReservation;
+pub use leases::rules::LeaseUse;
+pub use leases::{LeaseLife, TenantLeases};
 pub use machine::{
     ALARMS_MAX, Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX,
-    IncomingState, InstallFault, Machine, Outcome, WriteCost, check_auth_counts,
+    IncomingState, InstallFault, Machine, MachineOptions, Outcome, WriteCost, check_auth_counts,
     check_stored_level, found_anew,
 };
 pub use membership::token_key::{KID_BYTES_MAX, TokenKeyRecord};
@@ -57,13 +58,17 @@ pub use request::answer::{
 pub use request::validate::{validate_put, validate_txn};
 pub use serving::state::ServingState;
 pub use serving::table::RequestKind;
+pub use tenant::Tenant;
 pub use tenant::admission::KeyReservation;
-pub use tenant::index::IndexPin;
+pub use tenant::alarms::Alarms;
+pub use tenant::index::{IndexPin, TenantIndex};
 pub use tenant::lag::Lag;
-pub use tenant::options::MachineOptions;
+pub use tenant::quota::{
+    LEASE_QUOTA_BYTES, SpaceRefusal, SpaceReservation, put_quota_bytes, txn_quota_bytes,
+};
 pub use tenant::serving::Serving;
-pub use tenant::space::{RowBytes, SpaceRefusal, SpaceReservation};
-pub use tenant::{LEASE_QUOTA_BYTES, Tenant, put_quota_bytes, txn_quota_bytes};
+pub use tenant::space::RowBytes;
+pub use tenant::watches::Watches;
 pub use tenants::Tenants;
 pub use tenants::hash::KvHash;
 pub use tenants::purged::PurgedData;

@@ -42,5 +42,5 @@ fn a_client_cannot_raise_alarms_without_end() {
     assert!(outcomes[0].is_ok() && refused(&outcomes[4_999]));
     assert!(outcomes[5_000..].iter().all(Result::is_ok));
     let tenant = machine.tenants().get(TenantId::DEFAULT).unwrap();
-    assert!(tenant.alarms().len() <= 1_024);
+    assert!(tenant.alarms.list().len() <= 1_024);
 }

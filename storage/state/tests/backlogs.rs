@@ -102,7 +102,7 @@ fn stored_commands_see_the_platform_as_of_their_place_in_the_log() {
     machine.backlogs().run_all(NOW).unwrap();
     for machine in [replica(&restarted), restarted, machine] {
         let tenant = machine.tenants().get(id).unwrap();
-        assert_eq!((tenant.revision(), tenant.alarms()), (2, Vec::new()));
+        assert_eq!((tenant.revision(), tenant.alarms.list()), (2, Vec::new()));
         let has = |name| tenant.auth().user(name).is_some();
         assert_eq!((has("early"), has("late")), (true, false));
     }
@@ -217,10 +217,10 @@ fn indexes_load_after_a_start_and_those_with_waiting_requests_first() {
         .unwrap();
     assert_eq!(loaded.try_recv(), Ok(Some(())));
     assert_eq!(
-        tenants.each_ref().map(|tenant| tenant.is_loading()),
+        tenants.each_ref().map(|tenant| tenant.index.is_loading()),
         [true, true, false]
     );
-    assert_eq!(tenants[2].lease_key_count(7), 1);
+    assert_eq!(tenants[2].leases.key_count(7), 1);
     assert_eq!(
         tenants[2].size_bytes(),
         before.tenants().get(ids[2]).unwrap().size_bytes()

@@ -170,7 +170,7 @@ fn write(machine: &mut Machine, tenant: &Tenant, round: i64) {
         .apply(position, entry.into(), Millis(0), &mut outcomes)
         .unwrap();
     assert!(outcomes.iter().all(Result::is_ok));
-    let (dropped, _) = tenant.prune(usize::MAX);
+    let (dropped, _) = tenant.index.prune(usize::MAX);
     machine.drop_rows(tenant, dropped, holdfast_state::RowBytes::default());
     if round % 50 == 0 {
         machine.tenants().store().persist().unwrap();

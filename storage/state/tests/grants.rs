@@ -251,7 +251,9 @@ impl Run {
                 let Ok(access) = state.access(&caller) else {
                     return;
                 };
-                let found = tenant.lease_time_to_live_for(&access, &caller, id, true, NOW);
+                let found = tenant
+                    .leases
+                    .time_to_live_for(&access, &caller, id, true, NOW);
                 if let Ok(Some((_, keys))) = found {
                     let who = self.auth.who(&caller, false).unwrap();
                     for key in keys {

@@ -74,7 +74,7 @@ fn a_revision_has_one_hash_on_all_members_while_they_go_on() {
                 let outcome = follower.apply_by(TenantId::DEFAULT, &Caller::Server, command);
                 assert!(outcome.is_ok());
                 if n % 50 == 0 {
-                    let (dropped, _) = tenant.prune(8);
+                    let (dropped, _) = tenant.index.prune(8);
                     follower.machine().drop_rows(
                         &tenant,
                         dropped,

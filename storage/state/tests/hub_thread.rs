@@ -229,7 +229,7 @@ fn nothing_is_lost_or_doubled_whatever_the_timing() {
                 queue: Mutex::default(),
                 arrived: Condvar::new(),
             });
-            tenant.watch_stream_opened();
+            tenant.watches.stream_opened();
             inbox.push(Message::Open {
                 stream,
                 tenant: TenantId::DEFAULT,

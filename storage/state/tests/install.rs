@@ -104,7 +104,7 @@ fn tenant(machine: &Machine) -> Arc<Tenant> {
 /// Removes compacted rows from the index and from the store.
 fn prune(machine: &mut Machine) {
     let tenant = tenant(machine);
-    let (dropped, done) = tenant.prune(usize::MAX);
+    let (dropped, done) = tenant.index.prune(usize::MAX);
     assert!(done);
     let mut rows = Vec::new();
     let store = machine.tenants().store().clone();
@@ -122,7 +122,8 @@ fn told(machine: &Machine, tenant: &Tenant) -> String {
     let leases: Vec<_> = (1..5)
         .map(|id| {
             tenant
-                .lease_time_to_live(id, true, Millis(0))
+                .leases
+                .time_to_live(id, true, Millis(0))
                 .map(|life| (life.0.granted_secs, life.1))
         })
         .collect();
@@ -134,9 +135,9 @@ fn told(machine: &Machine, tenant: &Tenant) -> String {
         tenant.keys(),
         tenant.size_bytes(),
         tenant.auth_hash(),
-        tenant.alarms(),
-        tenant.is_alarmed(AlarmKind::Corrupt),
-        tenant.lease_count(),
+        tenant.alarms.list(),
+        tenant.alarms.has(AlarmKind::Corrupt),
+        tenant.leases.count(),
         tenants.hash_kv(tenant, 0).unwrap(),
         tenants.token_keys(),
         tenants.members(),
@@ -191,11 +192,11 @@ fn everything_is_as_on_the_member_that_sent_it() {
     let expected = told(&ahead, &self::tenant(&ahead));
     assert_eq!(told(&machine, &tenant), expected);
     assert!(Arc::ptr_eq(&tenant, &self::tenant(&machine)));
-    assert!(tenant.is_alarmed(AlarmKind::NoSpace));
+    assert!(tenant.alarms.has(AlarmKind::NoSpace));
 
     // A member that receives a state is not the leader.
     assert!(tenant.due_lease_owners(Millis(u64::MAX)).is_empty());
-    assert_eq!(tenant.renew_lease(2, Millis(0)), Err(NotPrimary));
+    assert_eq!(tenant.leases.renew(2, Millis(0)), Err(NotPrimary));
 
     let more = [
         Command::ClearAlarm(Alarm {
@@ -257,10 +258,10 @@ fn what_was_removed_from_the_state_before_is_not_removed_from_the_one_received()
     let mut ahead = replica(&machine);
     apply(&mut ahead, &[put("b", "2", 0)]);
 
-    let (dropped, _) = tenant.prune(1);
+    let (dropped, _) = tenant.index.prune(1);
     assert_eq!(dropped.len(), 1);
     machine.drop_rows(&tenant, dropped, holdfast_state::RowBytes::default());
-    let (dropped, done) = tenant.prune(1);
+    let (dropped, done) = tenant.index.prune(1);
     assert!(done && dropped.len() == 1);
     let incoming = received(machine.tenants().store(), ahead.tenants().store());
     machine.install(incoming, Millis(0)).unwrap();
@@ -464,9 +465,12 @@ fn the_rows_of_a_deferred_answer_are_pruned_only_after_it() {
     let mut machine = open(&MemoryStore::default());
     let deferred = deferred_and_compacted(&mut machine);
     let tenant = tenant(&machine);
-    assert!(tenant.has_pinned_rows());
-    assert_eq!(tenant.prune(usize::MAX), (Vec::new(), false));
-    assert_eq!(tenant.prune_more(usize::MAX), Some((Vec::new(), false)));
+    assert!(tenant.index.has_pinned_rows());
+    assert_eq!(tenant.index.prune(usize::MAX), (Vec::new(), false));
+    assert_eq!(
+        tenant.index.prune_more(usize::MAX),
+        Some((Vec::new(), false))
+    );
 
     let Ok(Answer::Delete(answer)) = machine.tenants().complete(&tenant, &deferred, u64::MAX)
     else {
@@ -474,8 +478,8 @@ fn the_rows_of_a_deferred_answer_are_pruned_only_after_it() {
     };
     assert_eq!(answer.previous[0].value, "1");
     drop(deferred);
-    assert!(!tenant.has_pinned_rows());
-    assert_eq!(tenant.prune(usize::MAX).0.len(), 2);
+    assert!(!tenant.index.has_pinned_rows());
+    assert_eq!(tenant.index.prune(usize::MAX).0.len(), 2);
 }
 
 #[test]
@@ -483,7 +487,7 @@ fn a_deferred_answer_is_lost_if_its_rows_are_unpinned_and_pruned() {
     let mut machine = open(&MemoryStore::default());
     let deferred = deferred_and_compacted(&mut machine);
     let tenant = tenant(&machine);
-    tenant.unpin_rows(4);
+    tenant.index.unpin_rows(4);
     prune(&mut machine);
     let answer = machine.tenants().complete(&tenant, &deferred, u64::MAX);
     assert_eq!(answer, Err(Refusal::AnswerLost));
@@ -514,9 +518,9 @@ fn a_pin_keeps_only_what_was_compacted_after_it() {
     let compact = Command::Compact { revision: 6 };
     let _second = apply(&mut machine, &[delete, put("c", "3", 0), compact]);
     let tenant = tenant(&machine);
-    tenant.unpin_rows(4);
-    assert!(tenant.has_pinned_rows());
-    let (dropped, is_done) = tenant.prune(usize::MAX);
+    tenant.index.unpin_rows(4);
+    assert!(tenant.index.has_pinned_rows());
+    let (dropped, is_done) = tenant.index.prune(usize::MAX);
     assert_eq!(Vec::from_iter(dropped.iter().map(|row| row.main)), [2, 3]);
     assert!(!is_done);
 }

@@ -93,14 +93,14 @@ fn check_state(node: &Node, id: TenantId, model: &Model) {
     assert_eq!(tenant.compacted(), model.compacted);
     assert_eq!(tenant.keys(), model.now().len());
     assert_eq!(
-        tenant.alarms(),
+        tenant.alarms.list(),
         model.alarms.iter().copied().collect::<Vec<_>>()
     );
-    let mut ids = tenant.lease_ids();
+    let mut ids = tenant.leases.ids();
     ids.sort_unstable();
     assert_eq!(ids, model.leases.keys().copied().collect::<Vec<_>>());
     for (id, ttl) in &model.leases {
-        let (time, keys) = tenant.lease_time_to_live(*id, true, NOW).unwrap();
+        let (time, keys) = tenant.leases.time_to_live(*id, true, NOW).unwrap();
         assert_eq!(time.granted_secs, *ttl);
         assert_eq!(keys, model.attached(*id));
     }
@@ -149,7 +149,7 @@ fn check_auth(node: &Node, id: TenantId, model: &Model) {
                 continue;
             }
         };
-        let mut visible = tenant.visible_leases(&access, &caller);
+        let mut visible = tenant.leases.visible(&access, &caller);
         if let Ok(ids) = &mut visible {
             ids.sort_unstable();
         }
@@ -170,10 +170,12 @@ fn check_auth(node: &Node, id: TenantId, model: &Model) {
                 } else {
                     Err(Denied::NotPermitted)
                 };
-                let found = tenant.may_use_lease(&access, &caller, id, usage);
+                let found = tenant.leases.permit(&access, &caller, id, usage);
                 assert_eq!(found, expected, "{usage:?} of {id} by {caller:?}");
                 if let LeaseUse::TimeToLive { keys } = usage {
-                    let found = tenant.lease_time_to_live_for(&access, &caller, id, keys, NOW);
+                    let found = tenant
+                        .leases
+                        .time_to_live_for(&access, &caller, id, keys, NOW);
                     let names = found.map(|found| found.map_or(vec![], |(_, keys)| keys));
                     let attached = if keys { model.attached(id) } else { vec![] };
                     assert_eq!(names, expected.map(|()| attached));

@@ -48,7 +48,7 @@ fn tenants_do_not_influence_each_other() {
     };
     assert_eq!(hash(&alone), hash(&shared));
     assert_eq!(shared.tenant(TENANTS[0]).compacted(), -1);
-    assert_eq!(shared.tenant(TENANTS[0]).lease_count(), 0);
+    assert_eq!(shared.tenant(TENANTS[0]).leases.count(), 0);
 }
 
 fn plain_put(key: &'static str, lease: i64) -> Command {
@@ -89,7 +89,7 @@ fn leases_of_any_id_survive_a_restart_with_their_keys_and_checkpoints() {
     );
     let tenant = node.tenant(TenantId::DEFAULT);
     for (at, id) in LEASES.into_iter().enumerate() {
-        let (time, keys) = tenant.lease_time_to_live(id, true, NOW).unwrap();
+        let (time, keys) = tenant.leases.time_to_live(id, true, NOW).unwrap();
         assert_eq!(
             (time.granted_secs, time.remaining_secs()),
             (1000, 10 + at as i64)
@@ -170,7 +170,7 @@ fn hostile_commands_leave_a_state_that_restores() {
         }
     }
     let before = node.tenant(TenantId::DEFAULT);
-    let (revision, leases) = (before.revision(), before.lease_count());
+    let (revision, leases) = (before.revision(), before.leases.count());
     assert_eq!(leases, extremes.len() - 1);
     for owner in before.due_lease_owners(Millis(u64::MAX)) {
         before.take_due_leases(owner, Millis(u64::MAX), usize::MAX);
@@ -181,7 +181,7 @@ fn hostile_commands_leave_a_state_that_restores() {
     node.machine().tenants().store().persist().unwrap();
     node.restart();
     let after = node.tenant(TenantId::DEFAULT);
-    assert_eq!((after.revision(), after.lease_count()), (revision, leases));
+    assert_eq!((after.revision(), after.leases.count()), (revision, leases));
 }
 
 /// A row cannot be read while an entry is applied. Other members can read it, and would get another

@@ -220,11 +220,11 @@ fn alarms_and_token_keys_go_with_their_member() {
         }
         let tenants = group.machine().tenants().clone();
         let of_default = tenants.get(TenantId::DEFAULT).unwrap();
-        assert_eq!(of_default.alarms(), [alarm(1, AlarmKind::NoSpace)]);
-        assert!(of_default.is_alarmed(AlarmKind::NoSpace));
+        assert_eq!(of_default.alarms.list(), [alarm(1, AlarmKind::NoSpace)]);
+        assert!(of_default.alarms.has(AlarmKind::NoSpace));
         let of_other = tenants.get(OTHER).unwrap();
-        assert_eq!(of_other.alarms(), []);
-        assert!(!of_other.is_alarmed(AlarmKind::Corrupt));
+        assert_eq!(of_other.alarms.list(), []);
+        assert!(!of_other.alarms.has(AlarmKind::Corrupt));
         let keys: Vec<_> = tenants
             .token_keys()
             .iter()

@@ -120,12 +120,12 @@ fn a_copy_gets_deletions_that_were_compacted_while_it_was_made() {
     source.write(put("kept", 5)).unwrap();
     let revision = source.tenant().revision();
     source.write(Command::Compact { revision }).unwrap();
-    source.tenant().unpin_rows(revision);
-    assert_eq!(source.tenant().prune(10_000).0, []);
+    source.tenant().index.unpin_rows(revision);
+    assert_eq!(source.tenant().index.prune(10_000).0, []);
     target.follow(&first);
     target.follow(&source.export());
     drop(first);
-    assert_ne!(source.tenant().prune(10_000).0, []);
+    assert_ne!(source.tenant().index.prune(10_000).0, []);
 
     source.step(MOVE, MoveStep::Fence).unwrap();
     let last = source.export();

@@ -69,11 +69,11 @@ fn has_rows(node: &mut Node) -> Vec<TenantId> {
 #[test]
 fn readers_see_the_old_or_the_new_contents() {
     let node = &mut Node::new();
-    let contents = |node: &Node| (node.tenant(ID).keys(), node.tenant(ID).lease_ids());
+    let contents = |node: &Node| (node.tenant(ID).keys(), node.tenant(ID).leases.ids());
     apply(node, stage(1, 0, 0..1_100)).unwrap();
     apply(node, commit(1, 1, 9)).unwrap();
     complete(node);
-    assert_eq!(node.tenant(ID).lease_key_count(1), 5);
+    assert_eq!(node.tenant(ID).leases.key_count(1), 5);
     for step in [
         stage(2, 0, 0..9),
         stage(3, 0, 0..2),
@@ -159,7 +159,7 @@ fn alarms_do_not_stop_a_committed_rollback() {
     apply(node, commit(1, 1, 9)).unwrap();
     for kind in [AlarmKind::Corrupt, AlarmKind::NoSpace] {
         node.apply(&[(ID, Command::RaiseAlarm(Alarm { member: 1, kind }))]);
-        assert!(node.tenant(ID).is_alarmed(kind));
+        assert!(node.tenant(ID).alarms.has(kind));
     }
     complete(node);
     assert_eq!(node.tenant(ID).keys(), 3);

@@ -247,7 +247,7 @@ fn leases_of_all_tenants_get_owners_at_once() {
     let a = made(&mut group, "a");
     let owned = |group: &mut Group, id: TenantId| {
         let tenant = group.machine().tenants().get(id).unwrap();
-        tenant.has_owned_leases()
+        tenant.leases.are_owned()
     };
     assert!(!owned(&mut group, a));
     group.apply(&Command::EnableLeaseOwnership).unwrap();
@@ -272,12 +272,12 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
     }
     apply(&mut group, Command::Compact { revision: 4 }).unwrap();
     assert!(group.machine().unload_index(&tenant).is_none());
-    let (dropped, _) = tenant.prune(10);
+    let (dropped, _) = tenant.index.prune(10);
     assert!(group.machine().unload_index(&tenant).is_none());
     group
         .machine()
         .drop_rows(&tenant, dropped, Default::default());
-    let pin = tenant.pin_index();
+    let pin = tenant.index.pin();
     assert!(group.machine().unload_index(&tenant).is_none());
     drop(pin);
     assert!(group.machine().unload_index(&tenant).is_some());
@@ -288,7 +288,7 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
     let repeated = apply(&mut group, Command::Compact { revision: 4 });
     assert_eq!(repeated, Err(Refusal::Compacted));
     assert_eq!((tenant.revision(), tenant.keys()), (4, 2));
-    assert!(!tenant.is_index_loaded());
+    assert!(!tenant.index.is_loaded());
     apply(&mut group, Command::LeaseRevoke { id: 1 }).unwrap();
     assert_eq!(keys(&mut group, a), ["k"]);
 }

@@ -59,7 +59,7 @@ fn hashes_depend_neither_on_later_entries_nor_on_pruning_nor_on_a_loaded_index()
     assert!(node.machine().unload_index(&tenant).is_some());
     node.apply(&[VERIFY]);
     assert_eq!(finish(&mut node).0, expected);
-    assert!(!tenant.is_index_loaded());
+    assert!(!tenant.index.is_loaded());
 
     node.apply(&[VERIFY]);
     let later = [

@@ -70,7 +70,7 @@ impl Witness {
                     return truth.violated(|| format!("member {}: hash: {error}", self.member));
                 }
             };
-            let alarms = format!("{:?}", tenant.alarms());
+            let alarms = format!("{:?}", tenant.alarms.list());
             truth.hashed(
                 self.member,
                 index,

@@ -77,7 +77,7 @@ impl World {
         let id = stream.sink.stream;
         stream.sink.inbox.push(Message::Close { stream: id });
         if let Some(process) = &self.nodes[stream.place].process {
-            process.tenant.watch_stream_closed();
+            process.tenant.watches.stream_closed();
         }
         self.wake_hub(stream.place);
     }
@@ -92,7 +92,7 @@ impl World {
         self.next_stream += 1;
         let inbox = process.replica.tenants.inbox().clone();
         let sink = Arc::new(Sink::new(id, inbox.clone()));
-        process.tenant.watch_stream_opened();
+        process.tenant.watches.stream_opened();
         inbox.push(Message::Open {
             stream: id,
             tenant: TenantId::DEFAULT,

@@ -19,8 +19,7 @@ const TIED_MAX: &[(&str, usize)] = &[
     ("server", 4),
     ("server/node", 1),
     ("storage/backup/file", 1),
-    // `Tenant` and `Tenants`, and the files that each define one of their fields with its methods.
-    ("storage/state", 13),
+    ("storage/state", 1),
 ];
 
 #[test]

@@ -208,7 +208,7 @@ impl PeerHandler for Handler {
             readable.map_err(|error| unanswered(node, error))?;
             self.lead()?;
             let now = self.node.state.clock.now();
-            let life = tenant.lease_time_to_live(request.lease, false, now);
+            let life = tenant.leases.time_to_live(request.lease, false, now);
             Ok(life.map(|(time, _)| LeaseTimes {
                 granted_secs: time.granted_secs,
                 remaining_secs: time.remaining_secs(),

@@ -51,7 +51,7 @@ impl Node {
     /// Whether the cluster has profile `strict`. This member may need a restart to use it.
     fn is_cluster_strict(&self) -> bool {
         self.identity.profile == holdfast_config::Profile::Strict
-            || self.state.default_tenant.has_owned_leases()
+            || self.state.default_tenant.leases.are_owned()
     }
 
     /// Timeout of a request.

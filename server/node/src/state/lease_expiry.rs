@@ -24,7 +24,7 @@ impl LeaseExpiry {
     pub async fn wait(&self, status: &Status, tenant: &Tenant, leases: &[i64]) {
         loop {
             let made = self.made.notified();
-            let is_there = leases.iter().any(|id| tenant.has_lease(*id));
+            let is_there = leases.iter().any(|id| tenant.leases.contains(*id));
             if !is_there || !status.leads() {
                 return;
             }

@@ -53,7 +53,7 @@ pub async fn renew_leases(
     if now().since(renewed_at) > LATE_ANSWER {
         for (id, _) in leases.iter().zip(&ttls).filter(|(_, ttl)| **ttl > 0) {
             // The renewal above is valid without this one.
-            let _ = tenant.renew_lease(*id, now());
+            let _ = tenant.leases.renew(*id, now());
         }
     }
     Ok(ttls)

@@ -66,7 +66,7 @@ impl State {
     /// Whether a tenant may be older than before this member's start, or is not loaded yet.
     pub fn is_starting(&self, tenant: &Tenant) -> bool {
         tenant.lag.has_backlog()
-            && (tenant.is_loading()
+            && (tenant.index.is_loading()
                 || tenant
                     .lag
                     .is_before(self.replayed_index.load(Ordering::Relaxed)))

@@ -99,7 +99,7 @@ impl Compaction {
         let mark = tenant.compacted();
         let removed = self.removed.borrow().get(&tenant.id).copied();
         // A received snapshot may have brought rows back.
-        removed.is_some_and(|done| done >= mark) && tenant.is_what_was_pruned()
+        removed.is_some_and(|done| done >= mark) && tenant.index.not_replaced_since_prune()
     }
 
     /// Records that all rows compacted at `revision` are deleted from the tenant.

@@ -153,7 +153,7 @@ impl<'a> AdminService<'a> {
             self.connection.linearizable().await?;
             let command = call.authorize(Command::EnableLeaseOwnership).await?;
             let connection = self.connection.clone();
-            let has_owners = self.tenant.has_owned_leases();
+            let has_owners = self.tenant.leases.are_owned();
             // Off the runtime, because it reads files.
             let look = move || {
                 let node = connection.node();

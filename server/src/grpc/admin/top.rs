@@ -99,7 +99,7 @@ fn add_tenant(node: &Node, id: Option<TenantId>, top: &mut pb::TopResponse) {
         memory_bytes: sum(|usage| usage.memory_bytes),
         streams: sum(|usage| usage.streams),
         watches: sum(|usage| usage.watches),
-        leases: tenant.map_or(0, Tenant::lease_count) as u64,
+        leases: tenant.map_or(0, |tenant| tenant.leases.count()) as u64,
         ..pb::AccountUsage::default()
     });
     top.accounts.extend(accounts);
@@ -119,6 +119,6 @@ fn usage(entry: &Entry, tenant: Option<&Tenant>, tenant_name: &str) -> pb::Accou
         memory_bytes: held.in_pool(Pool::Memory),
         streams: held.of(Resource::Streams) + held.of(Resource::KeepAliveStreams),
         watches: held.of(Resource::Watches),
-        leases: of_owner.map_or(0, |tenant| tenant.lease_count_of(&entry.caller)) as u64,
+        leases: of_owner.map_or(0, |tenant| tenant.leases.count_of(&entry.caller)) as u64,
     }
 }

@@ -76,7 +76,7 @@ impl KeyObserver {
     ) -> Result<(pb::ResponseHeader, [Option<mvccpb::KeyValue>; N]), Status> {
         let connection = &self.connection;
         let _pin = pin_index(connection, Rpc::Range);
-        if !connection.tenant.is_index_loaded() {
+        if !connection.tenant.index.is_loaded() {
             load_index(connection).await?;
         }
         let txn = pb::TxnRequest {
@@ -105,7 +105,7 @@ impl KeyObserver {
         let (connection, id) = (&self.connection, next_stream_id());
         let inbox = connection.node().state.tenants.inbox().clone();
         let sink = Sink::new(connection, id, self.account.clone(), stream.charge.clone());
-        connection.tenant.watch_stream_opened();
+        connection.tenant.watches.stream_opened();
         inbox.push(Message::Open {
             stream: id,
             tenant: connection.tenant.id,
@@ -209,6 +209,6 @@ impl Watches {
 impl Drop for Watches {
     fn drop(&mut self) {
         self.inbox.push(Message::Close { stream: self.id });
-        self.observer.connection.tenant.watch_stream_closed();
+        self.observer.connection.tenant.watches.stream_closed();
     }
 }

@@ -224,9 +224,12 @@ impl<'a> Renewer<'a> {
     async fn renew_in_parts(&self, caller: &Caller, mut ids: &[i64]) -> Result<Vec<i64>, Status> {
         let mut ttls = Vec::with_capacity(ids.len());
         while !ids.is_empty() {
-            let (count, keys) = self
-                .tenant
-                .checked_lease_keys(caller, ids, CHECKED_KEYS_MAX);
+            let (count, keys) = self.tenant.leases.checked_keys(
+                &self.tenant.auth_copy(),
+                caller,
+                ids,
+                CHECKED_KEYS_MAX,
+            );
             let (part, rest) = ids.split_at(count);
             ids = rest;
             if keys <= CHECKED_KEYS_MAX {

@@ -158,15 +158,15 @@ impl<'a> LeaseService<'a> {
             let (id, keys) = (wire.id, wire.keys);
             let work = match keys {
                 true => Work {
-                    keys: self.tenant.lease_key_count(id) as u64,
-                    bytes: self.tenant.lease_key_bytes(id),
+                    keys: self.tenant.leases.key_count(id) as u64,
+                    bytes: self.tenant.leases.key_bytes(id),
                 },
                 false => Work::default(),
             };
             let (here, share) = if work.is_long() || work.bytes > LONG_RANGE_BYTES {
                 let look = |connection: Arc<Connection>, most| {
                     let caller = caller.clone();
-                    move || match connection.tenant.lease_key_bytes(id) > most {
+                    move || match connection.tenant.leases.key_bytes(id) > most {
                         true => Err(Unread::TooLong),
                         false => Ok(LeaseService::new(&connection).lease_here(&caller, id, keys)?),
                     }
@@ -223,7 +223,7 @@ impl<'a> LeaseService<'a> {
             let authorized = call.authorize(LeaseOf).await?;
             let caller = authorized.caller().clone();
             let leases = self.judged(&caller, |access| {
-                Ok(self.tenant.visible_lease_count(access, &caller) as u64)
+                Ok(self.tenant.leases.visible_count(access, &caller) as u64)
             })?;
             let work = Work {
                 keys: leases,
@@ -233,7 +233,7 @@ impl<'a> LeaseService<'a> {
                 .read_list(work, move |connection| {
                     let tenant = &connection.tenant;
                     let leases = LeaseService::new(connection)
-                        .judged(&caller, |access| tenant.visible_leases(access, &caller))?;
+                        .judged(&caller, |access| tenant.leases.visible(access, &caller))?;
                     Ok(pb::LeaseLeasesResponse {
                         header: Some(connection.header()),
                         leases: leases
@@ -280,17 +280,18 @@ impl<'a> LeaseService<'a> {
         let now = self.node.state.clock.now();
         self.judged(caller, |access| {
             self.tenant
-                .lease_time_to_live_for(access, caller, id, keys, now)
+                .leases
+                .time_to_live_for(access, caller, id, keys, now)
         })
     }
 
     /// The keys attached to a lease, for the audit log. Too many are logged as all keys: the caller
     /// is not authorized yet and must not make the server collect a million keys.
     fn keys_of(&self, lease: i64) -> Vec<KeyRange> {
-        if self.tenant.lease_key_bytes(lease) > LONG_RANGE_BYTES {
+        if self.tenant.leases.key_bytes(lease) > LONG_RANGE_BYTES {
             return vec![KeyRange::All];
         }
-        match self.tenant.lease_keys(lease, TOLD_KEYS_MAX) {
+        match self.tenant.leases.keys(lease, TOLD_KEYS_MAX) {
             Some(keys) => {
                 let keys = keys.into_iter();
                 keys.map(|key| KeyRange::Point(key.into())).collect()
@@ -302,7 +303,7 @@ impl<'a> LeaseService<'a> {
     pub(crate) fn fresh_lease_id(&self) -> i64 {
         loop {
             let id = (rand::random::<u64>() >> 1) as i64;
-            if id != 0 && !self.tenant.has_lease(id) {
+            if id != 0 && !self.tenant.leases.contains(id) {
                 return id;
             }
         }
@@ -317,7 +318,8 @@ impl<'a> LeaseService<'a> {
             let answer = if leader == node.identity.member {
                 let life = self
                     .tenant
-                    .lease_time_to_live(id, false, node.state.clock.now())
+                    .leases
+                    .time_to_live(id, false, node.state.clock.now())
                     .map(|(time, _)| LeaseTimes {
                         granted_secs: time.granted_secs,
                         remaining_secs: time.remaining_secs(),

@@ -76,7 +76,12 @@ impl<'a> MaintenanceService<'a> {
                         kind.is_none_or(|kind| alarm.kind == kind)
                             && (wire.member_id == 0 || alarm.member == wire.member_id)
                     };
-                    self.tenant.alarms().into_iter().filter(wanted).collect()
+                    self.tenant
+                        .alarms
+                        .list()
+                        .into_iter()
+                        .filter(wanted)
+                        .collect()
                 }
                 // Raising no alarm is allowed and has no effect
                 // (docs/internals/etcd-behaviour.md §3.10).
@@ -114,7 +119,8 @@ impl<'a> MaintenanceService<'a> {
             let status = &node.raft.status;
             let mut errors: Vec<String> = self
                 .tenant
-                .alarms()
+                .alarms
+                .list()
                 .into_iter()
                 .map(|alarm| format!("memberID:{} alarm:{}", alarm.member, alarm.kind.name()))
                 .collect();

@@ -440,20 +440,20 @@ impl<'a> TenantsService<'a> {
             .map(|traffic| (traffic.connections(), traffic.counts()))
             .unwrap_or_default();
         let tenant = self.state.tenants.get(id);
-        let alarms = tenant.iter().flat_map(|tenant| tenant.alarms());
+        let alarms = tenant.iter().flat_map(|tenant| tenant.alarms.list());
         let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
         let problems = tenant
             .iter()
             .flat_map(|tenant| health_report::conditions(self.connection.node(), tenant));
         let conditions = problems.map(|problem| problem.kind).collect();
         let usage = tenant
-            .filter(|tenant| !tenant.is_loading())
+            .filter(|tenant| !tenant.index.is_loading())
             .map(|tenant| pb::TenantUsage {
                 keys: tenant.keys() as i64,
                 bytes: tenant.size_bytes() as i64,
                 revision: tenant.revision(),
-                leases: tenant.lease_count() as i64,
-                watch_streams: tenant.watch_stream_count() as i64,
+                leases: tenant.leases.count() as i64,
+                watch_streams: tenant.watches.stream_count() as i64,
                 users: tenant.auth().users().len() as i64,
                 connections: connections as i64,
                 requests: counts.all_requests() as i64,

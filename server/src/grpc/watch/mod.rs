@@ -98,7 +98,7 @@ impl<'a> WatchService<'a> {
             call.account().clone(),
             guard.charge.clone(),
         );
-        self.tenant.watch_stream_opened();
+        self.tenant.watches.stream_opened();
         let shared: SharedSink = sink.clone();
         self.state.tenants.inbox().push(Message::Open {
             stream: id,
@@ -451,6 +451,6 @@ impl Stream for WatchStream {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         self.push(Message::Close { stream: self.id });
-        self.connection.tenant.watch_stream_closed();
+        self.connection.tenant.watches.stream_closed();
     }
 }

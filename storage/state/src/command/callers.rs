@@ -1,9 +1,10 @@
 //! Encodes the caller of a command, and changes of users and roles.
 
+use super::DecodeError;
 use super::codec::{
     blob, decode_keys, encode_keys, take_blob, take_count, take_u8, take_unsigned, unsigned,
 };
-use super::{DecodeError, RESERVE};
+use crate::command::codec::RESERVE;
 use crate::membership::token_key::TokenKeyRecord;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::{

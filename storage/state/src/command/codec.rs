@@ -1,12 +1,40 @@
 //! The bodies of commands, field by field.
 
-use super::{DELETE_RANGE, DecodeError, MAX_TXN_DEPTH, PUT, RESERVE, TXN};
 use crate::request::answer::{Alarm, AlarmKind};
 use crate::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, RevisionFilter, SortTarget, Txn,
 };
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::KeyRange;
+
+/// Deeper nesting is refused in requests and when decoding, because each level takes stack space.
+pub const MAX_TXN_DEPTH: usize = 64;
+
+// Commands and the steps of a transaction share these kinds.
+pub(super) const PUT: u8 = 1;
+pub(super) const DELETE_RANGE: u8 = 2;
+pub(super) const TXN: u8 = 3;
+
+/// Items reserved in advance while decoding a list. A longer list grows while its items are
+/// decoded.
+pub(super) const RESERVE: usize = 128;
+
+/// Why a command cannot be decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// Bytes are missing.
+    #[error("the command is truncated")]
+    Truncated,
+    /// A tag or a number is invalid.
+    #[error("the command has an invalid {0}")]
+    Unknown(&'static str),
+    /// The transaction is nested deeper than [`MAX_TXN_DEPTH`].
+    #[error("the transaction is nested too deeply")]
+    TooDeep,
+    /// There are bytes behind the command.
+    #[error("the command has bytes left over")]
+    Trailing,
+}
 
 pub(super) fn decode_alarm(body: &mut Bytes) -> Result<Alarm, DecodeError> {
     if body.len() < 9 {

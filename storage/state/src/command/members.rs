@@ -2,7 +2,8 @@
 
 use super::callers::take_text;
 use super::codec::{blob, take_count, take_u8, take_unsigned, unsigned};
-use super::{Command, DecodeError, RESERVE};
+use super::{Command, DecodeError};
+use crate::command::codec::RESERVE;
 use crate::membership::MemberVersion;
 use bytes::{Buf, BufMut, Bytes};
 

@@ -1,8 +1,9 @@
 //! Encodes the changes of tenants.
 
+use super::DecodeError;
 use super::callers::take_text;
 use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned};
-use super::{DecodeError, RESERVE};
+use crate::command::codec::RESERVE;
 use crate::records::timeline::Timeline;
 use crate::registry::{
     ClientCa, Move, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode,

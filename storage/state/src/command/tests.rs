@@ -1,9 +1,12 @@
 //! Commands are decoded as they were encoded, and nothing else can be decoded.
 
+use super::entry::COMPACT;
 use super::*;
+use crate::AlarmKind;
 use crate::registry::{TenantLimit, TenantMode};
 use crate::request::{Compare, Op, Operand, Order, Range, Relation, RevisionFilter, SortTarget};
 use crate::{ClientCa, TenantUid};
+use holdfast_auth::Caller;
 use holdfast_auth::{
     LimitChanges, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId, UserLimit,
 };

@@ -1,7 +1,8 @@
 //! Runs the steps of a command that writes, after [`crate::kv::txn`] has checked them.
 
 use crate::kv::bounds::{ANSWER_BYTES_MAX, APPLIED_BYTES_MAX, DEFERRED_ROWS_MAX};
-use crate::kv::read::{self, AnswerLimit};
+use crate::kv::read;
+use crate::kv::read::AnswerLimit;
 use crate::kv::txn::{PendingRows, Verdict, revision_of};
 use crate::request::answer::{
     DeferredRows, DeleteAnswer, PutAnswer, RangeAnswer, Refusal, StepAnswer, TxnAnswer,

@@ -1,6 +1,7 @@
 //! Reads and transactions on one index, with their costs. Nothing here knows of tenants' state.
 
 pub(crate) mod bounds;
+pub(crate) mod etcd_row;
 pub(crate) mod execution;
 pub(crate) mod own_puts;
 pub(crate) mod read;

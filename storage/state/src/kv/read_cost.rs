@@ -112,3 +112,15 @@ pub(crate) fn check_visits(view: View<'_>, txn: &Txn, counted: Counted) -> Resul
         false => Ok(()),
     }
 }
+
+/// The keys that a transaction puts and deletes. Counts both arms: which one runs is known only after
+/// the compares.
+pub(crate) fn changed_keys(view: View<'_>, txn: &Txn) -> (u64, u64) {
+    let counts = txn.arms().map(|op| match op {
+        Op::Put(_) => (1, 0),
+        Op::DeleteRange(delete) => (0, keys(view, &delete.keys)),
+        Op::Txn(inner) => changed_keys(view, inner),
+        Op::Range(_) => (0, 0),
+    });
+    counts.fold((0, 0), |sum, op| (sum.0 + op.0, sum.1.saturating_add(op.1)))
+}

@@ -2,7 +2,8 @@
 //! before. Then all steps that will run are checked. Then they run. A refused transaction has
 //! changed nothing.
 
-use crate::kv::read::{self, AnswerLimit, Rows};
+use crate::kv::read;
+use crate::kv::read::{AnswerLimit, Rows};
 use crate::request::answer::{Refusal, StepAnswer, TxnAnswer};
 use crate::request::{Compare, Op, Operand, Put, Range, Relation, Txn};
 use holdfast_auth::KeyRange;

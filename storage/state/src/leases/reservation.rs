@@ -15,16 +15,6 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// What the commands of this member's clients may add to a tenant's leases. Locked after the lease
-/// table, and never while waiting for it: a reservation is released by each command that is done.
-/// It is released somewhat after its command was applied, so what is in the table by then does not
-/// count.
-#[derive(Default)]
-pub(crate) struct Reserved {
-    /// Keys to attach, by lease, each with the number of commands that attach it.
-    keys: HashMap<i64, HashMap<Bytes, u32>>,
-}
-
 /// The part of the limits that one command may use. Must be kept until the command is applied, or
 /// its result is unknown.
 pub struct LeaseReservation {
@@ -53,7 +43,7 @@ impl LeaseReservation {
             Command::Txn(txn) => find_all_new(&leases, txn, &mut keys),
             _ => {}
         }
-        let mut reserved = tenant.reserved.lock();
+        let mut reserved = tenant.leases.reserved.lock();
         for (id, new) in &keys {
             let free = limit.saturating_sub(leases.key_count(*id) as u64) as usize;
             let Some(others) = reserved.keys.get(id) else {
@@ -86,7 +76,7 @@ impl LeaseReservation {
 
 impl Drop for LeaseReservation {
     fn drop(&mut self) {
-        let mut reserved = self.tenant.reserved.lock();
+        let mut reserved = self.tenant.leases.reserved.lock();
         for (id, attached) in &self.keys {
             if let Some(of_lease) = reserved.keys.get_mut(id) {
                 attached.iter().for_each(|key| release(of_lease, key));
@@ -120,6 +110,29 @@ fn find_all_new(leases: &LeaseTable, txn: &Txn, keys: &mut NewKeys) {
             Op::Put(put) => find_new(leases, put, keys),
             Op::Txn(inner) => find_all_new(leases, inner, keys),
             Op::Range(_) | Op::DeleteRange(_) => {}
+        }
+    }
+}
+
+/// The leases to which a command may attach keys.
+pub(crate) fn attached_leases(command: &Command) -> Vec<i64> {
+    match command {
+        Command::Put(put) if put.lease != 0 => vec![put.lease],
+        Command::Txn(txn) => {
+            let mut leases = HashSet::new();
+            collect_leases(txn, &mut leases);
+            Vec::from_iter(leases)
+        }
+        _ => Vec::new(),
+    }
+}
+
+pub(crate) fn collect_leases(txn: &Txn, leases: &mut HashSet<i64>) {
+    for op in txn.arms() {
+        match op {
+            Op::Put(put) if put.lease != 0 => drop(leases.insert(put.lease)),
+            Op::Txn(inner) => collect_leases(inner, leases),
+            Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
         }
     }
 }

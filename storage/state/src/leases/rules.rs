@@ -8,9 +8,9 @@
 //! A lease that does not exist needs no protection. Its absence is no secret either: a caller who
 //! may create leases can try any id.
 
-use crate::tenant::Tenant;
-use holdfast_auth::{Access, Caller, Denied, KeyRange, Verb};
-use holdfast_storage::lease::{LeaseTable, Millis, TimeToLive};
+use crate::leases::{LeaseLife, TenantLeases};
+use holdfast_auth::{Access, AuthState, Caller, Denied, KeyRange, Verb};
+use holdfast_storage::lease::{LeaseTable, Millis};
 use parking_lot::MutexGuard;
 use std::ops::Bound;
 
@@ -30,9 +30,6 @@ pub enum LeaseUse {
     },
 }
 
-/// The lifetime of a lease, and the keys attached to it, in order.
-pub type LeaseLife = (TimeToLive, Vec<Vec<u8>>);
-
 /// Leases that are checked each time their lock is taken, so that listing them does not delay the
 /// application of entries.
 const LEASES_AT_ONCE: usize = 256;
@@ -42,12 +39,12 @@ const BYTES_COPIED_AT_ONCE: usize = 128 << 10;
 /// lease table is locked during the check, some 5 ms.
 const COVERING_RANGES_MAX: u64 = 10_000;
 
-impl Tenant {
+impl TenantLeases {
     /// Whether a caller with this access may use a lease.
     ///
     /// # Errors
     /// [`Denied::NotPermitted`].
-    pub fn may_use_lease(
+    pub fn permit(
         &self,
         access: &Access<'_>,
         caller: &Caller,
@@ -57,14 +54,19 @@ impl Tenant {
         if access.is_admin() {
             return Ok(());
         }
-        self.may_use(&self.leases.lock(), access, caller, id, usage)
+        self.may_use(&self.lock(), access, caller, id, usage)
     }
 
     /// How many attached keys may be visited to decide whether a caller can renew or use leases.
     /// Stops after the lease with which they exceed `keys_max`. Returns the numbers of leases and
     /// of keys.
-    pub fn checked_lease_keys(&self, caller: &Caller, ids: &[i64], keys_max: u64) -> (usize, u64) {
-        let auth = self.auth().clone();
+    pub fn checked_keys(
+        &self,
+        auth: &AuthState,
+        caller: &Caller,
+        ids: &[i64],
+        keys_max: u64,
+    ) -> (usize, u64) {
         let Some(access) = auth
             .stream_access(caller)
             .ok()
@@ -72,8 +74,8 @@ impl Tenant {
         else {
             return (ids.len(), 0);
         };
-        let owner = caller.owner().filter(|_| self.has_owned_leases());
-        let leases = self.leases.lock();
+        let owner = caller.owner().filter(|_| self.are_owned());
+        let leases = self.lock();
         let mut checked = 0;
         for (count, &id) in (1..).zip(ids) {
             if !owns(&leases, owner.as_deref(), id) {
@@ -104,7 +106,7 @@ impl Tenant {
             LeaseUse::Attach | LeaseUse::Revoke | LeaseUse::KeepAlive => (Verb::Write, false),
             LeaseUse::TimeToLive { keys } => (Verb::Read, keys),
         };
-        let permitted = if self.has_owned_leases() {
+        let permitted = if self.are_owned() {
             if owns(leases, caller.owner().as_deref(), id) {
                 !names_keys || covers(access, verb, leases, id)
             } else {
@@ -128,7 +130,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Denied::NotPermitted`].
-    pub fn lease_time_to_live_for(
+    pub fn time_to_live_for(
         &self,
         access: &Access<'_>,
         caller: &Caller,
@@ -136,7 +138,7 @@ impl Tenant {
         keys: bool,
         now: Millis,
     ) -> Result<Option<LeaseLife>, Denied> {
-        let leases = self.leases.lock();
+        let leases = self.lock();
         let usage = LeaseUse::TimeToLive { keys };
         self.may_use(&leases, access, caller, id, usage)?;
         let Some(time) = leases.time_to_live(id, now) else {
@@ -148,7 +150,7 @@ impl Tenant {
         drop(leases);
         let mut found: Vec<Vec<u8>> = Vec::new();
         loop {
-            let leases = self.leases.lock();
+            let leases = self.lock();
             if !leases.contains(id) {
                 return Ok(None);
             }
@@ -175,16 +177,16 @@ impl Tenant {
         }
     }
 
-    /// How many leases [`Tenant::visible_leases`] visits.
-    pub fn visible_lease_count(&self, access: &Access<'_>, caller: &Caller) -> usize {
+    /// How many leases [`TenantLeases::visible`] visits.
+    pub fn visible_count(&self, access: &Access<'_>, caller: &Caller) -> usize {
         match self.lists_own_leases(access) {
-            true => self.lease_count_of(caller),
-            false => self.lease_count(),
+            true => self.count_of(caller),
+            false => self.count(),
         }
     }
 
     fn lists_own_leases(&self, access: &Access<'_>) -> bool {
-        self.has_owned_leases() && !access.is_admin()
+        self.are_owned() && !access.is_admin()
     }
 
     /// The leases that a caller may see, ordered by expiry. If leases have owners, all callers but
@@ -193,17 +195,17 @@ impl Tenant {
     /// # Errors
     /// [`Denied::NotPermitted`] if leases have no owners and one of them has a key that the caller
     /// may not read, as in etcd.
-    pub fn visible_leases(&self, access: &Access<'_>, caller: &Caller) -> Result<Vec<i64>, Denied> {
+    pub fn visible(&self, access: &Access<'_>, caller: &Caller) -> Result<Vec<i64>, Denied> {
         if self.lists_own_leases(access) {
-            let own = caller.owner().map(|owner| self.lease_ids_of(Some(&owner)));
+            let own = caller.owner().map(|owner| self.ids_of(Some(&owner)));
             return Ok(own.unwrap_or_default());
         }
-        let all = self.lease_ids();
+        let all = self.ids();
         if access.is_admin() || access.allows(Verb::Read, &KeyRange::All) {
             return Ok(all);
         }
         for some in all.chunks(LEASES_AT_ONCE) {
-            let leases = self.leases.lock();
+            let leases = self.lock();
             let is_readable = |id: &i64| covers(access, Verb::Read, &leases, *id);
             if !some.iter().all(is_readable) {
                 return Err(Denied::NotPermitted);

@@ -1,106 +1,21 @@
-//! Checks of permissions when commands are applied, changes of users and roles, and token keys.
+//! Changes of users and roles, and token keys.
 
 use super::executor::{Executor, Outcome};
 use super::queued::Context;
-use crate::command::Command;
-use crate::leases::rules::LeaseUse;
 use crate::membership::token_key::{KEYS_OF_MEMBER_MAX, TokenKeyRecord};
 use crate::records::{auth_key, token_key};
-use crate::registry::{TenantChange, TenantError};
+use crate::registry::TenantError;
 use crate::request::answer::Refusal;
-use crate::request::{Op, Txn};
 use crate::tenant::Tenant;
-use crate::transfer::import::ImportStep;
-use crate::transfer::rollback::RollbackStep;
 use crate::watch::{AuthNotice, Message, Rights};
-use holdfast_auth::{
-    Access, Affected, AuthChange, AuthState, Caller, Denied, Policy, RecordChange,
-};
-use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_storage::{Change, TenantId};
-use std::collections::HashSet;
+use holdfast_auth::{Affected, AuthChange, AuthState, RecordChange};
+use holdfast_storage::Change;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// How long another member's retired token key is kept, because the new key's time is from another
 /// clock.
 const CLOCKS_DIFFER_SECONDS: u64 = 7 * 24 * 3600;
-
-/// Whether the caller has the permission now. The server checked it before, perhaps with an older
-/// state.
-pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Result<(), Denied> {
-    if command.is_of_group() && tenant.id != TenantId::DEFAULT {
-        // A tenant's root has no rights outside of its tenant.
-        return Err(Denied::NotPermitted);
-    }
-    if *caller == Caller::Server || is_planted(Defect::StaleAuthAtApply) {
-        return Ok(());
-    }
-    if matches!(
-        command,
-        Command::PublishTokenKey { .. }
-            | Command::MemberPublish { .. }
-            | Command::MemberKey { .. }
-            | Command::Tenant(TenantChange::Purge { .. } | TenantChange::BeginTimeline(_))
-            | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
-            | Command::Import(ImportStep::Adopt)
-            | Command::Verify(_)
-    ) || matches!(command, Command::Tenant(TenantChange::Move { step, .. }) if !step.is_of_administrator())
-    {
-        // A caller who could publish a key could impersonate everyone, in every tenant. One who
-        // could publish a member could lock it out. Only the server itself does this.
-        return Err(Denied::NotPermitted);
-    }
-    let auth = tenant.auth.read();
-    if !auth.is_enabled() {
-        return Ok(());
-    }
-    let access = auth.access(caller)?;
-    access.permits(Policy::Authenticated, command)?;
-    match command {
-        Command::Put(put) => may_attach(tenant, &access, caller, put.lease),
-        Command::Txn(txn) => may_attach_all(tenant, &access, caller, txn),
-        Command::LeaseRevoke { id } => tenant.may_use_lease(&access, caller, *id, LeaseUse::Revoke),
-        _ => Ok(()),
-    }
-}
-
-fn may_attach(
-    tenant: &Tenant,
-    access: &Access<'_>,
-    caller: &Caller,
-    lease: i64,
-) -> Result<(), Denied> {
-    if lease == 0 {
-        return Ok(());
-    }
-    tenant.may_use_lease(access, caller, lease, LeaseUse::Attach)
-}
-
-/// Checks both arms, at any depth (CVE-2026-44283), on the state before the transaction: no step
-/// makes another one permitted. Each lease is checked once, because that may visit all its keys.
-fn may_attach_all(
-    tenant: &Tenant,
-    access: &Access<'_>,
-    caller: &Caller,
-    txn: &Txn,
-) -> Result<(), Denied> {
-    let mut leases = HashSet::new();
-    collect_leases(txn, &mut leases);
-    leases
-        .into_iter()
-        .try_for_each(|lease| may_attach(tenant, access, caller, lease))
-}
-
-pub(super) fn collect_leases(txn: &Txn, leases: &mut HashSet<i64>) {
-    for op in txn.arms() {
-        match op {
-            Op::Put(put) if put.lease != 0 => drop(leases.insert(put.lease)),
-            Op::Txn(inner) => collect_leases(inner, leases),
-            Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
-        }
-    }
-}
 
 /// Checks that a change does not increase the users or roles beyond a tenant's limits.
 ///
@@ -140,7 +55,7 @@ impl Executor {
         let mut auth = tenant.auth.write();
         *auth = state.clone();
         // Counted while the state is locked: a stream that is opened later uses the new state.
-        let watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
+        let watched = tenant.watches.stream_count() > 0;
         drop(auth);
         let named: Vec<&str> = match change {
             AuthChange::UserDelete { name } => vec![name],
@@ -149,7 +64,7 @@ impl Executor {
         };
         for user in named.into_iter().filter_map(|name| before.user(name)) {
             if state.user_by_id(user.id).is_none() {
-                tenant.expire_leases_of(user.id);
+                tenant.leases.expire_all_of(user.id);
             }
         }
         self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);

@@ -3,14 +3,12 @@
 //! These estimates may differ between members. They decide whether this member accepts a client's
 //! command, and on which thread it applies one, but never what an applied command does.
 
-use super::auth::collect_leases;
 use crate::command::Command;
 use crate::kv::bounds::ROW_COST;
-use crate::kv::read::{self, AnswerLimit};
-use crate::kv::read_cost::{Counted, Reads, VISITS_PER_COST, check_visits, keys};
-use crate::leases::reservation::LeaseReservation;
-use crate::registry::TenantLimit;
-use crate::request::answer::Refusal;
+use crate::kv::read;
+use crate::kv::read::AnswerLimit;
+use crate::kv::read_cost::{Counted, Reads, VISITS_PER_COST, changed_keys, keys};
+use crate::leases::reservation::attached_leases;
 use crate::request::{Op, Operand, Put, Txn};
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
@@ -19,10 +17,6 @@ use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_shares::units;
 use holdfast_storage::TenantId;
-use holdfast_storage::mvcc::View;
-use std::collections::HashSet;
-use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// What a tenant's commands of one entry may cost before the others are queued: up to 10 ms.
@@ -91,7 +85,7 @@ impl Tenants {
     /// Estimates the cost of a client's command from the current state, with that of checking its
     /// permissions.
     pub fn write_cost(&self, tenant: &Tenant, caller: &Caller, command: &Command) -> WriteCost {
-        let estimate = tenant.estimate(caller, command);
+        let estimate = estimate(tenant, caller, command);
         WriteCost {
             examined_values: estimate.values,
             may_be_long: estimate.is_long()
@@ -110,18 +104,6 @@ pub(super) fn of_taken(limit: &AnswerLimit) -> u64 {
     (rows * ROW_COST).max(bytes / READ_BYTES_PER_COST)
 }
 
-/// The keys that a transaction puts and deletes. Counts both arms: which one runs is known only after
-/// the compares.
-fn changed_keys(view: View<'_>, txn: &Txn) -> (u64, u64) {
-    let counts = txn.arms().map(|op| match op {
-        Op::Put(_) => (1, 0),
-        Op::DeleteRange(delete) => (0, keys(view, &delete.keys)),
-        Op::Txn(inner) => changed_keys(view, inner),
-        Op::Range(_) => (0, 0),
-    });
-    counts.fold((0, 0), |sum, op| (sum.0 + op.0, sum.1.saturating_add(op.1)))
-}
-
 fn reads_spans(txn: &Txn) -> bool {
     let is_span = |keys: &KeyRange| !matches!(keys, KeyRange::Point(_));
     txn.compares.iter().any(|compare| is_span(&compare.keys))
@@ -132,147 +114,83 @@ fn reads_spans(txn: &Txn) -> bool {
         })
 }
 
-/// The leases to which a command may attach keys.
-fn attached_leases(command: &Command) -> Vec<i64> {
+fn cost_of_leases(tenant: &Tenant, caller: &Caller, command: &Command) -> u64 {
+    let leases = attached_leases(command);
+    if leases.is_empty() {
+        return 0;
+    }
+    tenant
+        .leases
+        .checked_keys(&tenant.auth_copy(), caller, &leases, LONG_COST)
+        .1
+}
+
+pub(super) fn needs_index(tenant: &Tenant, command: &Command) -> bool {
     match command {
-        Command::Put(put) if put.lease != 0 => vec![put.lease],
-        Command::Txn(txn) => {
-            let mut leases = HashSet::new();
-            collect_leases(txn, &mut leases);
-            Vec::from_iter(leases)
-        }
-        _ => Vec::new(),
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Import(_) => true,
+        Command::Compact { revision } => *revision > tenant.compacted(),
+        Command::LeaseRevoke { id } => tenant.leases.key_count(*id) > 0,
+        _ => false,
     }
 }
 
-impl Tenant {
-    /// The keys that a request may delete, and a lease may have. `of_member` bounds the memory.
-    pub fn deleted_keys_max(&self, of_member: Option<NonZeroU64>) -> Option<u64> {
-        let limits = [
-            self.limit(TenantLimit::DeletedKeys),
-            of_member.map(NonZeroU64::get),
-        ];
-        limits.into_iter().flatten().min()
+pub(super) fn estimate(tenant: &Tenant, caller: &Caller, command: &Command) -> Estimate {
+    let mut values = command.kept_keys().len() as u64;
+    let (of_stored_keys, other) = match command {
+        Command::DeleteRange(delete) => (
+            tenant
+                .loaded_index()
+                .map_or(1, |index| keys(index.view(), &delete.keys)),
+            0,
+        ),
+        Command::Txn(txn) => tenant.loaded_index().map_or((0, 1), |index| {
+            let reads = Reads::of(index.view(), txn, Counted::Stored);
+            let (puts, deletes) = changed_keys(index.view(), txn);
+            values += reads.values;
+            (
+                deletes + reads.visits / VISITS_PER_COST,
+                1 + puts + reads.values * ROW_COST,
+            )
+        }),
+        Command::LeaseRevoke { id } => (tenant.leases.key_count(*id) as u64, 1),
+        Command::Auth(AuthChange::Batch(_)) | Command::Import(ImportStep::Adopt) => (0, LONG_COST),
+        _ => (0, cost_of_import(tenant, command)),
+    };
+    let of_decision = match caller {
+        Caller::Oidc(_) => tenant.auth().decision_micros(caller),
+        _ => 0,
+    };
+    let longest_key = tenant.space.longest_key.load(Ordering::Relaxed) as u64;
+    Estimate {
+        cost: of_stored_keys + other + of_decision + cost_of_leases(tenant, caller, command),
+        values,
+        long_keys_cost: of_stored_keys * (longest_key / KEY_BYTES_PER_COST),
     }
+}
 
-    /// Checks the work of a client's command in the current state.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyDeletes`], [`Refusal::TooManyReads`].
-    pub fn check_apply_limits(
-        &self,
-        command: &Command,
-        max_deleted_keys: Option<NonZeroU64>,
-    ) -> Result<(), Refusal> {
-        let found = match command {
-            Command::DeleteRange(delete) => keys(self.index()?.view(), &delete.keys),
-            Command::Txn(txn) => {
-                let index = self.index()?;
-                check_visits(index.view(), txn, Counted::Stored)?;
-                changed_keys(index.view(), txn).1
-            }
-            _ => return Ok(()),
-        };
-        match self.deleted_keys_max(max_deleted_keys) {
-            Some(limit) if found > limit => Err(Refusal::TooManyDeletes { limit, found }),
-            _ => Ok(()),
+fn cost_of_import(tenant: &Tenant, command: &Command) -> u64 {
+    match command {
+        Command::Import(ImportStep::Rows { rows, through, .. }) => {
+            let held = if *through == 0 {
+                0
+            } else {
+                tenant.serving.transfers().held.rows
+                    + tenant.serving.transfers().held.bytes / READ_BYTES_PER_COST
+            };
+            // Each row is checked, and then written.
+            1 + 2 * (rows.len() as u64 + held)
         }
-    }
-
-    /// Reserves the keys that a command attaches to leases, if any. A lease may have `limit` keys,
-    /// because its revocation deletes them all at once.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyLeaseKeys`]
-    pub fn reserve_lease_keys(
-        self: &Arc<Self>,
-        command: &Command,
-        limit: u64,
-    ) -> Result<Option<LeaseReservation>, Refusal> {
-        if attached_leases(command).is_empty() {
-            return Ok(None);
+        Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => {
+            1 + 2 * part.rows.len() as u64
         }
-        LeaseReservation::of_keys(self, command, limit).map(Some)
-    }
-
-    fn cost_of_leases(&self, caller: &Caller, command: &Command) -> u64 {
-        let leases = attached_leases(command);
-        if leases.is_empty() {
-            return 0;
+        Command::Import(ImportStep::Rollback(_)) => {
+            (IMPORT_ITEMS_MAX + tenant.leases.count()) as u64
         }
-        self.checked_lease_keys(caller, &leases, LONG_COST).1
-    }
-
-    pub(super) fn needs_index(&self, command: &Command) -> bool {
-        match command {
-            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Import(_) => {
-                true
-            }
-            Command::Compact { revision } => *revision > self.compacted(),
-            Command::LeaseRevoke { id } => self.lease_key_count(*id) > 0,
-            _ => false,
+        Command::Import(ImportStep::Leases(leases)) => 1 + leases.len() as u64,
+        Command::Import(ImportStep::Finish { .. } | ImportStep::Fence { .. }) => {
+            1 + tenant.leases.count() as u64
         }
-    }
-
-    pub(super) fn estimate(&self, caller: &Caller, command: &Command) -> Estimate {
-        let mut values = command.kept_keys().len() as u64;
-        let (of_stored_keys, other) = match command {
-            Command::DeleteRange(delete) => (
-                self.index()
-                    .map_or(1, |index| keys(index.view(), &delete.keys)),
-                0,
-            ),
-            Command::Txn(txn) => self.index().map_or((0, 1), |index| {
-                let reads = Reads::of(index.view(), txn, Counted::Stored);
-                let (puts, deletes) = changed_keys(index.view(), txn);
-                values += reads.values;
-                (
-                    deletes + reads.visits / VISITS_PER_COST,
-                    1 + puts + reads.values * ROW_COST,
-                )
-            }),
-            Command::LeaseRevoke { id } => (self.lease_key_count(*id) as u64, 1),
-            Command::Auth(AuthChange::Batch(_)) | Command::Import(ImportStep::Adopt) => {
-                (0, LONG_COST)
-            }
-            _ => (0, self.cost_of_import(command)),
-        };
-        let of_decision = match caller {
-            Caller::Oidc(_) => self.auth().decision_micros(caller),
-            _ => 0,
-        };
-        let longest_key = self.space.longest_key.load(Ordering::Relaxed) as u64;
-        Estimate {
-            cost: of_stored_keys + other + of_decision + self.cost_of_leases(caller, command),
-            values,
-            long_keys_cost: of_stored_keys * (longest_key / KEY_BYTES_PER_COST),
-        }
-    }
-
-    fn cost_of_import(&self, command: &Command) -> u64 {
-        match command {
-            Command::Import(ImportStep::Rows { rows, through, .. }) => {
-                let held = if *through == 0 {
-                    0
-                } else {
-                    self.serving.transfers().held.rows
-                        + self.serving.transfers().held.bytes / READ_BYTES_PER_COST
-                };
-                // Each row is checked, and then written.
-                1 + 2 * (rows.len() as u64 + held)
-            }
-            Command::Import(ImportStep::Rollback(RollbackStep::Stage(part))) => {
-                1 + 2 * part.rows.len() as u64
-            }
-            Command::Import(ImportStep::Rollback(_)) => {
-                (IMPORT_ITEMS_MAX + self.lease_count()) as u64
-            }
-            Command::Import(ImportStep::Leases(leases)) => 1 + leases.len() as u64,
-            Command::Import(ImportStep::Finish { .. } | ImportStep::Fence { .. }) => {
-                1 + self.lease_count() as u64
-            }
-            _ => 1,
-        }
+        _ => 1,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Executes the commands of tenants, and collects their changes for the store and the watch hub.
 
 use super::queued::{Context, QueuedCommand};
-use super::{alarm, auth, cost};
+use super::{checks, cost};
 use crate::command::{Command, DecodeError};
 use crate::kv::bounds::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
 use crate::kv::execution::{Execution, Leases};
@@ -142,11 +142,14 @@ impl Executor {
     ) -> Result<Applied, ApplyError> {
         let (_, caller, command) =
             Command::decode_next(&mut queued.encoded())?.ok_or(DecodeError::Truncated)?;
-        let (_loaded, _unpruned) = (tenant.pin_index(), tenant.pruning.lock());
-        if tenant.needs_index(&command) {
-            let mvcc = tenant.index().map_err(ApplyError::unreadable)?.fork();
-            let collects_events = tenant.watch_stream_count() > 0
-                && tenant.estimate(&caller, &command).cost <= EVENTS_COST_MAX;
+        let (_loaded, _unpruned) = (tenant.index.pin(), tenant.index.pause_pruning());
+        if cost::needs_index(tenant, &command) {
+            let mvcc = tenant
+                .loaded_index()
+                .map_err(ApplyError::unreadable)?
+                .fork();
+            let collects_events = tenant.watches.stream_count() > 0
+                && cost::estimate(tenant, &caller, &command).cost <= EVENTS_COST_MAX;
             self.copy = Some(IndexCopy {
                 mvcc,
                 collects_events,
@@ -172,9 +175,9 @@ impl Executor {
 
     /// Returns the old index, which takes long to free.
     fn replace_index(&mut self, tenant: &Tenant, copy: IndexCopy) -> Index {
-        let (mut index, revision) = (tenant.mvcc.write(), copy.mvcc.revision());
+        let (mut index, revision) = (tenant.index.write(), copy.mvcc.revision());
         // Counted while the index is locked, as when a transaction is applied in place.
-        let is_watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
+        let is_watched = tenant.watches.stream_count() > 0;
         if revision != index.revision() && is_watched && !copy.collects_events {
             // The events of this revision are missing, so no later one may count as delivered.
             self.transactions.clear();
@@ -201,8 +204,7 @@ impl Executor {
                 ));
             }
             let bytes: u64 = rows.iter().map(row_bytes).sum();
-            tenant.bytes.fetch_add(bytes, Ordering::Relaxed);
-            tenant.space.add(rows);
+            tenant.space.add(rows, bytes);
             if rows.len() > COPIED_ROWS_MAX || (self.copy.is_some() && bytes > BULK_BYTES_MIN) {
                 changes.push(Change::PutRows(tenant.id, std::mem::take(rows)));
             } else {
@@ -228,7 +230,7 @@ impl Executor {
         // Set after the inbox has the messages. The hub reads this first, so it has received
         // everything up to the revision that it reads.
         for tenant in touched {
-            tenant.published.store(tenant.revision(), Ordering::Release);
+            tenant.publish_revision();
         }
         deferred
     }
@@ -253,13 +255,10 @@ impl Executor {
         // A caller without the permission must learn nothing else. But the users of a move's
         // target have not arrived yet, and its clients must try the other cluster.
         if !matches!(served, Err(Refusal::Tenant(TenantError::Away))) {
-            auth::permit(tenant, caller, command)?;
+            checks::permit(tenant, caller, command)?;
         }
         served?;
-        let alarms = tenant.alarm_bits.load(Ordering::Acquire);
-        if alarms != 0 {
-            alarm::check_alarms(alarms, command)?;
-        }
+        checks::check_alarms(&tenant.alarms, command)?;
         match command {
             Command::Put(put) => self.put(tenant, writer(tenant, caller), put),
             Command::DeleteRange(delete) => self.delete(tenant, delete),
@@ -324,18 +323,18 @@ impl Executor {
         tenant: &Tenant,
         run: impl FnOnce(&mut Execution<'_, '_>) -> Outcome,
     ) -> Outcome {
-        tenant.index_use.note();
+        tenant.index.note_use();
         let mut in_place;
         let (mvcc, mut leases, watched) = match &mut self.copy {
             Some(copy) => (
                 &mut copy.mvcc,
-                Leases::Shared(&tenant.leases),
+                Leases::Shared(tenant.leases.table()),
                 copy.collects_events,
             ),
             None => {
-                in_place = tenant.mvcc.write();
+                in_place = tenant.index.write();
                 let leases = Leases::Held(tenant.leases.lock());
-                let watched = tenant.watch_streams.load(Ordering::SeqCst) > 0;
+                let watched = tenant.watches.stream_count() > 0;
                 (in_place.loaded_mut()?, leases, watched)
             }
         };
@@ -367,15 +366,15 @@ impl Executor {
             });
         }
         if !execution.deferred.is_empty() {
-            // Nothing is pruned meanwhile: the index or `Tenant::pruning` is locked.
+            // Nothing is pruned meanwhile: the index or its pruning is locked.
             let compacted = execution.txn.view().compacted();
             outcome = outcome.map(|answer| {
                 Answer::Deferred(Box::new(DeferredAnswer {
                     answer,
                     rows: execution.deferred,
                     bytes: execution.limit.taken().1,
-                    pin: tenant.row_pins.lock().pin(compacted, false),
-                    replacements: tenant.replacements(),
+                    pin: tenant.index.pin_rows(compacted, false),
+                    replacements: tenant.index.replacements(),
                 }))
             });
         }
@@ -402,7 +401,7 @@ impl Executor {
         }
         let compacted = match &mut self.copy {
             Some(copy) => copy.mvcc.compact(revision),
-            None => tenant.mvcc.write().loaded_mut()?.compact(revision),
+            None => tenant.index.write().loaded_mut()?.compact(revision),
         };
         compacted.map_err(|error| match error {
             CompactError::Compacted => Refusal::Compacted,

@@ -60,7 +60,7 @@ impl Executor {
                 .push(Change::PutMeta(key, target.to_owned().into())),
             (Some(_), true) => {
                 self.changes.push(Change::DropMeta(key));
-                tenant.restart_leases(now);
+                tenant.leases.restart(now);
             }
         }
         tenant
@@ -78,7 +78,7 @@ impl Executor {
             }
             Some(progress) if progress.source == source => return Ok(()),
             Some(_) => return Err(ImportError::OtherSource.into()),
-            None if self.revision(tenant) > 1 || tenant.lease_count() > 0 => {
+            None if self.revision(tenant) > 1 || tenant.leases.count() > 0 => {
                 return Err(ImportError::NotNew.into());
             }
             None => {}
@@ -279,7 +279,7 @@ impl Executor {
                 self.changes.push(Change::PutMeta(key, record));
             }
         }
-        tenant.lease_share.lock().set_leases(leases.len());
+        tenant.leases.share().set_leases(leases.len());
         Ok(())
     }
 
@@ -325,7 +325,7 @@ impl Executor {
 
     pub(super) fn end_import(&mut self, tenant: &Tenant, now: Millis) {
         tenant.leases.lock().end_import();
-        tenant.restart_leases(now);
+        tenant.leases.restart(now);
         self.set_import(tenant, None);
     }
 }

@@ -9,9 +9,9 @@
 use super::Machine;
 use super::backlogs::Work;
 use super::restore::StoredState;
+use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::records::error::RestoreError;
-use crate::tenant::options::MachineOptions;
 use crate::tenant::{Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::watch::{AuthNotice, Message, Rights};
@@ -131,7 +131,7 @@ impl Machine {
         let (backlogs, queued) = (self.backlogs.clone(), std::mem::take(&mut state.queued));
         let _suspended = backlogs.suspend();
         let applying = tenants.applying.write();
-        let installing = tenants.indexes.installing.write();
+        let installing = tenants.shared.indexes.installing.write();
         tenants.change_indexes.lock().installed = position.index;
         tenants.store.install(store)?;
         // From here on nothing can fail.
@@ -150,7 +150,7 @@ impl Machine {
             .push_all(self.executor.messages.drain(..));
         // Set after the inbox has the messages, as for applied entries.
         for (tenant, _) in &replaced {
-            tenant.published.store(tenant.revision(), Ordering::Release);
+            tenant.publish_revision();
         }
         drop(applying);
         // Dropped last, because freeing a large index takes time.
@@ -187,7 +187,7 @@ impl Machine {
                     replaced.push((tenant, Some(before)));
                 }
                 None => {
-                    let tenant = Tenant::new(id, record, &limits, state, &self.options, tenants);
+                    let tenant = Tenant::new(id, record, &limits, state, &tenants.shared);
                     let tenant = Arc::new(tenant);
                     tenants.by_id.write().insert(id, tenant.clone());
                     replaced.push((tenant, None));

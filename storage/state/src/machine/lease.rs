@@ -8,7 +8,6 @@ use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::Change;
 use holdfast_storage::lease::{Millis, Owner};
-use std::sync::atomic::Ordering;
 
 impl Executor {
     pub(super) fn grant(
@@ -28,7 +27,7 @@ impl Executor {
         leases
             .grant(id, ttl, Owner::new(&owner), now)
             .map_err(|_| Refusal::LeaseExists)?;
-        tenant.lease_share.lock().granted(&owner, id, leases.len());
+        tenant.leases.share().granted(&owner, id, leases.len());
         let granted = leases.time_to_live(id, now);
         if let Some(record) = leases.encode(id) {
             self.changes
@@ -45,7 +44,7 @@ impl Executor {
     pub(super) fn revoke(&mut self, tenant: &Tenant, id: i64) -> Outcome {
         let mut leases = tenant.leases.lock();
         let keys = leases.revoke(id).ok_or(Refusal::LeaseNotFound)?;
-        tenant.lease_share.lock().set_leases(leases.len());
+        tenant.leases.share().set_leases(leases.len());
         drop(leases);
         self.changes
             .push(Change::DropMeta(lease_key(tenant.id, id)));
@@ -66,7 +65,7 @@ impl Executor {
     /// Existing leases belong to their creators, too. A lease that was created while authentication
     /// was off has no owner: root may use it, and callers who may write all of its keys.
     pub(super) fn enable_lease_ownership(&mut self, tenant: &Tenant) -> Outcome {
-        tenant.lease_ownership.store(true, Ordering::Release);
+        tenant.leases.enable_ownership();
         self.tenants.share_lease_ownership();
         for tenant in self.tenants.all() {
             tenant.expire_leases_of_deleted_users();

@@ -1,13 +1,12 @@
 //! The membership: changed by commands, stored in records, and restored from them.
 
-use super::alarm::refresh_alarm_bits;
 use super::{Machine, Outcome};
 use crate::command::Command;
 use crate::membership::{Member, Membership, level_record, stored_level};
 use crate::records::error::{RestoreError, damaged};
 use crate::records::timeline::Timeline;
 use crate::records::{
-    ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, alarm_key, member_key, removed_key, token_key,
+    ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, member_key, removed_key, token_key,
 };
 use crate::request::answer::{Alarm, AlarmKind, Answer, Refusal};
 use bytes::Bytes;
@@ -106,16 +105,9 @@ impl Machine {
                 }
                 continue;
             }
-            let mut alarms = tenant.alarms.write();
-            let its: Vec<_> = alarms.iter().copied().filter(|a| a.member == id).collect();
-            for alarm in its {
-                alarms.remove(&alarm);
-                self.executor
-                    .changes
-                    .push(Change::DropMeta(alarm_key(tenant.id, alarm)));
+            for alarm in tenant.alarms.list().into_iter().filter(|a| a.member == id) {
+                drop(self.executor.clear(&tenant, alarm));
             }
-            drop(alarms);
-            refresh_alarm_bits(&tenant);
         }
         let keys = self.tenants.token_keys();
         let (gone, kept): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.member == id);

@@ -7,12 +7,14 @@
 mod alarm;
 mod auth;
 mod backlogs;
+mod checks;
 mod cost;
 mod executor;
 mod import;
 mod install;
 mod lease;
 mod members;
+mod options;
 mod queued;
 mod restore;
 mod rollback;
@@ -25,13 +27,13 @@ pub use cost::{INLINE_COST_MAX, WriteCost};
 pub use executor::{Applied, ApplyError, Outcome};
 pub use install::{IncomingState, InstallFault};
 pub use members::{check_stored_level, found_anew};
+pub use options::MachineOptions;
 pub use queued::CommandPosition;
 
 use crate::command::Command;
 use crate::registry::TenantError;
 use crate::request::answer::Answer;
 use crate::tenant::Tenant;
-use crate::tenant::options::MachineOptions;
 use crate::tenant::space::RowBytes;
 use crate::tenants::Tenants;
 use crate::tenants::verification::TenantScan;
@@ -319,13 +321,13 @@ impl Machine {
         let (tenant, Some(cost_left)) = (&own.tenant, own.cost_left.take()) else {
             return Ok(None);
         };
-        if !tenant.is_index_loaded() && tenant.needs_index(command) {
+        if !tenant.index.is_loaded() && cost::needs_index(tenant, command) {
             if !is_forced {
                 return Ok(None);
             }
             tenant.load_index().map_err(ApplyError::unreadable)?;
         }
-        let estimate = tenant.estimate(caller, command);
+        let estimate = cost::estimate(tenant, caller, command);
         if !is_forced && (estimate.is_long() || estimate.cost > cost_left) {
             return Ok(None);
         }
@@ -375,7 +377,7 @@ impl Machine {
         if let Command::SetClientCas(registration, authorized_at) = command {
             return self.set_client_cas(tenant, registration, *authorized_at);
         }
-        auth::permit(tenant, caller, command)?;
+        checks::permit(tenant, caller, command)?;
         match command {
             Command::EnableLeaseOwnership => self.executor.enable_lease_ownership(tenant),
             Command::Verify(ids) => {
@@ -423,10 +425,10 @@ impl Machine {
         tenant.unload_index()
     }
 
-    /// Tells the store to drop rows that [`Tenant::prune`] removed from the index. `bytes` is their
+    /// Tells the store to drop rows that [`TenantIndex::prune`] removed from the index. `bytes` is their
     /// logical size.
     pub fn drop_rows(&mut self, tenant: &Tenant, dropped: Vec<Revision>, bytes: RowBytes) {
-        if !tenant.is_what_was_pruned() {
+        if !tenant.index.not_replaced_since_prune() {
             // The store was replaced since, and may have older rows again that were dropped
             // already. If a tombstone were dropped before its put, a restart would restore the key.
             // The current index knows all these rows, and is pruned like the previous one.
@@ -438,14 +440,6 @@ impl Machine {
             .collect();
         self.tenants.store.stage(self.position, changes);
         tenant.space.remove(&bytes);
-        tenant
-            .index_use
-            .has_pruned_rows
-            .store(false, Ordering::Relaxed);
-        let _ = tenant
-            .bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |size| {
-                Some(size.saturating_sub(bytes.total))
-            });
+        tenant.index.note_rows_dropped();
     }
 }

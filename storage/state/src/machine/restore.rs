@@ -6,6 +6,7 @@ use super::cost::INLINE_COST_MAX;
 use super::executor::Executor;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::queued::{CommandPosition, QueuedCommand};
+use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::records::error::{RestoreError, damaged};
@@ -17,9 +18,8 @@ use crate::records::{
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
-use crate::tenant::options::MachineOptions;
 use crate::tenant::space::RowBytes;
-use crate::tenant::{Tenant, TenantState};
+use crate::tenant::{Shared, Tenant, TenantState};
 use crate::tenants::Tenants;
 use crate::transfer::rollback::STAGING_BIT;
 use crate::transfer::transfers::Transfers;
@@ -52,14 +52,17 @@ impl Machine {
         let (registry, purged) = restore_registry(&view, &records)?;
         let tenants = Arc::new(Tenants {
             store: store.clone(),
-            indexes: Arc::new(Indexes::new(&store)),
+            shared: Shared {
+                indexes: Arc::new(Indexes::new(&store)),
+                lease_totals: Arc::default(),
+                lease_ownership: options.lease_ownership,
+            },
             inbox: Arc::new(Inbox::default()),
             token_keys: RwLock::new(Arc::new(restore_token_keys(&view)?)),
             members: RwLock::new(Arc::new(members)),
             by_id: RwLock::default(),
             purged: Mutex::default(),
             change_indexes: Mutex::default(),
-            lease_totals: Arc::default(),
             registry: RwLock::default(),
             applying: RwLock::default(),
             auth_changes: AtomicU64::new(0),
@@ -72,8 +75,8 @@ impl Machine {
             let state =
                 restore_tenant(&view, &records, id, &options, now, id == TenantId::DEFAULT)?;
             let limits = registry.limits_of(id, record, options.quota_bytes);
-            let tenant = Arc::new(Tenant::new(id, record, &limits, state, &options, &tenants));
-            if !tenant.is_index_loaded() {
+            let tenant = Arc::new(Tenant::new(id, record, &limits, state, &tenants.shared));
+            if !tenant.index.is_loaded() {
                 backlogs.push(&tenant, Work::Load(options.index_bytes_max), now);
             }
             for command in QueuedCommand::restore(&records, id)? {

@@ -212,8 +212,8 @@ impl Executor {
             key, value, lease, ..
         } in part.rows
         {
-            let has_room = tenant.has_lease(lease)
-                && (tenant.lease_key_count(lease) as u64) < part.lease_keys_max;
+            let has_room = tenant.leases.contains(lease)
+                && (tenant.leases.key_count(lease) as u64) < part.lease_keys_max;
             let put = Put {
                 key,
                 value,

@@ -105,13 +105,13 @@ impl Machine {
         }
         let counts_leases = self.leads();
         let limits = self.limits_of(id, record);
-        let tenant = Tenant::new(id, record, &limits, state, &self.options, &self.tenants);
+        let tenant = Tenant::new(id, record, &limits, state, &self.tenants.shared);
         if counts_leases {
             tenant.leases.lock().promote(now, Millis(0));
         }
         let default = self.tenants.get(TenantId::DEFAULT);
-        if default.is_some_and(|default| default.has_owned_leases()) {
-            tenant.lease_ownership.store(true, Ordering::Release);
+        if default.is_some_and(|default| default.leases.are_owned()) {
+            tenant.leases.enable_ownership();
         }
         self.tenants.by_id.write().insert(id, Arc::new(tenant));
         Ok(())
@@ -124,7 +124,7 @@ impl Machine {
         // First, so that the expiry of leases never sees their old deadlines.
         let expires = |state: ServingState| state.permits(RequestKind::ExpireLeases);
         if expires(record.serving_state()) && !expires(tenant.serving.of_platform()) {
-            tenant.restart_leases(now);
+            tenant.leases.restart(now);
         }
         tenant.set_record(record, &self.limits_of(id, record));
     }
@@ -149,7 +149,7 @@ impl Machine {
         let Some(tenant) = self.tenants.by_id.write().remove(&id) else {
             return;
         };
-        tenant.lease_share.lock().set_leases(0);
+        tenant.leases.share().set_leases(0);
         self.tenants.change_indexes.lock().records.remove(&id);
         // Its connections were closed when it was deleted, but the hub may still have watches.
         self.executor.flush_transactions();

@@ -4,8 +4,7 @@
 mod change;
 mod level;
 mod record;
-#[cfg(test)]
-mod tests;
+
 pub(crate) mod token_key;
 
 pub use level::{level_record, stored_level};
@@ -287,3 +286,6 @@ pub enum MembershipFault {
     #[error("there is no voting member")]
     NoVoter,
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,14 +1,12 @@
-//! What the continuous backup needs to know of a stored tenant, and when its records changed.
+//! What the continuous backup needs to know of a stored tenant.
 
 use crate::records::error::{RestoreError, damaged};
 use crate::records::tenant_records::stored_revision;
 use crate::records::{COMPACTED, IMPORT, OF_TENANT, REVISION, record_key, revision_record};
 use crate::registry::{LAST_TENANT, LIMITS, REGISTRY_ID, Registry, TENANT, TenantUid};
-use crate::tenants::Tenants;
 use bytes::Bytes;
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::{Change, TenantId};
-use std::collections::HashMap;
 
 const OF_REGISTRY: [u8; 3] = [LAST_TENANT, LIMITS, TENANT];
 
@@ -70,49 +68,8 @@ impl StoredTenant {
     }
 }
 
-/// Log indexes of the last changes in this process. Each is set before the store has the change.
-#[derive(Default)]
-pub(crate) struct ChangeIndexes {
-    pub(crate) records: HashMap<TenantId, u64>,
-    pub(crate) installed: u64,
-}
-
-impl Tenants {
-    /// No entry after this index has changed [`StoredTenant::records`].
-    pub fn records_changed_at(&self, id: TenantId) -> u64 {
-        let indexes = self.change_indexes.lock();
-        let changed = indexes.records.get(&id).copied();
-        changed.unwrap_or(0).max(indexes.installed)
-    }
-
-    /// The index of the last snapshot that this process has begun to install, or 0.
-    pub fn installed_at(&self) -> u64 {
-        self.change_indexes.lock().installed
-    }
-
-    /// Notes whose records the entry at `index` changes.
-    pub(crate) fn note_changed_records(&self, changes: &[Change], index: u64) {
-        for id in changes.iter().filter_map(backed_up_for) {
-            self.change_indexes.lock().records.insert(id, index);
-        }
-    }
-
-    /// Stages the changes of a tenant's queued command. Views of the present position may lack them.
-    pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
-        let changes_records = changes.iter().any(|change| backed_up_for(change).is_some());
-        let note = |index| {
-            if changes_records {
-                self.change_indexes.lock().records.insert(id, index);
-            }
-        };
-        note(u64::MAX);
-        self.store.stage_between_entries(changes);
-        note(self.store.staged_position().index + 1);
-    }
-}
-
 /// The tenant among whose [`StoredTenant::records`] a change is.
-fn backed_up_for(change: &Change) -> Option<TenantId> {
+pub(crate) fn backed_up_for(change: &Change) -> Option<TenantId> {
     let (Change::PutMeta(key, _) | Change::DropMeta(key)) = change else {
         return None;
     };

@@ -6,6 +6,7 @@ use super::{
     TenantMode, TenantRecord, TenantUid, check_name, record,
 };
 use crate::records::timeline::Timeline;
+use crate::registry::{AppliedChange, TenantEffect};
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;
 
@@ -94,30 +95,6 @@ pub enum TenantChange {
         /// The current time, in seconds since the epoch.
         now: u64,
     },
-}
-
-/// What follows from a change for the tenant's contents.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TenantEffect {
-    /// Nothing.
-    None,
-    /// The tenant is new.
-    Created,
-    /// The tenant is a new copy for a move. The contents of an earlier copy must be removed.
-    Receiving { replaced: Option<TenantId> },
-    /// Its contents must be removed.
-    Purged,
-    /// The limits of other tenants may have changed.
-    AllLimits,
-}
-
-/// A change that was applied.
-pub(crate) struct AppliedChange {
-    pub(crate) id: TenantId,
-    pub(crate) record: Arc<TenantRecord>,
-    pub(crate) effect: TenantEffect,
-    /// For the store.
-    pub(crate) changes: Vec<Change>,
 }
 
 impl Registry {

@@ -1,8 +1,6 @@
 //! The limits of a tenant.
 
-use super::{Registry, TenantRecord};
 use holdfast_auth::UserLimit;
-use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::ops::RangeInclusive;
@@ -140,30 +138,6 @@ impl TenantLimit {
 
 /// Limits that are set, for one tenant or for all. Others have their defaults.
 pub type TenantLimits = BTreeMap<TenantLimit, u64>;
-
-impl Registry {
-    /// The limits of all tenants that have none of their own, except tenant `default`: the
-    /// platform's administrators could lock themselves out.
-    pub fn default_limits(&self) -> &TenantLimits {
-        &self.default_limits
-    }
-
-    /// The limits that apply to a tenant. `quota_bytes` is this member's default.
-    pub fn limits_of(
-        &self,
-        id: TenantId,
-        record: &TenantRecord,
-        quota_bytes: Option<u64>,
-    ) -> TenantLimits {
-        let quota = quota_bytes.map(|bytes| (TenantLimit::Bytes, bytes));
-        let mut limits: TenantLimits = quota.into_iter().collect();
-        if id != TenantId::DEFAULT {
-            limits.extend(&self.default_limits);
-        }
-        limits.extend(&record.limits);
-        limits
-    }
-}
 
 /// The limits of a tenant in use, for fast checks.
 pub(crate) struct LimitsInUse([AtomicU64; TenantLimit::ALL.len()]);

@@ -3,21 +3,21 @@
 
 mod change;
 mod limit;
+mod move_state;
 mod moves;
 pub(crate) mod record;
-#[cfg(test)]
-mod tests;
 
 pub use change::TenantChange;
-pub(crate) use change::TenantEffect;
+
 pub(crate) use limit::LimitsInUse;
 pub use limit::{DEFAULT_LIMITS, TenantLimit, TenantLimits};
-pub use moves::{MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep};
+pub use move_state::{MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase};
+pub use moves::MoveStep;
 pub use record::registry_record_tenant;
 pub(crate) use record::{LAST_TENANT, LIMITS, TENANT};
 
 use bytes::Bytes;
-use holdfast_storage::TenantId;
+use holdfast_storage::{Change, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::hash::Hash;
@@ -215,6 +215,28 @@ impl Registry {
         self.records.iter().map(|(id, record)| (*id, record))
     }
 
+    /// The limits of all tenants that have none of their own, except tenant `default`: the
+    /// platform's administrators could lock themselves out.
+    pub fn default_limits(&self) -> &TenantLimits {
+        &self.default_limits
+    }
+
+    /// The limits that apply to a tenant. `quota_bytes` is this member's default.
+    pub fn limits_of(
+        &self,
+        id: TenantId,
+        record: &TenantRecord,
+        quota_bytes: Option<u64>,
+    ) -> TenantLimits {
+        let quota = quota_bytes.map(|bytes| (TenantLimit::Bytes, bytes));
+        let mut limits: TenantLimits = quota.into_iter().collect();
+        if id != TenantId::DEFAULT {
+            limits.extend(&self.default_limits);
+        }
+        limits.extend(&record.limits);
+        limits
+    }
+
     /// Whether a tenant with this number existed once.
     pub fn is_former(&self, id: TenantId) -> bool {
         id <= self.last && !self.records.contains_key(&id)
@@ -308,6 +330,30 @@ impl Registry {
             self.by_ca.remove(&ca.key_sha256);
         }
     }
+}
+
+/// What follows from a change for the tenant's contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TenantEffect {
+    /// Nothing.
+    None,
+    /// The tenant is new.
+    Created,
+    /// The tenant is a new copy for a move. The contents of an earlier copy must be removed.
+    Receiving { replaced: Option<TenantId> },
+    /// Its contents must be removed.
+    Purged,
+    /// The limits of other tenants may have changed.
+    AllLimits,
+}
+
+/// A change that was applied.
+pub(crate) struct AppliedChange {
+    pub(crate) id: TenantId,
+    pub(crate) record: Arc<TenantRecord>,
+    pub(crate) effect: TenantEffect,
+    /// For the store.
+    pub(crate) changes: Vec<Change>,
 }
 
 /// Checks that a name can be a tenant's: a DNS label that begins with a letter, so that it can be a
@@ -415,3 +461,6 @@ pub const DEFAULT_TENANT: &str = "default";
 
 /// Stands for the registry, as if it were a tenant without rows. No tenant has this number.
 pub const REGISTRY_ID: TenantId = TenantId(0);
+
+#[cfg(test)]
+mod tests;

@@ -396,7 +396,7 @@ pub struct DeferredAnswer {
     /// The size of the rows that the answer has.
     pub(crate) bytes: u64,
     pub(crate) pin: Arc<RowPin>,
-    /// [`crate::Tenant::replacements`] when the command was applied.
+    /// [`crate::TenantIndex::replacements`] when the command was applied.
     pub(crate) replacements: u64,
 }
 

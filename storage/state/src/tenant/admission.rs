@@ -1,17 +1,99 @@
 //! Checks a client's requests against the limits of its tenant, before they enter the log.
 
 use crate::command::Command;
+use crate::kv::read_cost::{Counted, changed_keys, check_visits, keys};
+use crate::leases::reservation::{LeaseReservation, attached_leases};
 use crate::registry::TenantLimit;
 use crate::request::answer::Refusal;
 use crate::request::{Op, Put, Txn};
 use crate::tenant::Tenant;
 use crate::transfer::import::ImportStep;
 use bytes::Bytes;
+use holdfast_auth::Caller;
 use std::collections::HashSet;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Tenant {
+    /// The logical size of the rows that a caller has put and that are not pruned yet.
+    pub fn stored_bytes_of(&self, caller: &Caller) -> u64 {
+        self.space.stored.lock().get(caller.writer())
+    }
+
+    /// The quota of a caller; `None` means no limit. `default` is this member's default of
+    /// [`TenantLimit::UserQuotaBytes`].
+    pub fn quota_bytes_of(&self, caller: &Caller, default: Option<u64>) -> Option<u64> {
+        if matches!(caller, Caller::Server | Caller::Anonymous) {
+            return None;
+        }
+        let auth = self.auth();
+        auth.limits_of(caller).quota_bytes.or_else(|| {
+            let default = self.limit(TenantLimit::UserQuotaBytes).or(default);
+            default.filter(|_| !auth.access(caller).is_ok_and(|access| access.is_admin()))
+        })
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        let quota = self.quota_bytes().unwrap_or(u64::MAX);
+        quota.saturating_sub(self.size_bytes())
+    }
+
+    /// Whether a request that needs `cost` more bytes fits into the quota.
+    pub fn has_space(&self, cost: u64) -> bool {
+        self.quota_bytes()
+            .is_none_or(|quota| self.size_bytes().saturating_add(cost) < quota)
+    }
+
+    /// The keys that a request may delete, and a lease may have. `of_member` bounds the memory.
+    pub fn deleted_keys_max(&self, of_member: Option<NonZeroU64>) -> Option<u64> {
+        let limits = [
+            self.limit(TenantLimit::DeletedKeys),
+            of_member.map(NonZeroU64::get),
+        ];
+        limits.into_iter().flatten().min()
+    }
+
+    /// Checks the work of a client's command in the current state.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyDeletes`], [`Refusal::TooManyReads`].
+    pub fn check_apply_limits(
+        &self,
+        command: &Command,
+        max_deleted_keys: Option<NonZeroU64>,
+    ) -> Result<(), Refusal> {
+        let found = match command {
+            Command::DeleteRange(delete) => keys(self.loaded_index()?.view(), &delete.keys),
+            Command::Txn(txn) => {
+                let index = self.loaded_index()?;
+                check_visits(index.view(), txn, Counted::Stored)?;
+                changed_keys(index.view(), txn).1
+            }
+            _ => return Ok(()),
+        };
+        match self.deleted_keys_max(max_deleted_keys) {
+            Some(limit) if found > limit => Err(Refusal::TooManyDeletes { limit, found }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reserves the keys that a command attaches to leases, if any. A lease may have `limit` keys,
+    /// because its revocation deletes them all at once.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyLeaseKeys`]
+    pub fn reserve_lease_keys(
+        self: &Arc<Self>,
+        command: &Command,
+        limit: u64,
+    ) -> Result<Option<LeaseReservation>, Refusal> {
+        if attached_leases(command).is_empty() {
+            return Ok(None);
+        }
+        LeaseReservation::of_keys(self, command, limit).map(Some)
+    }
+
     /// Checks the limits of keys, values and operations. Reserves new keys until the command is
     /// applied. Each member does this for its own clients, so with n members there can be n times as
     /// many keys. Imported history counts only for the number of keys.
@@ -97,7 +179,7 @@ impl Tenant {
         };
         let mut written = HashSet::new();
         collect(&mut written);
-        let mvcc = self.index()?;
+        let mvcc = self.loaded_index()?;
         let new = written.iter().filter(|key| mvcc.view().get(key).is_none());
         let new = new.count() as u64 + more;
         let free = limit.saturating_sub(mvcc.keys() as u64);
@@ -105,7 +187,8 @@ impl Tenant {
             return Ok(None);
         }
         let take = |reserved: u64| Some(reserved + new).filter(|reserved| *reserved <= free);
-        self.reserved_keys
+        self.space
+            .reserved_keys
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .map_err(|_| Refusal::NoSpace)?;
         // Held until here: keys that are applied meanwhile would count neither as keys nor as reserved.
@@ -126,7 +209,7 @@ pub struct KeyReservation {
 
 impl Drop for KeyReservation {
     fn drop(&mut self) {
-        let reserved = &self.tenant.reserved_keys;
+        let reserved = &self.tenant.space.reserved_keys;
         reserved.fetch_sub(self.keys, Ordering::Relaxed);
     }
 }

@@ -4,18 +4,17 @@
 //! of an unloaded index, and they do not change: commands and pruning need a loaded one.
 
 use crate::kv::bounds::ROW_OVERHEAD_BYTES;
+use crate::kv::read;
+use crate::kv::row_pins::{RowPin, RowPins};
 use crate::records::error::RestoreError;
 use crate::request::answer::Refusal;
-use crate::serving::state::ServingState;
-use crate::serving::table::RequestKind;
-use crate::tenant::Tenant;
 use crate::tenant::space::RowBytes;
-use crate::tenants::Tenants;
-use holdfast_storage::TenantId;
+use holdfast_auth::KeyRange;
 use holdfast_storage::backend::{RowHeaders, Store};
-use holdfast_storage::lease::{LeaseTable, Millis};
-use holdfast_storage::mvcc::{KeySpan, Mvcc, RowHeader, Snapshot};
-use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
+use holdfast_storage::lease::LeaseTable;
+use holdfast_storage::mvcc::{KeySpan, Mvcc, RowHeader};
+use holdfast_storage::{Revision, TenantId};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -24,9 +23,6 @@ use std::sync::{Arc, Weak};
 const LOAD_MICROS_MAX: u64 = 100_000;
 /// Loading takes about a microsecond for each row, and one for so many bytes of rows.
 const LOADED_BYTES_PER_MICRO: u64 = 512;
-/// An index must be unused for this time, plus a millisecond for each microsecond that loading it
-/// takes. So no tenant can make a member spend more than a thousandth of its time on loading.
-const IDLE_MIN: Millis = Millis(1_000);
 
 /// A tenant's index, or what is known of it without reading the store.
 pub(crate) enum Index {
@@ -47,7 +43,7 @@ pub(crate) struct IndexSummary {
 }
 
 impl IndexSummary {
-    fn of(mvcc: &Mvcc) -> IndexSummary {
+    pub(super) fn of(mvcc: &Mvcc) -> IndexSummary {
         IndexSummary {
             revision: mvcc.revision(),
             compacted: mvcc.compacted(),
@@ -100,7 +96,7 @@ impl Index {
     }
 
     /// The estimated time to load the index again; `None` if it cannot or should not be unloaded.
-    fn reload_micros(&self, row_bytes: u64) -> Option<u64> {
+    pub(super) fn reload_micros(&self, row_bytes: u64) -> Option<u64> {
         let mvcc = self.loaded().filter(|mvcc| mvcc.is_pruned())?;
         let micros = mvcc.versions() as u64 + row_bytes / LOADED_BYTES_PER_MICRO;
         (1..=LOAD_MICROS_MAX).contains(&micros).then_some(micros)
@@ -164,12 +160,12 @@ pub(crate) fn attach_keys(mvcc: &Mvcc, leases: &Mutex<LeaseTable>, is_importing:
 #[derive(Default)]
 pub(crate) struct Indexes {
     /// Weak, so that a reference to a tenant does not keep the store's files open.
-    store: Weak<Store>,
+    pub(super) store: Weak<Store>,
     /// Locked for writing while the store is a received one, and the indexes are not yet.
     pub(crate) installing: RwLock<()>,
-    bytes: AtomicU64,
-    loaded: AtomicU64,
-    loads: AtomicU64,
+    pub(super) bytes: AtomicU64,
+    pub(super) loaded: AtomicU64,
+    pub(super) loads: AtomicU64,
 }
 
 impl Indexes {
@@ -181,22 +177,167 @@ impl Indexes {
     }
 }
 
-/// How a tenant's index is used.
-#[derive(Default)]
-pub(crate) struct IndexUse {
-    /// Whether it was used since the last [`Tenants::indexes_to_unload`].
-    is_used: AtomicBool,
+/// The index of a tenant, with what keeps it loaded and its rows from being pruned.
+pub struct TenantIndex {
+    index: RwLock<Index>,
+    pub(super) shared: Arc<Indexes>,
+    /// Whether it was used since the last [`crate::Tenants::indexes_to_unload`].
+    pub(super) is_used: AtomicBool,
     /// The time of the last such call that found it used.
-    used_at: AtomicU64,
+    pub(super) used_at: AtomicU64,
     pins: AtomicUsize,
     /// Held while the index is built.
-    loading: Mutex<()>,
+    pub(super) loading: Mutex<()>,
     /// Whether the store still has rows that were pruned from the index.
-    pub(crate) has_pruned_rows: AtomicBool,
+    has_pruned_rows: AtomicBool,
+    pruning: Mutex<()>,
+    /// No other lock is taken while this one is held.
+    row_pins: Mutex<RowPins>,
+    /// Changes only while `index` is locked for writing.
+    replaced: AtomicU64,
+    /// `replaced` at the last [`TenantIndex::prune`].
+    pruned_after: AtomicU64,
 }
 
-impl IndexUse {
-    pub(crate) fn note(&self) {
+impl TenantIndex {
+    pub(super) fn new(index: Index, shared: Arc<Indexes>) -> TenantIndex {
+        TenantIndex {
+            index: RwLock::new(index),
+            shared,
+            is_used: false.into(),
+            used_at: 0.into(),
+            pins: 0.into(),
+            loading: Mutex::default(),
+            has_pruned_rows: false.into(),
+            pruning: Mutex::default(),
+            row_pins: Mutex::default(),
+            replaced: 0.into(),
+            pruned_after: 0.into(),
+        }
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Index> {
+        self.index.read()
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Index> {
+        self.index.write()
+    }
+
+    /// Needed while a command changes a copy of the index, with which pruned versions would return.
+    pub(crate) fn pause_pruning(&self) -> MutexGuard<'_, ()> {
+        self.pruning.lock()
+    }
+
+    /// The index must be locked, or its pruning paused.
+    pub(crate) fn pin_rows(&self, compacted: i64, is_lasting: bool) -> Arc<RowPin> {
+        self.row_pins.lock().pin(compacted, is_lasting)
+    }
+
+    pub(crate) fn note_rows_dropped(&self) {
+        self.has_pruned_rows.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_replaced(&self) {
+        self.note_rows_dropped();
+        self.replaced.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether requests or pruning need it now.
+    pub(super) fn is_needed(&self) -> bool {
+        self.pins.load(Ordering::Relaxed) > 0 || self.has_pruned_rows.load(Ordering::Relaxed)
+    }
+
+    /// Whether the state is still the one that was last pruned. If not, that pass has removed
+    /// nothing from the current one.
+    pub fn not_replaced_since_prune(&self) -> bool {
+        let _unchanged = self.read();
+        self.pruned_after.load(Ordering::Relaxed) == self.replaced.load(Ordering::Relaxed)
+    }
+
+    /// How often a received state has replaced this one.
+    pub(crate) fn replacements(&self) -> u64 {
+        self.replaced.load(Ordering::Relaxed)
+    }
+
+    /// The number of keys in a range that the index has, including deleted ones that are not pruned
+    /// yet. A read of an old revision may visit all of them. If the index is not loaded, this is an
+    /// upper bound.
+    pub fn stored_keys(&self, keys: &KeyRange) -> u64 {
+        match &*self.read() {
+            Index::Loaded(mvcc) => mvcc.view().stored_keys(read::span(keys)),
+            Index::Unloaded(summary) => summary.versions as u64,
+        }
+    }
+
+    /// Removes up to `max` versions from the index that are garbage at the compacted revision and
+    /// not [pinned](Tenant::has_pinned_rows). Returns their revisions, and whether no garbage is left.
+    /// Their rows must be dropped ([`crate::Machine::drop_rows`]) before the next call. Only one
+    /// thread may do this.
+    pub fn prune(&self, max: usize) -> (Vec<Revision>, bool) {
+        // The other tenants must not wait for a long command of this one.
+        let Some(_alone) = self.pruning.try_lock() else {
+            return (Vec::new(), false);
+        };
+        let mut index = self.write();
+        self.pruned_after
+            .store(self.replaced.load(Ordering::Relaxed), Ordering::Relaxed);
+        let Index::Loaded(mvcc) = &mut *index else {
+            // Only pruned indexes are unloaded.
+            return (Vec::new(), true);
+        };
+        let mark = self.row_pins.lock().prunable();
+        let pruned = mvcc.prune_as_of(mark, max);
+        if !pruned.dropped.is_empty() {
+            self.has_pruned_rows.store(true, Ordering::Relaxed);
+        }
+        drop(index);
+        (pruned.dropped, pruned.done)
+    }
+
+    /// Continues a call of [`TenantIndex::prune`] whose rows are not dropped yet. `None` if a snapshot
+    /// has replaced the index since: rows of two indexes must not be dropped together. Also `None`
+    /// while a queued command runs.
+    pub fn prune_more(&self, max: usize) -> Option<(Vec<Revision>, bool)> {
+        let _alone = self.pruning.try_lock()?;
+        let mut mvcc = self.write();
+        if self.pruned_after.load(Ordering::Relaxed) != self.replaced.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mark = self.row_pins.lock().prunable();
+        let pruned = mvcc.loaded_mut().ok()?.prune_as_of(mark, max);
+        Some((pruned.dropped, pruned.done))
+    }
+
+    /// Whether [`TenantIndex::prune`] leaves compacted rows, because a [`DeferredAnswer`] may need them.
+    pub fn has_pinned_rows(&self) -> bool {
+        let compacted = self.read().summary().compacted;
+        self.row_pins.lock().prunable() < compacted
+    }
+
+    /// Lets the compaction at this revision be pruned. Answers from before it may then be lost.
+    pub fn unpin_rows(&self, compacted: i64) {
+        self.row_pins.lock().remove_before(compacted);
+    }
+
+    /// Whether the index is in memory. If not, the next read blocks its thread to load it.
+    pub fn is_loaded(&self) -> bool {
+        self.read().loaded().is_some()
+    }
+
+    /// Whether the index was not loaded since the start. Until then, the tenant's size and its number
+    /// of keys are 0, its leases have no keys, and it has a backlog.
+    pub fn is_loading(&self) -> bool {
+        self.read().summary().is_unread
+    }
+
+    /// Keeps the index from being unloaded, but does not load it.
+    pub fn pin(&self) -> IndexPin<'_> {
+        self.pins.fetch_add(1, Ordering::Relaxed);
+        IndexPin(self)
+    }
+
+    pub(crate) fn note_use(&self) {
         // Reading first keeps the cache line shared between the cores.
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
@@ -205,201 +346,10 @@ impl IndexUse {
 }
 
 /// Keeps a tenant's index from being unloaded, until it is dropped.
-pub struct IndexPin<'a>(&'a IndexUse);
+pub struct IndexPin<'a>(&'a TenantIndex);
 
 impl Drop for IndexPin<'_> {
     fn drop(&mut self) {
         self.0.pins.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Tenant {
-    /// Whether the index is in memory. If not, the next read blocks its thread to load it.
-    pub fn is_index_loaded(&self) -> bool {
-        self.mvcc.read().loaded().is_some()
-    }
-
-    /// Whether the index was not loaded since the start. Until then, the tenant's size and its number
-    /// of keys are 0, its leases have no keys, and it has a backlog.
-    pub fn is_loading(&self) -> bool {
-        self.mvcc.read().summary().is_unread
-    }
-
-    /// Loads the index for the first time. It stays if all take at most `bytes_max`.
-    pub(crate) fn preload_index(&self, bytes_max: u64) -> Result<(), Refusal> {
-        let bytes = self.index()?.memory_bytes() as u64;
-        let is_over = self.indexes.bytes.load(Ordering::Relaxed) + bytes > bytes_max;
-        if !is_over || self.lag.oldest_index().is_some() || self.unload_index().is_none() {
-            self.indexes.bytes.fetch_add(bytes, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// No entry may be applying commands of this tenant.
-    pub(crate) fn unload_index(&self) -> Option<Mvcc> {
-        // Checked under the lock: whoever pins the index looks afterwards whether it is loaded.
-        let mut index = self.mvcc.write();
-        if self.is_index_needed() {
-            return None;
-        }
-        index.unload(self.size_bytes())
-    }
-
-    /// Keeps the index from being unloaded, but does not load it.
-    pub fn pin_index(&self) -> IndexPin<'_> {
-        self.index_use.pins.fetch_add(1, Ordering::Relaxed);
-        IndexPin(&self.index_use)
-    }
-
-    /// Loads the index if necessary, which reads all rows of the tenant.
-    ///
-    /// # Errors
-    /// [`Refusal::Storage`]. The index then stays unloaded.
-    pub fn load_index(&self) -> Result<(), Refusal> {
-        self.index().map(drop)
-    }
-
-    /// Locks the index for reading, after loading it if necessary.
-    pub(crate) fn index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
-        self.index_use.note();
-        loop {
-            if let Ok(mvcc) = RwLockReadGuard::try_map(self.mvcc.read(), Index::loaded) {
-                return Ok(mvcc);
-            }
-            self.rebuild_index(|index, mvcc| {
-                *index = Index::Loaded(mvcc);
-                self.indexes.loads.fetch_add(1, Ordering::Relaxed);
-            })?;
-        }
-    }
-
-    /// Like [`Tenant::index`], for a client's read. A rollback may have begun since its admission.
-    pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
-        let index = self.index()?;
-        self.serving
-            .check_at(ServingState::Active, RequestKind::Read)?;
-        Ok(index)
-    }
-
-    /// A snapshot for work that visits all tenants. It does not count as a use, and an unloaded
-    /// index is built for this snapshot only.
-    pub(crate) fn snapshot_without_loading(&self) -> Result<Snapshot, Refusal> {
-        loop {
-            if let Some(mvcc) = self.mvcc.read().loaded() {
-                return Ok(mvcc.snapshot());
-            }
-            if let Some(snapshot) = self.rebuild_index(|_, mvcc| mvcc.snapshot())? {
-                return Ok(snapshot);
-            }
-        }
-    }
-
-    /// Builds an unloaded index, and passes it to `take`. Returns `None` if the index was loaded or
-    /// replaced meanwhile, or is loaded now for the first time.
-    #[cold]
-    fn rebuild_index<T>(
-        &self,
-        take: impl FnOnce(&mut Index, Mvcc) -> T,
-    ) -> Result<Option<T>, Refusal> {
-        let failed = |reason: &str| Refusal::Storage(format!("cannot load the index: {reason}"));
-        let _alone = self.index_use.loading.lock();
-        let summary = match &*self.mvcc.read() {
-            Index::Loaded(_) => return Ok(None),
-            Index::Unloaded(summary) => summary.clone(),
-        };
-        let store = self.indexes.store.upgrade();
-        let store = store.ok_or_else(|| failed("the store is closed"))?;
-        let headers = store.row_headers(self.id);
-        let built = build_index(self.id, summary.revision, summary.compacted, headers);
-        // The rows may be of a received store, whose index is about to replace this one.
-        let _settled = self.indexes.installing.read();
-        if !matches!(&*self.mvcc.read(), Index::Unloaded(current) if Arc::ptr_eq(current, &summary))
-        {
-            return Ok(None);
-        }
-        let (mvcc, mut bytes) = built.map_err(|error| failed(&error.to_string()))?;
-        if summary.is_unread {
-            attach_keys(
-                &mvcc,
-                &self.leases,
-                self.serving.transfers().import.is_some(),
-            );
-            self.bytes.store(bytes.total, Ordering::Relaxed);
-            self.space.swap(&mut bytes);
-            *self.mvcc.write() = Index::Loaded(mvcc);
-            return Ok(None);
-        }
-        if IndexSummary::of(&mvcc) != *summary {
-            return Err(failed(&format!(
-                "the store has {} rows and {} keys instead of {} and {}",
-                mvcc.versions(),
-                mvcc.keys(),
-                summary.versions,
-                summary.keys
-            )));
-        }
-        Ok(Some(take(&mut self.mvcc.write(), mvcc)))
-    }
-
-    /// Whether requests, watches or pruning need the index now.
-    pub(crate) fn is_index_needed(&self) -> bool {
-        self.index_use.pins.load(Ordering::Relaxed) > 0
-            || self.watch_stream_count() > 0
-            || self.index_use.has_pruned_rows.load(Ordering::Relaxed)
-    }
-}
-
-impl Tenants {
-    /// The estimated memory of all loaded indexes, at the last [`Tenants::indexes_to_unload`].
-    pub fn index_bytes(&self) -> u64 {
-        self.indexes.bytes.load(Ordering::Relaxed)
-    }
-
-    /// The number of tenants whose index was loaded at that time.
-    pub fn loaded_indexes(&self) -> u64 {
-        self.indexes.loaded.load(Ordering::Relaxed)
-    }
-
-    /// How often an unloaded index was loaded.
-    pub fn index_loads(&self) -> u64 {
-        self.indexes.loads.load(Ordering::Relaxed)
-    }
-
-    /// Measures all indexes, and returns the idle tenants for [`crate::Machine::unload_index`] so
-    /// that the rest takes `bytes_max`. The least recently used come first. Call it regularly.
-    /// `default` is never among them: a cluster without tenants pays nothing for this.
-    pub fn indexes_to_unload(&self, bytes_max: u64, now: Millis) -> Vec<Arc<Tenant>> {
-        let (mut total, mut loaded, mut idle) = (0, 0, Vec::new());
-        for tenant in self.all() {
-            let index = tenant.mvcc.read();
-            let bytes = index.memory_bytes();
-            let micros = index.reload_micros(tenant.size_bytes());
-            total += bytes;
-            loaded += u64::from(index.loaded().is_some());
-            drop(index);
-            let usage = &tenant.index_use;
-            if usage.is_used.swap(false, Ordering::Relaxed) || tenant.is_index_needed() {
-                usage.used_at.store(now.0, Ordering::Relaxed);
-            }
-            let used_at = Millis(usage.used_at.load(Ordering::Relaxed));
-            let is_idle = |micros| now.since(used_at) >= IDLE_MIN.plus(Millis(micros));
-            if tenant.id != TenantId::DEFAULT && micros.is_some_and(is_idle) {
-                idle.push((used_at, bytes, tenant));
-            }
-        }
-        self.indexes.bytes.store(total, Ordering::Relaxed);
-        self.indexes.loaded.store(loaded, Ordering::Relaxed);
-        let mut chosen = Vec::new();
-        if total > bytes_max {
-            idle.sort_unstable_by_key(|(used_at, _, tenant)| (*used_at, tenant.id));
-        }
-        for (_, bytes, tenant) in idle {
-            if total <= bytes_max {
-                break;
-            }
-            total -= bytes;
-            chosen.push(tenant);
-        }
-        chosen
     }
 }

@@ -86,7 +86,7 @@ impl History for Tenants {
 
     fn published(&self, tenant: TenantId) -> i64 {
         self.get(tenant)
-            .map_or(1, |tenant| tenant.published.load(Ordering::Acquire))
+            .map_or(1, |tenant| tenant.watches.published.load(Ordering::Acquire))
     }
 
     fn scan(
@@ -115,7 +115,7 @@ impl History for Tenants {
     fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Option<Row> {
         let state = self.get(tenant)?;
         let version = {
-            let mvcc = state.index().ok()?;
+            let mvcc = state.loaded_index().ok()?;
             if main <= mvcc.compacted() {
                 return None;
             }
@@ -139,5 +139,19 @@ impl History for Tenants {
 
     fn row(&self, tenant: TenantId, revision: Revision) -> Option<Row> {
         self.committed(tenant).fetch(&[revision]).ok()?.pop()
+    }
+}
+
+impl Tenants {
+    pub(crate) fn committed(&self, tenant: TenantId) -> CommittedRows<'_> {
+        self.committed_within(tenant, u64::MAX)
+    }
+
+    pub(crate) fn committed_within(&self, tenant: TenantId, most: u64) -> CommittedRows<'_> {
+        CommittedRows {
+            tenants: self,
+            tenant,
+            limit: AnswerLimit::new(most),
+        }
     }
 }

@@ -10,19 +10,6 @@ use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use holdfast_storage::Row;
 
-impl Tenant {
-    /// Whether [`Tenant::prune`] leaves compacted rows, because a [`DeferredAnswer`] may need them.
-    pub fn has_pinned_rows(&self) -> bool {
-        let compacted = self.compacted();
-        self.row_pins.lock().prunable() < compacted
-    }
-
-    /// Lets the compaction at this revision be pruned. Answers from before it may then be lost.
-    pub fn unpin_rows(&self, compacted: i64) {
-        self.row_pins.lock().remove_before(compacted);
-    }
-}
-
 impl Tenants {
     /// Reads the rows that an answer of this tenant lacks. It may take long, and has yield points.
     ///
@@ -51,7 +38,7 @@ impl Tenants {
         // In a received state, the same revisions may belong to other keys. Its store is installed
         // before the count changes.
         let _settled = self.applying.read();
-        match tenant.replacements() == deferred.replacements {
+        match tenant.index.replacements() == deferred.replacements {
             true => Ok(answer),
             false => Err(Refusal::AnswerLost),
         }

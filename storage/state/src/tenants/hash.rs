@@ -2,10 +2,10 @@
 //! data, however much compacted data each has removed. It is computed like etcd's, so the same
 //! history has the same hash there.
 
+use crate::kv::etcd_row::encode_as_etcd;
 use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
-use bytes::BufMut;
 use holdfast_storage::mvcc::{KeySpan, View};
 use holdfast_storage::{Revision, Row};
 
@@ -90,50 +90,4 @@ fn is_kept(view: View<'_>, row: &Row, until: i64, none_lives: bool) -> bool {
             .is_some_and(|version| version.modified == row.revision)
     };
     newest_at(view.compacted()) && (none_lives || newest_at(until))
-}
-
-/// A row's key and value in etcd's table: `main BE | '_' | sub BE [| 't']`, and the encoded
-/// `mvccpb.KeyValue`, which for a tombstone has only the key.
-pub(crate) fn encode_as_etcd(row: &Row, out: &mut Vec<u8>) {
-    out.put_i64(row.revision.main);
-    out.put_u8(b'_');
-    out.put_i64(i64::from(row.revision.sub));
-    if row.tombstone {
-        out.put_u8(b't');
-    }
-    if !row.key.is_empty() {
-        out.put_u8(0x0a);
-        varint(row.key.len() as u64, out);
-        out.put_slice(&row.key);
-    }
-    if row.tombstone {
-        return;
-    }
-    for (tag, number) in [
-        (0x10, row.create_revision),
-        (0x18, row.revision.main),
-        (0x20, row.version),
-    ] {
-        if number != 0 {
-            out.put_u8(tag);
-            varint(number as u64, out);
-        }
-    }
-    if !row.value.is_empty() {
-        out.put_u8(0x2a);
-        varint(row.value.len() as u64, out);
-        out.put_slice(&row.value);
-    }
-    if row.lease != 0 {
-        out.put_u8(0x30);
-        varint(row.lease as u64, out);
-    }
-}
-
-fn varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.put_u8(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.put_u8(number as u8);
 }

@@ -1,52 +1,39 @@
-//! All tenants of a raft group, and the reads of their contents.
+//! All tenants of a raft group.
 
+pub(crate) mod changes;
 pub(crate) mod committed;
 pub(crate) mod deferred;
 pub(crate) mod hash;
 pub(crate) mod purged;
+pub(crate) mod reads;
 pub(crate) mod verification;
 
 use crate::command::Command;
-use crate::kv::bounds::KEPT_BYTES_MAX;
-use crate::kv::read::{self, AnswerLimit, Rows};
-use crate::kv::txn;
-use crate::leases::shares::LeaseTotals;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
-use crate::records::stored_tenant::ChangeIndexes;
 use crate::registry::Registry;
-use crate::request::answer::{RangeAnswer, Refusal, TxnAnswer};
-use crate::request::{Order, Range, Txn};
-use crate::tenant::Tenant;
-use crate::tenant::index::Indexes;
-use crate::tenants::committed::CommittedRows;
-use crate::tenants::purged::PurgedTenants;
-use crate::tenants::verification::Verification;
+use crate::request::answer::Refusal;
+use crate::tenant::{Shared, Tenant};
+use crate::tenants::verification::{TenantScan, Verification};
 use crate::watch::Inbox;
-use holdfast_auth::KeyRange;
+use futures::channel::oneshot;
+use holdfast_storage::TenantId;
 use holdfast_storage::backend::Store;
 use holdfast_storage::level::FIRST_LEVEL;
-use holdfast_storage::mvcc::Snapshot;
-use holdfast_storage::{Revision, TenantId};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Maximum bytes of values that a read-only transaction may compare, because it cannot be cancelled
-/// while it runs.
-const COMPARED_BYTES_MAX: u64 = 64 << 20;
-
 /// All tenants of one raft group, with the store behind them.
 pub struct Tenants {
     pub(crate) store: Arc<Store>,
-    pub(crate) indexes: Arc<Indexes>,
+    pub(crate) shared: Shared,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) by_id: RwLock<HashMap<TenantId, Arc<Tenant>>>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) purged: Mutex<PurgedTenants>,
     pub(crate) change_indexes: Mutex<ChangeIndexes>,
-    pub(crate) lease_totals: Arc<Mutex<LeaseTotals>>,
     /// Ordered by key id.
     pub(crate) token_keys: RwLock<Arc<Vec<TokenKeyRecord>>>,
     pub(crate) members: RwLock<Arc<Membership>>,
@@ -91,9 +78,9 @@ impl Tenants {
     pub(crate) fn share_lease_ownership(&self) {
         let tenants = self.by_id.read();
         let default = tenants.get(&TenantId::DEFAULT);
-        if default.is_some_and(|tenant| tenant.has_owned_leases()) {
+        if default.is_some_and(|tenant| tenant.leases.are_owned()) {
             for tenant in tenants.values() {
-                tenant.lease_ownership.store(true, Ordering::Release);
+                tenant.leases.enable_ownership();
             }
         }
     }
@@ -136,205 +123,53 @@ impl Tenants {
         &self.inbox
     }
 
-    /// Reads a range of the current state.
-    ///
-    /// # Errors
-    /// [`Refusal`] for a compacted or future revision, or when the store cannot be read.
-    pub fn range(&self, tenant: &Tenant, range: &Range) -> Result<RangeAnswer, Refusal> {
-        self.range_within(tenant, range, u64::MAX)
-    }
-
-    /// Like [`Tenants::range`], with an answer of at most `most` bytes.
-    ///
-    /// # Errors
-    /// See [`Tenants::range`]; also [`Refusal::AnswerTooLarge`].
-    pub fn range_within(
+    pub(crate) fn begin_verification(
         &self,
-        tenant: &Tenant,
-        range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        if read::needs_rows(range) || is_long(range) {
-            return of_the_present(range.revision <= 0, || {
-                self.read_in(tenant.id, &self.snapshot(tenant)?, range, most)
-            });
-        }
-        // Short reads use no snapshot, which would make the next writes copy the nodes that they
-        // change.
-        of_the_present(range.revision <= 0, || {
-            let rows = self.committed_within(tenant.id, most);
-            let selection = {
-                let mvcc = tenant.readable_index()?;
-                let at = read::revision_to_read(range, mvcc.view())?;
-                read::select(mvcc.view(), &rows, range, at)?
-            };
-            let oldest = selection.oldest().unwrap_or(i64::MAX);
-            let answer = selection.fetch(&rows, range.keys_only);
-            self.explain(tenant.id, oldest, answer)
-        })
+        index: u64,
+        pending: Vec<TenantScan>,
+        later: Vec<oneshot::Receiver<TenantScan>>,
+    ) {
+        *self.verification.lock() = Some(Arc::new(Verification::new(index, pending, later)));
     }
 
-    /// A snapshot of a tenant's current index, for reads in several steps.
-    ///
-    /// # Errors
-    /// [`Refusal::Storage`] if the index cannot be loaded.
-    pub fn snapshot(&self, tenant: &Tenant) -> Result<Snapshot, Refusal> {
-        Ok(tenant.readable_index()?.snapshot())
+    /// The verification that began last, unless it was ended.
+    pub fn verification(&self) -> Option<Arc<Verification>> {
+        self.verification.lock().clone()
     }
 
-    /// Reads a range in a snapshot. Fails with [`Refusal::Compacted`] if rows that it needs were
-    /// compacted since then.
-    ///
-    /// # Errors
-    /// See [`Tenants::range`].
-    pub fn range_in(
-        &self,
-        tenant: TenantId,
-        snapshot: &Snapshot,
-        range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        self.read_in(tenant, snapshot, range, most)
-    }
-
-    /// Like [`Tenants::range_in`], but the count is the number of returned keys. So the time does
-    /// not depend on the number of keys after them, which are counted one by one at an old revision.
-    ///
-    /// # Errors
-    /// See [`Tenants::range`].
-    pub fn page_in(
-        &self,
-        tenant: TenantId,
-        snapshot: &Snapshot,
-        range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        let rows = self.committed_within(tenant, most);
-        let at = read::revision_to_read(range, snapshot.view())?;
-        let answer = read::page(snapshot.view(), &rows, range, at);
-        self.explain(tenant, at, answer)
-    }
-
-    fn read_in(
-        &self,
-        tenant: TenantId,
-        snapshot: &Snapshot,
-        range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        let rows = self.committed_within(tenant, most);
-        let at = read::revision_to_read(range, snapshot.view())?;
-        let answer = read::range(snapshot.view(), &rows, range, at);
-        self.explain(tenant, at, answer)
-    }
-
-    /// Runs a read-only transaction on the current state, with an answer of at most `most` bytes.
-    ///
-    /// # Errors
-    /// See [`Tenants::range_within`].
-    pub fn read_txn(&self, tenant: &Tenant, txn: &Txn, most: u64) -> Result<TxnAnswer, Refusal> {
-        let compared = self.committed_within(tenant.id, COMPARED_BYTES_MAX);
-        let oldest = txn.oldest_revision_read();
-        of_the_present(oldest.is_none(), || {
-            let snapshot = self.snapshot(tenant)?;
-            let rows = self.committed_within(tenant.id, most);
-            let answer = txn::read_only(snapshot.view(), &compared, &rows, txn);
-            self.explain(tenant.id, oldest.unwrap_or(snapshot.revision()), answer)
-        })
-    }
-
-    /// If a row vanished during a read and the compaction mark has passed the revision that was
-    /// read, the row was compacted.
-    fn explain<T>(
-        &self,
-        tenant: TenantId,
-        at: i64,
-        answer: Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        match answer {
-            Err(Refusal::Storage(_))
-                if self
-                    .get(tenant)
-                    .is_some_and(|tenant| tenant.compacted() > at) =>
-            {
-                Err(Refusal::Compacted)
-            }
-            other => other,
-        }
-    }
-
-    /// The bytes of the values that a command writes again, because its puts keep them. They are
-    /// read, which such a put does as well.
-    pub fn kept_bytes(&self, tenant: &Tenant, command: &Command) -> u64 {
-        let keys = command.kept_keys();
-        if keys.is_empty() {
-            return 0;
-        }
-        let revisions: Vec<Revision> = {
-            let Ok(mvcc) = tenant.index() else {
-                return KEPT_BYTES_MAX;
-            };
-            let found = keys.iter().filter_map(|key| mvcc.view().get(key));
-            found.map(|version| version.modified).collect()
-        };
-        match self
-            .committed_within(tenant.id, KEPT_BYTES_MAX)
-            .fetch(&revisions)
-        {
-            Ok(rows) => rows.iter().map(|row| row.value.len() as u64).sum(),
-            // More than a command may keep, or overwritten and compacted meanwhile.
-            Err(_) => KEPT_BYTES_MAX,
-        }
-    }
-
-    pub(crate) fn committed(&self, tenant: TenantId) -> CommittedRows<'_> {
-        self.committed_within(tenant, u64::MAX)
-    }
-
-    pub(crate) fn committed_within(&self, tenant: TenantId, most: u64) -> CommittedRows<'_> {
-        CommittedRows {
-            tenants: self,
-            tenant,
-            limit: AnswerLimit::new(most),
-        }
+    /// Releases what the verification at this log index holds.
+    pub fn end_verification(&self, index: u64) {
+        // Dropped after the lock, for which applying waits.
+        let _ended = self.verification.lock().take_if(|last| last.index == index);
     }
 }
 
-/// How often a read of the current state is tried.
-const PRESENT_ATTEMPTS: usize = 16;
-
-/// Runs a read. The rows that it needs may be overwritten, compacted and removed meanwhile. If it
-/// did not request a certain revision, it is then repeated on the newer state, and does not fail
-/// because of a compaction.
-pub(crate) fn of_the_present<T>(
-    is_present: bool,
-    read: impl Fn() -> Result<T, Refusal>,
-) -> Result<T, Refusal> {
-    for _ in 1..PRESENT_ATTEMPTS {
-        match read() {
-            Err(Refusal::Compacted) if is_present => {}
-            other => return other,
-        }
-    }
-    read()
+/// Tenants that were removed, but whose data is still in the store.
+#[derive(Default)]
+pub(crate) struct PurgedTenants {
+    pub(crate) ids: BTreeSet<TenantId>,
+    /// Their contents in memory, to be freed by [`Tenants::find_purged`].
+    pub(crate) memory: Vec<Arc<Tenant>>,
+    /// How often the store was replaced by a received one.
+    pub(crate) installs: u64,
 }
 
-/// Maximum keys that a range reads under the index's lock: some ten microseconds.
-const SHORT_RANGE_KEYS: u64 = 512;
+impl PurgedTenants {
+    pub(crate) fn add(&mut self, tenant: TenantId) {
+        self.ids.insert(tenant);
+    }
 
-/// Whether a range may read many keys.
-fn is_long(range: &Range) -> bool {
-    if matches!(range.keys, KeyRange::Point(_)) {
-        return false;
+    /// The store was replaced by one with `registry`. Its files or the old ones have data of `tenants`.
+    pub(crate) fn replace(&mut self, tenants: Vec<TenantId>, registry: &Registry) {
+        self.installs += 1;
+        self.ids.extend(tenants);
+        self.ids.retain(|id| registry.is_former(*id));
     }
-    if range.revision > 0 {
-        // Later changes are skipped key by key, even for a count.
-        return true;
-    }
-    if range.count_only {
-        return false;
-    }
-    range.order != Order::Natural
-        || range.filter.is_set()
-        || !(1..=SHORT_RANGE_KEYS).contains(&range.limit)
+}
+
+/// Log indexes of the last changes in this process. Each is set before the store has the change.
+#[derive(Default)]
+pub(crate) struct ChangeIndexes {
+    pub(crate) records: HashMap<TenantId, u64>,
+    pub(crate) installed: u64,
 }

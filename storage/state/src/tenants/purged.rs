@@ -1,37 +1,10 @@
 //! Finds the data that removed tenants have left in the store.
 
 use crate::records::{OF_TENANT, OF_TENANT_IN_CLUSTER, record_key};
-use crate::registry::Registry;
-use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use crate::transfer::rollback::staging_id;
 use holdfast_storage::backend::ReadError;
 use holdfast_storage::{Change, TenantId};
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-/// Tenants that were removed, but whose data is still in the store.
-#[derive(Default)]
-pub(crate) struct PurgedTenants {
-    pub(crate) ids: BTreeSet<TenantId>,
-    /// Their contents in memory, to be freed by [`Tenants::find_purged`].
-    pub(crate) memory: Vec<Arc<Tenant>>,
-    /// How often the store was replaced by a received one.
-    pub(crate) installs: u64,
-}
-
-impl PurgedTenants {
-    pub(crate) fn add(&mut self, tenant: TenantId) {
-        self.ids.insert(tenant);
-    }
-
-    /// The store was replaced by one with `registry`. Its files or the old ones have data of `tenants`.
-    pub(crate) fn replace(&mut self, tenants: Vec<TenantId>, registry: &Registry) {
-        self.installs += 1;
-        self.ids.extend(tenants);
-        self.ids.retain(|id| registry.is_former(*id));
-    }
-}
 
 /// Data in the store that belongs to no tenant any more.
 pub struct PurgedData {

@@ -3,12 +3,11 @@
 //! [`crate::Command::Verify`] makes each member keep a view of its state at that entry, as
 //! CockroachDB's consistency checker does. So later commands and a member's lag change no hash.
 
+use crate::kv::etcd_row::encode_as_etcd;
 use crate::records::error::RestoreError;
 use crate::records::tenant_records::TenantRecords;
 use crate::tenant::index::build_index;
 use crate::tenant::{Tenant, hash_of_auth};
-use crate::tenants::Tenants;
-use crate::tenants::hash::encode_as_etcd;
 use futures::channel::oneshot;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::mvcc::{Mvcc, Snapshot};
@@ -52,6 +51,20 @@ pub(crate) struct TenantScan {
 }
 
 impl Verification {
+    pub(super) fn new(
+        index: u64,
+        pending: Vec<TenantScan>,
+        later: Vec<oneshot::Receiver<TenantScan>>,
+    ) -> Verification {
+        let hashes = TenantHashes::new();
+        let progress = Mutex::new(Progress {
+            later,
+            pending,
+            hashes,
+        });
+        Verification { index, progress }
+    }
+
     /// Reads about `bytes` more. Returns the hashes when all tenants are read.
     pub fn step(&self, mut bytes: u64) -> Option<TenantHashes> {
         let progress = &mut *self.progress.lock();
@@ -85,7 +98,7 @@ impl TenantScan {
         TenantScan {
             id: tenant.id,
             view,
-            index: tenant.mvcc.read().loaded().map(Mvcc::snapshot),
+            index: tenant.index.read().loaded().map(Mvcc::snapshot),
             next: None,
             hash: 0,
         }
@@ -145,32 +158,5 @@ impl TenantScan {
             }
         }
         Ok(Some(self.hash))
-    }
-}
-
-impl Tenants {
-    pub(crate) fn begin_verification(
-        &self,
-        index: u64,
-        pending: Vec<TenantScan>,
-        later: Vec<oneshot::Receiver<TenantScan>>,
-    ) {
-        let progress = Mutex::new(Progress {
-            later,
-            pending,
-            hashes: TenantHashes::new(),
-        });
-        *self.verification.lock() = Some(Arc::new(Verification { index, progress }));
-    }
-
-    /// The verification that began last, unless it was ended.
-    pub fn verification(&self) -> Option<Arc<Verification>> {
-        self.verification.lock().clone()
-    }
-
-    /// Releases what the verification at this log index holds.
-    pub fn end_verification(&self, index: u64) {
-        // Dropped after the lock, for which applying waits.
-        let _ended = self.verification.lock().take_if(|last| last.index == index);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads a tenant for a move: the steps that copy it, and the checksums that compare both copies.
 
 use crate::kv::bounds::row_bytes;
+use crate::kv::etcd_row::encode_as_etcd;
 use crate::kv::row_pins::RowPin;
 use crate::records::stored_tenant::StoredTenant;
 use crate::records::tenant_records::TenantRecords;
@@ -8,7 +9,6 @@ use crate::records::{AUTH, LEASE, record_key};
 use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
-use crate::tenants::hash::encode_as_etcd;
 use crate::transfer::import::ImportStep;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::backend::StoreView;
@@ -46,8 +46,8 @@ impl Tenants {
     pub fn export(&self, tenant: &Arc<Tenant>) -> Result<Export, Refusal> {
         let pin = {
             // Nothing is pruned while the index is locked.
-            let index = tenant.mvcc.read();
-            tenant.row_pins.lock().pin(index.summary().compacted, true)
+            let index = tenant.index.read();
+            tenant.index.pin_rows(index.summary().compacted, true)
         };
         // The entry with that compaction may not be in the store yet.
         drop(self.applying.read());

@@ -149,7 +149,7 @@ impl Node {
 
     pub(crate) fn prune(&mut self, id: TenantId, max: usize, drop_rows: bool) -> bool {
         let tenant = self.tenant(id);
-        let (dropped, done) = tenant.prune(max);
+        let (dropped, done) = tenant.index.prune(max);
         assert!(dropped.len() <= max);
         if !drop_rows {
             self.undropped.push(id);

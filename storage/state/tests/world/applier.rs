@@ -126,7 +126,7 @@ impl Applier {
         }
         let theirs = ahead.tenants().get(TenantId::DEFAULT).unwrap();
         if prune {
-            let (dropped, _) = theirs.prune(usize::MAX);
+            let (dropped, _) = theirs.index.prune(usize::MAX);
             ahead.drop_rows(&theirs, dropped, holdfast_state::RowBytes::default());
         }
         let incoming = received(self.tenants.store(), ahead.tenants().store());

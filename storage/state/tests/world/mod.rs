@@ -186,7 +186,7 @@ impl World {
                 was_starved: false,
             }),
         });
-        self.tenant.watch_stream_opened();
+        self.tenant.watches.stream_opened();
         self.inbox().push(Message::Open {
             stream: id,
             tenant: TenantId::DEFAULT,
@@ -209,7 +209,7 @@ impl World {
             stream: self.streams[at].id,
         });
         self.step();
-        self.tenant.watch_stream_closed();
+        self.tenant.watches.stream_closed();
         let stream = self.streams.remove(at);
         self.gone.push(stream);
         self.open();
@@ -270,7 +270,7 @@ impl World {
 
     pub(crate) fn prune(&mut self) {
         loop {
-            let (dropped, done) = self.tenant.prune(5);
+            let (dropped, done) = self.tenant.index.prune(5);
             let store = self.applier.tenants.store().clone();
             let mut rows = Vec::new();
             store

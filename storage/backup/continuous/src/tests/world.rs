@@ -315,7 +315,7 @@ impl World {
                 revision: tenant.revision(),
             },
         );
-        let (rows, _) = tenant.prune(1_000);
+        let (rows, _) = tenant.index.prune(1_000);
         for member in &self.members {
             member.before_drop(&tenant, &rows);
         }

@@ -1,6 +1,6 @@
 //! Catch-up: feeds watches that are behind from the store.
 
-use super::fan_out::{deliver, length, wants};
+use super::fan_out::{deliver, length, replaced_by, wants};
 use super::shard::{CHANGE_NANOS, ROW_NANOS, Shard, State, VISIT_NANOS, Watch};
 use crate::watch::permission::UNREADABLE;
 use crate::watch::{EncodeEvent, History};
@@ -188,15 +188,6 @@ impl Round<'_> {
         }
         (events, through)
     }
-}
-
-/// The row of a key before the transaction of `row`; `None` for a creation
-/// (docs/internals/etcd-behaviour.md §3.7).
-pub(super) fn replaced_by(history: &dyn History, tenant: TenantId, row: &Row) -> Option<Row> {
-    if !row.tombstone && row.create_revision == row.revision.main {
-        return None;
-    }
-    history.before(tenant, &row.key, row.revision.main)
 }
 
 /// Reads whole transactions from `from` on. Returns them, and the last revision up to which they

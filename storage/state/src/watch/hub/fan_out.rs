@@ -1,7 +1,8 @@
 //! Fan-out: delivers a transaction to the watches that are up to date.
 
-use super::catch_up::replaced_by;
-use super::shard::{CHANGE_NANOS, Job, ROW_NANOS, Shard, State, VISIT_NANOS, Watch};
+use super::shard::{
+    CHANGE_NANOS, FanOut, Job, ROW_NANOS, Shard, State, Targets, VISIT_NANOS, Watch,
+};
 use crate::watch::{
     Delivery, DeliveryKind, EncodeEvent, Event, History, Transaction, WatchRequest,
 };
@@ -18,24 +19,6 @@ const MATCHES_MAX: usize = 16_384;
 const QUICK_EVENTS_MAX: usize = 512;
 /// Maximum previous values that are read for a transaction on the hub's own thread.
 const QUICK_ROWS_MAX: usize = 4;
-
-/// A transaction on its way to the watches of a shard.
-pub(super) struct FanOut {
-    transaction: Arc<Transaction>,
-    /// Whether the work for one watch may take long.
-    pub(super) is_slow: bool,
-    targets: Targets,
-    /// Each event without and with the previous row.
-    encoded: Vec<[Option<Bytes>; 2]>,
-}
-
-enum Targets {
-    Unknown,
-    /// Pairs of watch and event in ascending order, and how many are done.
-    Matches(Vec<(u32, u32)>, usize),
-    /// All watches from this one on, with the events in the order of their keys.
-    All(u32, Vec<u32>),
-}
 
 impl Shard {
     pub(super) fn begin_fan_out(&mut self, transaction: Arc<Transaction>) {
@@ -240,4 +223,13 @@ pub(super) fn deliver(watch: &mut Watch, events: Vec<Bytes>, revision: i64, frag
         part.push(event);
     }
     push(part, false);
+}
+
+/// The row of a key before the transaction of `row`; `None` for a creation
+/// (docs/internals/etcd-behaviour.md §3.7).
+pub(super) fn replaced_by(history: &dyn History, tenant: TenantId, row: &Row) -> Option<Row> {
+    if !row.tombstone && row.create_revision == row.revision.main {
+        return None;
+    }
+    history.before(tenant, &row.key, row.revision.main)
 }

@@ -16,6 +16,8 @@ mod revoke;
 mod shard;
 mod slab;
 
+pub use shard::HubLimits;
+
 use super::intervals::Intervals;
 use super::{EncodeEvent, History, Inbox, Message, StreamId, Wake};
 use backlog::{Backlog, Position};
@@ -38,17 +40,6 @@ const LONE_TURN_NANOS: u64 = 4_000_000;
 /// Minimum time between two turns on the thread that applies entries. At higher rates the hub's
 /// thread runs in parallel, and a wake-up serves many transactions.
 const INLINE_INTERVAL: Duration = Duration::from_micros(500);
-
-/// The hub's limits.
-#[derive(Clone, Copy, Debug)]
-pub struct HubLimits {
-    /// Maximum watches on one stream.
-    pub watches_per_stream: usize,
-    /// Larger answers are split for watches that request it. etcd: `max-request-bytes` + 512 KiB.
-    pub fragment_bytes: usize,
-    /// How often idle watches that request it receive the current revision.
-    pub progress_interval: Duration,
-}
 
 /// The tenant of some shards.
 #[derive(Default)]

@@ -1,7 +1,6 @@
 //! Creates, ends and finds watches.
 
-use super::revoke::Holder;
-use super::shard::{ROW_NANOS, Shard, State, Watch};
+use super::shard::{Holder, ROW_NANOS, Shard, State, Watch};
 use crate::watch::{Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
 use holdfast_auth::{Caller, KeyRange};
 use std::sync::atomic::Ordering;

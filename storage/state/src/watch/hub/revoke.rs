@@ -1,35 +1,15 @@
 //! Revocation: a change of users or roles ends the watches that have lost their permission, before
 //! any later event is delivered.
 
-use super::shard::{CHANGE_NANOS, Job, Shard};
+use super::shard::{CHANGE_NANOS, Holder, Job, Shard};
 use crate::watch::permission::{
     PERMISSION_UNSURE, TOO_MANY_CHANGES, denial_reason, may_watch, was_permitted_throughout,
 };
 use crate::watch::{AuthNotice, Rights};
-use holdfast_auth::{Affected, Caller, Denied, UserId};
+use holdfast_auth::{Affected, Caller, Denied};
 use holdfast_storage::planted::{Defect, is_planted};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// The holder by which watches are found when users or roles change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
-    /// A caller without an identity.
-    Nobody,
-    /// A caller that another issuer authenticates.
-    External,
-    User(UserId),
-}
-
-impl Holder {
-    pub(super) fn of(caller: &Caller) -> Holder {
-        match caller {
-            Caller::Server | Caller::Anonymous => Holder::Nobody,
-            Caller::External { .. } | Caller::Oidc(_) => Holder::External,
-            Caller::User { id, .. } => Holder::User(*id),
-        }
-    }
-}
 
 impl Shard {
     pub(super) fn begin_revoke(&mut self, notice: Arc<AuthNotice>) {

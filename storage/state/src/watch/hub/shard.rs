@@ -1,20 +1,20 @@
 //! The watches of one account. Work that visits many of them is a job, which can be interrupted.
 
-use super::HubLimits;
 use super::backlog::{Backlog, Work};
 use super::charges::WatchCharges;
-use super::fan_out::FanOut;
-use super::revoke::Holder;
 use super::slab::Slab;
 use crate::watch::intervals::Intervals;
-use crate::watch::{AuthNotice, EncodeEvent, History, Message, SharedSink, StreamId, WatchRequest};
+use crate::watch::{
+    AuthNotice, EncodeEvent, History, Message, SharedSink, StreamId, Transaction, WatchRequest,
+};
 use bytes::Bytes;
-use holdfast_auth::Caller;
+use holdfast_auth::{Caller, UserId};
 use holdfast_shares::Account;
 use holdfast_storage::TenantId;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 /// Estimated nanoseconds to look at a watch or an event. The hub has no clock, so that the same
 /// messages always lead to the same deliveries.
@@ -23,6 +23,55 @@ pub(super) const VISIT_NANOS: u64 = 30;
 pub(super) const CHANGE_NANOS: u64 = 300;
 /// The same for a row from the store, and for a request of a stream.
 pub(super) const ROW_NANOS: u64 = 1_500;
+
+/// The hub's limits.
+#[derive(Clone, Copy, Debug)]
+pub struct HubLimits {
+    /// Maximum watches on one stream.
+    pub watches_per_stream: usize,
+    /// Larger answers are split for watches that request it. etcd: `max-request-bytes` + 512 KiB.
+    pub fragment_bytes: usize,
+    /// How often idle watches that request it receive the current revision.
+    pub progress_interval: Duration,
+}
+
+/// A transaction on its way to the watches of a shard.
+pub(super) struct FanOut {
+    pub(super) transaction: Arc<Transaction>,
+    /// Whether the work for one watch may take long.
+    pub(super) is_slow: bool,
+    pub(super) targets: Targets,
+    /// Each event without and with the previous row.
+    pub(super) encoded: Vec<[Option<Bytes>; 2]>,
+}
+
+pub(super) enum Targets {
+    Unknown,
+    /// Pairs of watch and event in ascending order, and how many are done.
+    Matches(Vec<(u32, u32)>, usize),
+    /// All watches from this one on, with the events in the order of their keys.
+    All(u32, Vec<u32>),
+}
+
+/// The holder by which watches are found when users or roles change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    /// A caller without an identity.
+    Nobody,
+    /// A caller that another issuer authenticates.
+    External,
+    User(UserId),
+}
+
+impl Holder {
+    pub(super) fn of(caller: &Caller) -> Holder {
+        match caller {
+            Caller::Server | Caller::Anonymous => Holder::Nobody,
+            Caller::External { .. } | Caller::Oidc(_) => Holder::External,
+            Caller::User { id, .. } => Holder::User(*id),
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {

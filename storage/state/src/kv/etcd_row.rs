@@ -1,0 +1,50 @@
+//! The form in which checksums cover a row.
+
+use bytes::BufMut;
+use holdfast_storage::Row;
+
+/// A row's key and value in etcd's table: `main BE | '_' | sub BE [| 't']`, and the encoded
+/// `mvccpb.KeyValue`, which for a tombstone has only the key.
+pub(crate) fn encode_as_etcd(row: &Row, out: &mut Vec<u8>) {
+    out.put_i64(row.revision.main);
+    out.put_u8(b'_');
+    out.put_i64(i64::from(row.revision.sub));
+    if row.tombstone {
+        out.put_u8(b't');
+    }
+    if !row.key.is_empty() {
+        out.put_u8(0x0a);
+        varint(row.key.len() as u64, out);
+        out.put_slice(&row.key);
+    }
+    if row.tombstone {
+        return;
+    }
+    for (tag, number) in [
+        (0x10, row.create_revision),
+        (0x18, row.revision.main),
+        (0x20, row.version),
+    ] {
+        if number != 0 {
+            out.put_u8(tag);
+            varint(number as u64, out);
+        }
+    }
+    if !row.value.is_empty() {
+        out.put_u8(0x2a);
+        varint(row.value.len() as u64, out);
+        out.put_slice(&row.value);
+    }
+    if row.lease != 0 {
+        out.put_u8(0x30);
+        varint(row.lease as u64, out);
+    }
+}
+
+fn varint(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.put_u8(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.put_u8(number as u8);
+}

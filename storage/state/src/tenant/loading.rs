@@ -1,0 +1,190 @@
+//! Loads and unloads the index of a tenant, which also yields its size and the keys of its leases.
+
+use crate::request::answer::Refusal;
+use crate::serving::state::ServingState;
+use crate::serving::table::RequestKind;
+use crate::tenant::Tenant;
+use crate::tenant::index::{Index, IndexSummary, attach_keys, build_index};
+use crate::tenants::Tenants;
+use holdfast_storage::TenantId;
+use holdfast_storage::lease::Millis;
+use holdfast_storage::mvcc::{Mvcc, Snapshot};
+use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// An index must be unused for this time, plus a millisecond for each microsecond that loading it
+/// takes. So no tenant can make a member spend more than a thousandth of its time on loading.
+const IDLE_MIN: Millis = Millis(1_000);
+
+impl Tenant {
+    /// Loads the index for the first time. It stays if all take at most `bytes_max`.
+    pub(crate) fn preload_index(&self, bytes_max: u64) -> Result<(), Refusal> {
+        let bytes = self.loaded_index()?.memory_bytes() as u64;
+        let is_over = self.index.shared.bytes.load(Ordering::Relaxed) + bytes > bytes_max;
+        if !is_over || self.lag.oldest_index().is_some() || self.unload_index().is_none() {
+            self.index.shared.bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// No entry may be applying commands of this tenant.
+    pub(crate) fn unload_index(&self) -> Option<Mvcc> {
+        // Checked under the lock: whoever pins the index looks afterwards whether it is loaded.
+        let mut index = self.index.write();
+        if self.is_index_needed() {
+            return None;
+        }
+        index.unload(self.size_bytes())
+    }
+
+    /// Loads the index if necessary, which reads all rows of the tenant.
+    ///
+    /// # Errors
+    /// [`Refusal::Storage`]. The index then stays unloaded.
+    pub fn load_index(&self) -> Result<(), Refusal> {
+        self.loaded_index().map(drop)
+    }
+
+    /// Locks the index for reading, after loading it if necessary.
+    pub(crate) fn loaded_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
+        self.index.note_use();
+        loop {
+            if let Ok(mvcc) = RwLockReadGuard::try_map(self.index.read(), Index::loaded) {
+                return Ok(mvcc);
+            }
+            self.rebuild_index(|index, mvcc| {
+                *index = Index::Loaded(mvcc);
+                self.index.shared.loads.fetch_add(1, Ordering::Relaxed);
+            })?;
+        }
+    }
+
+    /// Like [`Tenant::loaded_index`], for a client's read. A rollback may have begun since its admission.
+    pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
+        let index = self.loaded_index()?;
+        self.serving
+            .check_at(ServingState::Active, RequestKind::Read)?;
+        Ok(index)
+    }
+
+    /// A snapshot for work that visits all tenants. It does not count as a use, and an unloaded
+    /// index is built for this snapshot only.
+    pub(crate) fn snapshot_without_loading(&self) -> Result<Snapshot, Refusal> {
+        loop {
+            if let Some(mvcc) = self.index.read().loaded() {
+                return Ok(mvcc.snapshot());
+            }
+            if let Some(snapshot) = self.rebuild_index(|_, mvcc| mvcc.snapshot())? {
+                return Ok(snapshot);
+            }
+        }
+    }
+
+    /// Builds an unloaded index, and passes it to `take`. Returns `None` if the index was loaded or
+    /// replaced meanwhile, or is loaded now for the first time.
+    #[cold]
+    fn rebuild_index<T>(
+        &self,
+        take: impl FnOnce(&mut Index, Mvcc) -> T,
+    ) -> Result<Option<T>, Refusal> {
+        let failed = |reason: &str| Refusal::Storage(format!("cannot load the index: {reason}"));
+        let _alone = self.index.loading.lock();
+        let summary = match &*self.index.read() {
+            Index::Loaded(_) => return Ok(None),
+            Index::Unloaded(summary) => summary.clone(),
+        };
+        let store = self.index.shared.store.upgrade();
+        let store = store.ok_or_else(|| failed("the store is closed"))?;
+        let headers = store.row_headers(self.id);
+        let built = build_index(self.id, summary.revision, summary.compacted, headers);
+        // The rows may be of a received store, whose index is about to replace this one.
+        let _settled = self.index.shared.installing.read();
+        if !matches!(&*self.index.read(), Index::Unloaded(current) if Arc::ptr_eq(current, &summary))
+        {
+            return Ok(None);
+        }
+        let (mvcc, mut bytes) = built.map_err(|error| failed(&error.to_string()))?;
+        if summary.is_unread {
+            attach_keys(
+                &mvcc,
+                self.leases.table(),
+                self.serving.transfers().import.is_some(),
+            );
+
+            self.space.swap(&mut bytes);
+            *self.index.write() = Index::Loaded(mvcc);
+            return Ok(None);
+        }
+        if IndexSummary::of(&mvcc) != *summary {
+            return Err(failed(&format!(
+                "the store has {} rows and {} keys instead of {} and {}",
+                mvcc.versions(),
+                mvcc.keys(),
+                summary.versions,
+                summary.keys
+            )));
+        }
+        Ok(Some(take(&mut self.index.write(), mvcc)))
+    }
+
+    /// Whether requests, watches or pruning need the index now.
+    pub(crate) fn is_index_needed(&self) -> bool {
+        self.index.is_needed() || self.watches.stream_count() > 0
+    }
+}
+
+impl Tenants {
+    /// The estimated memory of all loaded indexes, at the last [`Tenants::indexes_to_unload`].
+    pub fn index_bytes(&self) -> u64 {
+        self.shared.indexes.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The number of tenants whose index was loaded at that time.
+    pub fn loaded_indexes(&self) -> u64 {
+        self.shared.indexes.loaded.load(Ordering::Relaxed)
+    }
+
+    /// How often an unloaded index was loaded.
+    pub fn index_loads(&self) -> u64 {
+        self.shared.indexes.loads.load(Ordering::Relaxed)
+    }
+
+    /// Measures all indexes, and returns the idle tenants for [`crate::Machine::unload_index`] so
+    /// that the rest takes `bytes_max`. The least recently used come first. Call it regularly.
+    /// `default` is never among them: a cluster without tenants pays nothing for this.
+    pub fn indexes_to_unload(&self, bytes_max: u64, now: Millis) -> Vec<Arc<Tenant>> {
+        let (mut total, mut loaded, mut idle) = (0, 0, Vec::new());
+        for tenant in self.all() {
+            let index = tenant.index.read();
+            let bytes = index.memory_bytes();
+            let micros = index.reload_micros(tenant.size_bytes());
+            total += bytes;
+            loaded += u64::from(index.loaded().is_some());
+            drop(index);
+            let usage = &tenant.index;
+            if usage.is_used.swap(false, Ordering::Relaxed) || tenant.is_index_needed() {
+                usage.used_at.store(now.0, Ordering::Relaxed);
+            }
+            let used_at = Millis(usage.used_at.load(Ordering::Relaxed));
+            let is_idle = |micros| now.since(used_at) >= IDLE_MIN.plus(Millis(micros));
+            if tenant.id != TenantId::DEFAULT && micros.is_some_and(is_idle) {
+                idle.push((used_at, bytes, tenant));
+            }
+        }
+        self.shared.indexes.bytes.store(total, Ordering::Relaxed);
+        self.shared.indexes.loaded.store(loaded, Ordering::Relaxed);
+        let mut chosen = Vec::new();
+        if total > bytes_max {
+            idle.sort_unstable_by_key(|(used_at, _, tenant)| (*used_at, tenant.id));
+        }
+        for (_, bytes, tenant) in idle {
+            if total <= bytes_max {
+                break;
+            }
+            total -= bytes;
+            chosen.push(tenant);
+        }
+        chosen
+    }
+}

@@ -1,0 +1,39 @@
+//! Tells the continuous backup when the state records of a tenant have changed.
+
+use crate::records::stored_tenant::backed_up_for;
+use crate::tenants::Tenants;
+use holdfast_storage::{Change, TenantId};
+
+impl Tenants {
+    /// No entry after this index has changed [`StoredTenant::records`].
+    pub fn records_changed_at(&self, id: TenantId) -> u64 {
+        let indexes = self.change_indexes.lock();
+        let changed = indexes.records.get(&id).copied();
+        changed.unwrap_or(0).max(indexes.installed)
+    }
+
+    /// The index of the last snapshot that this process has begun to install, or 0.
+    pub fn installed_at(&self) -> u64 {
+        self.change_indexes.lock().installed
+    }
+
+    /// Notes whose records the entry at `index` changes.
+    pub(crate) fn note_changed_records(&self, changes: &[Change], index: u64) {
+        for id in changes.iter().filter_map(backed_up_for) {
+            self.change_indexes.lock().records.insert(id, index);
+        }
+    }
+
+    /// Stages the changes of a tenant's queued command. Views of the present position may lack them.
+    pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
+        let changes_records = changes.iter().any(|change| backed_up_for(change).is_some());
+        let note = |index| {
+            if changes_records {
+                self.change_indexes.lock().records.insert(id, index);
+            }
+        };
+        note(u64::MAX);
+        self.store.stage_between_entries(changes);
+        note(self.store.staged_position().index + 1);
+    }
+}
