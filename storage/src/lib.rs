@@ -13,9 +13,11 @@ pub mod level;
 pub mod log;
 pub mod mvcc;
 pub mod planted;
+mod record_kind;
 pub mod snapshot;
 mod types;
 
+pub use record_kind::RecordKind;
 pub use types::{Change, LogPosition, Revision, Row, TenantId};
 
 /// CRC-32C of `bytes`, continued from `crc` (0 to begin).

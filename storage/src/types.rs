@@ -14,9 +14,6 @@ impl TenantId {
     pub const DEFAULT: TenantId = TenantId(1);
     /// No tenant has this bit. Rows under a number with it belong to the tenant without it.
     pub const STAGING_BIT: u32 = 1 << 31;
-    /// A state record belongs to a tenant if its key begins with one of these bytes and the tenant's
-    /// number, big endian. The tenant's key encrypts it, so this list is a part of the format.
-    pub const RECORD_KINDS: &'static [u8] = b"rclauoxyzbw";
 
     /// The tenant that the rows under this number belong to.
     pub(crate) fn owner(self) -> TenantId {

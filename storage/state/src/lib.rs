@@ -41,7 +41,9 @@ pub use membership::{
     MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership, MembershipFault,
     level_record, stored_level,
 };
+pub use records::contents::{Content, CopyPath, CopyRule};
 pub use records::error::RestoreError;
+pub use records::renumbered_key;
 pub use records::stored_tenant::StoredTenant;
 pub use records::tenant_records::{TenantRecords, stored_revision};
 pub use records::timeline::Timeline;

@@ -17,7 +17,7 @@ use holdfast_backup_file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, with_progress,
 };
 use holdfast_config::{Config, Outcome};
-use holdfast_state::{Rollback, ServingState, TenantRecord, TenantRecords};
+use holdfast_state::{ServingState, TenantRecord};
 use holdfast_storage::TenantId;
 use holdfast_storage::level::first_release;
 use platform::TenantFlags;
@@ -156,13 +156,16 @@ fn read_all(
     };
     for mut other in others.tenants {
         // An import can only continue with the revisions of its source.
-        if !TenantRecords::has_import(&other.migration) || Rollback::is_among(&other.migration) {
+        if !matches!(
+            other.serving,
+            ServingState::Copying | ServingState::Following
+        ) {
             other
                 .contents
                 .bump_revision(flags.bump, flags.marks_compacted)?;
         }
         restored.tenants.push((other.id, other.contents));
-        restored.registry.extend(other.migration);
+        restored.registry.extend(other.other_records);
     }
     if flags.bump > 0 {
         let names = ["default".to_owned()].into_iter().chain(others.names);

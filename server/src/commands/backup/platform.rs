@@ -5,7 +5,9 @@ use super::{CommandError, failed_at, notes};
 use bytes::Bytes;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{Backup, BackupError, OtherTenant, Platform, Progress};
-use holdfast_state::{Rollback, TenantMode, TenantRecord, TenantRecords, registry_record_tenant};
+use holdfast_state::{
+    ServingState, TenantMode, TenantRecord, TenantRecords, registry_record_tenant,
+};
 use holdfast_storage::{Row, TenantId};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -174,13 +176,14 @@ fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> 
     if record.mode != TenantMode::Active {
         text += "; suspended";
     }
-    if Rollback::is_among(&tenant.migration) {
-        text += "; in a rollback, which a restored cluster completes";
-    } else if TenantRecords::has_import(&tenant.migration) {
-        text += "; its import is not finished, and must be continued at this revision";
-    } else if !tenant.migration.is_empty() {
-        text += "; fenced by a migration";
-    }
+    text += match tenant.serving {
+        ServingState::RollingBack => "; in a rollback, which a restored cluster completes",
+        ServingState::Copying | ServingState::Following => {
+            "; its import is not finished, and must be continued at this revision"
+        }
+        ServingState::FencedForMigration => "; fenced by a migration",
+        _ => "",
+    };
     text += super::absence(record);
     format!("{text}.\n{}", notes(contents))
 }

@@ -12,7 +12,8 @@ use holdfast_backup_file::{Contents, Progress, with_progress};
 use holdfast_config::Config;
 use holdfast_continuous_backup::{Archive, Recovered, Recovery, Restore, Target, time_text};
 use holdfast_state::{
-    Registry, TenantMode, TenantRecord, TenantRecords, TenantUid, Timeline, registry_record_tenant,
+    Registry, ServingState, TenantMode, TenantRecord, TenantUid, Timeline, registry_record_tenant,
+    renumbered_key,
 };
 use holdfast_storage::TenantId;
 use std::fs::File;
@@ -198,7 +199,7 @@ fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
     if record.is_some_and(|record| record.mode != TenantMode::Active) {
         text += "; suspended";
     }
-    if recovered.fence.is_some() {
+    if recovered.serving == ServingState::FencedForMigration {
         text += "; fenced by a migration";
     }
     text.extend(record.map(super::absence));
@@ -401,11 +402,9 @@ fn other_records(
         records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));
     }
     for (id, _, one) in tenants {
-        records.extend(
-            one.fence
-                .clone()
-                .map(|target| (TenantRecords::fence_key(*id), target)),
-        );
+        let renumbered =
+            |(key, value): &(Bytes, Bytes)| Some((renumbered_key(key, *id)?, value.clone()));
+        records.extend(one.other_records.iter().filter_map(renumbered));
     }
     records
 }

@@ -7,7 +7,7 @@ use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_backup_file::{Backup, HashCheck, Origin, Progress, TemporaryFile};
-use holdfast_state::{Registry, TenantRecords, TenantUid};
+use holdfast_state::{Registry, ServingState, TenantUid, Transfers};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,8 +41,10 @@ pub struct Recovered {
     pub records_time_ms: u64,
     /// Whether it was the target of an unfinished import. The snapshot then has no keys.
     pub is_importing: bool,
-    /// The target for which it was fenced. The snapshot has no place for it.
-    pub fence: Option<Bytes>,
+    /// The tenant's own half of its serving state.
+    pub serving: ServingState,
+    /// The state records for which `backup` has no place, with the tenant's number in the archive.
+    pub other_records: Vec<(Bytes, Bytes)>,
 }
 
 /// The backups of one timeline.
@@ -223,7 +225,8 @@ impl Recovery {
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
             is_importing: plan.parts[plan.state].is_importing,
-            fence: TenantRecords::fence(&other_records),
+            serving: Transfers::decode(&other_records, ids.1)?.serving_state(),
+            other_records,
         })
     }
 

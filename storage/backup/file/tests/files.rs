@@ -301,7 +301,7 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
             },
         );
         assert_eq!(
-            tenant::Rollback::is_among(&read.unwrap()[0].migration),
+            read.unwrap()[0].serving == tenant::ServingState::RollingBack,
             is_committed
         );
         assert_eq!(

@@ -5,6 +5,7 @@
 //! then a keyed hash.
 
 use super::catalog::Kind;
+use crate::RecordKind;
 use crate::{
     keyring::{CipherError, KeyOwner, Keyring},
     types::TenantId,
@@ -25,13 +26,13 @@ fn leading_tenant(bytes: &[u8]) -> Option<TenantId> {
 /// The tenant that a state record belongs to, from the state machine's key.
 pub(super) fn tenant_of(key: &[u8]) -> Option<TenantId> {
     let (kind, rest) = key.split_first()?;
-    leading_tenant(rest).filter(|_| TenantId::RECORD_KINDS.contains(kind))
+    RecordKind::of_tag(*kind).and(leading_tenant(rest))
 }
 
 /// The part of a key, or of a prefix, that is stored as it is.
 pub(super) fn visible(key: &[u8]) -> &[u8] {
     let bytes = match key {
-        [STATE, kind, ..] if *kind == REGISTRY_ENTRY || TenantId::RECORD_KINDS.contains(kind) => 6,
+        [STATE, kind, ..] if *kind == REGISTRY_ENTRY || RecordKind::of_tag(*kind).is_some() => 6,
         [STATE, ..] => 2,
         _ => key.len(),
     };

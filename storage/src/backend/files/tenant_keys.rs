@@ -1,6 +1,7 @@
 //! Adds a tenant's key before its first data, and removes it at the end of its erasure.
 
 use super::{catalog::Kind, sealed_record::tenant_of, writer::FileWriter};
+use crate::RecordKind;
 use crate::{
     backend::{anchor::shown, batch::Batch, errors::PersistError},
     keyring::{Keyring, KeyringError},
@@ -81,8 +82,8 @@ impl FileWriter {
         let contents = Arc::clone(&self.engine.contents.read());
         let ids = [tenant, TenantId(tenant.0 | TenantId::STAGING_BIT)];
         let mut found = ids.iter().any(|id| contents.tenants.contains_key(id));
-        for kind in TenantId::RECORD_KINDS {
-            let prefix = [&[*kind][..], &tenant.0.to_be_bytes()].concat();
+        for kind in RecordKind::ALL {
+            let prefix = [&[*kind as u8][..], &tenant.0.to_be_bytes()].concat();
             found = found || !contents.catalog.records(Kind::State, &prefix)?.is_empty();
         }
         Ok(found)

@@ -8,7 +8,7 @@ use crate::kv::execution::{Execution, Leases};
 use crate::kv::read::AnswerLimit;
 use crate::kv::read_cost::{Counted, VISITS_PER_COST, check_visits};
 use crate::kv::txn::{self, PendingRows};
-use crate::records::{COMPACTED, REVISION, record_key};
+use crate::records::record_key;
 use crate::registry::TenantError;
 use crate::request::answer::{Alarm, Answer, DeferredAnswer, Refusal};
 use crate::request::{DeleteRange, Put, Txn};
@@ -22,7 +22,7 @@ use holdfast_auth::Caller;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::planted::{Defect, is_planted};
-use holdfast_storage::{Change, Row, TenantId};
+use holdfast_storage::{Change, RecordKind, Row, TenantId};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -199,7 +199,7 @@ impl Executor {
             };
             if let Some(last) = rows.last() {
                 changes.push(Change::PutMeta(
-                    record_key(REVISION, tenant.id, &[]),
+                    record_key(RecordKind::Revision, tenant.id, &[]),
                     Bytes::copy_from_slice(&last.revision.main.to_le_bytes()),
                 ));
             }
@@ -409,7 +409,7 @@ impl Executor {
         })?;
         self.compacted.push(tenant.id);
         self.changes.push(Change::PutMeta(
-            record_key(COMPACTED, tenant.id, &[]),
+            record_key(RecordKind::Compacted, tenant.id, &[]),
             Bytes::copy_from_slice(&revision.to_le_bytes()),
         ));
         Ok(Answer::Compacted {

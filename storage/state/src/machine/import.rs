@@ -2,7 +2,7 @@
 
 use super::executor::{Executor, Outcome};
 use crate::command::{decode_rows, encode_rows};
-use crate::records::{FENCE, IMPORT, REVISION, auth_key, lease_key, record_key};
+use crate::records::{auth_key, lease_key, record_key};
 use crate::request::answer::{Answer, Refusal};
 use crate::tenant::Tenant;
 use crate::transfer::export::decode_record_rows;
@@ -14,7 +14,7 @@ use crate::watch::Transaction;
 use bytes::Bytes;
 use holdfast_storage::lease::{LeaseRecord, Millis};
 use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, RowHeader};
-use holdfast_storage::{Change, Revision, Row};
+use holdfast_storage::{Change, RecordKind, Revision, Row};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,7 +51,7 @@ impl Executor {
     }
 
     fn fence(&mut self, tenant: &Tenant, target: &str, lifts: bool, now: Millis) -> Step {
-        let key = record_key(FENCE, tenant.id, &[]);
+        let key = record_key(RecordKind::Fence, tenant.id, &[]);
         match (tenant.serving.transfers().fence, lifts) {
             (Some(present), _) if present != target => return Err(ImportError::OtherTarget.into()),
             (Some(_), false) | (None, true) => return Ok(()),
@@ -103,7 +103,7 @@ impl Executor {
 
     /// Stores and publishes the phase of the import.
     fn set_import(&mut self, tenant: &Tenant, import: Option<ImportProgress>) {
-        let key = record_key(IMPORT, tenant.id, &[]);
+        let key = record_key(RecordKind::Import, tenant.id, &[]);
         self.changes.push(match &import {
             Some(progress) => Change::PutMeta(key, encode_progress(progress)),
             None => Change::DropMeta(key),
@@ -169,7 +169,7 @@ impl Executor {
         if held.records == 0 {
             return Ok(rows);
         }
-        let prefix = record_key(IMPORT, tenant.id, &[]);
+        let prefix = record_key(RecordKind::Import, tenant.id, &[]);
         let stored = self.tenants.store.view().meta(&prefix);
         let stored = stored.map_err(|error| Refusal::Storage(error.to_string()))?;
         let mut records = HashMap::<Bytes, Bytes>::from_iter(stored);
@@ -243,7 +243,10 @@ impl Executor {
             let last_row = self.rows.get(&id).and_then(|rows| rows.last());
             if last_row.is_none_or(|row| row.revision.main < revision) {
                 let value = Bytes::copy_from_slice(&revision.to_le_bytes());
-                changes.push(Change::PutMeta(record_key(REVISION, id, &[]), value));
+                changes.push(Change::PutMeta(
+                    record_key(RecordKind::Revision, id, &[]),
+                    value,
+                ));
             }
         }
         changes

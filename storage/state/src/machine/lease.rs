@@ -1,13 +1,13 @@
 //! Leases: granting, revoking, and recording their remaining time.
 
 use super::executor::{Executor, Outcome};
-use crate::records::{OWNED_LEASES, lease_key, record_key};
+use crate::records::{lease_key, record_key};
 use crate::request::answer::{Answer, Refusal};
 use crate::tenant::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;
-use holdfast_storage::Change;
 use holdfast_storage::lease::{Millis, Owner};
+use holdfast_storage::{Change, RecordKind};
 
 impl Executor {
     pub(super) fn grant(
@@ -70,7 +70,7 @@ impl Executor {
         for tenant in self.tenants.all() {
             tenant.expire_leases_of_deleted_users();
         }
-        let key = record_key(OWNED_LEASES, tenant.id, &[]);
+        let key = record_key(RecordKind::OwnedLeases, tenant.id, &[]);
         self.changes.push(Change::PutMeta(key, Bytes::new()));
         Ok(self.done(tenant, Vec::new()))
     }

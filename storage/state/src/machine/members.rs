@@ -5,16 +5,14 @@ use crate::command::Command;
 use crate::membership::{Member, Membership, level_record, stored_level};
 use crate::records::error::{RestoreError, damaged};
 use crate::records::timeline::Timeline;
-use crate::records::{
-    ALARM, GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, member_key, removed_key, token_key,
-};
+use crate::records::{GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, member_key, removed_key, token_key};
 use crate::request::answer::{Alarm, AlarmKind, Answer, Refusal};
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::level::{FIRST_LEVEL, LevelError};
-use holdfast_storage::{Change, LogPosition};
+use holdfast_storage::{Change, LogPosition, RecordKind};
 use std::sync::Arc;
 
 /// The value of a removed id's record: only its format.
@@ -135,7 +133,13 @@ pub fn found_anew(
         Membership::assemble(founding.iter().cloned(), []).map_err(RestoreError::Founding)?;
     let view = store.view();
     let mut changes = Vec::new();
-    for kind in [MEMBER, REMOVED, GIVEN_UP, ALARM, TOKEN_KEY] {
+    for kind in [
+        MEMBER,
+        REMOVED,
+        GIVEN_UP,
+        RecordKind::Alarm as u8,
+        TOKEN_KEY,
+    ] {
         let records = view.meta(&[kind])?.into_iter();
         changes.extend(records.map(|(key, _)| Change::DropMeta(key)));
     }

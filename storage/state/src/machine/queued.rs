@@ -2,14 +2,14 @@
 
 use crate::command::Command;
 use crate::records::error::{RestoreError, damaged};
-use crate::records::{QUEUED, Records, record_key, with_prefix};
+use crate::records::{Records, record_key, with_prefix};
 use crate::registry::TenantLimit;
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use bytes::{Buf, BufMut, Bytes};
-use holdfast_storage::TenantId;
+use holdfast_storage::{RecordKind, TenantId};
 
 const CONTEXT_BYTES: usize = 26;
 
@@ -93,12 +93,12 @@ impl QueuedCommand {
         let mut rest = self.position.index.to_be_bytes().to_vec();
         rest.put_u32(self.position.offset);
         rest.put_u32(self.position.effect);
-        record_key(QUEUED, tenant, &rest)
+        record_key(RecordKind::Queued, tenant, &rest)
     }
 
     /// The stored backlog of a tenant, in the order of the log.
     pub(super) fn restore(records: &Records, tenant: TenantId) -> Result<Vec<Self>, RestoreError> {
-        let prefix = record_key(QUEUED, tenant, &[]);
+        let prefix = record_key(RecordKind::Queued, tenant, &[]);
         let decode = |(key, record): &(Bytes, Bytes)| {
             QueuedCommand::decode(tenant, &key[prefix.len()..], record)
                 .ok_or_else(|| damaged(key, "not a queued command"))

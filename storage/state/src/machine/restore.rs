@@ -10,11 +10,10 @@ use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::records::error::{RestoreError, damaged};
-use crate::records::tenant_records::decode_alarm;
+use crate::records::tenant_records::{decode_alarm, decode_auth_state, stored_revision};
 use crate::records::{
-    ACCESS_CHANGED, ALARM, AUTH, COMPACTED, GIVEN_UP, LEASE, LEVEL, MEMBER, OF_TENANT,
-    OF_TENANT_IN_CLUSTER, OWNED_LEASES, REMOVED, REVISION, Records, TIMELINE, TOKEN_KEY,
-    record_key, revision_record, with_prefix,
+    GIVEN_UP, LEVEL, MEMBER, REMOVED, Records, TIMELINE, TOKEN_KEY, record_key, revision_record,
+    with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
@@ -25,10 +24,9 @@ use crate::transfer::rollback::STAGING_BIT;
 use crate::transfer::transfers::Transfers;
 use crate::watch::Inbox;
 use bytes::Bytes;
-use holdfast_auth::AuthState;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::{LeaseTable, Millis};
-use holdfast_storage::{LogPosition, TenantId};
+use holdfast_storage::{LogPosition, RecordKind, TenantId};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -171,12 +169,10 @@ impl StoredState {
 
 /// The tenant of a record; `None` if it belongs to the whole group.
 fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
+    if let Some((_, id)) = RecordKind::of_key(key) {
+        return Ok(Some(id));
+    }
     match key.as_ref() {
-        [kind, a, b, c, d, ..]
-            if OF_TENANT.contains(kind) || OF_TENANT_IN_CLUSTER.contains(kind) =>
-        {
-            Ok(Some(TenantId(u32::from_be_bytes([*a, *b, *c, *d]))))
-        }
         [
             TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP | LEVEL | TIMELINE,
             ..,
@@ -193,15 +189,6 @@ fn restore_token_keys(store: &StoreView) -> Result<Vec<TokenKeyRecord>, RestoreE
     }
     keys.sort_by(|a, b| a.kid.cmp(&b.kid));
     Ok(keys)
-}
-
-fn restore_auth(store: &StoreView, id: TenantId) -> Result<AuthState, RestoreError> {
-    let prefix = record_key(AUTH, id, &[]);
-    let records = store.meta(&prefix)?;
-    let records = records
-        .into_iter()
-        .map(|(key, value)| (key.slice(prefix.len()..), value));
-    AuthState::restore(records).map_err(|error| damaged(&prefix, error))
 }
 
 /// The tenants, and the numbers of removed ones that still have data.
@@ -238,14 +225,11 @@ fn restore_tenant(
     now: Millis,
     builds_index: bool,
 ) -> Result<TenantState, RestoreError> {
-    let compacted = revision_record(store, COMPACTED, id)?.unwrap_or(-1);
-    let revision = revision_record(store, REVISION, id)?
-        .unwrap_or(1)
-        .max(compacted)
-        .max(1);
+    let compacted = revision_record(store, RecordKind::Compacted, id)?.unwrap_or(-1);
+    let revision = stored_revision(store, id)?;
 
     let mut leases = LeaseTable::new(options.lease_checkpoint_interval);
-    for (key, value) in with_prefix(records, &record_key(LEASE, id, &[])) {
+    for (key, value) in with_prefix(records, &record_key(RecordKind::Lease, id, &[])) {
         let lease = key
             .get(5..)
             .and_then(|rest| <[u8; 8]>::try_from(rest).ok())
@@ -265,16 +249,18 @@ fn restore_tenant(
     } else {
         (Index::unread(revision, compacted), RowBytes::default())
     };
-    let auth = restore_auth(store, id)?;
-    let alarms = with_prefix(records, &record_key(ALARM, id, &[])).iter();
+    let auth = decode_auth_state(records, id)?;
+    let alarms = with_prefix(records, &record_key(RecordKind::Alarm, id, &[])).iter();
     let alarms = alarms.map(decode_alarm).collect::<Result<_, _>>()?;
-    let owned_leases = !store.meta(&record_key(OWNED_LEASES, id, &[]))?.is_empty();
+    let owned_leases = !store
+        .meta(&record_key(RecordKind::OwnedLeases, id, &[]))?
+        .is_empty();
     Ok(TenantState {
         owned_leases,
         transfers,
         mvcc,
         leases: leases.into_inner(),
-        access_changed_at: revision_record(store, ACCESS_CHANGED, id)?
+        access_changed_at: revision_record(store, RecordKind::AccessChanged, id)?
             .map_or(0, i64::cast_unsigned),
         auth: Arc::new(auth),
         alarms,

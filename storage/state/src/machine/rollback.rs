@@ -5,7 +5,7 @@ use super::import::{Step, nothing};
 use crate::command::{decode_part, encode_part};
 use crate::kv::bounds::row_bytes;
 use crate::records::error::RestoreError;
-use crate::records::{ROLLBACK, record_key};
+use crate::records::record_key;
 use crate::request::answer::Refusal;
 use crate::request::{DeleteRange, Put};
 use crate::tenant::Tenant;
@@ -20,7 +20,7 @@ use holdfast_auth::KeyRange;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::KeySpan;
-use holdfast_storage::{Change, Revision, Row, TenantId};
+use holdfast_storage::{Change, RecordKind, Revision, Row, TenantId};
 
 /// Keys or leases that one command deletes, and the bytes of those keys: about a millisecond.
 const DELETED_AT_ONCE: usize = 1_000;
@@ -68,7 +68,7 @@ impl Executor {
         ];
         let record = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
         self.changes.push(Change::PutMeta(
-            record_key(ROLLBACK, tenant.id, &[]),
+            record_key(RecordKind::Rollback, tenant.id, &[]),
             record,
         ));
         Ok(())
@@ -240,14 +240,9 @@ impl Rollback {
         view: &StoreView,
         tenant: TenantId,
     ) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
-        let mut records = view.meta(&record_key(ROLLBACK, tenant, &[]))?;
+        let mut records = view.meta(&record_key(RecordKind::Rollback, tenant, &[]))?;
         let is_running = restore_rollback(&records, tenant)?.is_running();
         Ok(records.pop().filter(|_| is_running))
-    }
-
-    /// Whether these state records include that of a rollback.
-    pub fn is_among(records: &[(Bytes, Bytes)]) -> bool {
-        records.iter().any(|(key, _)| key.starts_with(&[ROLLBACK]))
     }
 }
 

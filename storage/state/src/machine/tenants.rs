@@ -2,7 +2,7 @@
 
 use super::{Machine, Outcome};
 use crate::command::Command;
-use crate::records::{ACCESS_CHANGED, auth_key, record_key};
+use crate::records::{auth_key, record_key};
 use crate::registry::{
     Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
 };
@@ -17,7 +17,7 @@ use holdfast_auth::{
     AuthChange, AuthError, AuthState, ROOT, RecordChange, RequiredAccess, RequiredRole,
 };
 use holdfast_storage::lease::Millis;
-use holdfast_storage::{Change, TenantId};
+use holdfast_storage::{Change, RecordKind, TenantId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -56,7 +56,7 @@ impl Machine {
         {
             let (index, key) = (
                 self.current.index,
-                record_key(ACCESS_CHANGED, tenant.id, &[]),
+                record_key(RecordKind::AccessChanged, tenant.id, &[]),
             );
             tenant.access_changed_at.store(index, Ordering::Relaxed);
             self.executor

@@ -1,34 +1,18 @@
 //! Keys and lookup of the state records (`docs/internals/formats.md`, "State records").
 
+pub(crate) mod contents;
 pub(crate) mod error;
 pub(crate) mod stored_tenant;
 pub(crate) mod tenant_records;
 pub(crate) mod timeline;
 
+use crate::records::contents::CopyPath;
 use crate::records::error::{RestoreError, damaged};
 use crate::request::answer::{Alarm, AlarmKind};
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_storage::TenantId;
-use holdfast_storage::backend::StoreView;
+use holdfast_storage::backend::{ReadError, StoreView};
+use holdfast_storage::{RecordKind, TenantId};
 
-pub(crate) const REVISION: u8 = b'r';
-pub(crate) const COMPACTED: u8 = b'c';
-pub(crate) const LEASE: u8 = b'l';
-pub(crate) const ALARM: u8 = b'a';
-/// Users and roles. Behind the tenant is the record's key in [`holdfast_auth::AuthState`].
-pub(crate) const AUTH: u8 = b'u';
-/// A tenant whose leases belong to their creators although it was created without that setting.
-pub(crate) const OWNED_LEASES: u8 = b'o';
-/// An import in progress. With a number behind the tenant, a part of an incomplete transaction.
-pub(crate) const IMPORT: u8 = b'x';
-/// The fence of a tenant, with its target.
-pub(crate) const FENCE: u8 = b'y';
-/// The latest rollback of a tenant.
-pub(crate) const ROLLBACK: u8 = b'z';
-/// A command in a tenant's backlog, with its place in the log.
-pub(crate) const QUEUED: u8 = b'b';
-/// The log index of the last command by which an administrator changed users or roles.
-pub(crate) const ACCESS_CHANGED: u8 = b'w';
 /// A token key, with its id. It belongs to the whole group, so there is no tenant in it.
 pub(crate) const TOKEN_KEY: u8 = b'k';
 /// A member, with its id. Like the removed ones, it belongs to the whole group.
@@ -43,41 +27,49 @@ pub(crate) const LEVEL: u8 = b'v';
 /// The timeline of the continuous backup. It belongs to the whole group.
 pub(crate) const TIMELINE: u8 = b'h';
 
-/// The kinds of records that belong to one tenant.
-pub(crate) const OF_TENANT: [u8; 8] = [
-    REVISION,
-    COMPACTED,
-    LEASE,
-    ALARM,
-    AUTH,
-    OWNED_LEASES,
-    IMPORT,
-    FENCE,
-];
-
-/// Further kinds of one tenant. Backups omit them: they need this cluster's log or staged parts.
-pub(crate) const OF_TENANT_IN_CLUSTER: [u8; 3] = [ROLLBACK, QUEUED, ACCESS_CHANGED];
-
-pub(crate) fn record_key(kind: u8, tenant: TenantId, rest: &[u8]) -> Bytes {
+pub(crate) fn record_key(kind: RecordKind, tenant: TenantId, rest: &[u8]) -> Bytes {
     let mut key = BytesMut::with_capacity(5 + rest.len());
-    key.put_u8(kind);
+    key.put_u8(kind as u8);
     key.put_u32(tenant.0);
     key.put_slice(rest);
     key.freeze()
 }
 
+/// What follows the kind and the tenant in a key.
+pub(crate) fn key_suffix(key: &Bytes) -> &[u8] {
+    key.get(5..).unwrap_or_default()
+}
+
+impl CopyPath {
+    /// The state records of a tenant that this path takes as they are.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub fn read_records(
+        self,
+        view: &StoreView,
+        tenant: TenantId,
+    ) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+        let mut records = Vec::new();
+        for kind in RecordKind::ALL.iter().filter(|kind| self.copies(**kind)) {
+            records.extend(view.meta(&record_key(*kind, tenant, &[]))?);
+        }
+        Ok(records)
+    }
+}
+
 pub(crate) fn lease_key(tenant: TenantId, id: i64) -> Bytes {
-    record_key(LEASE, tenant, &id.to_be_bytes())
+    record_key(RecordKind::Lease, tenant, &id.to_be_bytes())
 }
 
 pub(crate) fn alarm_key(tenant: TenantId, alarm: Alarm) -> Bytes {
     let mut rest = alarm.member.to_be_bytes().to_vec();
     rest.push(alarm_bit(alarm.kind));
-    record_key(ALARM, tenant, &rest)
+    record_key(RecordKind::Alarm, tenant, &rest)
 }
 
 pub(crate) fn auth_key(tenant: TenantId, key: &[u8]) -> Bytes {
-    record_key(AUTH, tenant, key)
+    record_key(RecordKind::Auth, tenant, key)
 }
 
 pub(crate) fn member_key(id: u64) -> Bytes {
@@ -112,7 +104,7 @@ pub(crate) fn with_prefix<'a>(records: &'a Records, prefix: &[u8]) -> &'a Record
 
 pub(crate) fn revision_record(
     store: &StoreView,
-    kind: u8,
+    kind: RecordKind,
     tenant: TenantId,
 ) -> Result<Option<i64>, RestoreError> {
     let key = record_key(kind, tenant, &[]);
@@ -126,15 +118,11 @@ pub(crate) fn revision_record(
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_tenants_key_encrypts_exactly_the_records_that_its_erasure_removes() {
-        assert_eq!(
-            [&OF_TENANT[..], &OF_TENANT_IN_CLUSTER].concat(),
-            TenantId::RECORD_KINDS
-        );
-    }
+/// The key of a tenant's state record with another number of the tenant.
+pub fn renumbered_key(key: &Bytes, tenant: TenantId) -> Option<Bytes> {
+    Some(record_key(
+        RecordKind::of_key(key)?.0,
+        tenant,
+        key_suffix(key),
+    ))
 }

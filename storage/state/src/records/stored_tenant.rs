@@ -1,19 +1,16 @@
 //! What the continuous backup needs to know of a stored tenant.
 
+use crate::records::contents::CopyPath;
 use crate::records::error::{RestoreError, damaged};
 use crate::records::tenant_records::stored_revision;
-use crate::records::{COMPACTED, IMPORT, OF_TENANT, REVISION, record_key, revision_record};
+use crate::records::{record_key, revision_record};
+use crate::registry::record::tenant_key;
 use crate::registry::{LAST_TENANT, LIMITS, REGISTRY_ID, Registry, TENANT, TenantUid};
 use bytes::Bytes;
 use holdfast_storage::backend::{ReadError, StoreView};
-use holdfast_storage::{Change, TenantId};
+use holdfast_storage::{Change, RecordKind, TenantId};
 
 const OF_REGISTRY: [u8; 3] = [LAST_TENANT, LIMITS, TENANT];
-
-/// Whether a kind is among a tenant's [`StoredTenant::records`].
-fn is_backed_up(kind: &u8) -> bool {
-    OF_TENANT.contains(kind) && ![REVISION, COMPACTED, IMPORT].contains(kind)
-}
 
 /// A tenant in a view of the store, which may lag behind the tenant in memory.
 #[derive(Clone, Copy, Debug)]
@@ -35,15 +32,19 @@ impl StoredTenant {
     /// [`RestoreError::Read`], [`RestoreError::Record`].
     pub fn read(view: &StoreView, id: TenantId) -> Result<StoredTenant, RestoreError> {
         let mut registry = Registry::default();
-        for (key, value) in view.meta(&record_key(TENANT, id, &[]))? {
+        for (key, value) in view.meta(&tenant_key(id))? {
             let restored = registry.restore(&key, &value);
             restored.map_err(|error| damaged(&key, error))?;
         }
         Ok(StoredTenant {
             uid: registry.get(id).map(|record| record.uid),
             revision: stored_revision(view, id)?,
-            compacted: revision_record(view, COMPACTED, id)?.unwrap_or(0).max(0),
-            is_importing: !view.meta(&record_key(IMPORT, id, &[]))?.is_empty(),
+            compacted: revision_record(view, RecordKind::Compacted, id)?
+                .unwrap_or(0)
+                .max(0),
+            is_importing: !view
+                .meta(&record_key(RecordKind::Import, id, &[]))?
+                .is_empty(),
         })
     }
 
@@ -52,17 +53,12 @@ impl StoredTenant {
     /// # Errors
     /// [`ReadError`].
     pub fn records(view: &StoreView, id: TenantId) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
-        let prefixes = match id {
-            REGISTRY_ID => OF_REGISTRY.map(|kind| vec![kind].into()).to_vec(),
-            _ => OF_TENANT
-                .into_iter()
-                .filter(is_backed_up)
-                .map(|kind| record_key(kind, id, &[]))
-                .collect(),
-        };
+        if id != REGISTRY_ID {
+            return CopyPath::Archive.read_records(view, id);
+        }
         let mut records = Vec::new();
-        for prefix in prefixes {
-            records.extend(view.meta(&prefix)?);
+        for kind in OF_REGISTRY {
+            records.extend(view.meta(&[kind])?);
         }
         Ok(records)
     }
@@ -73,11 +69,8 @@ pub(crate) fn backed_up_for(change: &Change) -> Option<TenantId> {
     let (Change::PutMeta(key, _) | Change::DropMeta(key)) = change else {
         return None;
     };
-    match key[..] {
-        [kind, ..] if OF_REGISTRY.contains(&kind) => Some(REGISTRY_ID),
-        [kind, a, b, c, d, ..] if is_backed_up(&kind) => {
-            Some(TenantId(u32::from_be_bytes([a, b, c, d])))
-        }
-        _ => None,
+    match RecordKind::of_key(key) {
+        Some((kind, id)) => CopyPath::Archive.copies(kind).then_some(id),
+        None => OF_REGISTRY.contains(key.first()?).then_some(REGISTRY_ID),
     }
 }

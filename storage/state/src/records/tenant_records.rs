@@ -1,19 +1,20 @@
 //! The state records of one tenant in decoded form: with its rows, everything that a backup needs.
 
+use crate::records::contents::CopyPath;
 use crate::records::error::{RestoreError, damaged};
 use crate::records::{
-    ALARM, AUTH, BY_QUOTA, COMPACTED, FENCE, IMPORT, LEASE, OF_TENANT, OWNED_LEASES, REVISION,
-    alarm_bit, alarm_key, auth_key, lease_key, record_key, revision_record, with_prefix,
+    BY_QUOTA, Records, alarm_bit, alarm_key, auth_key, key_suffix, lease_key, record_key,
+    revision_record, with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::request::answer::{Alarm, AlarmKind};
 use bytes::Bytes;
 use holdfast_auth::AuthState;
-use holdfast_storage::TenantId;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::lease::{LeaseRecord, RecordError};
+use holdfast_storage::{RecordKind, TenantId};
 
-/// What the store has of a tenant, apart from its rows.
+/// The state records that [`CopyPath::EtcdFile`] carries. Imports and rollbacks start from them.
 #[derive(Debug)]
 pub struct TenantRecords {
     /// The current revision.
@@ -39,44 +40,19 @@ impl TenantRecords {
         TenantRecords::decode(&TenantRecords::stored(view, tenant)?, tenant)
     }
 
-    /// All state records of one tenant, ordered by key.
+    /// The state records of one tenant for [`CopyPath::PlatformFile`], ordered by key.
     ///
     /// # Errors
     /// [`RestoreError::Read`].
     pub fn stored(view: &StoreView, tenant: TenantId) -> Result<Vec<(Bytes, Bytes)>, RestoreError> {
-        let mut records = Vec::new();
-        for kind in OF_TENANT {
-            records.extend(view.meta(&record_key(kind, tenant, &[]))?);
-        }
+        let mut records = CopyPath::PlatformFile.read_records(view, tenant)?;
         records.sort_by_key(|(key, _)| key[0]);
         Ok(records)
     }
 
-    /// Whether [`TenantRecords::decode`] uses a record. It ignores the state of a migration.
-    pub fn decodes(key: &[u8]) -> bool {
-        matches!(
-            key,
-            [
-                REVISION | COMPACTED | LEASE | ALARM | AUTH | OWNED_LEASES,
-                ..
-            ]
-        )
-    }
-
     /// The key of the state record that a fenced tenant has. Its value names the target, in UTF-8.
     pub fn fence_key(tenant: TenantId) -> Bytes {
-        record_key(FENCE, tenant, &[])
-    }
-
-    /// The value of the fence among the state records of a tenant.
-    pub fn fence(records: &[(Bytes, Bytes)]) -> Option<Bytes> {
-        let found = records.iter().find(|(key, _)| key.starts_with(&[FENCE]));
-        found.map(|(_, target)| target.clone())
-    }
-
-    /// Whether these state records show an import in progress.
-    pub fn has_import(records: &[(Bytes, Bytes)]) -> bool {
-        records.iter().any(|(key, _)| key.starts_with(&[IMPORT]))
+        record_key(RecordKind::Fence, tenant, &[])
     }
 
     /// Decodes those of one tenant among `records`, which are ordered by key.
@@ -95,45 +71,75 @@ impl TenantRecords {
             };
             of_kind(kind).first().map(decode).transpose()
         };
-        let compacted = number(COMPACTED)?.filter(|compacted| *compacted >= 0);
-        let prefix = auth_key(tenant, &[]);
-        let auth = of_kind(AUTH).iter();
-        let auth = auth.map(|(key, value)| (key.slice(prefix.len()..), value.clone()));
+        let compacted = number(RecordKind::Compacted)?.filter(|compacted| *compacted >= 0);
+
         Ok(TenantRecords {
-            revision: number(REVISION)?.max(compacted).unwrap_or(1).max(1),
+            revision: number(RecordKind::Revision)?
+                .max(compacted)
+                .unwrap_or(1)
+                .max(1),
             compacted,
-            leases: of_kind(LEASE)
+            leases: of_kind(RecordKind::Lease)
                 .iter()
                 .map(decode_lease)
                 .collect::<Result<_, _>>()?,
-            has_owned_leases: !of_kind(OWNED_LEASES).is_empty(),
-            alarms: of_kind(ALARM)
+            has_owned_leases: !of_kind(RecordKind::OwnedLeases).is_empty(),
+            alarms: of_kind(RecordKind::Alarm)
                 .iter()
                 .filter(|(_, value)| value != BY_QUOTA)
                 .map(decode_alarm)
                 .collect::<Result<_, _>>()?,
-            auth: AuthState::restore(auth).map_err(|error| damaged(&prefix, error))?,
+            auth: decode_auth_state(records, tenant)?,
         })
     }
 
     /// The keys and values with which a store has them for `tenant`.
     pub fn encode(&self, tenant: TenantId) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let key = move |kind| record_key(kind, tenant, &[]);
-        let number = |kind, n: i64| (key(kind), Bytes::copy_from_slice(&n.to_le_bytes()));
-        let single = [
-            Some(number(REVISION, self.revision)),
-            self.compacted.map(|mark| number(COMPACTED, mark)),
-            self.has_owned_leases
-                .then(|| (key(OWNED_LEASES), Bytes::new())),
+        // The id of a restored cluster depends on this order, and must be equal on all members.
+        let first = [
+            RecordKind::Revision,
+            RecordKind::Compacted,
+            RecordKind::OwnedLeases,
         ];
-        let leases = self.leases.iter();
-        let leases = leases.map(move |(id, lease)| (lease_key(tenant, *id), lease.encode()));
-        let alarms = self.alarms.iter();
-        let alarms = alarms.map(move |alarm| (alarm_key(tenant, *alarm), Bytes::new()));
-        let auth = self.auth.records();
-        let auth = auth.map(move |(key, value)| (auth_key(tenant, &key), value));
-        let single = single.into_iter().flatten();
-        single.chain(leases).chain(alarms).chain(auth)
+        let rest = RecordKind::ALL
+            .iter()
+            .copied()
+            .filter(move |kind| !first.contains(kind));
+        first
+            .into_iter()
+            .chain(rest)
+            .flat_map(move |kind| self.encode_kind(kind, tenant))
+    }
+
+    fn encode_kind(&self, kind: RecordKind, tenant: TenantId) -> Vec<(Bytes, Bytes)> {
+        let single = |value: &[u8]| (record_key(kind, tenant, &[]), Bytes::copy_from_slice(value));
+        match kind {
+            RecordKind::Revision => vec![single(&self.revision.to_le_bytes())],
+            RecordKind::Compacted => {
+                Vec::from_iter(self.compacted.map(|mark| single(&mark.to_le_bytes())))
+            }
+            RecordKind::OwnedLeases => Vec::from_iter(self.has_owned_leases.then(|| single(&[]))),
+            RecordKind::Lease => self
+                .leases
+                .iter()
+                .map(|(id, lease)| (lease_key(tenant, *id), lease.encode()))
+                .collect(),
+            RecordKind::Alarm => self
+                .alarms
+                .iter()
+                .map(|alarm| (alarm_key(tenant, *alarm), Bytes::new()))
+                .collect(),
+            RecordKind::Auth => self
+                .auth
+                .records()
+                .map(|(key, value)| (auth_key(tenant, &key), value))
+                .collect(),
+            RecordKind::Import
+            | RecordKind::Fence
+            | RecordKind::Rollback
+            | RecordKind::Queued
+            | RecordKind::AccessChanged => Vec::new(),
+        }
     }
 }
 
@@ -143,7 +149,10 @@ impl TenantRecords {
 /// [`RestoreError::Read`], [`RestoreError::Record`].
 pub fn stored_revision(view: &StoreView, tenant: TenantId) -> Result<i64, RestoreError> {
     let read = |kind| revision_record(view, kind, tenant);
-    Ok(read(REVISION)?.max(read(COMPACTED)?).unwrap_or(1).max(1))
+    Ok(read(RecordKind::Revision)?
+        .max(read(RecordKind::Compacted)?)
+        .unwrap_or(1)
+        .max(1))
 }
 
 impl Registry {
@@ -177,13 +186,8 @@ impl Registry {
     }
 }
 
-/// What follows the kind and the tenant in a key.
-fn rest(key: &Bytes) -> &[u8] {
-    key.get(5..).unwrap_or_default()
-}
-
 fn decode_lease((key, value): &(Bytes, Bytes)) -> Result<(i64, LeaseRecord), RestoreError> {
-    let id = rest(key).try_into().map(i64::from_be_bytes);
+    let id = key_suffix(key).try_into().map(i64::from_be_bytes);
     match (id, LeaseRecord::decode(value)) {
         (Err(_), _) => Err(damaged(key, "no lease id")),
         (Ok(0), _) => Err(damaged(key, RecordError::Id(0))),
@@ -199,6 +203,17 @@ pub(crate) fn decode_alarm((key, _): &(Bytes, Bytes)) -> Result<Alarm, RestoreEr
             kind: kinds.find(|kind| alarm_bit(*kind) == *bit)?,
         })
     };
-    let alarm = rest(key).split_last().and_then(parse);
+    let alarm = key_suffix(key).split_last().and_then(parse);
     alarm.ok_or_else(|| damaged(key, "not an alarm"))
+}
+
+/// The users and roles of a tenant among all state records.
+pub(crate) fn decode_auth_state(
+    records: &Records,
+    tenant: TenantId,
+) -> Result<AuthState, RestoreError> {
+    let prefix = auth_key(tenant, &[]);
+    let own = with_prefix(records, &prefix).iter();
+    AuthState::restore(own.map(|(key, value)| (key.slice(prefix.len()..), value.clone())))
+        .map_err(|error| damaged(&prefix, error))
 }

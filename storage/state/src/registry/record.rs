@@ -50,7 +50,7 @@ pub(super) fn put_default_limits(limits: &TenantLimits) -> Change {
     Change::PutMeta(Bytes::from_static(&[LIMITS]), value.into())
 }
 
-fn tenant_key(id: TenantId) -> Bytes {
+pub(crate) fn tenant_key(id: TenantId) -> Bytes {
     let mut key = BytesMut::with_capacity(5);
     key.put_u8(TENANT);
     key.put_u32(id.0);

@@ -1,10 +1,10 @@
 //! Finds the data that removed tenants have left in the store.
 
-use crate::records::{OF_TENANT, OF_TENANT_IN_CLUSTER, record_key};
+use crate::records::record_key;
 use crate::tenants::Tenants;
 use crate::transfer::rollback::staging_id;
 use holdfast_storage::backend::ReadError;
-use holdfast_storage::{Change, TenantId};
+use holdfast_storage::{Change, RecordKind, TenantId};
 
 /// Data in the store that belongs to no tenant any more.
 pub struct PurgedData {
@@ -46,7 +46,7 @@ impl Tenants {
         };
         let view = self.store.view();
         let mut changes = Vec::new();
-        for kind in OF_TENANT.into_iter().chain(OF_TENANT_IN_CLUSTER) {
+        for &kind in RecordKind::ALL {
             let records = view.meta(&record_key(kind, tenant, &[]))?.into_iter();
             changes.extend(records.map(|(key, _)| Change::DropMeta(key)));
         }

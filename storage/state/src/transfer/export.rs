@@ -3,9 +3,10 @@
 use crate::kv::bounds::row_bytes;
 use crate::kv::etcd_row::encode_as_etcd;
 use crate::kv::row_pins::RowPin;
+use crate::records::contents::CopyPath;
+use crate::records::key_suffix;
 use crate::records::stored_tenant::StoredTenant;
 use crate::records::tenant_records::TenantRecords;
-use crate::records::{AUTH, LEASE, record_key};
 use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
@@ -148,14 +149,12 @@ impl Export {
     /// For each state record: its kind, and with lengths of u32 the rest of its key and its value.
     fn records(&self) -> Result<Bytes, Refusal> {
         let mut out = Vec::new();
-        for kind in [LEASE, AUTH] {
-            let prefix = record_key(kind, self.tenant.id, &[]);
-            for (key, value) in self.view.meta(&prefix).map_err(unreadable)? {
-                out.put_u8(kind);
-                for part in [&key[prefix.len()..], &value] {
-                    out.put_u32(part.len() as u32);
-                    out.put_slice(part);
-                }
+        let records = CopyPath::Move.read_records(&self.view, self.tenant.id);
+        for (key, value) in records.map_err(unreadable)? {
+            out.put_u8(key[0]);
+            for part in [key_suffix(&key), &value] {
+                out.put_u32(part.len() as u32);
+                out.put_slice(part);
             }
         }
         Ok(out.into())
@@ -196,7 +195,8 @@ pub(crate) fn decode_record_rows(rows: &[Row], tenant: TenantId) -> Option<Tenan
             let length = rest.try_get_u32().ok()? as usize;
             (length <= rest.len()).then(|| Bytes::copy_from_slice(&rest.split_to(length)))
         };
-        records.push((record_key(kind, tenant, &take()?), take()?));
+        let key = [&[kind][..], &tenant.0.to_be_bytes(), &take()?].concat();
+        records.push((Bytes::from(key), take()?));
     }
     // Without any record, authentication would be off.
     let is_valid = !records.is_empty() && records.is_sorted_by(|a, b| a.0 < b.0);

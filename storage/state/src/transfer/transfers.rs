@@ -2,12 +2,12 @@
 
 use crate::command::{decode_import, decode_rows, encode_import};
 use crate::records::error::{RestoreError, damaged};
-use crate::records::{FENCE, IMPORT, ROLLBACK, Records, record_key, with_prefix};
+use crate::records::{Records, record_key, with_prefix};
 use crate::serving::state::ServingState;
 use crate::transfer::import::{HeldRows, ImportProgress, ImportSource, ImportStep};
 use crate::transfer::rollback::{PARTS_MAX, Rollback, RollbackPhase};
 use bytes::{Buf, Bytes};
-use holdfast_storage::TenantId;
+use holdfast_storage::{RecordKind, TenantId};
 
 /// The replicated state of what enters or leaves a tenant.
 #[derive(Clone, Debug, Default)]
@@ -52,9 +52,12 @@ impl Transfers {
     }
 
     /// Those of a tenant among state records, which are ordered by key.
-    pub(crate) fn decode(records: &Records, tenant: TenantId) -> Result<Transfers, RestoreError> {
+    ///
+    /// # Errors
+    /// [`RestoreError::Record`].
+    pub fn decode(records: &Records, tenant: TenantId) -> Result<Transfers, RestoreError> {
         let (import, held) = restore_import(records, tenant)?;
-        let fence = with_prefix(records, &record_key(FENCE, tenant, &[])).first();
+        let fence = with_prefix(records, &record_key(RecordKind::Fence, tenant, &[])).first();
         let fence = fence.map(|(key, value)| {
             String::from_utf8(value.to_vec()).map_err(|error| damaged(key, error))
         });
@@ -68,7 +71,7 @@ impl Transfers {
 }
 
 pub(crate) fn held_key(tenant: TenantId, part: u32) -> Bytes {
-    record_key(IMPORT, tenant, &part.to_be_bytes())
+    record_key(RecordKind::Import, tenant, &part.to_be_bytes())
 }
 
 pub(crate) fn encode_progress(progress: &ImportProgress) -> Bytes {
@@ -86,7 +89,7 @@ fn restore_import(
     records: &[(Bytes, Bytes)],
     tenant: TenantId,
 ) -> Result<(Option<ImportProgress>, HeldRows), RestoreError> {
-    let prefix = record_key(IMPORT, tenant, &[]);
+    let prefix = record_key(RecordKind::Import, tenant, &[]);
     let Some(((key, value), parts)) = with_prefix(records, &prefix).split_first() else {
         return Ok(Default::default());
     };
@@ -123,7 +126,8 @@ pub(crate) fn restore_rollback(
     records: &[(Bytes, Bytes)],
     tenant: TenantId,
 ) -> Result<Rollback, RestoreError> {
-    let Some((key, value)) = with_prefix(records, &record_key(ROLLBACK, tenant, &[])).first()
+    let Some((key, value)) =
+        with_prefix(records, &record_key(RecordKind::Rollback, tenant, &[])).first()
     else {
         return Ok(Rollback::default());
     };

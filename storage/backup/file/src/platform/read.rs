@@ -12,7 +12,7 @@ use crate::error::PlatformError;
 use crate::export::write_database;
 use crate::{Backup, BackupError, Contents, Format, Origin, Progress};
 use bytes::Bytes;
-use holdfast_state::{Registry, TenantRecords, staging_id};
+use holdfast_state::{CopyPath, Registry, ServingState, TenantRecords, Transfers, staging_id};
 use holdfast_storage::{Revision, Row, TenantId};
 use prost::Message;
 use std::collections::VecDeque;
@@ -38,8 +38,10 @@ pub struct OtherTenant {
     pub id: TenantId,
     /// What the verification found.
     pub contents: Contents,
-    /// The state records that `contents` lacks. It has any only during a migration.
-    pub migration: Vec<(Bytes, Bytes)>,
+    /// The state records that `contents` lacks.
+    pub other_records: Vec<(Bytes, Bytes)>,
+    /// The tenant's own half of its serving state.
+    pub serving: ServingState,
 }
 
 impl Backup {
@@ -135,7 +137,11 @@ impl Platform<'_> {
     ) -> Result<i64, BackupError> {
         let mut stream = self.stream(keys, progress)?;
         let stored = stream.records(id)?;
-        if TenantRecords::has_import(&stored) {
+        if Transfers::decode(&stored, id)
+            .map_err(invalid)?
+            .import
+            .is_some()
+        {
             return Err(invalid(
                 "the tenant was in an import, so its data is incomplete",
             ));
@@ -235,13 +241,15 @@ impl Stream<'_> {
             check.add(&row).map_err(invalid)?;
             each(row)
         })?;
-        check.is_importing = TenantRecords::has_import(&stored);
-        stored.retain(|(key, _)| !TenantRecords::decodes(key));
+        let transfers = Transfers::decode(&stored, id).map_err(invalid)?;
+        check.is_importing = transfers.import.is_some();
+        stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
         stored.shrink_to_fit();
         Ok(OtherTenant {
             id,
             contents: check.into_contents(records, origin)?,
-            migration: stored,
+            other_records: stored,
+            serving: transfers.serving_state(),
         })
     }
 }
