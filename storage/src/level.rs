@@ -6,8 +6,11 @@ use std::sync::LazyLock;
 /// The level of the first release. Data and messages that name no level have this one.
 pub const FIRST_LEVEL: u32 = 1;
 
+/// The level of release 0.2.0.
+pub const SECOND_LEVEL: u32 = 2;
+
 /// For each level, the first release that reads it. Append one to add a level.
-const RELEASES: [&str; 1] = ["0.1.0"];
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// A level above all real ones. Only debug builds know it, and only with [`TEST_LEVEL_VARIABLE`].
 pub const TEST_LEVEL: u32 = RELEASES.len() as u32 + 1;
