@@ -12,8 +12,8 @@ use holdfast_connections::answer_body::Reply;
 use holdfast_node::Node;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Answer, Command, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, MovePhase, Refusal,
-    RollbackPart, RollbackStep, Tenant, TenantError, TenantLimit,
+    Answer, Command, CopyPath, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, MovePhase,
+    Refusal, RollbackPart, RollbackStep, Tenant, TenantError, TenantLimit, Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
@@ -234,6 +234,10 @@ impl<'a> ImportService<'a> {
                 return Err(refuse(TenantError::Moving.into()));
             }
             let step = step().map_err(refuse)?;
+            let checked = Validator(CopyPath::Migrate).step(&step);
+            checked.map_err(|error| {
+                Status::invalid_argument(format!("etcdserver: invalid import: {error}"))
+            })?;
             if matches!(step, ImportStep::Rollback(RollbackStep::Stage(_))) {
                 // The tenant's own alarm is no obstacle: a rollback may be its remedy.
                 Quota::new(self.connection).check_disk_space()?;

@@ -142,6 +142,9 @@ impl Transfer<'_> {
                 return read(move || tenants.export(&tenant)?.hash_state()).await;
             }
             (Step::Open(offer), Some((Complete, tenant))) => {
+                let copy = tenant.clone();
+                let checked = read(move || Ok(tenants.export(&copy)?.validate())).await?;
+                checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
                 let record = self.accept(offer)?;
                 let source = record
                     .last_move

@@ -31,8 +31,8 @@ pub use leases::reservation::LeaseReservation;
 pub use leases::rules::LeaseUse;
 pub use leases::{LeaseLife, TenantLeases};
 pub use machine::{
-    ALARMS_MAX, Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX,
-    IncomingState, InstallFault, Machine, MachineOptions, Outcome, WriteCost, check_auth_counts,
+    Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX, IncomingState,
+    InstallFault, Machine, MachineOptions, Outcome, WriteCost, check_auth_counts,
     check_stored_level, found_anew,
 };
 pub use membership::token_key::{KID_BYTES_MAX, TokenKeyRecord};
@@ -54,8 +54,8 @@ pub use registry::{
     TenantLimits, TenantMode, TenantRecord, TenantUid, registry_record_tenant,
 };
 pub use request::answer::{
-    Alarm, AlarmKind, Answer, AnswerSize, DeferredAnswer, DeleteAnswer, PutAnswer, RangeAnswer,
-    Refusal, StepAnswer, TxnAnswer,
+    ALARMS_MAX, Alarm, AlarmKind, Answer, AnswerSize, DeferredAnswer, DeleteAnswer, PutAnswer,
+    RangeAnswer, Refusal, StepAnswer, TxnAnswer,
 };
 pub use request::validate::{validate_put, validate_txn};
 pub use serving::state::ServingState;
@@ -82,3 +82,4 @@ pub use transfer::import::{
 };
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
 pub use transfer::transfers::Transfers;
+pub use transfer::validator::{InvalidContents, Validator};

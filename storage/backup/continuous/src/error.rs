@@ -9,6 +9,9 @@ use std::io;
 /// Why the archive cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
+    /// A backup has contents that no cluster may have.
+    #[error(transparent)]
+    Invalid(#[from] holdfast_state::InvalidContents),
     /// The URL has another form.
     #[error(
         "--backup-url must be file:///absolute/path or s3://bucket/prefix, without credentials"

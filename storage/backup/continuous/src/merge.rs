@@ -5,7 +5,7 @@ use crate::file::Download;
 use crate::manifest::Part;
 use bytes::Bytes;
 use holdfast_backup_file::{Origin, TemporaryFile};
-use holdfast_state::{CopyPath, TenantRecords};
+use holdfast_state::{CopyPath, TenantRecords, Validator};
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -64,7 +64,7 @@ pub(crate) fn merge(
         Ok(())
     })?;
     let mut stored = records(&files[..=state])?;
-    let mut head = TenantRecords::decode(&stored, tenant)?;
+    let (mut head, _) = Validator(CopyPath::Archive).stored_records(tenant, &stored)?;
     stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
     (head.revision, head.compacted) = (revision, (compacted > 0).then_some(compacted));
     if files[state].0.is_importing {

@@ -7,7 +7,7 @@ use crate::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_backup_file::{Backup, HashCheck, Origin, Progress, TemporaryFile};
-use holdfast_state::{Registry, ServingState, TenantUid, Transfers};
+use holdfast_state::{CopyPath, Registry, ServingState, TenantUid, Transfers, Validator};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -174,7 +174,8 @@ impl Recovery {
             other => other,
         };
         let plan = self.plan(REGISTRY, target).await?;
-        let registry = Registry::from_records(&merge::records(&self.download_all(&plan).await?)?)?;
+        let registry = Validator(CopyPath::Archive)
+            .registry(&merge::records(&self.download_all(&plan).await?)?)?;
         let [from, to] =
             [plan.records_time, plan.time.unwrap_or(0)].map(|time| unix_ms(time) / 1_000);
         let created = self.manifest.tenants().filter(|(_, history)| {

@@ -4,16 +4,17 @@ use crate::bolt::{Database, ReadAt};
 use crate::import::Head;
 use crate::rows::{KeptRows, RowReader, kept_rows};
 use crate::{BackupError, Origin, Progress, buckets};
-use holdfast_auth::bounds::STATE_BYTES;
-use holdfast_state::TenantRecords;
+
+use holdfast_state::{CopyPath, TenantRecords, Validator};
 use holdfast_storage::lease::LeaseRecord;
-use holdfast_storage::mvcc::{self, KeySpan, Mvcc, Restore, RestoreError};
+use holdfast_storage::mvcc::{KeySpan, Mvcc, Restore};
 use holdfast_storage::{Row, crc32c};
 use std::collections::BTreeSet;
 
 /// The highest revision and version in a backup. The other half of what the store permits stays for
 /// later writes.
-pub const REVISION_MAX: i64 = mvcc::REVISION_MAX / 2;
+pub const REVISION_MAX: i64 = VALIDATOR.counter_max();
+const VALIDATOR: Validator = Validator(CopyPath::EtcdFile);
 
 /// Receives the rows during the verification.
 pub(crate) type EachRow<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
@@ -180,12 +181,10 @@ impl RowCheck {
         }
     }
 
-    pub(crate) fn add(&mut self, row: &Row) -> Result<(), RestoreError> {
+    pub(crate) fn add(&mut self, row: &Row) -> Result<(), Box<dyn std::error::Error>> {
         (self.rows, self.last_revision) = (self.rows + 1, row.revision.main);
-        if row.version > REVISION_MAX {
-            return Err(RestoreError::Malformed(row.revision));
-        }
-        self.index.row(row.into())
+        VALIDATOR.row(row)?;
+        Ok(self.index.row(row.into())?)
     }
 
     /// For rows that were not read from the buckets of an etcd database.
@@ -220,16 +219,10 @@ impl RowCheck {
         notes: &mut Vec<String>,
     ) -> Result<u64, BackupError> {
         let revision = records.revision;
-        if !(self.last_revision..=REVISION_MAX).contains(&revision) {
+        if revision < self.last_revision {
             return Err(invalid(format!("its revision {revision} is impossible")));
         }
-        let auth = &records.auth;
-        // One change may exceed the limit by a tenth.
-        if auth.revision() > REVISION_MAX.unsigned_abs() || auth.size_bytes() > 2 * STATE_BYTES {
-            return Err(invalid(
-                "its users and roles are too large, or their revision is impossible",
-            ));
-        }
+        VALIDATOR.records(records).map_err(invalid)?;
         let index = self.index.finish().map_err(invalid)?;
         if !self.is_importing {
             add_missing_leases(&index, records, notes);

@@ -2,17 +2,13 @@
 
 use super::executor::{Executor, Outcome};
 use crate::records::{BY_QUOTA, alarm_key};
-use crate::request::answer::{Alarm, AlarmKind, Refusal};
+use crate::request::answer::{ALARMS_MAX, Alarm, AlarmKind, Refusal};
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::Change;
 use holdfast_storage::backend::ReadError;
-
-/// Maximum alarms of one tenant: two for each of many members. Clients choose the member id, so
-/// there is no other limit.
-pub const ALARMS_MAX: usize = 1_024;
 
 impl Tenants {
     /// The alarms of a tenant that servers raised because its quota was used up.

@@ -20,7 +20,6 @@ mod restore;
 mod rollback;
 mod tenants;
 
-pub use alarm::ALARMS_MAX;
 pub use auth::check_auth_counts;
 pub use backlogs::Backlogs;
 pub use cost::{INLINE_COST_MAX, WriteCost};

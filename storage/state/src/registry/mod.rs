@@ -358,7 +358,7 @@ pub(crate) struct AppliedChange {
 
 /// Checks that a name can be a tenant's: a DNS label that begins with a letter, so that it can be a
 /// part of a host name.
-fn check_name(name: &str) -> Result<(), TenantError> {
+pub(crate) fn check_name(name: &str) -> Result<(), TenantError> {
     let is_label = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let is_valid = name.len() <= TENANT_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_lowercase())

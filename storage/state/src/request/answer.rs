@@ -76,6 +76,10 @@ pub enum AlarmKind {
     Corrupt,
 }
 
+/// Maximum alarms of one tenant: two for each of many members. Clients choose the member id, so
+/// there is no other limit.
+pub const ALARMS_MAX: usize = 1_024;
+
 /// An alarm that is raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Alarm {

@@ -4,6 +4,7 @@ use crate::kv::bounds::row_bytes;
 use crate::kv::etcd_row::encode_as_etcd;
 use crate::kv::row_pins::RowPin;
 use crate::records::contents::CopyPath;
+use crate::records::error::RestoreError;
 use crate::records::key_suffix;
 use crate::records::stored_tenant::StoredTenant;
 use crate::records::tenant_records::TenantRecords;
@@ -11,6 +12,7 @@ use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use crate::transfer::import::ImportStep;
+use crate::transfer::validator::{InvalidContents, Validator};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::mvcc::KeySpan;
@@ -144,6 +146,16 @@ impl Export {
                 }
             });
         Ok(parts.chain([ImportStep::Adopt]).collect())
+    }
+
+    /// Checks the complete copy on the target, before it opens.
+    pub fn validate(&self) -> Result<(), InvalidContents> {
+        let stored = CopyPath::Move
+            .read_records(&self.view, self.tenant.id)
+            .map_err(RestoreError::from)?;
+        Validator(CopyPath::Move)
+            .stored_records(self.tenant.id, &stored)
+            .map(drop)
     }
 
     /// For each state record: its kind, and with lengths of u32 the rest of its key and its value.

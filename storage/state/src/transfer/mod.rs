@@ -4,3 +4,4 @@ pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod rollback;
 pub(crate) mod transfers;
+pub(crate) mod validator;

@@ -12,12 +12,14 @@ use crate::error::PlatformError;
 use crate::export::write_database;
 use crate::{Backup, BackupError, Contents, Format, Origin, Progress};
 use bytes::Bytes;
-use holdfast_state::{CopyPath, Registry, ServingState, TenantRecords, Transfers, staging_id};
+use holdfast_state::{CopyPath, Registry, ServingState, Validator, staging_id};
 use holdfast_storage::{Revision, Row, TenantId};
 use prost::Message;
 use std::collections::VecDeque;
 use std::io::{Seek, Write};
 use std::iter::Peekable;
+
+const VALIDATOR: Validator = Validator(CopyPath::PlatformFile);
 
 /// What a snapshot of `default` says about the platform.
 pub struct Platform<'a> {
@@ -74,7 +76,7 @@ impl Backup {
         }
         let origin = self.contents.origin;
         Ok(Some(Platform {
-            registry: Registry::from_records(&records).map_err(invalid)?,
+            registry: VALIDATOR.registry(&records).map_err(invalid)?,
             fence: take(FENCE).map(|target| String::from_utf8_lossy(&target).into_owned()),
             database,
             origin,
@@ -137,16 +139,12 @@ impl Platform<'_> {
     ) -> Result<i64, BackupError> {
         let mut stream = self.stream(keys, progress)?;
         let stored = stream.records(id)?;
-        if Transfers::decode(&stored, id)
-            .map_err(invalid)?
-            .import
-            .is_some()
-        {
+        let (records, transfers) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
+        if transfers.import.is_some() {
             return Err(invalid(
                 "the tenant was in an import, so its data is incomplete",
             ));
         }
-        let records = TenantRecords::decode(&stored, id).map_err(invalid)?;
         let (revision, file) = (records.revision, FileWriter::new(out));
         write_database(records, self.origin, file, |add| {
             stream.rows(id, &mut |row| Ok(add(row)?))
@@ -236,12 +234,12 @@ impl Stream<'_> {
         each: EachRow<'_>,
     ) -> Result<OtherTenant, BackupError> {
         let (mut stored, mut check) = (self.records(id)?, RowCheck::new());
-        let records = TenantRecords::decode(&stored, id).map_err(invalid)?;
+        let (records, transfers) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
         self.rows(id, &mut |row| {
             check.add(&row).map_err(invalid)?;
             each(row)
         })?;
-        let transfers = Transfers::decode(&stored, id).map_err(invalid)?;
+
         check.is_importing = transfers.import.is_some();
         stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
         stored.shrink_to_fit();
