@@ -80,9 +80,40 @@ pub enum Defect {
     CheckpointAheadOfLog,
     /// A read joins a ReadIndex round that began before it arrived.
     ReadJoinsEarlierRound,
+    /// A move fences its source before the source's backup has the move.
+    FenceBeforeBackup,
+    /// A restore leaves the source of a running move unfenced.
+    RestoredSourceServes,
+    /// An aborting source takes a target that does not know the move for one that has discarded it.
+    ReopenWithoutDiscard,
+    /// The source removes its copy although the target's backup lacks the tenant.
+    MovedCopyErasedEarly,
+    /// A forced abort does not open the copy that a completed move has left.
+    MovedCopyStaysClosed,
+    /// A forced abort does not raise the revision.
+    ForcedOpenKeepsRevision,
+    /// A forced abort opens the source although the target answers that it serves.
+    ForcedOpenIgnoresTarget,
+    /// A source that serves again ignores that the target serves, too.
+    SecondCopyIgnored,
+    /// A move neither sends nor compares the fence of a migration.
+    FenceNotMoved,
 }
 
-/// All of them.
+/// Those that the simulation of two clusters finds.
+pub const MOVE_DEFECTS: [Defect; 9] = [
+    Defect::FenceBeforeBackup,
+    Defect::RestoredSourceServes,
+    Defect::ReopenWithoutDiscard,
+    Defect::MovedCopyErasedEarly,
+    Defect::MovedCopyStaysClosed,
+    Defect::ForcedOpenKeepsRevision,
+    Defect::ForcedOpenIgnoresTarget,
+    Defect::SecondCopyIgnored,
+    Defect::FenceNotMoved,
+];
+
+/// Those that the simulation of one cluster finds.
 pub const DEFECTS: [Defect; 37] = [
     Defect::SyncSkipped,
     Defect::VoteNotKept,

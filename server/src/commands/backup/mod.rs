@@ -27,6 +27,9 @@ use std::path::Path;
 /// Unlike an archive, a file has no record of its restores, so cluster id and revisions would repeat.
 const SECOND_RESTORE: &str = "To restore the cluster from this file a second time, give a new --initial-cluster-token and a larger --bump-revision.\n";
 
+/// A backup cannot know what has happened after it.
+const LATER_MOVES: &str = "Warning: if a tenant has moved to another cluster after this backup, both accept writes for it. Delete it here before clients connect.\n";
+
 /// The flags of the command itself, and those of the server.
 struct Flags {
     hash_check: HashCheck,
@@ -148,6 +151,7 @@ fn read_all(
     let others = tenants.read(&backup, progress, |id, row| rows.add(id, row));
     let (others, mut contents) = (others.map_err(failed)?, backup.contents);
     *said = notes(&contents) + &others.report;
+    said.extend((!others.tenants.is_empty()).then_some(LATER_MOVES));
     contents.bump_revision(flags.bump, flags.marks_compacted)?;
     let mut restored = Restored {
         tenants: vec![(TenantId::DEFAULT, contents)],
@@ -224,8 +228,10 @@ fn description(path: &Path, contents: &Contents) -> String {
 
 /// Why a restored cluster would not serve a tenant, as the end of a sentence; usually empty.
 fn absence(record: &TenantRecord) -> &'static str {
-    match record.serving_state() {
-        ServingState::FencedForMove => "; fenced by a move",
+    match record.move_phase() {
+        Some(phase) if phase.is_sending() => {
+            "; in a move, so a restored cluster keeps it fenced until the target answers: see `holdfastctl tenant get`"
+        }
         _ if record.is_deleted() => {
             "; deleted, and kept until `holdfastctl tenant undelete` or `tenant delete`"
         }

@@ -83,7 +83,7 @@ impl TenantFlags {
             others.names.extend(found.map(|_| name));
         }
         let is_kept = |id| id == TenantId::DEFAULT || selected.contains(&id);
-        platform.registry.keep_deleted();
+        platform.registry.prepare_restore();
         others.registry = platform.registry.to_records();
         others
             .registry

@@ -370,6 +370,12 @@ async fn restore_member(
             contents.records.revision
         );
     }
+    said.extend(
+        tenants
+            .iter()
+            .any(|(_, uid, _)| *uid != TenantUid(0))
+            .then_some(super::LATER_MOVES),
+    );
     let records = other_records(&recovery, registry, &tenants);
     said += &with_progress("restoring", |progress| {
         restore::restore(config, directory, |rows| {
@@ -396,7 +402,7 @@ fn other_records(
     let parent = u128::from_str_radix(&recovery.timeline, 16).unwrap_or(0);
     let mut records = vec![Timeline { id: 0, parent }.record()];
     if let Some(mut registry) = registry {
-        registry.keep_deleted();
+        registry.prepare_restore();
         records.extend(registry.to_records());
         let is_restored = |id| tenants.binary_search_by_key(&id, |(id, ..)| *id).is_ok();
         records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));

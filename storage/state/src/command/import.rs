@@ -22,6 +22,8 @@ const COMMIT: u8 = 8;
 const CONTINUE: u8 = 9;
 const DISCARD: u8 = 10;
 const ADOPT: u8 = 11;
+const ADOPT_ALL: u8 = 12;
+const RAISE_REVISION: u8 = 13;
 
 const TOMBSTONE: u8 = 1;
 const HAS_WRITER: u8 = 2;
@@ -58,6 +60,8 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
             encode_leases(leases, out);
         }
         ImportStep::Adopt => out.put_u8(ADOPT),
+        ImportStep::AdoptAll => out.put_u8(ADOPT_ALL),
+        ImportStep::RaiseRevision => out.put_u8(RAISE_REVISION),
         ImportStep::Rollback(step) => encode_rollback(step, out),
         ImportStep::Fence { target, lifts } => {
             out.put_u8(FENCE);
@@ -95,6 +99,8 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
             lifts: take_flags(body, LIFTS)? != 0,
         },
         ADOPT => ImportStep::Adopt,
+        ADOPT_ALL => ImportStep::AdoptAll,
+        RAISE_REVISION => ImportStep::RaiseRevision,
         STAGE => ImportStep::Rollback(RollbackStep::Stage(decode_part(body)?)),
         COMMIT => ImportStep::Rollback(RollbackStep::Commit {
             id: take_unsigned(body)?,

@@ -1,8 +1,10 @@
 //! Which members can read a command.
 
 use super::Command;
+use crate::registry::{Move, MoveStep, TenantChange};
+use crate::transfer::import::ImportStep;
 use holdfast_auth::AuthChange;
-use holdfast_storage::level::{FIRST_LEVEL, TEST_LEVEL, newest_level};
+use holdfast_storage::level::{FIRST_LEVEL, SECOND_LEVEL, TEST_LEVEL, newest_level};
 
 impl Command {
     /// The format level that the cluster needs for this command. A member below it stops at the entry
@@ -10,6 +12,8 @@ impl Command {
     /// the records and snapshot parts that result from it.
     pub(crate) fn level(&self) -> u32 {
         match self {
+            Command::Import(ImportStep::AdoptAll | ImportStep::RaiseRevision) => SECOND_LEVEL,
+            Command::Tenant(TenantChange::Move { step, .. }) => step.level(),
             // Stands for a new command in the test of upgrades.
             Command::Auth(AuthChange::RoleAdd { name })
                 if name == "next-level" && newest_level() == TEST_LEVEL =>
@@ -38,6 +42,28 @@ impl Command {
             | Command::Tenant(_)
             | Command::SetClientCas(..)
             | Command::Import(_) => FIRST_LEVEL,
+        }
+    }
+}
+
+impl MoveStep {
+    fn level(&self) -> u32 {
+        let of_move = |last: &Move| last.accepted_risks.map_or(FIRST_LEVEL, |_| SECOND_LEVEL);
+        match self {
+            MoveStep::Accept(_) | MoveStep::ForceOpen(_) | MoveStep::Keep { .. } => SECOND_LEVEL,
+            MoveStep::Start(new) => of_move(new),
+            MoveStep::Receive(sent) | MoveStep::Open(sent) => {
+                sent.last_move.as_deref().map_or(FIRST_LEVEL, of_move)
+            }
+            MoveStep::Restart
+            | MoveStep::Report(_)
+            | MoveStep::Follow
+            | MoveStep::Finish
+            | MoveStep::Fence
+            | MoveStep::Complete(_)
+            | MoveStep::Abort(_)
+            | MoveStep::Reopen
+            | MoveStep::Discard(_) => FIRST_LEVEL,
         }
     }
 }

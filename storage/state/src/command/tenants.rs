@@ -6,8 +6,8 @@ use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned
 use crate::command::codec::RESERVE;
 use crate::records::timeline::Timeline;
 use crate::registry::{
-    ClientCa, Move, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits, TenantMode,
-    TenantRecord, TenantUid, record,
+    ClientCa, Move, MovePhase, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits,
+    TenantMode, TenantRecord, TenantUid, record,
 };
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::TenantId;
@@ -169,9 +169,18 @@ fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {
         MoveStep::Receive(_) => 10,
         MoveStep::Open(_) => 11,
         MoveStep::Discard(_) => 12,
+        MoveStep::Accept(_) => 13,
+        MoveStep::ForceOpen(_) => 14,
+        MoveStep::Keep { .. } => 15,
     });
     match step {
         MoveStep::Start(new) => new.encode(out),
+        MoveStep::Accept(risks) => out.put_u32_le(*risks),
+        MoveStep::ForceOpen(phase) => out.put_u8(*phase as u8),
+        MoveStep::Keep { from, until } => {
+            unsigned(*from, out);
+            unsigned(*until, out);
+        }
         MoveStep::Report(text) | MoveStep::Abort(text) => record::put_text(text, out),
         MoveStep::Complete(at) | MoveStep::Discard(at) => unsigned(*at, out),
         MoveStep::Receive(record) | MoveStep::Open(record) => blob(&record.encode(), out),
@@ -199,6 +208,12 @@ fn decode_move_step(body: &mut Bytes) -> Option<MoveStep> {
         10 => MoveStep::Receive(take_record(body)?),
         11 => MoveStep::Open(take_record(body)?),
         12 => MoveStep::Discard(take_unsigned(body).ok()?),
+        13 => MoveStep::Accept(body.try_get_u32_le().ok()?),
+        14 => MoveStep::ForceOpen(*MovePhase::ALL.get(usize::from(take_u8(body).ok()?))?),
+        15 => MoveStep::Keep {
+            from: take_unsigned(body).ok()?,
+            until: take_unsigned(body).ok()?,
+        },
         _ => return None,
     })
 }

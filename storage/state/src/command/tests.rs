@@ -362,6 +362,7 @@ fn move_step() -> impl Strategy<Value = crate::MoveStep> {
                 id,
                 source_cluster: number,
                 target_cluster: !number,
+                accepted_risks: (id % 2 == 0).then_some(number as u32),
                 arrived_by: !id,
                 phase: MovePhase::ALL[phase],
                 hold,
@@ -388,6 +389,12 @@ fn move_step() -> impl Strategy<Value = crate::MoveStep> {
                 MoveStep::Receive(record.clone()),
                 MoveStep::Open(record),
                 MoveStep::Discard(number),
+                MoveStep::Accept(number as u32),
+                MoveStep::ForceOpen(MovePhase::ALL[phase]),
+                MoveStep::Keep {
+                    from: number,
+                    until: !number,
+                },
             ])
         },
     )

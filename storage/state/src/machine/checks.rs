@@ -32,7 +32,7 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
             | Command::MemberKey { .. }
             | Command::Tenant(TenantChange::Purge { .. } | TenantChange::BeginTimeline(_))
             | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
-            | Command::Import(ImportStep::Adopt)
+            | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision)
             | Command::Verify(_)
     ) || matches!(command, Command::Tenant(TenantChange::Move { step, .. }) if !step.is_of_administrator())
     {
@@ -90,6 +90,7 @@ pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Ref
             Command::RaiseAlarm(_)
                 | Command::ClearAlarm(_)
                 | Command::LeaseCheckpoint(_)
+                | Command::Import(ImportStep::RaiseRevision)
                 // A tenant can raise the alarm itself, and has no backups during a rollback.
                 | Command::Import(ImportStep::Rollback(
                     RollbackStep::Continue(_) | RollbackStep::Discard(_)

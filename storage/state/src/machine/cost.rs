@@ -153,7 +153,10 @@ pub(super) fn estimate(tenant: &Tenant, caller: &Caller, command: &Command) -> E
             )
         }),
         Command::LeaseRevoke { id } => (tenant.leases.key_count(*id) as u64, 1),
-        Command::Auth(AuthChange::Batch(_)) | Command::Import(ImportStep::Adopt) => (0, LONG_COST),
+        Command::Auth(AuthChange::Batch(_))
+        | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision) => {
+            (0, LONG_COST)
+        }
         _ => (0, cost_of_import(tenant, command)),
     };
     let of_decision = match caller {

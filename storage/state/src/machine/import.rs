@@ -2,15 +2,19 @@
 
 use super::executor::{Executor, Outcome};
 use crate::command::{decode_rows, encode_rows};
+use crate::records::contents::CopyPath;
+use crate::records::tenant_records::TenantRecords;
 use crate::records::{auth_key, lease_key, record_key};
 use crate::request::answer::{Answer, Refusal};
+use crate::serving::state::ServingState;
 use crate::tenant::Tenant;
 use crate::transfer::export::decode_record_rows;
 use crate::transfer::import::{
     HELD_BYTES_MAX, HeldRows, ImportError, ImportProgress, ImportSource, ImportStep,
 };
-use crate::transfer::transfers::{encode_progress, held_key};
-use crate::watch::Transaction;
+use crate::transfer::transfers::{Transfers, encode_progress, held_key};
+use crate::transfer::validator::Validator;
+use crate::watch::{Message, Transaction};
 use bytes::Bytes;
 use holdfast_storage::lease::{LeaseRecord, Millis};
 use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, ImportCheck, RowHeader};
@@ -18,6 +22,10 @@ use holdfast_storage::{Change, RecordKind, Revision, Row};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// More revisions than a lost target has written: three hours of 100,000 writes a second, or a
+/// day of 10,000.
+const FORCED_REVISIONS: i64 = 1_000_000_000;
 
 /// What the step of an import returns instead of an [`Answer`] of its own.
 pub(super) type Step = Result<(), Refusal>;
@@ -31,6 +39,9 @@ impl Executor {
             } => self.begin_import(tenant, source, *source_compacted),
             ImportStep::Fence { target, lifts } => self.fence(tenant, target, *lifts, now),
             ImportStep::Rollback(step) => self.roll_back(tenant, step, now),
+            // An import can only continue with the revisions of its source.
+            ImportStep::RaiseRevision if tenant.serving.transfers().import.is_some() => Ok(()),
+            ImportStep::RaiseRevision => self.break_history(tenant, FORCED_REVISIONS),
             _ if tenant.serving.transfers().import.is_none() => {
                 Err(ImportError::NotImporting.into())
             }
@@ -41,7 +52,9 @@ impl Executor {
                 held_max,
             } => self.import_rows(tenant, *after, rows, *through, *held_max),
             ImportStep::Follow { compacted } => self.follow(tenant, *compacted),
-            ImportStep::Adopt => self.adopt(tenant, now),
+            ImportStep::Adopt | ImportStep::AdoptAll => {
+                self.adopt(tenant, *step == ImportStep::AdoptAll, now)
+            }
             ImportStep::Leases(leases) => self.import_leases(tenant, leases, now),
             ImportStep::Finish { lease_keys_max } => {
                 self.finish_import(tenant, *lease_keys_max, now)
@@ -226,6 +239,19 @@ impl Executor {
         Ok(())
     }
 
+    /// Raises the revision and compacts there, so that all watchers must list again.
+    pub(super) fn break_history(&mut self, tenant: &Tenant, revisions: i64) -> Step {
+        let revision = self.revision(tenant) + revisions;
+        self.skip_to(tenant, revision)?;
+        self.compact(tenant, revision)?;
+        self.flush_transactions();
+        self.messages.push(Message::Installed {
+            tenant: tenant.id,
+            revision,
+        });
+        Ok(())
+    }
+
     /// Raises the revision without a row.
     pub(super) fn skip_to(&mut self, tenant: &Tenant, revision: i64) -> Step {
         self.write(tenant, |execution| {
@@ -286,10 +312,31 @@ impl Executor {
         Ok(())
     }
 
-    fn adopt(&mut self, tenant: &Tenant, now: Millis) -> Step {
-        let rows = self.take_held(tenant, tenant.serving.transfers().held)?;
-        let records = decode_record_rows(&rows, tenant.id)
-            .ok_or(Refusal::Malformed("users or leases of a move"))?;
+    fn adopt(&mut self, tenant: &Tenant, takes_all: bool, now: Millis) -> Step {
+        let before = tenant.serving.transfers();
+        if before.serving_state() != ServingState::Elsewhere {
+            return Err(ImportError::NotImporting.into());
+        }
+        let rows = self.take_held(tenant, before.held)?;
+        let decoded = decode_record_rows(&rows, tenant.id).and_then(|stored| match takes_all {
+            true => Validator(CopyPath::Move)
+                .stored_records(tenant.id, &stored)
+                .ok(),
+            false => TenantRecords::decode(&stored, tenant.id)
+                .ok()
+                .zip(Some(Transfers::default())),
+        });
+        let (
+            records,
+            Transfers {
+                import,
+                fence,
+                held: _,
+                rollback: _,
+            },
+        ) = decoded.ok_or(Refusal::Malformed(
+            "the state records of a move are invalid",
+        ))?;
         self.import_leases(tenant, &records.leases, now)?;
         let auth = Arc::new(records.auth);
         let before = std::mem::replace(&mut *tenant.auth.write(), auth.clone());
@@ -304,6 +351,14 @@ impl Executor {
                 .map(|(name, value)| Change::PutMeta(key(name), value)),
         );
         self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
+        if let Some(target) = fence {
+            self.fence(tenant, &target, false, now)?;
+        }
+        if import.is_some() {
+            // The tenant's own import continues, and its leases may still be missing.
+            self.set_import(tenant, import);
+            return Ok(());
+        }
         self.finish_import(tenant, u64::MAX, now)
     }
 

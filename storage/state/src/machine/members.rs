@@ -8,7 +8,6 @@ use crate::records::timeline::Timeline;
 use crate::records::{GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, member_key, removed_key, token_key};
 use crate::request::answer::{Alarm, AlarmKind, Answer, Refusal};
 use bytes::Bytes;
-use holdfast_auth::Caller;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::level::{FIRST_LEVEL, LevelError};
@@ -92,14 +91,7 @@ impl Machine {
             if self.has_queued_commands(&tenant) {
                 // They may raise its alarms.
                 for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
-                    let mut encoded = Vec::new();
-                    Command::ClearAlarm(Alarm { member: id, kind }).encode(
-                        tenant.id,
-                        &Caller::Server,
-                        &mut encoded,
-                    );
-                    self.current.effect += 1;
-                    drop(self.queue(&tenant, &encoded));
+                    self.queue_effect(&tenant, &Command::ClearAlarm(Alarm { member: id, kind }));
                 }
                 continue;
             }

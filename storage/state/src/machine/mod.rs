@@ -285,6 +285,13 @@ impl Machine {
                     }
                 }
             });
+            if self.current.effect > 0 {
+                // Later commands of this entry must not overtake the effects.
+                for own in &mut all {
+                    own.cost_left
+                        .take_if(|_| self.has_queued_commands(&own.tenant));
+                }
+            }
             (self.current.offset, self.current.effect) = (self.current.offset + 1, 0);
         }
         let touched = all.into_iter().filter(|own| own.has_applied);
@@ -353,6 +360,15 @@ impl Machine {
         self.queued
             .push((tenant.clone(), Work::Command(command, Some(reply))));
         receiver
+    }
+
+    /// Queues a command of a tenant that follows from the current command of the platform.
+    fn queue_effect(&mut self, tenant: &Arc<Tenant>, command: &Command) {
+        let mut encoded = Vec::new();
+        command.encode(tenant.id, &Caller::Server, &mut encoded);
+        self.current.effect += 1;
+        self.executor.context = Context::of(&self.tenants, tenant, command);
+        drop(self.queue(tenant, &encoded));
     }
 
     fn has_queued_commands(&self, tenant: &Tenant) -> bool {

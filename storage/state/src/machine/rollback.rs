@@ -14,7 +14,6 @@ use crate::transfer::rollback::{
     PARTS_MAX, Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id,
 };
 use crate::transfer::transfers::restore_rollback;
-use crate::watch::Message;
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::StoreView;
@@ -149,15 +148,7 @@ impl Executor {
         }
         // Watches get no events, and find their next revision compacted. Open streams can create
         // watches at any time, so each step does this.
-        let revision = self.revision(tenant) + 2;
-        self.skip_to(tenant, revision)?;
-        self.compact(tenant, revision)?;
-        self.flush_transactions();
-        self.messages.push(Message::Installed {
-            tenant: tenant.id,
-            revision,
-        });
-        Ok(())
+        self.break_history(tenant, 2)
     }
 
     /// Deletes some keys, or else some leases. Returns whether there were any.

@@ -11,12 +11,13 @@ use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant::{Tenant, TenantState};
 use crate::tenants::purged::PurgedData;
-use crate::transfer::import::ImportSource;
+use crate::transfer::import::{ImportSource, ImportStep};
 use crate::watch::{AuthNotice, Message, Rights};
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, ROOT, RecordChange, RequiredAccess, RequiredRole,
 };
 use holdfast_storage::lease::Millis;
+use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{Change, RecordKind, TenantId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +33,15 @@ impl Machine {
         let (id, record) = (applied.id, applied.record);
         match applied.effect {
             TenantEffect::None => self.update_tenant(id, &record, now),
+            TenantEffect::ForcedOpen => {
+                if let Some(tenant) = tenants
+                    .get(id)
+                    .filter(|_| !is_planted(Defect::ForcedOpenKeepsRevision))
+                {
+                    self.queue_effect(&tenant, &Command::Import(ImportStep::RaiseRevision));
+                }
+                self.update_tenant(id, &record, now);
+            }
             TenantEffect::Created => self.create_tenant(id, &record, now)?,
             TenantEffect::Receiving { replaced } => {
                 if let Some(replaced) = replaced {

@@ -161,12 +161,12 @@ impl Content {
             ),
             Content::Record(RecordKind::Import) => (
                 "unfinished import",
-                [Copied, LeftOut, Copied, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, LeftOut, Copied, LeftOut, LeftOut, LeftOut, LeftOut, Copied],
                 "The archive has such a tenant without its keys.",
             ),
             Content::Record(RecordKind::Fence) => (
                 "fence of a migration",
-                [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, LeftOut, Copied],
                 "",
             ),
             Content::Record(RecordKind::Rollback) => (

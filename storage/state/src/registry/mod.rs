@@ -31,6 +31,8 @@ pub const TENANT_NAME_BYTES_MAX: usize = 63;
 pub const CLIENT_CAS_MAX: usize = 4;
 /// Maximum length of a client CA's certificate in bytes.
 pub const CLIENT_CA_BYTES_MAX: usize = 8 << 10;
+/// The [`TenantRecord::purged_at`] of data that stays until a further command: the end of 9999.
+pub const KEPT_FOR_EVER: u64 = 253_402_300_799;
 /// Changes that are remembered for those who follow them.
 const RECENT_CHANGES: usize = 1_024;
 
@@ -249,19 +251,6 @@ impl Registry {
         all.map(|(id, _)| *id).collect()
     }
 
-    /// Keeps the data of deleted tenants until they are deleted again. In a restored registry, their
-    /// grace periods may be over already.
-    pub fn keep_deleted(&mut self) {
-        const END_OF_YEAR_9999: u64 = 253_402_300_799;
-        for record in self
-            .records
-            .values_mut()
-            .filter(|record| record.is_deleted())
-        {
-            Arc::make_mut(record).purged_at = Some(END_OF_YEAR_9999);
-        }
-    }
-
     /// How often this registry has changed since this process started or received it.
     pub fn changes(&self) -> u64 {
         self.changes
@@ -341,6 +330,8 @@ pub(crate) enum TenantEffect {
     Created,
     /// The tenant is a new copy for a move. The contents of an earlier copy must be removed.
     Receiving { replaced: Option<TenantId> },
+    /// It serves again although another cluster may have served it, so its revision must rise.
+    ForcedOpen,
     /// Its contents must be removed.
     Purged,
     /// The limits of other tenants may have changed.
@@ -449,9 +440,9 @@ pub enum TenantError {
     /// The tenant has no move, or another one than the step is for.
     #[error("etcdserver: the tenant has no such move")]
     OtherMove,
-    /// Another cluster serves the tenant, so this copy must never do so.
+    /// Another cluster serves the tenant, so this copy must not do so.
     #[error(
-        "etcdserver: this copy is left from a move and cannot be restored: move the tenant here instead"
+        "etcdserver: this copy is left from a move: move the tenant here, or if the target is lost, use `holdfastctl tenant move --abort --force` on the source"
     )]
     LeftByMove,
 }

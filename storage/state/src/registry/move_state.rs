@@ -20,9 +20,9 @@ pub enum MovePhase {
     Fenced,
     /// Like `Fenced`, but the source asks the target to discard its copy.
     Aborting,
-    /// The source serves, and the target never will.
+    /// The source serves. The target never will, unless the abort was forced.
     Aborted,
-    /// The target has opened. The source's copy is deleted.
+    /// The target has opened. The source's copy counts as deleted.
     Moved,
     /// The target does not serve. If its copy is deleted, it never will.
     Receiving,
@@ -64,4 +64,7 @@ pub struct Move {
     pub message: String,
     /// Why it is aborted.
     pub reason: String,
+    /// On the source: one bit for each risk that the administrator has accepted. `None` for a move
+    /// that began at level 1, whose risks were checked only at its start.
+    pub accepted_risks: Option<u32>,
 }

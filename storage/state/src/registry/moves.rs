@@ -2,10 +2,12 @@
 
 use super::{Registry, TenantError, TenantRecord, TenantUid, check_name, record};
 use crate::registry::move_state::{Move, MovePhase};
-use crate::registry::{AppliedChange, TenantEffect, TenantMode};
+use crate::registry::{AppliedChange, KEPT_FOR_EVER, TenantEffect, TenantMode};
 use crate::serving::state::ServingState;
 use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received, Receiving};
 use holdfast_storage::TenantId;
+use holdfast_storage::planted::{Defect, is_planted};
+use std::sync::Arc;
 
 /// A change of a move. One that does not fit the phase has no effect, so each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +36,18 @@ pub enum MoveStep {
     Open(Box<TenantRecord>),
     /// On the target: never open the copy, and remove it at this Unix time.
     Discard(u64),
+    /// Add to [`Move::accepted_risks`].
+    Accept(u32),
+    /// Serve again with a higher revision, although the target may have opened. It has an effect
+    /// only in this phase, which is the one that the administrator has seen.
+    ForceOpen(MovePhase),
+    /// Change when the moved copy is removed, unless an administrator has changed that meanwhile.
+    Keep {
+        /// The present Unix time of the removal.
+        from: u64,
+        /// The new one.
+        until: u64,
+    },
 }
 
 impl MoveStep {
@@ -41,7 +55,12 @@ impl MoveStep {
     pub(crate) fn is_of_administrator(&self) -> bool {
         matches!(
             self,
-            MoveStep::Start(_) | MoveStep::Finish | MoveStep::Abort(_) | MoveStep::Reopen
+            MoveStep::Start(_)
+                | MoveStep::Finish
+                | MoveStep::Abort(_)
+                | MoveStep::Reopen
+                | MoveStep::Accept(_)
+                | MoveStep::ForceOpen(_)
         )
     }
 }
@@ -74,6 +93,18 @@ impl TenantRecord {
     /// Whether this is a copy that has not opened.
     pub fn is_receiving(&self) -> bool {
         self.move_phase() == Some(Receiving)
+    }
+
+    /// Checks that a move can begin.
+    ///
+    /// # Errors
+    /// [`TenantError::Deleted`], [`TenantError::Moving`].
+    pub fn check_startable(&self) -> Result<(), TenantError> {
+        match self.move_phase() {
+            _ if self.is_deleted() => Err(TenantError::Deleted),
+            None | Some(Aborted | Received) => Ok(()),
+            Some(_) => Err(TenantError::Moving),
+        }
     }
 
     /// Refuses a change that would not reach the cluster that serves the tenant.
@@ -109,10 +140,17 @@ impl Registry {
                 let changes = vec![record::put_last(self.last, self.last_sequence)];
                 Ok(self.put(id, record, TenantEffect::None, changes))
             }
-            _ => self.change(id, |record| {
-                advance(record, step);
-                Ok(())
-            }),
+            _ => {
+                let (before, mut record) = (record.move_phase(), TenantRecord::clone(record));
+                advance(&mut record, step);
+                let effect = match step {
+                    MoveStep::ForceOpen(_) if record.move_phase() != before => {
+                        TenantEffect::ForcedOpen
+                    }
+                    _ => TenantEffect::None,
+                };
+                Ok(self.put(id, record, effect, Vec::new()))
+            }
         }
     }
 
@@ -123,17 +161,7 @@ impl Registry {
         move_id: u128,
         sent: &TenantRecord,
     ) -> Result<AppliedChange, TenantError> {
-        let replaced = match self.with_uid(uid) {
-            None => None,
-            Some((id, record)) => match record.last_move.as_deref() {
-                Some(last)
-                    if last.phase == Moved || (last.phase == Receiving && last.id < move_id) =>
-                {
-                    Some(id)
-                }
-                _ => return record.check_present().and(Err(TenantError::Exists)),
-            },
-        };
+        let replaced = self.replaced_copy(uid, move_id)?;
         let id = self.next_id()?;
         let record = self.adopt(replaced, (uid, move_id), sent, Receiving)?;
         self.last = id;
@@ -146,6 +174,59 @@ impl Registry {
         Ok(self.put(id, record, TenantEffect::Receiving { replaced }, changes))
     }
 
+    fn replaced_copy(
+        &self,
+        uid: TenantUid,
+        move_id: u128,
+    ) -> Result<Option<TenantId>, TenantError> {
+        let replaced = match self.with_uid(uid) {
+            None => None,
+            Some((id, record)) => match record.last_move.as_deref() {
+                Some(last)
+                    if last.phase == Moved || (last.phase == Receiving && last.id < move_id) =>
+                {
+                    Some(id)
+                }
+                _ => return record.check_present().and(Err(TenantError::Exists)),
+            },
+        };
+        Ok(replaced)
+    }
+
+    fn check_sent(&self, own: Option<TenantId>, sent: &TenantRecord) -> Result<(), TenantError> {
+        check_name(&sent.name)?;
+        if self.named(&sent.name).map(|(id, _)| id) != own {
+            self.check_name_is_free(&sent.name)?;
+        }
+        self.check_cas(own, &sent.client_cas)
+    }
+
+    /// Checks that a new move could create a copy with this record.
+    ///
+    /// # Errors
+    /// [`TenantError`].
+    pub fn check_receivable(&self, sent: &TenantRecord) -> Result<(), TenantError> {
+        self.next_id()?;
+        self.check_sent(self.replaced_copy(sent.uid, u128::MAX)?, sent)
+    }
+
+    /// Turns the registry of a backup into that of a restored cluster.
+    ///
+    /// Deleted tenants stay until they are deleted again, because their grace periods may be over.
+    /// Each running move is fenced, because its target may have opened after the backup.
+    pub fn prepare_restore(&mut self) {
+        for record in self.records.values_mut().map(Arc::make_mut) {
+            record.purged_at = record.purged_at.and(Some(KEPT_FOR_EVER));
+            if let Some(last) = &mut record.last_move
+                && last.phase.is_sending()
+                && !is_planted(Defect::RestoredSourceServes)
+            {
+                (last.phase, last.message) = (Aborting, String::new());
+                "the source was restored from a backup".clone_into(&mut last.reason);
+            }
+        }
+    }
+
     /// The source's record as this cluster has it. Only tenant `own` may have its name and CAs.
     fn adopt(
         &mut self,
@@ -154,11 +235,7 @@ impl Registry {
         sent: &TenantRecord,
         phase: MovePhase,
     ) -> Result<TenantRecord, TenantError> {
-        check_name(&sent.name)?;
-        if self.named(&sent.name).map(|(id, _)| id) != own {
-            self.check_name_is_free(&sent.name)?;
-        }
-        self.check_cas(own, &sent.client_cas)?;
+        self.check_sent(own, sent)?;
         let of_source = sent.last_move.clone().unwrap_or_default();
         let last_move = Move {
             id: move_id,
@@ -185,9 +262,8 @@ impl Registry {
 fn start(record: &mut TenantRecord, id: u128, new: &Move) -> Result<(), TenantError> {
     match record.last_move.as_deref() {
         Some(last) if !new.reference.is_empty() && last.reference == new.reference => {}
-        _ if record.is_deleted() => return Err(TenantError::Deleted),
-        Some(last) if !matches!(last.phase, Aborted | Received) => return Err(TenantError::Moving),
         last => {
+            record.check_startable()?;
             // The clock of another member may have been ahead.
             let id = id.max(last.map_or(0, |last| last.id.saturating_add(1)));
             record.last_move = Some(Box::new(Move {
@@ -205,7 +281,7 @@ fn advance(record: &mut TenantRecord, step: &MoveStep) {
     let Some(last) = &mut record.last_move else {
         return;
     };
-    let before = last.phase;
+    let (before, purged_at) = (last.phase, record.purged_at);
     let mut delete =
         |at: u64| record.purged_at = Some(record.purged_at.unwrap_or(u64::MAX).min(at.max(1)));
     match (step, before) {
@@ -223,7 +299,17 @@ fn advance(record: &mut TenantRecord, step: &MoveStep) {
             (last.phase, last.reason) = (Aborted, reason.clone())
         }
         (MoveStep::Abort(reason), Fenced) => (last.phase, last.reason) = (Aborting, reason.clone()),
-        (MoveStep::Reopen, Aborting) => last.phase = Aborted,
+        (MoveStep::Reopen | MoveStep::ForceOpen(Aborting), Aborting) => last.phase = Aborted,
+        (MoveStep::ForceOpen(Moved), Moved) if !is_planted(Defect::MovedCopyStaysClosed) => {
+            (last.phase, record.purged_at) = (Aborted, None);
+            "an administrator has opened the moved copy".clone_into(&mut last.reason);
+        }
+        (MoveStep::Keep { from, until }, Moved) if purged_at == Some(*from) => {
+            record.purged_at = Some(*until.max(&1))
+        }
+        (MoveStep::Accept(risks), Copying | Following) => {
+            *last.accepted_risks.get_or_insert(0) |= risks
+        }
         (MoveStep::Discard(at), Receiving) => delete(*at),
         _ => {}
     }

@@ -214,7 +214,10 @@ impl Move {
         out.put_u64_le(self.target_cluster);
         out.put_u128(self.arrived_by);
         out.put_u8(self.phase as u8);
-        out.put_u8(self.hold.into());
+        out.put_u8(u8::from(self.hold) | u8::from(self.accepted_risks.is_some()) << 1);
+        if let Some(risks) = self.accepted_risks {
+            out.put_u32_le(risks);
+        }
         out.put_u8(self.target_urls.len() as u8);
         for text in self
             .target_urls
@@ -232,13 +235,20 @@ impl Move {
                 .then_some(number)
                 .ok_or(RecordError::Invalid("move"))
         };
+        let flags;
         Ok(Move {
             id: take(value, Buf::try_get_u128)?,
             source_cluster: take(value, Buf::try_get_u64_le)?,
             target_cluster: take(value, Buf::try_get_u64_le)?,
             arrived_by: take(value, Buf::try_get_u128)?,
             phase: MovePhase::ALL[at_most(value, MovePhase::ALL.len() - 1)?],
-            hold: at_most(value, 1)? == 1,
+            hold: {
+                flags = at_most(value, 3)?;
+                flags & 1 != 0
+            },
+            accepted_risks: (flags & 2 != 0)
+                .then(|| take(value, Buf::try_get_u32_le))
+                .transpose()?,
             target_urls: (0..at_most(value, MOVE_URLS_MAX)?)
                 .map(|_| take_text(value))
                 .collect::<Result<_, _>>()?,

@@ -49,7 +49,7 @@ pub enum RequestKind {
     ServerUpkeep,
     /// The leader of a move's target applies a step of the source.
     ServerImport,
-    /// A member changes an alarm, or the leader continues a rollback.
+    /// A member changes an alarm, continues a rollback, or raises the revision.
     ServerControl,
 }
 
@@ -102,9 +102,9 @@ impl RequestKind {
                 (Self::Administer, Self::ServerUpkeep)
             }
             Command::Auth(_) => (Self::ChangeAccess, Self::ServerUpkeep),
-            Command::RaiseAlarm(_) | Command::ClearAlarm(_) => {
-                (Self::Administer, Self::ServerControl)
-            }
+            Command::RaiseAlarm(_)
+            | Command::ClearAlarm(_)
+            | Command::Import(ImportStep::RaiseRevision) => (Self::Administer, Self::ServerControl),
             Command::Import(ImportStep::Fence { .. }) => (Self::Fence, Self::Fence),
             Command::Import(ImportStep::Rollback(step)) => match step {
                 RollbackStep::Stage(_) => (Self::Write, Self::ServerWrite),
@@ -119,7 +119,8 @@ impl RequestKind {
                 | ImportStep::Follow { .. }
                 | ImportStep::Leases(_)
                 | ImportStep::Finish { .. }
-                | ImportStep::Adopt,
+                | ImportStep::Adopt
+                | ImportStep::AdoptAll,
             ) => (Self::Import, Self::ServerImport),
             Command::LeaseCheckpoint(_)
             | Command::EnableLeaseOwnership

@@ -3,11 +3,11 @@
 use crate::kv::bounds::row_bytes;
 use crate::kv::etcd_row::encode_as_etcd;
 use crate::kv::row_pins::RowPin;
+use crate::membership::stored_level;
 use crate::records::contents::CopyPath;
 use crate::records::error::RestoreError;
 use crate::records::key_suffix;
 use crate::records::stored_tenant::StoredTenant;
-use crate::records::tenant_records::TenantRecords;
 use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
@@ -15,8 +15,10 @@ use crate::transfer::import::ImportStep;
 use crate::transfer::validator::{InvalidContents, Validator};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::backend::StoreView;
+use holdfast_storage::level::FIRST_LEVEL;
 use holdfast_storage::mvcc::KeySpan;
-use holdfast_storage::{Revision, Row, TenantId, crc32c};
+use holdfast_storage::planted::{Defect, is_planted};
+use holdfast_storage::{RecordKind, Revision, Row, TenantId, crc32c};
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -117,7 +119,7 @@ impl Export {
         })
     }
 
-    /// The steps that end the copy of a fenced tenant: its users, roles and leases. These must be
+    /// The steps that end the copy of a fenced tenant: its state records. These must be
     /// applied at once, so the target holds them like the rows of an incomplete transaction.
     pub fn final_steps(&self) -> Result<Vec<ImportStep>, Refusal> {
         let (records, mut sent) = (self.records()?, Revision::last(self.revision));
@@ -145,7 +147,11 @@ impl Export {
                     held_max: u64::MAX,
                 }
             });
-        Ok(parts.chain([ImportStep::Adopt]).collect())
+        let last = match stored_level(&self.view).map_err(unreadable)? {
+            FIRST_LEVEL => ImportStep::Adopt,
+            _ => ImportStep::AdoptAll,
+        };
+        Ok(parts.chain([last]).collect())
     }
 
     /// Checks the complete copy on the target, before it opens.
@@ -163,6 +169,11 @@ impl Export {
         let mut out = Vec::new();
         let records = CopyPath::Move.read_records(&self.view, self.tenant.id);
         for (key, value) in records.map_err(unreadable)? {
+            // The tenant's import sends an incomplete transaction again.
+            let is_held = key[0] == RecordKind::Import as u8 && !key_suffix(&key).is_empty();
+            if is_held || (key[0] == RecordKind::Fence as u8 && is_planted(Defect::FenceNotMoved)) {
+                continue;
+            }
             out.put_u8(key[0]);
             for part in [key_suffix(&key), &value] {
                 out.put_u32(part.len() as u32);
@@ -184,7 +195,7 @@ impl Export {
         })
     }
 
-    /// CRC-32C of the revisions, users, roles, leases and keys of a tenant that no longer changes.
+    /// CRC-32C of the revisions, state records and keys of a tenant that no longer changes.
     /// The keys are those of the index, so it reads no value, and shows rows that were not exported.
     pub fn hash_state(&self) -> Result<u32, Refusal> {
         let add =
@@ -199,7 +210,7 @@ impl Export {
 }
 
 /// The records in the rows of [`Export::final_steps`]; `None` if they are invalid.
-pub(crate) fn decode_record_rows(rows: &[Row], tenant: TenantId) -> Option<TenantRecords> {
+pub(crate) fn decode_record_rows(rows: &[Row], tenant: TenantId) -> Option<Vec<(Bytes, Bytes)>> {
     let mut rest = Bytes::from(Vec::from_iter(rows.iter().map(|row| &row.value[..])).concat());
     let mut records = Vec::new();
     while let Ok(kind) = rest.try_get_u8() {
@@ -212,5 +223,5 @@ pub(crate) fn decode_record_rows(rows: &[Row], tenant: TenantId) -> Option<Tenan
     }
     // Without any record, authentication would be off.
     let is_valid = !records.is_empty() && records.is_sorted_by(|a, b| a.0 < b.0);
-    is_valid.then(|| TenantRecords::decode(&records, tenant).ok())?
+    is_valid.then_some(records)
 }

@@ -20,7 +20,7 @@ pub const IMPORT_ITEMS_MAX: usize = 4_096;
 /// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
 pub const HELD_BYTES_MAX: u64 = 256 << 20;
 
-/// One step of an import. Each but `Finish` and `Adopt` can be repeated without a further effect.
+/// One step of an import. A client's steps but `Finish` can be repeated without a further effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportStep {
     /// Begin to copy into a tenant that was never written.
@@ -55,7 +55,12 @@ pub enum ImportStep {
         lease_keys_max: u64,
     },
     /// Ends the import of a move, with the held rows of [`crate::Export::final_steps`].
+    /// It takes only users, roles and leases.
     Adopt,
+    /// Like `Adopt` at level 2, with all records of [`crate::CopyPath::Move`].
+    AdoptAll,
+    /// Raises the revision and compacts there, as the effect of [`crate::MoveStep::ForceOpen`].
+    RaiseRevision,
     /// On the source: set or lift the fence.
     Fence {
         /// Identifies the target. A fence for another target is neither replaced nor lifted.

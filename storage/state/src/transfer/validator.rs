@@ -96,6 +96,8 @@ impl Validator {
             | ImportStep::Leases(_)
             | ImportStep::Finish { .. }
             | ImportStep::Adopt
+            | ImportStep::AdoptAll
+            | ImportStep::RaiseRevision
             | ImportStep::Fence { .. }
             | ImportStep::Rollback(_) => Ok(()),
         }
