@@ -111,6 +111,24 @@ impl ListSigner {
 }
 
 impl Crls {
+    /// A hash of each list that revokes something. It stays when the list is only signed again.
+    pub(crate) fn digests(&self, has_known_signer: bool) -> Vec<Vec<u8>> {
+        let digest = |list: &Crl| {
+            let mut serials = Vec::from_iter(&list.revoked);
+            serials.sort_unstable();
+            let mut input = list.issuer.clone();
+            for serial in serials {
+                input.extend(serial.len().to_le_bytes().iter().chain(serial));
+            }
+            crate::provider::sha256(&input).as_ref().to_vec()
+        };
+        let lists = self
+            .lists
+            .iter()
+            .filter(|list| list.has_known_signer == has_known_signer && !list.revoked.is_empty());
+        lists.map(digest).collect()
+    }
+
     /// Reads PEM or DER.
     ///
     /// # Errors

@@ -106,3 +106,4 @@ pub use settings::{
 pub use stream::{MaybeTls, TcpOrUnix};
 pub use summary::CertificateSummary;
 pub use target::{Target, TargetError};
+pub use trust::TrustDigests;

@@ -303,6 +303,16 @@ impl ServerTls {
         clients.is_some_and(|clients| clients.overlaps(ca, owner))
     }
 
+    /// Identifies the CAs and revocation lists of the files in use.
+    pub fn trust_digests(&self) -> crate::TrustDigests {
+        let loaded = self.loaded.load();
+        loaded
+            .clients
+            .as_ref()
+            .map(|trust| trust.digests())
+            .unwrap_or_default()
+    }
+
     /// The CAs with an owner whose client certificates this listener accepts.
     pub fn owned_cas(&self) -> &OwnedCas {
         &self.plan.owned

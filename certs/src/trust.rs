@@ -61,6 +61,17 @@ pub(crate) struct Trust {
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
+/// SHA-256 hashes by which two listeners can compare whom they trust.
+#[derive(Debug, Default)]
+pub struct TrustDigests {
+    /// Of the public key of each CA.
+    pub ca_keys: Vec<Vec<u8>>,
+    /// Of the issuer and the entries of each list that one of these CAs has signed.
+    pub crls_of_cas: Vec<Vec<u8>>,
+    /// The same for the other lists.
+    pub other_crls: Vec<Vec<u8>>,
+}
+
 impl Trust {
     pub(crate) fn new(
         settings: &ServerTlsSettings,
@@ -367,6 +378,19 @@ impl Trust {
         let cas = self.cas.facts.iter();
         cas.filter_map(|ca| Some((ca.subject(), self.owned.owner_of(&ca.key_sha256)?)))
             .collect()
+    }
+
+    pub(crate) fn digests(&self) -> TrustDigests {
+        TrustDigests {
+            ca_keys: self
+                .cas
+                .facts
+                .iter()
+                .map(|ca| ca.key_sha256.to_vec())
+                .collect(),
+            crls_of_cas: self.crls.digests(true),
+            other_crls: self.crls.digests(false),
+        }
     }
 
     /// See [`crate::ServerTls::overlaps`].

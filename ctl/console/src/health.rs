@@ -163,6 +163,14 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "The tenant is not served. This shows what its move waits for:",
                 "holdfastctl tenant get NAME",
             ),
+            "second_copy" => (
+                "The two copies diverge. Choose one, and on the other cluster run:",
+                "holdfastctl tenant delete NAME --force",
+            ),
+            "lost_on_target" => (
+                "The copy here may be the last one. Delete it if it is not needed, or open it:",
+                "holdfastctl tenant move NAME --abort --force",
+            ),
             "fenced" => (
                 "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
                 "holdfastctl migrate unfence --help",
@@ -184,7 +192,7 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
         all.push(Warning {
             // A member has a verdict only while the others can serve.
             is_critical: (own.contains(&problem) && !problem.kind.starts_with("member_"))
-                || problem.kind == "damaged"
+                || matches!(&*problem.kind, "damaged" | "second_copy")
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),
             ..warning(describe(problem), advice, command)

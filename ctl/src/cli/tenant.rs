@@ -185,13 +185,26 @@ pub(crate) struct TenantMoveArgs {
     /// With --to: copy and follow, but keep serving on the source until --finish.
     #[arg(long, conflicts_with_all = ["finish", "abort"])]
     pub(crate) hold: bool,
+    /// With --to: change nothing, and list what would stop working or be less protected.
+    #[arg(long, conflicts_with_all = ["finish", "abort"])]
+    pub(crate) dry_run: bool,
+    /// Move despite these risks, which --dry-run names. With source-backup, do not wait until the
+    /// source's continuous backup has the move.
+    #[arg(
+        long,
+        value_name = "RISK",
+        value_delimiter = ',',
+        conflicts_with = "abort"
+    )]
+    pub(crate) accept: Vec<String>,
     /// Complete a move that was started with --hold.
     #[arg(long)]
     pub(crate) finish: bool,
     /// Keep the tenant on the source, unless the target serves it already.
     #[arg(long)]
     pub(crate) abort: bool,
-    /// With --abort: do not wait for the target. Unless it is destroyed, both may accept writes.
+    /// With --abort: open the source although the target is lost, also after the move has ended.
+    /// The target's writes are lost. If it returns, both accept writes.
     #[arg(long, conflicts_with_all = ["to", "finish"])]
     pub(crate) force: bool,
 }

@@ -43,10 +43,14 @@ pub(super) async fn run(context: &Context<'_>, args: &TenantMoveArgs) -> Result<
         reference: last.reference.clone(),
         target_urls: items(&args.to).map(str::to_owned).collect(),
         hold: args.hold,
+        accept: items(&args.accept).map(str::to_owned).collect(),
     };
-    if action != MoveAction::Start {
+    if args.dry_run {
+        return dry_run(&mut source, request).await;
+    }
+    if action != MoveAction::Start || is_started(&last, &request) {
         source.repeat(|link| send(link, request.clone())).await?;
-    } else if !is_started(&last, &request) {
+    } else {
         request.reference = format!("holdfastctl-{:016x}", rand::random::<u64>());
         start(&mut source, &request).await?;
     }
@@ -68,7 +72,38 @@ fn is_started(last: &Move, request: &TenantMoveRequest) -> bool {
 }
 
 async fn send(link: Link, request: TenantMoveRequest) -> Result<(), tonic::Status> {
-    link.tenants().tenant_move(request).await.map(drop)
+    let response = link.tenants().tenant_move(request).await?.into_inner();
+    let risks = response.risks.into_iter().map(|risk| risk.description);
+    for warning in risks
+        .chain([response.warning])
+        .filter(|text| !text.is_empty())
+    {
+        output::write_stderr(format!("Warning: {}\n", output::printable(&warning)).as_bytes());
+    }
+    Ok(())
+}
+
+/// Lists the risks, and fails if the move would be refused.
+async fn dry_run(source: &mut Failover<'_>, mut request: TenantMoveRequest) -> Result<(), Failure> {
+    request.set_action(MoveAction::DryRun);
+    let request = &request;
+    let checked =
+        source.attempt(|link| async move { link.tenants().tenant_move(request.clone()).await });
+    let (mut text, mut missing) = (String::new(), BTreeSet::new());
+    for risk in checked.await?.into_inner().risks {
+        let name = output::printable(&risk.name);
+        text += &format!("{name}: {}\n", output::printable(&risk.description));
+        missing.extend(Some(name).filter(|name| !request.accept.contains(name)));
+    }
+    output::write_stdout(text.as_bytes())?;
+    if missing.is_empty() {
+        return output::write_stdout(format!("Tenant {} can move\n", request.name).as_bytes());
+    }
+    let missing = Vec::from_iter(missing).join(",");
+    Err(Failure::new(
+        Exit::Error,
+        format!("the move needs --accept={missing}"),
+    ))
 }
 
 async fn start(source: &mut Failover<'_>, request: &TenantMoveRequest) -> Result<(), Failure> {
@@ -127,7 +162,9 @@ async fn wait(
                 break format!("the move of tenant {name} was aborted: {}", last.message);
             }
             MovePhase::Moved => {
-                break format!("tenant {name} has moved already: the target serves it");
+                break format!(
+                    "tenant {name} has moved already; if the target is lost, see --abort --force"
+                );
             }
             MovePhase::Unspecified | MovePhase::Receiving | MovePhase::Received => {
                 break format!("tenant {name} does not move from here: use the source's endpoints");

@@ -193,7 +193,8 @@ impl RegistrationCheck<'_> {
     }
 }
 
-fn client_ca(ca: &CaCertificate) -> ClientCa {
+/// A CA as a tenant's record has it, without a sequence number.
+pub fn client_ca(ca: &CaCertificate) -> ClientCa {
     ClientCa {
         key_sha256: ca.key_sha256,
         subject_sha256: ca.subject_sha256,

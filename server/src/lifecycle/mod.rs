@@ -206,7 +206,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     tell_when_certificates_expire(&node, &metrics, tls.as_deref());
     let uploader = continuous_backup::start_uploads(&node, archive, &metrics.registry)?;
     let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader.clone(), &failed)?;
-    crate::moves::start(&node, fleet_socket, tls.clone())?;
+    crate::moves::start(&node, fleet_socket, tls.clone(), uploader.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -2,10 +2,12 @@
 //! series `holdfast_health_problems`. It loads no index and needs no quorum.
 
 use crate::metrics::problems::ProblemGauges;
+use crate::moves::problems::tenants_with;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
 use holdfast_health::Verdict;
 use holdfast_login::unix_now;
 use holdfast_metrics::Registry;
+use holdfast_moves::MoveProblem;
 use holdfast_node::Node;
 use holdfast_proto::admin as pb;
 use holdfast_state::{AlarmKind, Serving, ServingState, Tenant};
@@ -168,6 +170,16 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         ),
         root_key(node),
         open_upgrade(node),
+        of_tenants(
+            "second_copy",
+            "Another cluster accepts writes, too,",
+            tenants_with(node, MoveProblem::SecondCopy),
+        ),
+        of_tenants(
+            "lost_on_target",
+            "The target of a move has lost its copy of the data",
+            tenants_with(node, MoveProblem::LostOnTarget),
+        ),
     ];
     all.extend(sickness(node));
     all.extend(transfers(&tenants));

@@ -1,9 +1,11 @@
 //! The listener for other clusters. Only certificates of `--fleet-trusted-ca-file` get a connection.
 
-use super::target::Receiver;
+use super::client::status;
+use super::leader::Shared;
 use holdfast_certs::{CertificateIdentity, PeerTls, ServerStream};
 use holdfast_consensus::ENTRY_BYTES_MAX;
-use holdfast_proto::fleet::fleet_server::FleetServer;
+use holdfast_proto::fleet::fleet_server::{Fleet, FleetServer};
+use holdfast_proto::fleet::{TransferRequest, TransferResponse};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::collections::VecDeque;
@@ -13,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tonic::{Request, Response, Status};
 
 /// Beyond this, the oldest handshake is dropped. So idle sockets cannot keep a cluster out.
 pub(super) const HANDSHAKES_MAX: usize = 64;
@@ -24,8 +27,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a connection is pinged, and its certificate is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn serve(socket: TcpListener, tls: Arc<PeerTls>, receiver: Receiver) {
-    let service = FleetServer::new(receiver).max_decoding_message_size(ENTRY_BYTES_MAX);
+pub(super) async fn serve(socket: TcpListener, tls: Arc<PeerTls>, shared: Arc<Shared>) {
+    let service = FleetServer::new(Receiver(shared)).max_decoding_message_size(ENTRY_BYTES_MAX);
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = VecDeque::<JoinHandle<()>>::new();
     loop {
@@ -79,5 +82,24 @@ async fn serve_connection(
     tokio::select! {
         _ = connection => {}
         () = distrusted => {}
+    }
+}
+
+/// The handler of `holdfast.fleet.v1.Fleet`.
+struct Receiver(Arc<Shared>);
+
+#[tonic::async_trait]
+impl Fleet for Receiver {
+    async fn transfer(
+        &self,
+        request: Request<TransferRequest>,
+    ) -> Result<Response<TransferResponse>, Status> {
+        let term = self.0.leading_term().ok_or_else(|| {
+            Status::aborted("this member does not lead; the URLs must lead to all members")
+        })?;
+        let response = self.0.clone().run(term, |task| {
+            holdfast_moves::receive(task, request.into_inner())
+        });
+        response.await.flatten().map(Response::new).map_err(status)
     }
 }

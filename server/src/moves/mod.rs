@@ -1,29 +1,35 @@
 //! Moves tenants between clusters, on the thread `hf-move` (`docs/internals/moves.md`).
 //!
-//! All errors here are gRPC statuses. FAILED_PRECONDITION aborts a move; any other is retried.
+//! The crate `holdfast_moves` decides. This module gives it threads, connections and settings.
 
+mod admission;
 mod client;
-mod level;
+mod leader;
 mod listener;
-mod local;
-mod source;
-mod target;
+pub(crate) mod problems;
+mod protections;
+mod tasks;
 
-pub(crate) use client::check_target;
-pub(crate) use source::check_movable;
+pub(crate) use client::{Client, status};
+pub(crate) use protections::protections;
 
 use crate::security::tls::ListenerTls;
 use holdfast_config::Config;
+use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Tenants that a cluster sends at once. Each has a connection, and keeps old files of the store.
 pub(crate) const MOVES_MAX: usize = 16;
-/// The file descriptors of all connections between clusters.
+/// Histories that are copied at once. Each can keep a core busy on both sides.
+const COPIES_MAX: usize = 2;
+
+/// The file descriptors of all connections between clusters. One is for ended moves.
 pub(crate) const DESCRIPTORS_MAX: u64 =
-    (MOVES_MAX + listener::HANDSHAKES_MAX + listener::CONNECTIONS_MAX) as u64;
+    (MOVES_MAX + 1 + listener::HANDSHAKES_MAX + listener::CONNECTIONS_MAX) as u64;
 
 /// Binds `--listen-fleet-url`, if it is given.
 pub(crate) fn bind(config: &Config) -> Result<Option<TcpListener>, String> {
@@ -44,22 +50,27 @@ pub(crate) fn start(
     node: &Arc<Node>,
     socket: Option<TcpListener>,
     client_tls: Option<Arc<ListenerTls>>,
+    uploader: Option<Arc<Uploader>>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .thread_name("hf-move-read")
+        .thread_name("hf-move-task")
         .build()?;
+    let shared = Arc::new(leader::Shared {
+        node: node.clone(),
+        client_tls,
+        uploader,
+        copies: Arc::new(Semaphore::new(COPIES_MAX)),
+    });
     if let Some((socket, tls)) = socket.zip(node.fleet_tls.clone()) {
         let _context = runtime.enter();
         socket.set_nonblocking(true)?;
         tracing::info!(address = %socket.local_addr()?, "listening for other clusters");
-        let receiver = target::Receiver {
-            node: node.clone(),
-            client_tls,
-        };
-        runtime.spawn(listener::serve(socket.try_into()?, tls, receiver));
+
+        runtime.spawn(listener::serve(socket.try_into()?, tls, shared.clone()));
     }
-    runtime.spawn(source::run(node.clone()));
+    runtime.spawn(tasks::send_all(shared.clone()));
+    runtime.spawn(tasks::follow_up_all(shared));
     let mut shutdown = node.lifecycle.shutdown.subscribe();
     let run = move || {
         let _ = runtime.block_on(shutdown.wait_for(|stops| *stops));

@@ -2,13 +2,15 @@
 
 use crate::group::{Group, founder};
 use crate::tenants::{made, put, root};
-use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
+use holdfast_auth::{AuthChange, AuthState, Caller, Denied, KeyRange};
 use holdfast_state::request::DeleteRange;
 use holdfast_state::{
-    Command, Export, ImportStep, MovePhase, MoveStep, Refusal, RequestKind, ServingState, Tenant,
-    TenantChange, TenantError, TenantRecord, TenantUid,
+    Command, CopyPath, Export, ImportStep, InvalidContents, MovePhase, MoveStep, Refusal,
+    RequestKind, ServingState, Tenant, TenantChange, TenantError, TenantRecord, TenantUid,
+    Validator,
 };
-use holdfast_storage::TenantId;
+use holdfast_storage::lease::Millis;
+use holdfast_storage::{LogPosition, TenantId};
 use std::sync::Arc;
 
 const MOVE: u128 = 7;
@@ -239,4 +241,72 @@ fn no_client_can_do_the_steps_of_a_leader() {
         source.write(Command::Import(ImportStep::Adopt)),
         Err(Denied::NotPermitted.into())
     );
+}
+
+#[test]
+fn a_write_in_the_entry_of_a_forced_abort_gets_a_raised_revision() {
+    let (mut source, _) = sides();
+    source.step(MOVE, MoveStep::Fence).unwrap();
+    source.step(MOVE, MoveStep::Complete(9)).unwrap();
+    let (id, mut entry) = (source.tenant().id, Vec::new());
+    let open = TenantChange::Move {
+        uid: source.uid,
+        id: MOVE,
+        step: MoveStep::ForceOpen(MovePhase::Moved),
+    };
+    // The first command makes the tenant one whose commands are applied at once.
+    for (tenant, command) in [
+        (id, put("refused", 0)),
+        (TenantId::DEFAULT, Command::Tenant(open)),
+        (id, put("key", 0)),
+    ] {
+        command.encode(tenant, &Caller::Server, &mut entry);
+    }
+    let machine = source.group.machine();
+    let position = LogPosition {
+        index: machine.position().index + 1,
+        term: 1,
+    };
+    machine
+        .apply(position, entry.into(), Millis(0), &mut Vec::new())
+        .unwrap();
+    source.restart();
+    let tenant = source.tenant();
+    assert_eq!(
+        (tenant.compacted(), tenant.revision()),
+        (1_000_000_001, 1_000_000_002)
+    );
+}
+
+#[test]
+fn each_path_leaves_room_for_the_next_one() {
+    let paths = [
+        CopyPath::Migrate,
+        CopyPath::Move,
+        CopyPath::PlatformFile,
+        CopyPath::RaftSnapshot,
+    ]
+    .map(Validator);
+    for (path, next) in paths.iter().zip(&paths[1..]) {
+        let revision = path.counter_max().unsigned_abs() + 1;
+        let auth = AuthState::import(false, revision, Vec::new(), Vec::new()).unwrap();
+        assert!(
+            matches!(path.auth(&auth), Err(InvalidContents::TooHigh { .. })),
+            "{path:?}"
+        );
+        assert_eq!(next.auth(&auth), Ok(()));
+    }
+}
+
+#[test]
+fn a_record_of_another_tenant_or_of_the_cluster_is_refused_on_every_path() {
+    for path in CopyPath::ALL {
+        for key in [&b"y\0\0\0\x09"[..], b"v", b"t\0\0\0\x02"] {
+            let checked = Validator(path).stored_records(TenantId(2), &[(key.into(), "x".into())]);
+            assert!(
+                matches!(checked, Err(InvalidContents::Malformed(_))),
+                "{path:?}"
+            );
+        }
+    }
 }

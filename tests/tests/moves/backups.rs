@@ -53,7 +53,7 @@ fn restored(site: &Site, side: &Side, restore: &str) -> Result<(String, Option<V
     Ok((step.trim().to_owned(), keys.as_deref().map(keys_in)))
 }
 
-/// Both kinds of backup must restore a cluster that serves `inside` exactly if `side` does.
+/// Both kinds of backup must restore a cluster that serves `inside` exactly if `is_served`.
 async fn check(site: &Site, (side, name): (&Side, &str), is_served: bool) {
     let step = rand::random::<u64>().to_string();
     let keys = is_served.then(|| {
@@ -108,7 +108,8 @@ async fn the_backups_of_both_sides_are_restored_during_and_after_moves() {
     let mut seconds = Vec::new();
     for (source, target) in [(first, second), (second, first)] {
         source.0.hold_for(target.0).await;
-        check(&site, source, true).await;
+        // The restored source cannot reach the target, so it stays fenced.
+        check(&site, source, false).await;
         check(&site, target, false).await;
         succeeds(source.0.order("--finish")).await;
         target.0.serves().await;

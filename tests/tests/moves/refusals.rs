@@ -24,7 +24,7 @@ async fn request(caller: &Raw, action: MoveAction, target: &Side) -> Result<(), 
         action: action.into(),
         reference: "another".to_owned(),
         target_urls: target.gate.urls.clone(),
-        hold: false,
+        ..Default::default()
     };
     let mut tenants = TenantsClient::new(caller.carrier.clone());
     tenants.tenant_move(request).await.map(drop)
@@ -79,10 +79,6 @@ async fn a_refused_move_leaves_the_tenant_on_the_source() {
     target.run(Tenant::Neighbour, "get a");
     source.run(Tenant::Neighbour, "get a");
 
-    // A fence closes the connection of its own call.
-    let _ = fence(&source, false).await;
-    fails_with(source.order(&to), "during a migration").await;
-    let _ = fence(&source, true).await;
     source
         .root()
         .put(put("large", &"x".repeat(300_000)))

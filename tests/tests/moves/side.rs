@@ -17,6 +17,8 @@ pub(crate) struct Side {
     /// The box keeps the futures of the tests small.
     pub(crate) cluster: Box<Cluster>,
     pub(crate) gate: Gate,
+    /// Further flags of each move to this cluster, after a space.
+    pub(crate) flags: &'static str,
     folder: TempDir,
 }
 
@@ -69,6 +71,7 @@ impl Side {
         Side {
             cluster: Box::new(Cluster::start(size, options)),
             gate,
+            flags: "",
             folder,
         }
     }
@@ -101,7 +104,7 @@ impl Side {
 
     /// The flag for a move to this cluster.
     pub(crate) fn to(&self) -> String {
-        format!("--to={}", self.gate.urls.join(","))
+        format!("--to={}{}", self.gate.urls.join(","), self.flags)
     }
 
     /// Starts `tenant move inside` with these flags.

@@ -51,6 +51,7 @@ const ARROWS: &[&str] = &[
     "bootstrap: certs config peer proto state storage",
     "consensus: storage",
     "health: proto",
+    "moves: auth proto state storage",
     "peer: certs health metrics proto streams threads",
     "replica: auth consensus shares state storage",
     // server/
@@ -60,10 +61,10 @@ const ARROWS: &[&str] = &[
     "json-api: proto",
     "login: auth certs config files metrics peer shares state storage threads",
     "node: audit auth backup-file bootstrap certs config connections consensus grpc-api health \
-     kms login metrics peer proto replica shares state storage streams threads traces",
+     kms login metrics moves peer proto replica shares state storage streams threads traces",
     "server: audit auth backup-file bootstrap certs config connections consensus \
-     continuous-backup grpc-api health json-api kms login logs metrics node peer proto replica \
-     shares state storage streams terminal threads traces v2-api",
+     continuous-backup grpc-api health json-api kms login logs metrics moves node peer proto \
+     replica shares state storage streams terminal threads traces v2-api",
     "v2-api: go-syntax proto",
     // ctl/
     "console: certs proto",

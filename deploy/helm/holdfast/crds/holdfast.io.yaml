@@ -778,6 +778,15 @@ spec:
                 default: false
                 description: Aborts the move, unless the target has opened. Deleting this object does the same.
                 type: boolean
+              accept:
+                description: |-
+                  The risks that must not stop the move, such as `backup`. The message of a move that is
+                  aborted or waits names them.
+                items:
+                  maxLength: 32
+                  type: string
+                maxItems: 16
+                type: array
               hold:
                 default: false
                 description: Keeps the move in the phase `Following`, in which the source serves.

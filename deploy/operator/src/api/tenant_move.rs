@@ -45,6 +45,11 @@ pub(crate) struct TenantMoveSpec {
     /// Aborts the move, unless the target has opened. Deleting this object does the same.
     #[serde(default)]
     pub(crate) abort: bool,
+    /// The risks that must not stop the move, such as `backup`. The message of a move that is
+    /// aborted or waits names them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(max = 32)))]
+    pub(crate) accept: Vec<String>,
 }
 
 /// Names a Tenant.

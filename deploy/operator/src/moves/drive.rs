@@ -21,22 +21,27 @@ pub(super) async fn advance(
     stored: &mut Stored,
     active: &ActiveMove,
     order: Order,
+    accept: &[String],
     phase: &mut Phase,
 ) -> Result<String> {
     let context = &fleet.context;
     let (step, detail) = decide(fleet, &stored.binding, active, order, phase).await;
     match step {
         Step::Wait => {}
-        Step::Start => match send(fleet, &stored.binding, active, MoveAction::Start).await {
-            Ok(()) => *phase = Phase::Copying,
-            Err(Error::Holdfast(refusal)) if refusal.code() == tonic::Code::FailedPrecondition => {
-                routes::remove_source(context, &stored.binding).await?;
-                *phase = Phase::Aborted;
-                return Ok(refusal.message().to_owned());
+        Step::Start => {
+            match send(fleet, &stored.binding, active, MoveAction::Start, accept).await {
+                Ok(()) => *phase = Phase::Copying,
+                Err(Error::Holdfast(refusal))
+                    if refusal.code() == tonic::Code::FailedPrecondition =>
+                {
+                    routes::remove_source(context, &stored.binding).await?;
+                    *phase = Phase::Aborted;
+                    return Ok(refusal.message().to_owned());
+                }
+                Err(error) => return Err(error),
             }
-            Err(error) => return Err(error),
-        },
-        Step::Abort => send(fleet, &stored.binding, active, MoveAction::Abort).await?,
+        }
+        Step::Abort => send(fleet, &stored.binding, active, MoveAction::Abort, &[]).await?,
         Step::Finish | Step::RouteToBoth => {
             if !routes::add_source(context, &stored.binding, &active.source).await? {
                 return Ok("The source has no ready member.".to_owned());
@@ -46,7 +51,7 @@ pub(super) async fn advance(
                 if !routes::is_selector_in_effect(context, &stored.binding).await? {
                     return Ok("The tenant's Service does not lead to the target yet.".to_owned());
                 }
-                send(fleet, &stored.binding, active, MoveAction::Finish).await?;
+                send(fleet, &stored.binding, active, MoveAction::Finish, accept).await?;
             }
         }
         Step::EndOnTarget => {
@@ -144,10 +149,12 @@ async fn send(
     binding: &Binding,
     active: &ActiveMove,
     action: MoveAction,
+    accept: &[String],
 ) -> Result<()> {
     let mut request = TenantMoveRequest {
         name: binding.tenant_name.clone(),
         action: action.into(),
+        accept: accept.to_vec(),
         reference: active.reference.clone(),
         ..Default::default()
     };

@@ -143,7 +143,15 @@ async fn advance(
     };
     status.source_cluster = Some(active.source.clone());
     status.target_cluster = Some(active.target.clone());
-    drive::advance(fleet, stored, &active, order, &mut status.phase).await
+    drive::advance(
+        fleet,
+        stored,
+        &active,
+        order,
+        &object.spec.accept,
+        &mut status.phase,
+    )
+    .await
 }
 
 /// Chooses the target, and enters the move in the binding.
@@ -246,7 +254,7 @@ pub(super) async fn abort_abandoned(fleet: &Fleet, cached: &[Arc<TenantMove>]) -
             && !live.is_some_and(|object| is_of(&active, &object))
         {
             let mut phase = Phase::Pending;
-            drive::advance(fleet, &mut stored, &active, Order::Abort, &mut phase).await?;
+            drive::advance(fleet, &mut stored, &active, Order::Abort, &[], &mut phase).await?;
             stored.binding.active_move.take_if(|_| phase.is_final());
             fleet.save(&mut stored).await?;
         }

@@ -40,6 +40,8 @@ pub struct Cluster {
     pub certificate_endings: Mutex<Vec<String>>,
     /// The results of verifications and backups.
     pub findings: Mutex<Findings>,
+    /// Members keep one verification at a time.
+    pub(super) verifying: tokio::sync::Semaphore,
     /// What the data directory records about format levels.
     pub(super) directory_level: Mutex<DirectoryLevel>,
     /// Audit log of the peer port.
@@ -87,6 +89,7 @@ impl Cluster {
             given_up_by: OnceLock::new(),
             certificate_endings: Mutex::default(),
             findings: Mutex::default(),
+            verifying: tokio::sync::Semaphore::new(1),
             directory_level: Mutex::default(),
             audit,
             member_changes,
@@ -122,7 +125,7 @@ pub enum TimeoutCause {
     ConnectionLost,
 }
 
-/// What this member knows from verifications and backups.
+/// What this member knows from verifications, backups and moves.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// When it last compared all tenants on all members, as the leader.
@@ -136,6 +139,8 @@ pub struct Findings {
     pub backup_age: Option<Duration>,
     /// The last error of the continuous backup, until all tenants have a later backup.
     pub backup_failure: Option<String>,
+    /// What it knows of ended moves, with the time of the last confirmation.
+    pub moves: BTreeMap<TenantId, (holdfast_moves::MoveProblem, Instant)>,
     /// The number of steps that it was asked for.
     pub(super) steps: u64,
 }

@@ -5,9 +5,10 @@ use super::corruption::{CONNECT_MAX, Comparison, Hashed};
 use crate::Node;
 use holdfast_config::Feature;
 use holdfast_peer::VerifiedTenants;
-use holdfast_state::{Alarm, AlarmKind, Command};
+use holdfast_state::{Alarm, AlarmKind, Command, Tenant};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
@@ -152,19 +153,28 @@ impl Node {
         Err("it is too far behind".to_owned())
     }
 
-    /// Verifies all tenants. A member that fails is left out from then on, and named in the error.
-    async fn verify_all(&self) -> Result<(), String> {
+    /// As the leader: whether all members have the same, readable data of a tenant.
+    ///
+    /// # Errors
+    /// Why a member has not answered.
+    pub async fn verify_tenant(&self, id: TenantId) -> Result<bool, String> {
+        self.verify(Vec::from_iter(self.state.tenants.get(id)))
+            .await?;
+        Ok(!self.cluster.findings.lock().damaged.contains_key(&id))
+    }
+
+    /// Verifies tenants. A member that fails is left out from then on, and named in the error.
+    async fn verify(&self, tenants: Vec<Arc<Tenant>>) -> Result<(), String> {
         let term = self.raft.status.term();
         let mut members: Vec<u64> = self.state.tenants.members().iter().map(|m| m.id).collect();
         let mut outcome = Ok(());
-        let sizes = self
-            .state
-            .tenants
-            .all()
+        let sizes = tenants
             .into_iter()
             .map(|t| (t.id, t.size_bytes()))
             .collect();
         for batch in batches(sizes) {
+            // The semaphore is never closed.
+            let _alone = self.cluster.verifying.acquire().await;
             let ids = batch.first..=batch.last;
             // The tenants may have grown while earlier batches were read.
             let tenants = self
@@ -271,7 +281,7 @@ async fn verify_when_due(node: &Node) {
         if since.elapsed() < wait && !may_retry {
             continue;
         }
-        let failure = node.verify_all().await.err();
+        let failure = node.verify(node.state.tenants.all()).await.err();
         (since, wait) = (Instant::now(), interval);
         let mut findings = node.cluster.findings.lock();
         if let Some(reason) = &failure {

@@ -8,7 +8,7 @@ use crate::file::{Item, Writer};
 use crate::{ArchiveError, Part};
 use bytes::Bytes;
 use holdfast_backup_file::TemporaryFile;
-use holdfast_state::{StoredTenant, TenantUid};
+use holdfast_state::{StoredTenant, TenantRecord, TenantUid, registry_record_tenant};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
 use parking_lot::Mutex;
@@ -23,6 +23,8 @@ use tokio::sync::OwnedSemaphorePermit;
 pub(super) struct Records {
     pub(super) index: u64,
     hashes: Arc<BTreeMap<Vec<u8>, u64>>,
+    /// Of the registry: the tenants that a restore includes, with the id of their latest move.
+    pub(super) moves: Arc<Vec<(TenantId, TenantUid, u128)>>,
 }
 
 /// A file that waits for its upload.
@@ -152,8 +154,15 @@ impl Source {
         if let Some(known) = known.filter(|known| known.index >= changed_at) {
             return Ok(known.clone());
         }
-        let all = StoredTenant::records(view, self.id)?.into_iter();
+        let all = StoredTenant::records(view, self.id)?;
+        let moves = all.iter().filter_map(|(key, value)| {
+            let id = registry_record_tenant(key)?;
+            let record = TenantRecord::from_bytes(value.clone()).filter(|it| !it.is_elsewhere())?;
+            Some((id, record.uid, record.last_move?.id))
+        });
+        let moves = Arc::new(moves.collect());
         let all: Vec<Item> = all
+            .into_iter()
             .map(|(key, value)| Item::of_record(key, Some(value)))
             .collect();
         let hashes: BTreeMap<_, _> = all
@@ -181,6 +190,7 @@ impl Source {
         Ok(Records {
             index: view.position().index,
             hashes: Arc::new(hashes),
+            moves,
         })
     }
 }

@@ -6,7 +6,7 @@ use super::tenant::TenantBackup;
 use crate::clock::{Alignment, READING_INTERVAL_MS, Stamp, unix_ms};
 use crate::manifest::{NUMBER_MAX, REGISTRY, manifests_of, numbered_name, timeline_name};
 use crate::{ArchiveError, Chain, Manifest};
-use holdfast_state::{REGISTRY_ID, TenantUid, Timeline, stored_level};
+use holdfast_state::{REGISTRY_ID, ServingState, TenantUid, Timeline, stored_level};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -400,6 +400,46 @@ impl Leader {
         }
     }
 
+    /// Notes the moves that a written manifest has. No task has the registry's backup since before
+    /// that was written, so its records are those of the manifest.
+    fn note_moves(&self, written: &Manifest) {
+        let Some(Some(registry)) = self.backups.get(REGISTRY) else {
+            return;
+        };
+        let uploader = &self.shared.uploader;
+        let intact = |key: &str| {
+            written
+                .histories
+                .get(key)?
+                .chains
+                .last()
+                .filter(|chain| !chain.is_damaged)
+        };
+        let records = registry
+            .source
+            .records
+            .iter()
+            .filter(|_| intact(REGISTRY).is_some());
+        let moves =
+            records
+                .flat_map(|records| records.moves.iter())
+                .filter_map(|(id, uid, move_id)| {
+                    let chain = intact(&uid.to_string()).filter(|chain| chain.tenant_id == id.0)?;
+                    // The archive never has more of a tenant whose own import is unfinished.
+                    let own = uploader
+                        .tenants
+                        .get(*id)?
+                        .serving
+                        .transfers()
+                        .serving_state();
+                    let is_complete = !chain.last.is_importing
+                        || matches!(own, ServingState::Copying | ServingState::Following);
+                    is_complete.then_some((*id, *move_id))
+                });
+        let moves = moves.collect();
+        *uploader.moves.lock() = (self.shared.term, moves);
+    }
+
     /// Writes the next manifest, unless another process has written one.
     async fn commit(&mut self) -> Result<Manifest, ArchiveError> {
         self.has_failed = true;
@@ -448,6 +488,7 @@ impl Leader {
         }
         (self.number, self.has_failed) = (number, false);
         shared.note_complete(&manifest);
+        self.note_moves(&manifest);
         let old = listed.len().saturating_sub(MANIFESTS_KEPT - 1);
         for (number, _) in &listed[..old.min(DELETIONS_MAX)] {
             if let Err(error) = uploader

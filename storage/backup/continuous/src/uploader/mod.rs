@@ -103,6 +103,8 @@ pub struct Uploader {
     full_backups: Semaphore,
     /// A term, and the monotonic time up to which its last manifest has all changes.
     complete_at_ms: Mutex<Option<(u64, i64)>>,
+    /// A term, and [`Uploader::archived_move`] as of its last manifest.
+    moves: Mutex<(u64, HashMap<TenantId, u128>)>,
     /// The last error, with its monotonic time.
     failure: Mutex<Option<(i64, String)>>,
     is_stopping: AtomicBool,
@@ -131,10 +133,21 @@ impl Uploader {
             full_backups: Semaphore::new(FULL_BACKUPS_MAX),
             complete_at_ms: Mutex::default(),
             failure: Mutex::default(),
+            moves: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             stopped: Notify::new(),
             logged_at: Mutex::default(),
         })
+    }
+
+    /// The id of a tenant's latest move that a restore of the newest backup would know, with the
+    /// tenant's data. `None` if this leader has written no such backup.
+    pub fn archived_move(&self, tenant: TenantId) -> Option<u128> {
+        let (term, moves) = &*self.moves.lock();
+        moves
+            .get(&tenant)
+            .copied()
+            .filter(|_| self.member.leading_term() == Some(*term))
     }
 
     fn tick(&self) -> Stamp {

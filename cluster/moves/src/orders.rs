@@ -1,0 +1,91 @@
+//! Decides the orders of an administrator, which any member can get.
+
+use crate::error::{MoveError, refused};
+use holdfast_proto::fleet::transfer_request::Step;
+use holdfast_proto::fleet::{CopyState, TransferRequest, TransferResponse};
+use holdfast_state::{Move, MovePhase, MoveStep, Refusal, ServingState, Tenant, TenantUid};
+use holdfast_storage::level::SECOND_LEVEL;
+use holdfast_storage::planted::{Defect, is_planted};
+
+/// How long the target can confirm an abort again, if the source fails before it has reopened.
+pub(crate) const DISCARDED_KEPT_SECS: u32 = 7 * 86_400;
+
+/// What an administrator must know after a forced abort.
+pub const FORCED_WARNING: &str = "the tenant was opened without the target's confirmation. All \
+                                  writes that the target has accepted are missing here. If the \
+                                  target returns or is restored, both accept writes until you \
+                                  delete the tenant on one of them";
+
+/// Refuses a tenant whose migration a move at this format level cannot carry.
+pub fn check_movable(tenant: &Tenant, level: u32) -> Result<(), MoveError> {
+    match tenant.serving.transfers().serving_state() {
+        ServingState::Copying | ServingState::Following | ServingState::FencedForMigration
+            if level < SECOND_LEVEL =>
+        {
+            let advice = MoveError::from(Refusal::NotFinalized(SECOND_LEVEL));
+            Err(refused(format!(
+                "the tenant would move during a migration or import, and {advice}"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Asks whichever cluster the URLs lead to what it has of a tenant. If the move is given up, that
+/// cluster also discards its copy, so that the answer stays true.
+pub fn inquiry(uid: TenantUid, last: &Move) -> TransferRequest {
+    TransferRequest {
+        tenant_uid: uid.0.to_be_bytes().to_vec().into(),
+        move_id: last.id.to_be_bytes().to_vec().into(),
+        step: match last.phase {
+            MovePhase::Aborting => Some(Step::DiscardSeconds(DISCARDED_KEPT_SECS)),
+            MovePhase::Aborted => Some(Step::DiscardSeconds(0)),
+            _ => None,
+        },
+        ..TransferRequest::default()
+    }
+}
+
+/// The step that opens a source in the phase `Aborting` or `Moved`, and whether it needs
+/// [`FORCED_WARNING`]. `answer` is that to the [`inquiry`], if there was one.
+///
+/// # Errors
+/// The target has the tenant.
+pub fn forced_step(
+    last: &Move,
+    level: u32,
+    answer: Option<&TransferResponse>,
+) -> Result<(MoveStep, bool), MoveError> {
+    let is_aborting = last.phase == MovePhase::Aborting;
+    match answer {
+        Some(copy)
+            if (copy.serves() || copy.state() == CopyState::Open)
+                && !is_planted(Defect::ForcedOpenIgnoresTarget) =>
+        {
+            Err(refused(
+                "the target answers, and has the tenant: move it back, or first remove it there \
+                 with `holdfastctl tenant delete --force --grace 0s`",
+            ))
+        }
+        Some(copy)
+            if is_aborting
+                && copy.state() == CopyState::Discarded
+                && copy.cluster_id == last.target_cluster =>
+        {
+            Ok((MoveStep::Reopen, false))
+        }
+        _ if is_aborting && level < SECOND_LEVEL => Ok((MoveStep::Reopen, true)),
+        _ => Ok((MoveStep::ForceOpen(last.phase), true)),
+    }
+}
+
+/// Checks the answer to the [`inquiry`] of a completed move, before that is reported as done again.
+pub fn confirm_moved(answer: &TransferResponse) -> Result<(), MoveError> {
+    match answer.state() {
+        CopyState::Open => Ok(()),
+        _ => Err(refused(
+            "the tenant has moved, but the target no longer has it. If the target has lost it, \
+             open the copy here with `holdfastctl tenant move --abort --force`",
+        )),
+    }
+}

@@ -1,0 +1,309 @@
+//! What stops working when a tenant moves, or is less protected afterwards.
+
+use crate::error::{MoveError, refused};
+use holdfast_proto::fleet::{Offer, Protections};
+use holdfast_state::{Tenant, TenantLimit, TenantRecord};
+
+/// A kind of loss that an administrator must accept. The position of a variant is its bit in
+/// [`holdfast_state::Move::accepted_risks`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Risk {
+    /// The target runs a release that does not tell its settings.
+    Unknown,
+    /// The target encrypts less.
+    Encryption,
+    /// The target has no audit log, or other rules for it.
+    Audit,
+    /// The target has no continuous backup, or does not sync its log.
+    Backup,
+    /// The target does not allow the tenant's issuers.
+    SingleSignOn,
+    /// The target judges client certificates or host names differently.
+    Certificates,
+    /// Certificates of the source platform's CA stop working.
+    PlatformCa,
+    /// Revoked certificates may work again.
+    Revocations,
+    /// The target refuses requests that the source accepts.
+    Limits,
+    /// The fence does not wait until the source's backup has the move.
+    SourceBackup,
+}
+
+impl Risk {
+    /// The names for `--accept`, in the order of the variants.
+    const NAMES: [&str; 10] = [
+        "unknown",
+        "encryption",
+        "audit",
+        "backup",
+        "single-sign-on",
+        "certificates",
+        "platform-ca",
+        "revocations",
+        "limits",
+        "source-backup",
+    ];
+
+    /// Its name for `--accept`.
+    pub fn name(self) -> &'static str {
+        Risk::NAMES[self as usize]
+    }
+
+    /// The bits of the risks with these names.
+    ///
+    /// # Errors
+    /// A name is unknown.
+    pub fn parse_all(names: &[String]) -> Result<u32, MoveError> {
+        names.iter().try_fold(0, |bits, name| {
+            match Risk::NAMES.iter().position(|known| known == name) {
+                Some(position) => Ok(bits | 1 << position),
+                None => Err(refused(format!(
+                    "unknown risk {:.64}: the risks are {}",
+                    name.escape_debug().to_string(),
+                    Risk::NAMES.join(", ")
+                ))),
+            }
+        })
+    }
+
+    /// The inverse of [`Risk::parse_all`], with commas.
+    pub fn names(bits: u32) -> String {
+        let set = (0..)
+            .zip(Risk::NAMES)
+            .filter(|(position, _)| bits >> position & 1 != 0);
+        Vec::from_iter(set.map(|(_, name)| name)).join(",")
+    }
+
+    /// Whether it is among these bits.
+    pub fn is_in(self, bits: u32) -> bool {
+        bits & self.bit() != 0
+    }
+
+    /// Its bit.
+    pub fn bit(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+/// The comparison of two clusters for one tenant.
+pub struct Assessment {
+    /// What the source offers to the target.
+    pub offer: Offer,
+    /// Each with a sentence for the administrator.
+    pub risks: Vec<(Risk, String)>,
+}
+
+pub(crate) fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {
+    part.iter().all(|item| whole.contains(item))
+}
+
+impl Assessment {
+    /// Compares the clusters. `target` is `None` for 0.1.0.
+    ///
+    /// # Errors
+    /// No certificate would name a user of the tenant on the target.
+    pub fn new(
+        tenant: &Tenant,
+        record: &TenantRecord,
+        source: &Protections,
+        target: Option<&Protections>,
+    ) -> Result<Assessment, MoveError> {
+        let mut risks = match target {
+            Some(target) => [
+                of_data(source, target),
+                of_clients(tenant, record, source, target),
+                of_limits(record, source, target),
+            ]
+            .concat(),
+            None => vec![(
+                Risk::Unknown,
+                "the target runs Holdfast 0.1.0, which does not tell its settings".to_owned(),
+            )],
+        };
+        let mut sent = record.clone();
+        if record.accepts_platform_ca {
+            // The tenant has consented to these keys. The holder of any other would be its root.
+            let (own, other) = (
+                &source.platform_ca_keys,
+                target.map(|it| &it.platform_ca_keys),
+            );
+            sent.accepts_platform_ca = other.is_some_and(|other| is_subset(other, own));
+            if !sent.accepts_platform_ca && record.client_cas.is_empty() {
+                return Err(refused(
+                    "the tenant accepts only the platform's CA, and the target may trust another \
+                     one: first give it a CA of its own with `holdfastctl tenant set-client-ca`, \
+                     or give both clusters the same --trusted-ca-file and release",
+                ));
+            }
+            if !sent.accepts_platform_ca || other.is_some_and(|other| !is_subset(own, other)) {
+                let text = "the target has other platform CAs, so the tenant's certificates from \
+                            those of the source stop working";
+                risks.push((Risk::PlatformCa, text.to_owned()));
+            }
+        }
+        let offer = Offer {
+            record: sent.encode(),
+            bytes: tenant.size_bytes(),
+            leases: tenant.leases.count() as u64,
+            is_strict: source.is_strict,
+            platform_ca_keys: source.platform_ca_keys.clone(),
+        };
+        Ok(Assessment { offer, risks })
+    }
+
+    /// A message about the risks that are not among the bits `accepted`, if there are any.
+    pub fn objection(&self, accepted: u32) -> Option<String> {
+        let open = self.risks.iter().filter(|(risk, _)| !risk.is_in(accepted));
+        let (mut names, texts): (Vec<_>, Vec<_>) =
+            open.map(|(risk, text)| (risk.name(), &**text)).unzip();
+        names.dedup();
+        (!names.is_empty()).then(|| {
+            format!(
+                "the move needs --accept={}: {}",
+                names.join(","),
+                texts.join("; ")
+            )
+        })
+    }
+}
+
+fn present<const N: usize>(all: [(bool, Risk, &str); N]) -> Vec<(Risk, String)> {
+    let found = all.into_iter().filter(|(is_present, ..)| *is_present);
+    found
+        .map(|(_, risk, text)| (risk, text.to_owned()))
+        .collect()
+}
+
+fn of_data(source: &Protections, target: &Protections) -> Vec<(Risk, String)> {
+    let has_plain_backups = |side: &Protections| side.backs_up && !side.encrypts_backups;
+    present([
+        (
+            source.encrypts_disk && !target.encrypts_disk,
+            Risk::Encryption,
+            "the target does not encrypt its disks",
+        ),
+        (
+            !has_plain_backups(source) && has_plain_backups(target),
+            Risk::Encryption,
+            "the target does not encrypt its backups",
+        ),
+        (
+            source.audits && !target.audits,
+            Risk::Audit,
+            "the target has no audit log",
+        ),
+        (
+            source.audits && target.audits && source.audit_rules != target.audit_rules,
+            Risk::Audit,
+            "the target has another --audit-rules-file",
+        ),
+        (
+            source.backs_up && !target.backs_up,
+            Risk::Backup,
+            "the target has no continuous backup",
+        ),
+        (
+            source.syncs && !target.syncs,
+            Risk::Backup,
+            "the target has --unsafe-no-fsync",
+        ),
+    ])
+}
+
+fn of_clients(
+    tenant: &Tenant,
+    record: &TenantRecord,
+    source: &Protections,
+    target: &Protections,
+) -> Vec<(Risk, String)> {
+    let auth = tenant.auth_copy();
+    let mut risks = Vec::new();
+    for origin in source
+        .oidc_origins
+        .iter()
+        .filter(|origin| !target.oidc_origins.contains(origin))
+    {
+        if auth
+            .issuers()
+            .any(|(_, issuer)| has_origin(&issuer.url, origin))
+        {
+            risks.push((
+                Risk::SingleSignOn,
+                format!("the target's --oidc-allowed-origins lack {origin}"),
+            ));
+        }
+    }
+    let has_host_names = !source.tenant_domain.is_empty();
+    let has_logins =
+        auth.issuers().next().is_some() || auth.users().any(|user| user.password.is_some());
+    // A client that logs in by the tenant's host name may connect with the platform's certificate.
+    let may_use_platform_ca = has_host_names && has_logins && source.client_cert_auth;
+    let has_same_cas = is_subset(&source.platform_ca_keys, &target.platform_ca_keys);
+    let shares_a_ca = source
+        .platform_ca_keys
+        .iter()
+        .any(|key| target.platform_ca_keys.contains(key));
+    let lacks_crl = !is_subset(&source.other_crls, &target.other_crls)
+        || (shares_a_ca
+            && (record.accepts_platform_ca || may_use_platform_ca)
+            && !is_subset(&source.platform_crls, &target.platform_crls));
+    risks.extend(present([
+        (
+            source.client_cert_auth != target.client_cert_auth,
+            Risk::Certificates,
+            "the target has another --client-cert-auth",
+        ),
+        (
+            source.allowed_names != target.allowed_names,
+            Risk::Certificates,
+            "the target allows other names in client certificates",
+        ),
+        (
+            source.uri_trust_domain != target.uri_trust_domain,
+            Risk::Certificates,
+            "the target has another --client-cert-uri-trust-domain",
+        ),
+        (
+            has_host_names && source.tenant_domain != target.tenant_domain,
+            Risk::Certificates,
+            "the target has another --tenant-domain",
+        ),
+        (
+            may_use_platform_ca && !has_same_cas,
+            Risk::Certificates,
+            "clients that log in by host name cannot connect with a certificate of the source's \
+             platform CA",
+        ),
+        (
+            lacks_crl,
+            Risk::Revocations,
+            "the target's --client-crl-file lacks a list of the source, so revoked certificates \
+             may work again",
+        ),
+    ]));
+    risks
+}
+
+/// `origin` is in its canonical form: lower case, and without the default port.
+fn has_origin(url: &str, origin: &str) -> bool {
+    let start = Vec::from_iter(url.split('/').take(3)).join("/");
+    start.trim_end_matches(":443").eq_ignore_ascii_case(origin)
+}
+
+fn of_limits(
+    record: &TenantRecord,
+    source: &Protections,
+    target: &Protections,
+) -> Vec<(Risk, String)> {
+    let is_own = |name: &str| {
+        TenantLimit::from_name(name).is_some_and(|limit| record.limits.contains_key(&limit))
+    };
+    let lower = target.limits.iter().filter(|(name, max)| {
+        !is_own(name) && source.limits.get(*name).is_none_or(|own| own > max)
+    });
+    let mut lower = Vec::from_iter(lower);
+    lower.sort_unstable();
+    let describe = |(name, max)| (Risk::Limits, format!("the target's {name} is only {max}"));
+    lower.into_iter().map(describe).collect()
+}

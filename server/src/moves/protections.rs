@@ -1,0 +1,84 @@
+//! Describes what this member's settings give to tenants, for the comparison before a move.
+
+use crate::security::tls::ListenerTls;
+use bytes::Bytes;
+use holdfast_config::Profile;
+use holdfast_node::Node;
+use holdfast_proto::fleet::Protections;
+use holdfast_state::TenantLimit;
+use sha2::{Digest, Sha256};
+use std::collections::HashMap;
+
+pub(crate) fn protections(node: &Node, listener: Option<&ListenerTls>) -> Protections {
+    let (config, tls) = (&node.config, &node.config.client_tls);
+    let trust = listener
+        .map(|it| it.tls.trust_digests())
+        .unwrap_or_default();
+    let hashes = |all: Vec<Vec<u8>>| all.into_iter().map(Bytes::from).collect();
+    // A file that has become unreadable equals no other.
+    let rules = config
+        .audit
+        .rules_file
+        .as_ref()
+        .map(|path| match std::fs::read(path) {
+            Ok(text) => Sha256::digest(text).to_vec(),
+            Err(_) => rand::random::<[u8; 32]>().to_vec(),
+        });
+
+    let mut allowed_names = [&tls.allowed_cn[..], &tls.allowed_hostname].concat();
+    allowed_names.sort_unstable();
+    Protections {
+        is_strict: node.identity.profile == Profile::Strict,
+        encrypts_disk: node.encryption.is_some(),
+        audits: !node.settings().audit_sinks.is_empty(),
+        audit_rules: rules.unwrap_or_default().into(),
+        backs_up: config.backup.is_some(),
+        encrypts_backups: !config.backup_keys.is_empty(),
+        syncs: !config.unsafe_no_fsync,
+        oidc_origins: config
+            .oidc
+            .allowed_origins
+            .iter()
+            .map(|origin| origin.ascii_serialization())
+            .collect(),
+
+        client_cert_auth: tls.client_cert_auth,
+        platform_ca_keys: hashes(trust.ca_keys),
+        platform_crls: hashes(trust.crls_of_cas),
+        other_crls: hashes(trust.other_crls),
+        allowed_names,
+        uri_trust_domain: config
+            .client_cert_uri_trust_domain
+            .clone()
+            .unwrap_or_default(),
+        tenant_domain: config.tenant_domain.clone().unwrap_or_default(),
+        limits: limits(node),
+    }
+}
+
+/// The limits that refuse requests. The target itself checks that data and leases fit.
+fn limits(node: &Node) -> HashMap<String, u64> {
+    use TenantLimit::{AutoCompactionSeconds, Bytes, UserQuotaBytes, Weight};
+    let of_member = [
+        (
+            "--max-request-bytes",
+            Some(node.config.max_request_bytes as u64),
+        ),
+        ("--max-txn-ops", Some(node.config.max_txn_ops as u64)),
+        (
+            "--max-deleted-keys",
+            node.settings().max_deleted_keys.map(u64::from),
+        ),
+        (UserQuotaBytes.name(), node.config.user_quota_bytes),
+    ];
+    let mut defaults = node.state.tenants.registry().default_limits().clone();
+    defaults.retain(|limit, _| !matches!(limit, Bytes | Weight | AutoCompactionSeconds));
+    let defaults = defaults
+        .iter()
+        .map(|(limit, max)| (limit.name(), Some(*max)));
+    of_member
+        .into_iter()
+        .chain(defaults)
+        .filter_map(|(name, max)| Some((name.to_owned(), max?)))
+        .collect()
+}
