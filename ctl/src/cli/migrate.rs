@@ -84,7 +84,8 @@ pub(crate) struct StartArgs {
 
 #[derive(Args)]
 pub(crate) struct FinishArgs {
-    /// Time to look for late writes and renewals at an etcd or an unfenced source.
+    /// Time to look for renewals of long leases at an etcd or an unfenced source before the target
+    /// opens, and for any late use afterwards; 0s opens it without looking for any renewal.
     #[arg(long, value_parser = parse_duration, default_value = "10s")]
     pub(crate) observe: Duration,
     /// Leave the source writable, and accept that its later writes are lost.

@@ -92,6 +92,46 @@ impl LastChanges<'_> {
         }
     }
 
+    /// Fails if a client renews a lease with keys at the source. That client would keep its lock
+    /// there, while the lease expires in the target and another client takes the lock.
+    async fn check_renewals(
+        &self,
+        migration: &Migration<'_>,
+        observe: Duration,
+    ) -> Result<(), Failure> {
+        let used: BTreeSet<i64> = self.leased.values().copied().collect();
+        let (mut renewals, begun) = (leases::Renewals::default(), Instant::now());
+        say("Looking for clients that renew leases at the source.")?;
+        let mut leases = loop {
+            let asked_at = Instant::now();
+            let mut leases = leases::read(self.source, &migration.map, &used).await?;
+            leases.retain(|lease| used.contains(&lease.id));
+            if let Some(id) = renewals.find(&leases, asked_at.into_std()) {
+                return Err(failed(format!(
+                    "a client still renews lease {id:x} at the source, so a lock could get two holders. The target stays closed. See the keys with `lease timetolive {id:x} --keys` on the source. Stop that client, or point it to the target, and run this command again"
+                )));
+            }
+            if leases
+                .iter()
+                .all(|lease| asked_at - begun >= leases::observation_time(lease, observe))
+            {
+                break leases;
+            }
+            tokio::time::sleep(LATE_POLL_INTERVAL).await;
+        };
+        leases.retain(leases::may_have_holder);
+        let expiries = leases
+            .iter()
+            .map(|lease| lease.remaining_seconds.min(lease.ttl_seconds));
+        match expiries.min() {
+            Some(seconds) => say(format!(
+                "Warning: {} leases may have clients that renew less often than --observe. Point all clients to the target within {seconds} s, or a lock can get two holders.",
+                leases.len()
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Copies what remains, and opens the target. Returns its revision.
     async fn open_target(
         &mut self,
@@ -105,6 +145,11 @@ impl LastChanges<'_> {
             false => fence(migration, status).await?,
         }
         let mut leases = self.wait_for_quiet(migration, args).await?;
+        let can_renew = args.no_fence || migration.is_from_etcd;
+        if can_renew && !self.leased.is_empty() && !args.observe.is_zero() {
+            self.check_renewals(migration, args.observe).await?;
+            leases = self.wait_for_quiet(migration, args).await?;
+        }
         if !migration.map.is_partial() && have_users_changed(migration, state).await? {
             say("Saving another snapshot, because users or roles may have changed.")?;
             let backup = migration.download(state).await?;
@@ -246,7 +291,8 @@ async fn report_late_changes(
                 )));
             }
         }
-        if let Some(id) = renewals.find(source, map, used).await? {
+        let asked_at = Instant::now().into_std();
+        if let Some(id) = renewals.find(&leases::read(source, map, used).await?, asked_at) {
             return Err(failed(format!(
                 "a client still renews lease {id:x} at the source. It expires in the target, so a lock can get two holders. Stop the source, or move that client, now"
             )));

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -20,6 +20,11 @@ const REQUESTS_IN_FLIGHT: usize = 64;
 const LEASES_IN_REQUEST: usize = 512;
 /// Seconds that are added to the remaining time, up to the TTL. Its holder must reconnect first.
 const GRACE_SECONDS: i64 = 10;
+/// Leases up to this TTL are observed until their renewal is overdue, however long that pauses
+/// writes. It is twice the default TTL of the locks of etcd's clients.
+const SHORT_TTL_SECONDS: u64 = 120;
+/// Remaining times are whole seconds, so a renewal can take this long to show.
+const DETECTION_SECONDS: u64 = 3;
 
 /// The source's leases with the ids `used`. If all keys are imported, also those without keys.
 pub(super) async fn read(
@@ -59,21 +64,32 @@ pub(super) struct Renewals(HashMap<i64, (i64, Instant)>);
 
 impl Renewals {
     /// A lease that has more time left than an earlier call predicts.
-    pub(super) async fn find(
-        &mut self,
-        source: &Side<'_>,
-        map: &KeyMap,
-        used: &BTreeSet<i64>,
-    ) -> Result<Option<i64>, Failure> {
-        let asked_at = Instant::now();
-        let renewed = read(source, map, used).await?.into_iter().find(|lease| {
+    /// The source was asked for `leases` after `asked_at`.
+    pub(super) fn find(&mut self, leases: &[LeaseTimes], asked_at: Instant) -> Option<i64> {
+        let renewed = leases.iter().find(|lease| {
             let left = lease.remaining_seconds;
             let (first, at) = *self.0.entry(lease.id).or_insert((left, Instant::now()));
             let passed = asked_at.saturating_duration_since(at).as_secs();
             // One second is for the rounding.
             left > GRACE_SECONDS && left - 1 > first.saturating_sub_unsigned(passed)
         });
-        Ok(renewed.map(|lease| lease.id))
+        renewed.map(|lease| lease.id)
+    }
+}
+
+/// Whether a lease from [`read`] has half of its TTL left. etcd's clients renew after a third of
+/// the TTL, so a lease with less has no such client.
+pub(super) fn may_have_holder(lease: &LeaseTimes) -> bool {
+    // One second is for the rounding.
+    lease.remaining_seconds - GRACE_SECONDS + 1 >= lease.ttl_seconds / 2
+}
+
+/// How long the target stays closed for a renewal of this lease to show.
+pub(super) fn observation_time(lease: &LeaseTimes, observe: Duration) -> Duration {
+    match lease.ttl_seconds.unsigned_abs() {
+        _ if !may_have_holder(lease) => Duration::ZERO,
+        ttl @ ..=SHORT_TTL_SECONDS => Duration::from_secs(ttl / 2 + DETECTION_SECONDS),
+        _ => observe,
     }
 }
 
@@ -103,5 +119,30 @@ pub(super) fn request(leases: &[LeaseTimes]) -> ImportLeasesRequest {
         ids: leases.iter().map(|lease| lease.id).collect(),
         ttl_seconds: leases.iter().map(|lease| lease.ttl_seconds).collect(),
         remaining_seconds: leases.iter().map(|lease| lease.remaining_seconds).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_lease_is_observed_until_its_renewal_is_overdue() {
+        for (ttl_seconds, left, expected) in [
+            (60, 59, 33),
+            (60, 39, 33),
+            (60, 20, 0),
+            (3_600, 3_000, 10),
+            (3_600, 900, 0),
+        ] {
+            let lease = LeaseTimes {
+                id: 1,
+                ttl_seconds,
+                remaining_seconds: left + GRACE_SECONDS,
+            };
+            let time = observation_time(&lease, Duration::from_secs(10));
+            assert_eq!(time.as_secs(), expected, "{lease:?}");
+        }
+        assert!(!may_have_holder(&LeaseTimes::endless(1)));
     }
 }

@@ -152,6 +152,8 @@ async fn an_etcd_refuses_late_writes_and_its_late_renewals_are_reported() {
     }
     let late = finish.join().unwrap().unwrap_err();
     assert!(late.contains("still renews lease 7"), "{late}");
+    assert!(late.contains("The target stays closed"), "{late}");
+    outcome(&mut migrate(&target, "finish --observe=0s")).unwrap();
     assert_eq!(all_keys(&target.raw().await).await.len(), keys);
     source.terminate();
     source.restart();
@@ -218,4 +220,34 @@ async fn a_late_change_of_roles_is_reported() {
             .then_some(())
     };
     eventually(PATIENCE, "the change is reported", is_reported).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_target_stays_closed_while_a_client_renews_a_lock_at_the_source() {
+    holdfast_only!();
+    let (source, target) = (Server::etcd(), Server::etcd());
+    let (old, new) = (source.raw().await, target.raw().await);
+    old.grant(LeaseGrantRequest { id: 7, ttl: 120 })
+        .await
+        .unwrap();
+    old.put(put_leased("lock", "", 7)).await.unwrap();
+    let start = format!("start --from={}", source.endpoint());
+    Running::start(&mut migrate(&target, &start)).wait_says("Following the source");
+    // The renewals are slower than --observe.
+    let arguments = "finish --no-fence --quiet-period=1ms --observe=1ms";
+    let mut finish = migrate(&target, arguments);
+    let finish = std::thread::spawn(move || outcome(&mut finish));
+    let renew = async || {
+        old.keep_alive(7).await.unwrap();
+        finish.is_finished().then_some(())
+    };
+    eventually(PATIENCE, "the command ends", renew).await;
+    let refused = finish.join().unwrap().unwrap_err();
+    assert!(refused.contains("still renews lease 7"), "{refused}");
+    let closed = new.put(put("k", "")).await.unwrap_err();
+    assert!(closed.message().contains("being imported"), "{closed}");
+
+    old.revoke(7).await.unwrap();
+    outcome(&mut migrate(&target, arguments)).unwrap();
+    new.put(put("k", "")).await.unwrap();
 }
