@@ -51,7 +51,17 @@ pub struct TokenEpochs {
     pub credential: u64,
 }
 
+/// Set in the [`Caller::writer`] of callers without a user record.
+const EXTERNAL_WRITER: u64 = 1 << 63;
+
 impl UserId {
+    /// The user whom a [`Caller::writer`] identifies; `None` for callers without a user record.
+    pub fn of_writer(writer: u64) -> Option<UserId> {
+        (1..EXTERNAL_WRITER)
+            .contains(&writer)
+            .then_some(UserId(writer))
+    }
+
     /// The user whom a [`Caller::owner`] identifies; `None` for callers without a user record.
     pub fn of_owner(owner: &[u8]) -> Option<UserId> {
         let id = owner.strip_prefix(b"u")?.try_into().ok()?;
@@ -72,7 +82,7 @@ impl Caller {
         };
         let hash = digest::digest(&digest::SHA256, subject.as_bytes());
         let first = hash.as_ref().first_chunk().copied().unwrap_or_default();
-        u64::from_be_bytes(first) | (1 << 63)
+        u64::from_be_bytes(first) | EXTERNAL_WRITER
     }
 
     /// An identifier for the owner of what this caller creates. It is the same for all of the

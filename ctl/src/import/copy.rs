@@ -46,14 +46,9 @@ pub(super) fn check_target(status: &ImportStatusResponse, source: &str) -> Resul
     }
 }
 
-/// Begins the import, or continues it, and sends all rows that the target lacks.
-pub(super) async fn copy(
-    target: &Side<'_>,
-    source: &str,
-    backup: &Arc<Backup>,
-    map: &KeyMap,
-) -> Result<(), Failure> {
-    let (revision, compacted) = backup.contents.revisions();
+/// Begins the import, unless it has begun.
+pub(super) async fn begin(target: &Side<'_>, source: &str, backup: &Backup) -> Result<(), Failure> {
+    let (_, compacted) = backup.contents.revisions();
     let begin = ImportBeginRequest {
         source: source.to_owned(),
         source_compacted: compacted,
@@ -62,6 +57,17 @@ pub(super) async fn copy(
     target
         .call(|link| async move { link.import().import_begin(begin.clone()).await })
         .await?;
+    Ok(())
+}
+
+/// Sends all rows that the target lacks. With `keeps_writers`, it must have their users already.
+pub(super) async fn copy(
+    target: &Side<'_>,
+    backup: &Arc<Backup>,
+    map: &KeyMap,
+    keeps_writers: bool,
+) -> Result<(), Failure> {
+    let (revision, compacted) = backup.contents.revisions();
     let status = target.status().await?;
     if compacted != status.source_compacted && compacted > status.revision && status.revision > 1 {
         return Err(must_begin_again(&format!(
@@ -72,7 +78,9 @@ pub(super) async fn copy(
     let (chunks, mut received) = mpsc::channel(QUEUED_CHUNKS);
     let (backup, map, after) = (backup.clone(), map.clone(), status.revision);
     let reading = spawn_blocking(move || {
-        with_progress("copying", |p| read(&backup, p, &map, after, &chunks))
+        with_progress("copying", |p| {
+            read(&backup, p, &map, after, keeps_writers, &chunks)
+        })
     });
     let mut sender = RowSender::new(target, &status, after);
     while let Some(chunk) = received.recv().await {
@@ -103,6 +111,7 @@ fn read(
     progress: &Progress,
     map: &KeyMap,
     after: i64,
+    keeps_writers: bool,
     chunks: &mpsc::Sender<Vec<ImportRow>>,
 ) -> Result<(), BackupError> {
     let send = |chunk| {
@@ -116,6 +125,8 @@ fn read(
             return Ok(());
         };
         bytes += size_of::<ImportRow>() + key.len() + row.value.len();
+        let writer = if keeps_writers { row.writer } else { 0 };
+        let (writer_name, writer) = backup.contents.imported_writer(writer);
         chunk.push(ImportRow {
             revision: row.revision.main,
             sub: row.revision.sub,
@@ -125,6 +136,8 @@ fn read(
             create_revision: row.create_revision,
             version: row.version,
             lease: row.lease,
+            writer_name,
+            writer,
         });
         if bytes < CHUNK_BYTES {
             return Ok(());

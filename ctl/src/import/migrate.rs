@@ -148,6 +148,7 @@ impl<'a> Migration<'a> {
         // Recorded first, so that they do not count as somebody else's after an interruption.
         state.auth_revision = 0;
         state.save()?;
+        users::prune(&self.target, &source, &state.imported).await?;
         users::copy(&self.target, &source, &state.imported).await?;
         users::copy_issuers(&self.target, &source).await?;
         if !source.issuers.is_empty() {
@@ -184,7 +185,8 @@ impl<'a> Migration<'a> {
         let (backup, begun) = (Arc::new(backup), Instant::now());
         let (revision, compacted) = backup.contents.revisions();
         say(format!("Copying the history up to revision {revision}."))?;
-        copy::copy(&self.target, &self.source_id, &backup, &self.map).await?;
+        copy::begin(&self.target, &self.source_id, &backup).await?;
+        copy::copy(&self.target, &backup, &self.map, false).await?;
         self.copy_users(&backup, state).await?;
         copy::follow(&self.target, compacted).await?;
         say(format!("Copied in {:.1} s.", begun.elapsed().as_secs_f64()))

@@ -47,9 +47,14 @@ pub(crate) async fn restore(
     let backup = Arc::new(backup);
     users::check_protection(&target, source_users.is_enabled).await?;
 
-    copy::copy(&target, &source, &backup, &KeyMap::default()).await?;
+    copy::begin(&target, &source, &backup).await?;
     own.extend(&source_users, &foreign)?;
+    // The rows of an interrupted run name their writers by id, so those users must stay.
+    if status.revision <= 1 {
+        users::prune(&target, &source_users, &own).await?;
+    }
     users::copy(&target, &source_users, &own).await?;
+    copy::copy(&target, &backup, &KeyMap::default(), true).await?;
     let (revision, compacted) = backup.contents.revisions();
     copy::follow(&target, compacted).await?;
     leases::finish_with(&target, &backup.contents.leases()).await?;

@@ -160,6 +160,7 @@ struct Key {
     offset: u64,
     value_bytes: usize,
     lease: i64,
+    writer: u64,
 }
 
 /// The keys in the order of their creation, on which locks and queues depend.
@@ -175,6 +176,7 @@ fn read_keys(
                 offset,
                 value_bytes: row.value.len(),
                 lease: row.lease,
+                writer: row.writer,
             };
             match row.tombstone {
                 true => keys.remove(&row.key),
@@ -224,6 +226,7 @@ async fn stage(
         for count in 0..BATCH_ROWS {
             let Some((name, key)) = keys.next_if(|(name, key)| {
                 bytes += size_of::<ImportRow>() + name.len() + key.value_bytes;
+                bytes += backup.contents.imported_writer(key.writer).0.len();
                 count == 0 || bytes <= part_bytes
             }) else {
                 break;
@@ -241,10 +244,13 @@ async fn stage(
             values
                 .fill(&mut value, key.offset)
                 .map_err(|error| unreadable(error.into()))?;
+            let (writer_name, writer) = backup.contents.imported_writer(key.writer);
             let row = ImportRow {
                 key: name,
                 value: value.into(),
                 lease,
+                writer_name,
+                writer,
                 ..ImportRow::default()
             };
             rows.extend(row.encode_length_delimited_to_vec());

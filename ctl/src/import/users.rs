@@ -123,8 +123,12 @@ pub(super) async fn check_protection(target: &Side<'_>, is_enabled: bool) -> Res
     Ok(())
 }
 
-/// Makes the imported users and roles equal to those of the source.
-pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> Result<(), Failure> {
+/// Deletes the imported users and roles that [`copy`] cannot make equal to those of the source.
+pub(super) async fn prune(
+    target: &Side<'_>,
+    source: &Users,
+    own: &Imported,
+) -> Result<(), Failure> {
     let existing = names(target).await?;
     let users: HashMap<_, _> = source.users.iter().map(|user| (&user.name, user)).collect();
     let roles: HashMap<_, _> = source.roles.iter().map(|role| (&role.name, role)).collect();
@@ -142,15 +146,20 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
             change!(target, auth.user_delete, request, "user name not found");
         }
     }
-    let users: Vec<&User> = own
+    Ok(())
+}
+
+/// Creates or updates the imported users and roles that the source has.
+pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> Result<(), Failure> {
+    let users: Vec<&User> = source
         .users
         .iter()
-        .filter_map(|name| users.get(name).copied())
+        .filter(|user| own.users.contains(&user.name))
         .collect();
-    let roles = own
+    let roles = source
         .roles
         .iter()
-        .filter_map(|name| roles.get(name))
+        .filter(|role| own.roles.contains(&role.name))
         .map(|role| RoleSpec {
             name: role.name.clone(),
             permissions: role.permissions.clone(),

@@ -119,7 +119,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Begins to count the bytes of each user.
-    async fn record_writers(&self) -> Result<(), Status> {
+    pub(crate) async fn record_writers(&self) -> Result<(), Status> {
         let command = Command::Auth(AuthChange::RecordWriters);
         let proposed = self.worker.propose_internal(self.tenant, &command).await;
         proposed.map_err(|error| self.connection.unanswered(error))?;

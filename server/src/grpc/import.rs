@@ -7,7 +7,7 @@ use crate::calls::errors::{refuse, unexpected};
 use crate::calls::quota::Quota;
 use crate::calls::writer::Writer;
 use bytes::Bytes;
-use holdfast_auth::RequiredRole;
+use holdfast_auth::{AuthState, RequiredRole};
 use holdfast_connections::answer_body::Reply;
 use holdfast_node::Node;
 use holdfast_proto::{Rpc, admin as pb};
@@ -16,6 +16,7 @@ use holdfast_state::{
     Refusal, RollbackPart, RollbackStep, Tenant, TenantError, TenantLimit, Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::{Revision, Row};
 use prost::Message;
 use std::sync::Arc;
@@ -110,7 +111,7 @@ impl<'a> ImportService<'a> {
                     main: wire.after_revision,
                     sub: wire.after_sub,
                 },
-                rows: rows(wire.rows)?,
+                rows: rows(wire.rows, &self.auth())?,
                 through: wire.through,
                 held_max: self.deleted_keys_max(),
             })
@@ -168,11 +169,15 @@ impl<'a> ImportService<'a> {
     pub(crate) async fn import_stage(&self, request: Request<pb::ImportStageRequest>) -> Response {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportStage, request).await;
         self.import(&call, || {
+            let mut rows = rows(wire.rows, &self.auth())?;
+            if self.node.state.tenants.members().level() < SECOND_LEVEL {
+                rows.iter_mut().for_each(|row| row.writer = 0);
+            }
             Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {
                 id: wire.id,
                 number: wire.part,
                 leases: leases(&wire.leases.unwrap_or_default())?,
-                rows: rows(wire.rows)?,
+                rows,
                 bytes_max: self.tenant.quota_bytes().unwrap_or(u64::MAX),
                 lease_keys_max: self.deleted_keys_max(),
             })))
@@ -193,6 +198,10 @@ impl<'a> ImportService<'a> {
             }))
         })
         .await
+    }
+
+    fn auth(&self) -> Arc<AuthState> {
+        self.tenant.auth().clone()
     }
 
     fn import_limits(&self) -> impl Iterator<Item = (String, u64)> {
@@ -242,8 +251,12 @@ impl<'a> ImportService<'a> {
                 // The tenant's own alarm is no obstacle: a rollback may be its remedy.
                 Quota::new(self.connection).check_disk_space()?;
             }
+            let begins_counting = step.has_writers() && !self.auth().records_writers();
             let command = Command::Import(step);
             let command = call.authorize(command).await?;
+            if begins_counting {
+                Quota::new(self.connection).record_writers().await?;
+            }
             match self.writer.commit(call, command).await? {
                 Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
                 _ => Err(unexpected()),
@@ -254,7 +267,7 @@ impl<'a> ImportService<'a> {
     }
 }
 
-fn rows(mut encoded: Bytes) -> Result<Vec<Row>, Refusal> {
+fn rows(mut encoded: Bytes, auth: &AuthState) -> Result<Vec<Row>, Refusal> {
     let mut rows = Vec::new();
     while !encoded.is_empty() {
         let row = pb::ImportRow::decode_length_delimited(&mut encoded).ok();
@@ -271,7 +284,9 @@ fn rows(mut encoded: Bytes) -> Result<Vec<Row>, Refusal> {
             version: row.version,
             lease: row.lease,
             tombstone: row.is_deletion,
-            writer: 0,
+            writer: auth
+                .user(&row.writer_name)
+                .map_or(row.writer, |user| user.id.0),
         });
     }
     Ok(rows)

@@ -1,6 +1,7 @@
 //! Rollbacks and fences, with a restart after each command.
 
 use crate::node::{Node, TENANTS};
+use holdfast_auth::{Caller, UserId};
 use holdfast_state::{
     Alarm, AlarmKind, Command, ImportError, ImportStep, Refusal, RollbackPart, RollbackStep,
     TenantChange,
@@ -163,4 +164,22 @@ fn alarms_do_not_stop_a_committed_rollback() {
     }
     complete(node);
     assert_eq!(node.tenant(ID).keys(), 3);
+}
+
+#[test]
+fn restored_keys_use_the_quota_of_their_writer() {
+    let (node, mut step) = (&mut Node::new(), stage(1, 0, 0..2));
+    let ImportStep::Rollback(RollbackStep::Stage(part)) = &mut step else {
+        unreachable!()
+    };
+    part.rows[0].writer = 5;
+    let bytes = crate::node::row_bytes(&part.rows[0]);
+    apply(node, step).unwrap();
+    apply(node, commit(1, 1, 9)).unwrap();
+    complete(node);
+    let writer = Caller::User {
+        id: UserId(5),
+        token: None,
+    };
+    assert_eq!(node.tenant(ID).stored_bytes_of(&writer), bytes);
 }

@@ -196,3 +196,44 @@ fn a_rollback_of_default_keeps_the_administrators_of_the_platform() {
     run("tenant rollback default --snapshot=all.db --with-users");
     assert!(run("user get ops").contains("holdfast:platform-admin"));
 }
+
+#[test]
+fn a_user_keeps_its_used_quota_in_a_restore_and_a_rollback() {
+    holdfast_only!();
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let run = |tenant, arguments: &str| run(&site, &server, tenant, arguments);
+    run("default", "tenant create acme --out=acme");
+    run("default", "tenant create copy --out=copy");
+    for arguments in [
+        "user add alice --no-password",
+        "role add app",
+        "role grant-permission app readwrite k",
+        "user grant-role alice app",
+        "user limit alice quota-bytes=9000",
+    ] {
+        run("acme", arguments);
+    }
+    run(
+        "default",
+        "cert create-client --tenant=acme --user=alice --ca-dir=acme --out=alice",
+    );
+    for kind in ["crt", "key"] {
+        let [from, to] =
+            ["client-alice", "client"].map(|name| site.path(&format!("alice/{name}.{kind}")));
+        std::fs::rename(from, to).unwrap();
+    }
+    run("alice", "put k value");
+    run("acme", "snapshot save acme.db");
+    let used = |tenant| run(tenant, "user limit alice -w json");
+    let expected = used("acme");
+    run("copy", "snapshot restore acme.db --to-tenant=copy");
+    assert_eq!(used("copy"), expected);
+
+    run("copy", "user delete alice");
+    run("copy", "user add alice --no-password");
+    run("copy", "user limit alice quota-bytes=9000");
+    assert_ne!(used("copy"), expected);
+    run("copy", "tenant rollback copy --snapshot=acme.db");
+    assert_eq!(used("copy"), expected);
+}

@@ -2,7 +2,7 @@
 
 use crate::Contents;
 use crate::users::to_message;
-use holdfast_auth::{Bindings, PLATFORM_ADMIN, ROOT, UserLimits, is_built_in};
+use holdfast_auth::{Bindings, PLATFORM_ADMIN, ROOT, UserId, UserLimits, is_built_in};
 use holdfast_proto::admin::{IssuerSpec, RoleBinding};
 use holdfast_proto::authpb::Permission;
 
@@ -71,6 +71,19 @@ impl Contents {
     /// The current revision, and the compacted one or 0.
     pub fn revisions(&self) -> (i64, i64) {
         (self.records.revision, self.records.compacted.unwrap_or(0))
+    }
+
+    /// The `writer_name` and `writer` with which a row of this writer is imported. A user has
+    /// another id in the target. The number of any other caller is the same in all tenants.
+    pub fn imported_writer(&self, writer: u64) -> (String, u64) {
+        let Some(id) = UserId::of_writer(writer) else {
+            return (String::new(), writer);
+        };
+        let user = self.records.auth.user_by_id(id);
+        (
+            user.map(|user| user.name.to_string()).unwrap_or_default(),
+            0,
+        )
     }
 
     /// All leases.

@@ -20,6 +20,8 @@ impl Command {
             {
                 TEST_LEVEL
             }
+            // 0.1.0 proposes no writers in a rollback, and would drop them.
+            Command::Import(step @ ImportStep::Rollback(_)) if step.has_writers() => SECOND_LEVEL,
             Command::Put(_)
             | Command::DeleteRange(_)
             | Command::Txn(_)

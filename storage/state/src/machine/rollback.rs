@@ -200,7 +200,11 @@ impl Executor {
         self.changes.push(Change::DropRow(id, place));
         self.import_leases(tenant, &part.leases, now)?;
         for Row {
-            key, value, lease, ..
+            key,
+            value,
+            lease,
+            writer,
+            ..
         } in part.rows
         {
             let has_room = tenant.leases.contains(lease)
@@ -215,6 +219,7 @@ impl Executor {
             };
             self.write(tenant, |execution| {
                 execution.events = None;
+                execution.writer = writer;
                 execution.put(&put).map(|_| nothing())
             })?;
         }

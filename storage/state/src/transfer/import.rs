@@ -34,7 +34,7 @@ pub enum ImportStep {
     Rows {
         /// The source has no rows between this position and the first of `rows`.
         after: Revision,
-        /// In the order of their revisions. Only those of a move have writers.
+        /// In the order of their revisions.
         rows: Vec<Row>,
         /// The revision that is complete with them. With 0 they are a part of one transaction, and
         /// are held until it is complete.
@@ -70,6 +70,18 @@ pub enum ImportStep {
     },
     /// Replace the contents of a tenant that is in use.
     Rollback(RollbackStep),
+}
+
+impl ImportStep {
+    /// Whether it has a row that uses the quota of its writer.
+    pub fn has_writers(&self) -> bool {
+        let rows = match self {
+            ImportStep::Rows { rows, .. } => rows,
+            ImportStep::Rollback(RollbackStep::Stage(part)) => &part.rows,
+            _ => return false,
+        };
+        rows.iter().any(|row| row.writer != 0)
+    }
 }
 
 /// Why a step of an import is refused, or a request during one.

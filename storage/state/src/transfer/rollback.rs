@@ -49,7 +49,7 @@ pub struct RollbackPart {
     pub number: u64,
     /// The leases that these keys are the first to use.
     pub leases: Vec<(i64, LeaseRecord)>,
-    /// Only key, value and lease are used. Each gets a revision of its own.
+    /// Only key, value, lease and writer are used. Each gets a revision of its own.
     pub rows: Vec<Row>,
     /// The tenant's quota at the proposer.
     pub bytes_max: u64,
