@@ -66,7 +66,7 @@ impl AuthState {
         Ok(self.applied(Affected::Everyone, records))
     }
 
-    fn check_successor(&self, next: &AuthState) -> Result<(), AuthError> {
+    pub(super) fn check_successor(&self, next: &AuthState) -> Result<(), AuthError> {
         let has_root = |state: &AuthState| state.user(ROOT).is_some_and(|user| user.is_root());
         if has_root(self) && !has_root(next) {
             Err(AuthError::LocksOut)

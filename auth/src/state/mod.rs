@@ -6,6 +6,7 @@ mod import;
 mod issuers;
 mod limits;
 mod record;
+mod replace;
 mod size;
 
 pub use import::{ImportError, ImportedUser};

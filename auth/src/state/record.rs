@@ -103,7 +103,16 @@ impl AuthState {
     pub fn restore(
         records: impl Iterator<Item = (Bytes, Bytes)>,
     ) -> Result<AuthState, RecordError> {
-        let mut settings = None;
+        AuthState::restore_within(records, u64::MAX)
+    }
+
+    /// Stops at the record that takes the memory above `bytes_max`. A record can take 40 times its
+    /// length, so a check of the result would come too late.
+    pub(super) fn restore_within(
+        records: impl Iterator<Item = (Bytes, Bytes)>,
+        bytes_max: u64,
+    ) -> Result<AuthState, RecordError> {
+        let (mut settings, mut held_roles) = (None, 0);
         let (mut users, mut roles, mut issuers) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut state = AuthState::new();
@@ -121,6 +130,7 @@ impl AuthState {
                 USER => {
                     let name = decode_name(name)?;
                     let user = decode_user(Arc::clone(&name), limits, &mut fields)?;
+                    held_roles += user.roles.len();
                     insert_once(&mut users, name, user, bounds::USERS, "users")?;
                 }
                 ROLE => {
@@ -132,11 +142,19 @@ impl AuthState {
                 ISSUER => {
                     let epoch = u64::from_le_bytes(fields.number()?);
                     let (name, issuer) = (decode_name(name)?, (epoch, decode_issuer(&mut fields)?));
+                    held_roles += issuer
+                        .1
+                        .bindings()
+                        .map(|(_, roles)| roles.len().max(1))
+                        .sum::<usize>();
                     insert_once(&mut issuers, name, issuer, bounds::ISSUERS, "issuers")?;
                 }
                 _ => return Err(RecordError::Kind),
             }
             fields.end()?;
+            if state.size_bytes + (held_roles * super::size::HELD_ROLE_BYTES) as u64 > bytes_max {
+                return Err(RecordError::TooMany("bytes"));
+            }
         }
         state.roles = roles.into_iter().collect();
         state.issuers = issuers.into_iter().collect();

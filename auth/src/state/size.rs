@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 /// A user or role with its name and its entries in the maps.
 const RECORD_BYTES: usize = 512;
 /// A role of a user, without its name.
-const HELD_ROLE_BYTES: usize = 64;
+pub(super) const HELD_ROLE_BYTES: usize = 64;
 /// A permission of a role, without its keys.
 const PERMISSION_BYTES: usize = 400;
 /// A permission in the merged ranges of a user with several roles.

@@ -174,6 +174,9 @@ pub fn security_change(command: &Command) -> Option<String> {
         Command::Import(ImportStep::Rollback(RollbackStep::Commit { .. })) => {
             "roll the tenant back".to_owned()
         }
+        Command::Import(ImportStep::Rollback(RollbackStep::CommitWithAccess { .. })) => {
+            "roll the tenant back, with its users, roles and issuers".to_owned()
+        }
         Command::SetClientCas(..) => "replace the client CAs of the tenant".to_owned(),
         _ => return None,
     };

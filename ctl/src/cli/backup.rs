@@ -215,7 +215,7 @@ pub(crate) struct RollbackArgs {
     /// The id of a timeline from `backup list`, unless the newest one continues all others.
     #[arg(long)]
     pub(crate) timeline: Option<String>,
-    /// Afterwards, also replace all issuers, and all users and roles but root.
+    /// In the same atomic step, replace all issuers, and all users and roles but root.
     #[arg(long)]
     pub(crate) with_users: bool,
     #[command(flatten)]

@@ -1,6 +1,6 @@
 //! tenant rollback
 //!
-//! The backup is read here, with the caller's own access to it. Members get only keys and values,
+//! The backup is read here, with the caller's own access to it. Members get only its contents,
 //! from a root of the tenant. So a rollback gives no user a right that it did not have.
 
 use std::{
@@ -26,7 +26,6 @@ use super::{
     rows::{BATCH_BYTES, BATCH_ROWS},
     say,
     side::Side,
-    users,
 };
 use crate::{
     Exit, Failure,
@@ -61,6 +60,10 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
         return Err(failed(
             "--with-users would delete your own user. Run it as root",
         ));
+    } else if args.with_users && status.auth_revision == 0 {
+        return Err(failed(
+            "--with-users needs format level 2: a platform administrator must upgrade all members, and run `holdfastctl upgrade finalize`",
+        ));
     }
     let backup = open(&status, args).await?;
     if backup.contents.revisions().0 <= 1 {
@@ -69,20 +72,53 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
         ));
     }
     let id = rand::random_range(1..=u64::MAX);
-    let parts = stage(&target, &status, &backup, id).await?;
-    let revision = commit(&target, ImportCommitRequest { id, parts }, args).await?;
+    // Reading the backup takes long, and the commit needs the latest auth revision.
+    let auth_revision = match args.with_users {
+        true => target
+            .status()
+            .await?
+            .auth_revision
+            .max(status.auth_revision),
+        false => 0,
+    };
+    let auth = &backup.contents.records.auth;
+    let new_users = auth
+        .renumbered_users(auth_revision)
+        .filter(|_| args.with_users);
+    let new_ids: HashMap<_, _> = new_users.map(|(user, new)| (user.id.0, new.0)).collect();
+    let writer = |old| match new_ids.get(&old) {
+        Some(new) => (String::new(), *new),
+        None => backup.contents.imported_writer(old),
+    };
+    let mut parts = stage(&target, &status, &backup, id, writer).await?;
+    if args.with_users {
+        for piece in auth.encode().chunks(part_bytes(&status)) {
+            let request = ImportStageRequest {
+                id,
+                part: parts,
+                access: Bytes::copy_from_slice(piece),
+                ..Default::default()
+            };
+            send(&target, &request).await?;
+            parts += 1;
+        }
+    }
+    let request = ImportCommitRequest {
+        id,
+        parts,
+        auth_revision,
+    };
+    let revision = commit(&target, request, args).await?;
     say(format!(
         "Tenant {tenant:?} has the {} keys of revision {} again, at revision {revision}.",
         backup.contents.keys,
         backup.contents.revisions().0
     ))?;
     if args.with_users {
-        let restored = backup.contents.users_for(tenant == "default");
-        say("Replacing users, roles and issuers. Do not interrupt this step.")?;
-        let replaced = users::replace(&target, &restored).await;
-        let advice = "Users and roles are restored only in part. Run the command again";
-        replaced.map_err(|failure| failure.wrapped(|text| format!("{text}. {advice}")))?;
-        say("Users, roles and issuers are restored.")?;
+        for note in backup.contents.users_for(tenant == "default").notes {
+            say(format!("Note: {note}"))?;
+        }
+        say("Users, roles and issuers are restored. The user root keeps its present password.")?;
     }
     Ok(())
 }
@@ -198,6 +234,7 @@ async fn stage(
     status: &ImportStatusResponse,
     backup: &Backup,
     id: u64,
+    imported_writer: impl Fn(u64) -> (String, u64),
 ) -> Result<u64, Failure> {
     let unreadable =
         |error: BackupError| failed(format!("cannot copy the backup to TMPDIR: {error}"));
@@ -219,15 +256,14 @@ async fn stage(
         .map(|lease| (lease.id, lease))
         .collect();
     let mut new_ids = HashMap::from([(0, 0)]);
-    let part_bytes = BATCH_BYTES.min(status.request_bytes_max / 2) as usize;
     let (mut keys, mut part) = (keys.into_iter().peekable(), 0);
     while part == 0 || keys.peek().is_some() {
         let (mut rows, mut leases, mut bytes) = (Vec::new(), Vec::new(), 0);
         for count in 0..BATCH_ROWS {
             let Some((name, key)) = keys.next_if(|(name, key)| {
                 bytes += size_of::<ImportRow>() + name.len() + key.value_bytes;
-                bytes += backup.contents.imported_writer(key.writer).0.len();
-                count == 0 || bytes <= part_bytes
+                bytes += imported_writer(key.writer).0.len();
+                count == 0 || bytes <= part_bytes(status)
             }) else {
                 break;
             };
@@ -244,7 +280,7 @@ async fn stage(
             values
                 .fill(&mut value, key.offset)
                 .map_err(|error| unreadable(error.into()))?;
-            let (writer_name, writer) = backup.contents.imported_writer(key.writer);
+            let (writer_name, writer) = imported_writer(key.writer);
             let row = ImportRow {
                 key: name,
                 value: value.into(),
@@ -260,13 +296,21 @@ async fn stage(
             part,
             rows: rows.into(),
             leases: Some(super::leases::request(&leases)),
+            access: Bytes::new(),
         };
-        target
-            .call(|link| async move { link.import().import_stage(request.clone()).await })
-            .await?;
+        send(target, request).await?;
         part += 1;
     }
     Ok(part)
+}
+
+fn part_bytes(status: &ImportStatusResponse) -> usize {
+    (status.request_bytes_max / 2).clamp(1, BATCH_BYTES) as usize
+}
+
+async fn send(target: &Side<'_>, part: &ImportStageRequest) -> Result<(), Failure> {
+    let sent = target.call(|link| async move { link.import().import_stage(part.clone()).await });
+    sent.await.map(drop)
 }
 
 /// Returns the tenant's revision when it serves again.

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use holdfast_backup_file::{User, Users};
 use holdfast_proto::{
-    admin::{AccessApplyRequest, AccessExportRequest, AccessSpec, RoleSpec, UserSpec},
+    admin::{AccessApplyRequest, AccessSpec, RoleSpec, UserSpec},
     etcdserverpb as pb,
 };
 use prost::Message;
@@ -201,35 +201,6 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
         }
     }
     Ok(())
-}
-
-/// Makes all issuers, users and roles but `root` those of the source. They are created anew, so
-/// that no later limit or token remains.
-pub(super) async fn replace(target: &Side<'_>, source: &Users) -> Result<(), Failure> {
-    let export = target
-        .call(|link| async move { link.access().access_export(AccessExportRequest {}).await });
-    let mut users = export.await?.spec.unwrap_or_default().users;
-    users.retain(|user| user.name == ROOT);
-    users
-        .iter_mut()
-        .for_each(|root| root.roles.retain(|role| role == ROOT));
-    let request = AccessApplyRequest {
-        spec: Some(AccessSpec {
-            users,
-            ..Default::default()
-        }),
-        prune: true,
-        ..Default::default()
-    };
-    change!(target, access.access_apply, request, NEVER);
-    let mut own = Imported::default();
-    own.extend(source, &Imported::default())?;
-    copy(target, source, &own).await?;
-    copy_issuers(target, source).await?;
-    source
-        .notes
-        .iter()
-        .try_for_each(|note| say(format!("Note: {note}")))
 }
 
 /// Gives the target the issuers of the source. They replace those of the same names.

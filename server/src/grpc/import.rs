@@ -1,5 +1,6 @@
 //! The Import service: fills a new tenant with the keys of another etcd.
 
+use super::access::AccessService;
 use super::requirements::Look;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
@@ -68,7 +69,13 @@ impl<'a> ImportService<'a> {
                 .registry()
                 .get(tenant.id)
                 .map(|record| record.uid);
+            let level = self.node.state.tenants.members().level();
             Ok(pb::ImportStatusResponse {
+                auth_revision: if level < SECOND_LEVEL {
+                    0
+                } else {
+                    self.auth().revision()
+                },
                 uid: uid.unwrap_or_default().to_string(),
                 fenced_for: tenant.serving.transfers().fence.unwrap_or_default(),
                 user: user.unwrap_or_default().to_owned(),
@@ -169,6 +176,18 @@ impl<'a> ImportService<'a> {
     pub(crate) async fn import_stage(&self, request: Request<pb::ImportStageRequest>) -> Response {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportStage, request).await;
         self.import(&call, || {
+            let bytes_max = self.tenant.quota_bytes().unwrap_or(u64::MAX);
+            if !wire.access.is_empty() {
+                if !wire.rows.is_empty() {
+                    return Err(Refusal::Malformed("a part has both rows and users"));
+                }
+                return Ok(ImportStep::Rollback(RollbackStep::StageAccess {
+                    id: wire.id,
+                    number: wire.part,
+                    bytes_max,
+                    piece: wire.access,
+                }));
+            }
             let mut rows = rows(wire.rows, &self.auth())?;
             if self.node.state.tenants.members().level() < SECOND_LEVEL {
                 rows.iter_mut().for_each(|row| row.writer = 0);
@@ -178,7 +197,7 @@ impl<'a> ImportService<'a> {
                 number: wire.part,
                 leases: leases(&wire.leases.unwrap_or_default())?,
                 rows,
-                bytes_max: self.tenant.quota_bytes().unwrap_or(u64::MAX),
+                bytes_max,
                 lease_keys_max: self.deleted_keys_max(),
             })))
         })
@@ -190,11 +209,22 @@ impl<'a> ImportService<'a> {
         request: Request<pb::ImportCommitRequest>,
     ) -> Response {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportCommit, request).await;
+        let leases_max = self.tenant.leases_max(self.node.config.max_leases as u64);
+        if wire.auth_revision != 0 {
+            let committed = call.run(async {
+                self.admit(&call).await?;
+                let access = AccessService::new(self.connection);
+                let done = response(access.commit_rollback(&call, wire, leases_max).await?)?;
+                call.entry().revision(done.revision);
+                Ok(done)
+            });
+            return committed.await.map(Reply::new);
+        }
         self.import(&call, || {
             Ok(ImportStep::Rollback(RollbackStep::Commit {
                 id: wire.id,
                 parts: wire.parts,
-                leases_max: self.tenant.leases_max(self.node.config.max_leases as u64),
+                leases_max,
             }))
         })
         .await
@@ -223,6 +253,23 @@ impl<'a> ImportService<'a> {
         limit.map_or(u64::MAX, |limit| limit.get())
     }
 
+    /// The checks before any step.
+    async fn admit(&self, call: &Call<'_>) -> Result<(), Status> {
+        call.check_policy().await?;
+        // A fence or a rollback would abort the move.
+        let phase = self
+            .node
+            .state
+            .tenants
+            .registry()
+            .get(self.tenant.id)
+            .and_then(|record| record.move_phase());
+        if phase.is_some_and(MovePhase::is_sending) {
+            return Err(refuse(TenantError::Moving.into()));
+        }
+        Ok(())
+    }
+
     /// Commits a step, within the tenant's quotas. Its limits of single requests do not apply.
     async fn import(
         &self,
@@ -230,24 +277,16 @@ impl<'a> ImportService<'a> {
         step: impl FnOnce() -> Result<ImportStep, Refusal>,
     ) -> Response {
         call.run(async {
-            call.check_policy().await?;
-            // A fence or a rollback would abort the move.
-            let phase = self
-                .node
-                .state
-                .tenants
-                .registry()
-                .get(self.tenant.id)
-                .and_then(|record| record.move_phase());
-            if phase.is_some_and(MovePhase::is_sending) {
-                return Err(refuse(TenantError::Moving.into()));
-            }
+            self.admit(call).await?;
             let step = step().map_err(refuse)?;
             let checked = Validator(CopyPath::Migrate).step(&step);
             checked.map_err(|error| {
                 Status::invalid_argument(format!("etcdserver: invalid import: {error}"))
             })?;
-            if matches!(step, ImportStep::Rollback(RollbackStep::Stage(_))) {
+            if matches!(
+                step,
+                ImportStep::Rollback(RollbackStep::Stage(_) | RollbackStep::StageAccess { .. })
+            ) {
                 // The tenant's own alarm is no obstacle: a rollback may be its remedy.
                 Quota::new(self.connection).check_disk_space()?;
             }
@@ -257,13 +296,17 @@ impl<'a> ImportService<'a> {
             if begins_counting {
                 Quota::new(self.connection).record_writers().await?;
             }
-            match self.writer.commit(call, command).await? {
-                Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
-                _ => Err(unexpected()),
-            }
+            response(self.writer.commit(call, command).await?)
         })
         .await
         .map(Reply::new)
+    }
+}
+
+fn response(answer: Answer) -> Result<pb::ImportResponse, Status> {
+    match answer {
+        Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
+        _ => Err(unexpected()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Rollbacks and fences, with a restart after each command.
 
 use crate::node::{Node, TENANTS};
-use holdfast_auth::{Caller, UserId};
+use holdfast_auth::{AuthChange, AuthState, Caller, UserId};
 use holdfast_state::{
     Alarm, AlarmKind, Command, ImportError, ImportStep, Refusal, RollbackPart, RollbackStep,
     TenantChange,
@@ -182,4 +182,108 @@ fn restored_keys_use_the_quota_of_their_writer() {
         token: None,
     };
     assert_eq!(node.tenant(ID).stored_bytes_of(&writer), bytes);
+}
+
+fn add_user(name: &str) -> AuthChange {
+    AuthChange::UserAdd {
+        name: name.to_owned(),
+        password: None,
+    }
+}
+
+fn encoded_users(names: &[&str]) -> bytes::Bytes {
+    let mut auth = AuthState::new();
+    for name in names {
+        auth.apply(&add_user(name)).unwrap();
+    }
+    auth.encode()
+}
+
+fn user_ids(node: &Node, tenant: TenantId) -> Vec<String> {
+    let auth = node.tenant(tenant).auth().clone();
+    auth.users()
+        .map(|user| format!("{} {}", user.name, user.id.0))
+        .collect()
+}
+
+fn stage_access(number: u64, piece: &[u8]) -> ImportStep {
+    ImportStep::Rollback(RollbackStep::StageAccess {
+        id: 1,
+        number,
+        bytes_max: 0,
+        piece: piece.to_vec().into(),
+    })
+}
+
+fn commit_with_access(parts: u64, end: u64, auth_revision: u64) -> ImportStep {
+    ImportStep::Rollback(RollbackStep::CommitWithAccess {
+        id: 1,
+        parts,
+        leases_max: 9,
+        end,
+        auth_revision,
+    })
+}
+
+#[test]
+fn a_commit_replaces_the_users_and_closes_the_tenant_or_changes_nothing() {
+    let node = &mut Node::new();
+    node.apply(&["root", "both", "later"].map(|name| (ID, Command::Auth(add_user(name)))));
+    let backup = encoded_users(&["earlier", "both", "root"]);
+    let refuses = |node: &mut Node, step, error: ImportError| {
+        assert_eq!(apply(node, step), Err(error.into()));
+        assert_eq!(user_ids(node, ID), ["both 3", "later 4", "root 2"]);
+        assert!(node.tenant(ID).serving.transfers().import.is_none());
+    };
+    apply(node, stage(1, 0, 0..3)).unwrap();
+    refuses(node, commit_with_access(1, 1, 4), ImportError::NotStaged);
+    apply(node, stage_access(1, &backup[..10])).unwrap();
+    let truncated = ImportError::InvalidAccess("auth record is truncated".to_owned());
+    refuses(node, commit_with_access(2, 2, 4), truncated);
+    for _ in 0..2 {
+        apply(node, stage_access(2, &backup[10..])).unwrap();
+    }
+    refuses(node, commit_with_access(3, 2, 4), ImportError::NotStaged);
+    refuses(
+        node,
+        commit_with_access(3, 3, 3),
+        ImportError::AccessChanged,
+    );
+    for _ in 0..2 {
+        apply(node, commit_with_access(3, 3, 4)).unwrap();
+        assert_eq!(user_ids(node, ID), ["both 5", "earlier 6", "root 2"]);
+        assert!(node.tenant(ID).serving.transfers().rollback.is_running());
+    }
+    complete(node);
+    assert_eq!(node.tenant(ID).keys(), 3);
+    assert_eq!(has_rows(node), [ID]);
+}
+
+#[test]
+fn a_commit_finds_the_users_that_its_own_entry_has_staged() {
+    let node = &mut Node::new();
+    let steps = [
+        stage(1, 0, 0..1),
+        stage_access(1, &encoded_users(&["ops"])),
+        commit_with_access(2, 2, 1),
+    ];
+    let mut entry = Vec::from(steps.map(|step| (TenantId::DEFAULT, Command::Import(step))));
+    // With this command, none of the entry is queued.
+    entry.push((TenantId::DEFAULT, Command::EnableLeaseOwnership));
+    assert!(node.apply(&entry).iter().all(Result::is_ok));
+    assert_eq!(user_ids(node, TenantId::DEFAULT), ["ops 2"]);
+}
+
+#[test]
+fn users_are_not_rolled_back_before_the_upgrade_is_finalized() {
+    let node = &mut Node::new();
+    let mut check = |step| {
+        node.machine()
+            .tenants()
+            .check_readable(&Command::Import(step))
+    };
+    assert_eq!(check(stage(1, 0, 0..1)), Ok(()));
+    for step in [stage_access(1, b"s"), commit_with_access(2, 2, 1)] {
+        assert_eq!(check(step), Err(Refusal::NotFinalized(2)));
+    }
 }

@@ -75,7 +75,7 @@ async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leade
                 id,
                 part,
                 rows,
-                leases: None,
+                ..Default::default()
             })
             .await
             .unwrap();
@@ -84,7 +84,11 @@ async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leade
     assert_eq!(all_keys(&raw).await.len(), 3);
     let leader = cluster.leader().await;
     import
-        .import_commit(admin::ImportCommitRequest { id, parts })
+        .import_commit(admin::ImportCommitRequest {
+            id,
+            parts,
+            auth_revision: 0,
+        })
         .await
         .unwrap();
     cluster.kill(leader);
@@ -236,4 +240,28 @@ fn a_user_keeps_its_used_quota_in_a_restore_and_a_rollback() {
     assert_ne!(used("copy"), expected);
     run("copy", "tenant rollback copy --snapshot=acme.db");
     assert_eq!(used("copy"), expected);
+    run(
+        "copy",
+        "tenant rollback copy --snapshot=acme.db --with-users",
+    );
+    assert_eq!(used("copy"), expected);
+}
+
+#[test]
+fn a_rollback_with_too_many_users_changes_neither_keys_nor_users() {
+    holdfast_only!();
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let run = |tenant, arguments: &str| run(&site, &server, tenant, arguments);
+    run("default", "tenant create acme --out=acme");
+    run("default", "tenant create small --limit=users=2 --out=small");
+    run("acme", "user add third --no-password");
+    run("acme", "put k new");
+    run("acme", "snapshot save acme.db");
+    run("small", "put k old");
+    let rollback = "tenant rollback small --snapshot=acme.db --with-users";
+    let refused = outcome(&mut ctl_of(&site, &server, "small", rollback)).unwrap_err();
+    assert!(refused.contains("too many users"), "{refused}");
+    assert_eq!(run("small", "get k"), "k\nold\n");
+    assert_eq!(run("small", "user list"), "kube-apiserver\nroot\n");
 }

@@ -121,7 +121,14 @@ impl AccessService<'_> {
                     .write(&account, command)
                     .await
                     .map(drop);
-                record(&connection, &who, &plan.records, written.as_ref().err()).await;
+                record(
+                    &connection,
+                    Rpc::AccessApply,
+                    &who,
+                    &plan.records,
+                    written.as_ref().err(),
+                )
+                .await;
                 written.map(|()| plan.reply.with_share(share))
             });
             committed.await.ok_or_else(background_failed)?
@@ -198,10 +205,21 @@ fn try_out(
     let mut next = auth.clone();
     next.apply(change)
         .map_err(|error| refuse(Refusal::Auth(error)))?;
+    check_successor(connection, auth, &next, caller)?;
+    Ok(next)
+}
+
+/// Refuses a state that exceeds the tenant's limits, or locks the caller out.
+pub(super) fn check_successor(
+    connection: &Connection,
+    auth: &AuthState,
+    next: &AuthState,
+    caller: &Caller,
+) -> Result<(), Status> {
     let limit = |limit| connection.tenant.limit(limit).unwrap_or(u64::MAX);
     check_auth_counts(
         auth,
-        &next,
+        next,
         limit(TenantLimit::Users),
         limit(TenantLimit::Roles),
     )
@@ -211,21 +229,22 @@ fn try_out(
         auth.stream_access(caller)
             .is_ok_and(|access| access.is_admin())
     };
-    if is_admin(auth) && !is_admin(&next) {
+    if is_admin(auth) && !is_admin(next) {
         return Err(Status::failed_precondition(
             "etcdserver: this would lock out yourself: keep your user with the role root, or let another administrator apply it",
         ));
     }
-    Ok(next)
+    Ok(())
 }
 
-async fn record(
+pub(super) async fn record(
     connection: &Connection,
+    rpc: Rpc,
     who: &Arc<Identified>,
     records: &[ChangeRecord],
     error: Option<&Status>,
 ) {
-    let (audit, rpc) = (CallAudit::new(connection), Rpc::AccessApply);
+    let audit = CallAudit::new(connection);
     for some in records.chunks(RECORDS_AT_ONCE) {
         for record in some {
             let entry = audit.audit_entry(rpc, Some(who));

@@ -2,6 +2,7 @@
 
 mod apply;
 mod change_records;
+mod rollback;
 
 use super::requirements::{Look, Whole};
 use crate::calls::call::Call;

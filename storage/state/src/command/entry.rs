@@ -175,6 +175,14 @@ impl Command {
             match kind & !WITH_CALLER {
                 ENABLE_LEASE_OWNERSHIP => found.changes_all_tenants = true,
                 AUTH => found.changes_platform_users |= is_default,
+                // The kind of the step follows the caller, whose length varies.
+                IMPORT if is_default => {
+                    let own = entry.get(..length.len() + u32::from_le_bytes(*length) as usize);
+                    let mut own = Bytes::copy_from_slice(own.unwrap_or_default());
+                    if let Ok(Some((_, _, command))) = Command::decode_next(&mut own) {
+                        found.changes_platform_users |= command.rolls_back_access();
+                    }
+                }
                 MEMBER_ADD..=MEMBER_UPDATE | TENANT => {
                     found.reads_platform_users |= is_default && kind & WITH_CALLER != 0
                 }

@@ -24,6 +24,8 @@ const DISCARD: u8 = 10;
 const ADOPT: u8 = 11;
 const ADOPT_ALL: u8 = 12;
 const RAISE_REVISION: u8 = 13;
+const STAGE_ACCESS: u8 = 14;
+const COMMIT_WITH_ACCESS: u8 = 15;
 
 const TOMBSTONE: u8 = 1;
 const HAS_WRITER: u8 = 2;
@@ -107,6 +109,19 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
             parts: take_unsigned(body)?,
             leases_max: take_unsigned(body)?,
         }),
+        STAGE_ACCESS => ImportStep::Rollback(RollbackStep::StageAccess {
+            id: take_unsigned(body)?,
+            number: take_unsigned(body)?,
+            bytes_max: take_unsigned(body)?,
+            piece: take_blob(body)?,
+        }),
+        COMMIT_WITH_ACCESS => ImportStep::Rollback(RollbackStep::CommitWithAccess {
+            id: take_unsigned(body)?,
+            parts: take_unsigned(body)?,
+            leases_max: take_unsigned(body)?,
+            end: take_unsigned(body)?,
+            auth_revision: take_unsigned(body)?,
+        }),
         CONTINUE => ImportStep::Rollback(RollbackStep::Continue(take_signed(body)?)),
         DISCARD => ImportStep::Rollback(RollbackStep::Discard(take_unsigned(body)?)),
         _ => return Err(DecodeError::Unknown("step of an import")),
@@ -126,6 +141,30 @@ fn encode_rollback(step: &RollbackStep, out: &mut Vec<u8>) {
         } => {
             out.put_u8(COMMIT);
             for number in [id, parts, leases_max] {
+                unsigned(*number, out);
+            }
+        }
+        RollbackStep::StageAccess {
+            id,
+            number,
+            bytes_max,
+            piece,
+        } => {
+            out.put_u8(STAGE_ACCESS);
+            for number in [id, number, bytes_max] {
+                unsigned(*number, out);
+            }
+            blob(piece, out);
+        }
+        RollbackStep::CommitWithAccess {
+            id,
+            parts,
+            leases_max,
+            end,
+            auth_revision,
+        } => {
+            out.put_u8(COMMIT_WITH_ACCESS);
+            for number in [id, parts, leases_max, end, auth_revision] {
                 unsigned(*number, out);
             }
         }

@@ -3,6 +3,7 @@
 use super::Command;
 use crate::registry::{Move, MoveStep, TenantChange};
 use crate::transfer::import::ImportStep;
+use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::AuthChange;
 use holdfast_storage::level::{FIRST_LEVEL, SECOND_LEVEL, TEST_LEVEL, newest_level};
 
@@ -22,6 +23,9 @@ impl Command {
             }
             // 0.1.0 proposes no writers in a rollback, and would drop them.
             Command::Import(step @ ImportStep::Rollback(_)) if step.has_writers() => SECOND_LEVEL,
+            Command::Import(ImportStep::Rollback(
+                RollbackStep::StageAccess { .. } | RollbackStep::CommitWithAccess { .. },
+            )) => SECOND_LEVEL,
             Command::Put(_)
             | Command::DeleteRange(_)
             | Command::Txn(_)

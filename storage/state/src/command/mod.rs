@@ -21,6 +21,7 @@ use crate::registry::{Registration, TenantChange};
 use crate::request::answer::Alarm;
 use crate::request::{DeleteRange, Put, Txn};
 use crate::transfer::import::ImportStep;
+use crate::transfer::rollback::RollbackStep;
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Duty, KeyRange, RequiredAccess, RequiredRole, Verb};
 use holdfast_storage::TenantId;
@@ -167,6 +168,14 @@ impl Command {
                     | Command::PublishTokenKey { .. }
                     | Command::SetClientCas(..)
             )
+    }
+
+    /// Whether this rolls back the users and roles of its tenant.
+    pub(crate) fn rolls_back_access(&self) -> bool {
+        matches!(
+            self,
+            Command::Import(ImportStep::Rollback(RollbackStep::CommitWithAccess { .. }))
+        )
     }
 
     /// Whether this changes the membership.

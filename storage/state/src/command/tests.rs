@@ -629,3 +629,26 @@ fn members_commands_are_written_as_documented() {
     ];
     assert_eq!(entry, expected.concat());
 }
+
+#[test]
+fn a_rollback_of_the_users_of_default_changes_the_platform_users() {
+    let commit = RollbackStep::CommitWithAccess {
+        id: 1,
+        parts: 2,
+        leases_max: 3,
+        end: 4,
+        auth_revision: 5,
+    };
+    for (tenant, step, expected) in [
+        (TenantId::DEFAULT, commit.clone(), true),
+        (TenantId(7), commit, false),
+        (TenantId::DEFAULT, RollbackStep::Discard(1), false),
+    ] {
+        let mut entry = Vec::new();
+        Command::Import(ImportStep::Rollback(step)).encode(tenant, &Caller::Anonymous, &mut entry);
+        assert_eq!(
+            Command::dependencies(&entry).changes_platform_users,
+            expected
+        );
+    }
+}

@@ -8,7 +8,7 @@ use crate::registry::TenantError;
 use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::watch::{AuthNotice, Message, Rights};
-use holdfast_auth::{Affected, AuthChange, AuthState, RecordChange};
+use holdfast_auth::{Affected, Applied, AuthChange, AuthState, RecordChange};
 use holdfast_storage::Change;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,11 +52,7 @@ impl Executor {
             ..
         } = self.context;
         check_auth_counts(&before, &state, users_max, roles_max)?;
-        let mut auth = tenant.auth.write();
-        *auth = state.clone();
-        // Counted while the state is locked: a stream that is opened later uses the new state.
-        let watched = tenant.watches.stream_count() > 0;
-        drop(auth);
+        self.publish_auth(tenant, state.clone(), applied);
         let named: Vec<&str> = match change {
             AuthChange::UserDelete { name } => vec![name],
             AuthChange::Batch(changes) => changes.users.keys().map(AsRef::as_ref).collect(),
@@ -67,6 +63,21 @@ impl Executor {
                 tenant.leases.expire_all_of(user.id);
             }
         }
+        Ok(self.done(tenant, Vec::new()))
+    }
+
+    /// Passes changed users and roles on to requests, the store and the watch hub.
+    pub(super) fn publish_auth(
+        &mut self,
+        tenant: &Tenant,
+        state: Arc<AuthState>,
+        applied: Applied,
+    ) {
+        let mut auth = tenant.auth.write();
+        *auth = state.clone();
+        // Counted while the state is locked: a stream that is opened later uses the new state.
+        let watched = tenant.watches.stream_count() > 0;
+        drop(auth);
         self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
         self.changes
             .extend(applied.records.into_iter().map(|record| match record {
@@ -86,7 +97,6 @@ impl Executor {
                 rights,
             }));
         }
-        Ok(self.done(tenant, Vec::new()))
     }
 
     /// Adds a token key. With `retire_older_at`, the member's other keys retire then, unless they

@@ -1,9 +1,11 @@
 //! Applies the steps of a rollback, and restores its state.
 
+use super::auth::check_auth_counts;
 use super::executor::Executor;
 use super::import::{Step, nothing};
 use crate::command::{decode_part, encode_part};
 use crate::kv::bounds::row_bytes;
+use crate::records::contents::CopyPath;
 use crate::records::error::RestoreError;
 use crate::records::record_key;
 use crate::request::answer::Refusal;
@@ -14,31 +16,67 @@ use crate::transfer::rollback::{
     PARTS_MAX, Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id,
 };
 use crate::transfer::transfers::restore_rollback;
+use crate::transfer::validator::Validator;
 use bytes::Bytes;
-use holdfast_auth::KeyRange;
-use holdfast_storage::backend::StoreView;
+use holdfast_auth::{Applied, AuthState, KeyRange, bounds};
+use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::KeySpan;
 use holdfast_storage::{Change, RecordKind, Revision, Row, TenantId};
+use std::sync::Arc;
 
 /// Keys or leases that one command deletes, and the bytes of those keys: about a millisecond.
 const DELETED_AT_ONCE: usize = 1_000;
 const DELETED_BYTES_AT_ONCE: usize = 512 << 10;
 
+/// The keys of staged rows, which tell the two kinds of parts apart.
+const KEYS_PART: &[u8] = b"part";
+const ACCESS_PART: &[u8] = b"access";
+/// Maximum bytes of staged users, roles and issuers. They need no room in the tenant's quota.
+const ACCESS_BYTES_MAX: u64 = bounds::STATE_BYTES;
+
 impl Executor {
     pub(super) fn roll_back(&mut self, tenant: &Tenant, step: &RollbackStep, now: Millis) -> Step {
         let mut state = tenant.serving.transfers().rollback;
+        let mut access = None;
         match *step {
             RollbackStep::Stage(ref part) => state = self.stage_part(tenant, state, part)?,
+            RollbackStep::StageAccess {
+                id,
+                number,
+                bytes_max,
+                ref piece,
+            } => {
+                if state.has_part(id, number)? {
+                    return Ok(());
+                }
+                state.bytes += piece.len() as u64;
+                if state.bytes > bytes_max.saturating_add(ACCESS_BYTES_MAX) || number == PARTS_MAX {
+                    return Err(Refusal::NoSpace);
+                }
+                self.put_part(tenant, &mut state, ACCESS_PART, piece.to_vec());
+            }
             RollbackStep::Commit {
                 id,
                 parts,
                 leases_max,
+            }
+            | RollbackStep::CommitWithAccess {
+                id,
+                parts,
+                leases_max,
+                ..
             } => match state.phase {
                 Phase::Deleting | Phase::Writing | Phase::Done if id == state.id => return Ok(()),
                 Phase::Staging if id == state.id && parts == state.end - state.first => {
                     if state.leases > leases_max {
                         return Err(Refusal::TooManyLeases);
+                    }
+                    if let RollbackStep::CommitWithAccess {
+                        end, auth_revision, ..
+                    } = *step
+                    {
+                        access = Some(self.checked_access(tenant, end, auth_revision)?);
                     }
                     state.phase = Phase::Deleting;
                     self.begin_copying(tenant, ImportSource::Named("a rollback".to_owned()), 0);
@@ -56,6 +94,11 @@ impl Executor {
             RollbackStep::Continue(_) | RollbackStep::Discard(_) => return Ok(()),
         }
         tenant.serving.change_transfers(|all| all.rollback = state);
+        if let Some((auth, applied)) = access {
+            // Open streams can still create watches, which must not read the old history.
+            self.discard_history(tenant)?;
+            self.publish_auth(tenant, Arc::new(auth), applied);
+        }
         let numbers = [
             state.phase as u64,
             state.id,
@@ -71,6 +114,31 @@ impl Executor {
             record,
         ));
         Ok(())
+    }
+
+    /// The users, roles and issuers after a commit. It changes nothing.
+    fn checked_access(
+        &self,
+        tenant: &Tenant,
+        end: u64,
+        auth_revision: u64,
+    ) -> Result<(AuthState, Applied), Refusal> {
+        let state = tenant.serving.transfers().rollback;
+        let before = tenant.auth().clone();
+        if end != state.end {
+            return Err(ImportError::NotStaged.into());
+        } else if auth_revision != before.revision() {
+            return Err(ImportError::AccessChanged.into());
+        }
+        let staged = state.staged_access(tenant.id, &self.tenants.store, &self.changes)?;
+        let (after, applied) = before.replaced_by(&staged).map_err(Refusal::Auth)?;
+        check_auth_counts(
+            &before,
+            &after,
+            self.context.users_max,
+            self.context.roles_max,
+        )?;
+        Ok((after, applied))
     }
 
     fn stage_part(
@@ -90,27 +158,36 @@ impl Executor {
                 ..without_parts(state)
             };
         }
-        let staged = state.end - state.first;
-        if state.phase != Phase::Staging || part.number > staged {
-            return Err(ImportError::NotStaged.into());
-        } else if part.number < staged {
+        if state.has_part(part.id, part.number)? {
             return Ok(state);
         }
         state.bytes += part.rows.iter().map(row_bytes).sum::<u64>();
         state.keys += part.rows.len() as u64;
         state.leases += part.leases.len() as u64;
         let keys_max = self.context.keys_max;
-        if state.bytes > part.bytes_max || state.keys > keys_max || staged == PARTS_MAX {
+        if state.bytes > part.bytes_max || state.keys > keys_max || part.number == PARTS_MAX {
             return Err(Refusal::NoSpace);
         }
         if is_new {
             self.discard_parts(tenant);
         }
-        let (revision, mut value) = (place(state.end), Vec::new());
+        let mut value = Vec::new();
         encode_part(part, &mut value);
+        self.put_part(tenant, &mut state, KEYS_PART, value);
+        Ok(state)
+    }
+
+    fn put_part(
+        &mut self,
+        tenant: &Tenant,
+        state: &mut Rollback,
+        kind: &'static [u8],
+        value: Vec<u8>,
+    ) {
+        let revision = place(state.end);
         let row = Row {
             revision,
-            key: Bytes::from_static(b"part"),
+            key: Bytes::from_static(kind),
             value: value.into(),
             create_revision: revision.main,
             version: 1,
@@ -121,7 +198,6 @@ impl Executor {
         self.changes
             .push(Change::PutRow(staging_id(tenant.id), row));
         state.end += 1;
-        Ok(state)
     }
 
     /// Removes the staged parts from the store, and returns the state without them.
@@ -146,8 +222,12 @@ impl Executor {
             self.end_import(tenant, now);
             return Ok(());
         }
-        // Watches get no events, and find their next revision compacted. Open streams can create
-        // watches at any time, so each step does this.
+        self.discard_history(tenant)
+    }
+
+    /// Watches get no events, and find their next revision compacted. Open streams can create
+    /// watches at any time, so each step does this.
+    fn discard_history(&mut self, tenant: &Tenant) -> Step {
         self.break_history(tenant, 2)
     }
 
@@ -192,12 +272,13 @@ impl Executor {
 
     fn write_part(&mut self, tenant: &Tenant, place: Revision, now: Millis) -> Step {
         let id = staging_id(tenant.id);
-        let row = self.tenants.store.get(id, place);
-        let row = row.map_err(|error| Refusal::Storage(error.to_string()))?;
-        let part = row.and_then(|mut row| decode_part(&mut row.value).ok());
-        let part =
-            part.ok_or_else(|| Refusal::Storage("a part of a rollback is missing".into()))?;
+        let mut row = read_part(&self.tenants.store, id, place)?;
         self.changes.push(Change::DropRow(id, place));
+        if row.key == ACCESS_PART {
+            return Ok(());
+        }
+        let part = decode_part(&mut row.value)
+            .map_err(|error| Refusal::Storage(format!("a part of a rollback: {error}")))?;
         self.import_leases(tenant, &part.leases, now)?;
         for Row {
             key,
@@ -227,7 +308,64 @@ impl Executor {
     }
 }
 
+fn read_part(store: &Store, id: TenantId, place: Revision) -> Result<Row, Refusal> {
+    let row = store
+        .get(id, place)
+        .map_err(|error| Refusal::Storage(error.to_string()))?;
+    row.ok_or_else(|| Refusal::Storage("a part of a rollback is missing".into()))
+}
+
 impl Rollback {
+    /// Whether a part is staged already. Otherwise it must be the next one.
+    fn has_part(&self, id: u64, number: u64) -> Result<bool, ImportError> {
+        let staged = self.end - self.first;
+        if self.phase != Phase::Staging || id != self.id || number > staged {
+            return Err(ImportError::NotStaged);
+        }
+        Ok(number < staged)
+    }
+
+    /// Validates the users, roles and issuers in the last parts. `pending` has the changes of the
+    /// current entry, which are not in the store yet.
+    ///
+    /// # Errors
+    /// [`ImportError::InvalidAccess`], [`ImportError::NotStaged`], [`Refusal::Storage`].
+    pub fn staged_access(
+        &self,
+        tenant: TenantId,
+        store: &Store,
+        pending: &[Change],
+    ) -> Result<AuthState, Refusal> {
+        let invalid = |reason: String| Refusal::from(ImportError::InvalidAccess(reason));
+        let (id, mut pieces, mut bytes) = (staging_id(tenant), Vec::new(), 0);
+        for place in (self.first..self.end).rev().map(place) {
+            let row = pending.iter().find_map(|change| match change {
+                Change::PutRow(owner, row) if (*owner, row.revision) == (id, place) => {
+                    Some(row.clone())
+                }
+                _ => None,
+            });
+            let row = row.map_or_else(|| read_part(store, id, place), Ok)?;
+            if row.key != ACCESS_PART {
+                break;
+            }
+            bytes += row.value.len() as u64;
+            if bytes > ACCESS_BYTES_MAX {
+                return Err(invalid(format!("they exceed {ACCESS_BYTES_MAX} bytes")));
+            }
+            pieces.push(row.value);
+        }
+        if bytes == 0 {
+            return Err(ImportError::NotStaged.into());
+        }
+        pieces.reverse();
+        let auth =
+            AuthState::decode(&pieces.concat()).map_err(|error| invalid(error.to_string()))?;
+        let checked = Validator(CopyPath::Rollback).auth(&auth);
+        checked.map_err(|error| invalid(error.to_string()))?;
+        Ok(auth)
+    }
+
     /// The state record of a tenant's rollback, if that is committed and not complete.
     ///
     /// # Errors

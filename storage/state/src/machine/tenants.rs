@@ -60,10 +60,11 @@ impl Machine {
 
     /// Records that a command may change who administers its tenant.
     pub(super) fn note_access_change(&mut self, tenant: &Tenant, command: &Command) {
-        if let Command::Auth(change) = command
-            && tenant.id != TenantId::DEFAULT
-            && matches!(change.required_role(), RequiredRole::Admin)
-        {
+        let changes_access = match command {
+            Command::Auth(change) => matches!(change.required_role(), RequiredRole::Admin),
+            other => other.rolls_back_access(),
+        };
+        if changes_access && tenant.id != TenantId::DEFAULT {
             let (index, key) = (
                 self.current.index,
                 record_key(RecordKind::AccessChanged, tenant.id, &[]),

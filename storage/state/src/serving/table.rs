@@ -107,8 +107,12 @@ impl RequestKind {
             | Command::Import(ImportStep::RaiseRevision) => (Self::Administer, Self::ServerControl),
             Command::Import(ImportStep::Fence { .. }) => (Self::Fence, Self::Fence),
             Command::Import(ImportStep::Rollback(step)) => match step {
-                RollbackStep::Stage(_) => (Self::Write, Self::ServerWrite),
-                RollbackStep::Commit { .. } => (Self::CommitRollback, Self::CommitRollback),
+                RollbackStep::Stage(_) | RollbackStep::StageAccess { .. } => {
+                    (Self::Write, Self::ServerWrite)
+                }
+                RollbackStep::Commit { .. } | RollbackStep::CommitWithAccess { .. } => {
+                    (Self::CommitRollback, Self::CommitRollback)
+                }
                 RollbackStep::Continue(_) | RollbackStep::Discard(_) => {
                     (Self::Administer, Self::ServerControl)
                 }

@@ -112,6 +112,12 @@ pub enum ImportError {
         "etcdserver: rollback: its parts are missing, because it timed out or another one has begun"
     )]
     NotStaged,
+    /// The staged users, roles and issuers are invalid, for this reason.
+    #[error("etcdserver: rollback: the backup's users and roles are invalid: {0}")]
+    InvalidAccess(String),
+    /// The auth revision is not that of the commit.
+    #[error("etcdserver: rollback: users or roles have changed since it began; run it again")]
+    AccessChanged,
     /// The tenant has data of its own.
     #[error("etcdserver: import: the tenant must be new, but it has leases or was written")]
     NotNew,

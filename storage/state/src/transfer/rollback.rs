@@ -4,7 +4,11 @@
 //! *commit* closes the tenant like an import that copies. The leader then deletes the old contents
 //! and writes the parts, in short commands, and needs no client for that. So clients see the old or
 //! the new contents, and other tenants never wait for long.
+//!
+//! Users, roles and issuers can be staged after the keys. The commit itself then replaces them, so
+//! the old keys are never served to the new users, nor the new keys to the old ones.
 
+use bytes::Bytes;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Row, TenantId};
 
@@ -33,6 +37,30 @@ pub enum RollbackStep {
         parts: u64,
         /// The tenant's share of leases at the proposer.
         leases_max: u64,
+    },
+    /// Stage a piece of an encoded [`holdfast_auth::AuthState`], after all keys.
+    StageAccess {
+        /// See [`RollbackPart::id`].
+        id: u64,
+        /// See [`RollbackPart::number`].
+        number: u64,
+        /// See [`RollbackPart::bytes_max`].
+        bytes_max: u64,
+        /// The next bytes.
+        piece: Bytes,
+    },
+    /// Decide the rollback, and replace users, roles and issuers by the staged ones.
+    CommitWithAccess {
+        /// See [`RollbackPart::id`].
+        id: u64,
+        /// The number of its parts.
+        parts: u64,
+        /// The tenant's share of leases at the proposer.
+        leases_max: u64,
+        /// The [`Rollback::end`] of the parts that the proposer has checked and audited.
+        end: u64,
+        /// The only auth revision to which it applies. The writers of the keys depend on it.
+        auth_revision: u64,
     },
     /// Do the next piece of a committed rollback, if the tenant is at this revision.
     Continue(i64),
@@ -83,7 +111,8 @@ pub struct Rollback {
     /// The parts in the store have the revisions `first..end`. These only rise, because the store
     /// caches rows by revision.
     pub(crate) first: u64,
-    pub(crate) end: u64,
+    /// Rises with each staged part, so it identifies what is staged.
+    pub end: u64,
     /// The sums of all parts.
     pub(crate) bytes: u64,
     pub(crate) keys: u64,
