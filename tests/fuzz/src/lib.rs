@@ -37,6 +37,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("tls_chain", targets::tls_chain::run),
     ("tls_identity", targets::tls_identity::run),
     ("token", targets::token::run),
+    ("transfers", targets::transfers::run),
 ];
 
 /// The target with this name.

@@ -169,6 +169,7 @@ smoke_tests![
     tls_chain,
     tls_identity,
     token,
+    transfers,
 ];
 
 /// The targets accept all seeds except these.

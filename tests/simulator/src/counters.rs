@@ -121,4 +121,18 @@ counters! {
     keep_alives,
     /// Comparisons of state hashes.
     hashes,
+    /// Targets of moves that have opened.
+    moves,
+    /// Aborted moves.
+    aborts,
+    /// Those that were forced.
+    forced_aborts,
+    /// Restored clusters.
+    restores,
+    /// Finished imports.
+    imports,
+    /// Committed rollbacks.
+    rollbacks,
+    /// Runs that have ended with two copies, by a documented exception.
+    second_copies,
 }

@@ -10,12 +10,14 @@
 //!   expected outcome of each entry.
 //! * The seed determines everything: the same seed, build and number of steps give the same run.
 //!   [`run`] executes one.
+//! * [`fleet`] simulates two clusters that move a tenant.
 
 mod clients;
 mod counters;
 mod death;
 mod delivery;
 mod faults;
+pub mod fleet;
 mod log_writes;
 mod members;
 mod model;

@@ -6,7 +6,7 @@
     reason = "a command line tool speaks on both"
 )]
 
-use holdfast_simulator::{Counters, run};
+use holdfast_simulator::{Counters, Report, fleet, run};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -19,6 +19,7 @@ holdfast-simulator: a cluster in one thread, from one seed
   --seeds A..B        run many; the first violation ends it
   --steps N           events of a run before it settles (default 2000)
   --jobs N            threads (default 1)
+  --fleet             two clusters that move a tenant, instead of one
   --trace             with --seed: tell what happens
   --keep-going        with --seeds: go on after a violation
 ";
@@ -29,6 +30,7 @@ struct Arguments {
     jobs: usize,
     trace: bool,
     keep_going: bool,
+    run: fn(u64, u64, bool) -> Report,
 }
 
 fn parse() -> Result<Arguments, String> {
@@ -38,6 +40,7 @@ fn parse() -> Result<Arguments, String> {
         jobs: 1,
         trace: false,
         keep_going: false,
+        run,
     };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
@@ -57,6 +60,7 @@ fn parse() -> Result<Arguments, String> {
             }
             "--steps" => arguments.steps = parse_number(&number()?)?,
             "--jobs" => arguments.jobs = parse_number(&number()?)?.clamp(1, 256) as usize,
+            "--fleet" => arguments.run = fleet::run,
             "--trace" => arguments.trace = true,
             "--keep-going" => arguments.keep_going = true,
             "--help" | "-h" => return Err(String::new()),
@@ -109,7 +113,7 @@ fn main() -> ExitCode {
                         return;
                     }
                     SEED.set(seed);
-                    let report = run(seed, arguments.steps, arguments.trace);
+                    let report = (arguments.run)(seed, arguments.steps, arguments.trace);
                     runs.fetch_add(1, Ordering::Relaxed);
                     let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
                     total.0.add(&report.counters);
@@ -129,7 +133,7 @@ fn main() -> ExitCode {
         "{runs} seeds in {took:.1} s, {:.1} seeds/s",
         runs as f64 / took
     );
-    for (name, value) in counters.list() {
+    for (name, value) in counters.list().into_iter().filter(|(_, value)| *value > 0) {
         println!("{value:>14}  {name}");
     }
     println!("{} violations", violations.len());

@@ -1,7 +1,7 @@
 //! Runs a fixed number of seeds in each build. To run many more, use `cargo run -p
 //! holdfast-simulator --release -- --seeds 0..20000`.
 
-use holdfast_simulator::{Counters, run};
+use holdfast_simulator::{Counters, fleet, run};
 
 /// Seeds that found a defect in the past. 9564: the only voter stepped down with a full log, and
 /// campaigned with an entry that was not on its disk. 4618: a snapshot and unsynced entries came
@@ -52,4 +52,28 @@ fn a_seed_repeats_its_run() {
         assert_eq!(first.counters, second.counters, "seed {seed}");
         assert_eq!(first.violation, second.violation, "seed {seed}");
     }
+}
+
+#[test]
+fn no_seed_of_two_clusters_violates_anything() {
+    let mut total = Counters::default();
+    for seed in 0..quick_or_full(300, 10_000) {
+        let report = fleet::run(seed, 2_000, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        total.add(&report.counters);
+    }
+    let reached = [
+        total.moves,
+        total.aborts,
+        total.forced_aborts,
+        total.restores,
+        total.imports,
+        total.rollbacks,
+        total.second_copies,
+    ];
+    assert!(reached.iter().all(|count| *count > 0), "{total:?}");
+    assert_eq!(
+        fleet::run(1, 2_000, false).counters,
+        fleet::run(1, 2_000, false).counters
+    );
 }

@@ -74,8 +74,8 @@ const ARROWS: &[&str] = &[
     // tests/
     "bench: certs proto streams tests",
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
-     proto state storage tests",
-    "simulator: auth consensus replica state storage",
+     proto simulator state storage tests",
+    "simulator: auth backup-file consensus moves proto replica state storage",
     "tests: certs config kms proto storage",
     "xtask:",
 ];

@@ -28,6 +28,7 @@ pub fn of(target: &str) -> Vec<(&'static str, Vec<u8>)> {
         "tls_identity" => certificates::names(),
         "jwks" => token::key_sets(),
         "token" => token::tokens(),
+        "transfers" => crate::targets::transfers::seeds(),
         _ => Vec::new(),
     }
 }
@@ -49,7 +50,7 @@ pub(crate) fn short(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a length (two bytes) and the bytes.
-fn long(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn long(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("a seed below 64 KiB");
     let mut out = length.to_le_bytes().to_vec();
     out.extend_from_slice(bytes);

@@ -17,3 +17,4 @@ pub(crate) mod snapshot;
 pub(crate) mod tls_chain;
 pub(crate) mod tls_identity;
 pub(crate) mod token;
+pub(crate) mod transfers;

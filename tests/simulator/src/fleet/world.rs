@@ -1,0 +1,213 @@
+//! The two clusters, and what the checks remember about them.
+
+use super::cluster::Cluster;
+use crate::Counters;
+use crate::random::Random;
+use holdfast_auth::Caller;
+use holdfast_proto::fleet::{BackupState, TransferRequest};
+use holdfast_state::{Command, Move, MovePhase, Outcome, Refusal, Tenant, TenantRecord, TenantUid};
+use holdfast_storage::TenantId;
+use holdfast_storage::backend::StoreView;
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(super) const NAME: &str = "acme";
+pub(super) const UID: TenantUid = TenantUid(7);
+/// Events inside the calls of other events.
+const DEPTH_MAX: u32 = 2;
+
+/// The state of a cluster at one moment.
+pub(super) struct Saved {
+    pub(super) view: StoreView,
+    pub(super) cluster_id: u64,
+    /// The tenant's number and its latest move, if a restore has the tenant.
+    pub(super) tenant: Option<(TenantId, Move)>,
+    pub(super) lineage: u64,
+    /// The length of [`Side::fences`] then.
+    pub(super) fences: usize,
+}
+
+/// One site, through all its leaders and restores.
+#[derive(Default)]
+pub(super) struct Side {
+    /// `None` while it is lost.
+    pub(super) leader: Option<Rc<Cluster>>,
+    pub(super) has_continuous_backup: bool,
+    /// Oldest first.
+    pub(super) backups: Vec<Rc<Saved>>,
+    pub(super) uncommitted: Vec<(TenantId, Command)>,
+    /// Requests to this side that are still in the network.
+    pub(super) delayed: Vec<TransferRequest>,
+    pub(super) is_sending: bool,
+    pub(super) was_told_of_second_copy: bool,
+    /// Names the history that its copy continues. Only the two documented exceptions begin one.
+    pub(super) lineage: u64,
+    /// The moves for which it was ever fenced.
+    pub(super) fences: Vec<Move>,
+}
+
+impl Side {
+    pub(super) fn backup_state(&self, cluster_id: u64, id: TenantId, move_id: u128) -> BackupState {
+        let newest = self
+            .backups
+            .last()
+            .filter(|saved| saved.cluster_id == cluster_id);
+        match newest.and_then(|saved| saved.tenant.as_ref()) {
+            _ if !self.has_continuous_backup => BackupState::Off,
+            Some((saved, last)) if *saved == id && last.id >= move_id => BackupState::Done,
+            _ => BackupState::Pending,
+        }
+    }
+}
+
+/// What a source had when it was fenced.
+pub(super) struct Sent {
+    pub(super) lineage: u64,
+    pub(super) contents: String,
+    /// Whether the source has undertaken to keep its copy until the target's backup has one.
+    pub(super) is_kept: bool,
+}
+
+/// Events run inside each other, so all of this is shared.
+pub(super) struct World {
+    sides: [RefCell<Side>; 2],
+    random: RefCell<Random>,
+    /// Unix time.
+    pub(super) now: Cell<u64>,
+    pub(super) is_cut: Cell<bool>,
+    pub(super) has_faults: Cell<bool>,
+    /// By the id of the move.
+    pub(super) sent: RefCell<BTreeMap<u128, Sent>>,
+    pub(super) counters: RefCell<Counters>,
+    pub(super) violation: RefCell<Option<String>>,
+    depth: Cell<u32>,
+    /// The chance of an event inside a call, in percent.
+    concurrency: u64,
+    traces: bool,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, traces: bool) -> World {
+        let mut random = Random::new(seed);
+        let level = if random.percent(15) { 1 } else { 2 };
+        let sides = [1, 2].map(|id| {
+            RefCell::new(Side {
+                leader: Cluster::new(id, level).ok().map(Rc::new),
+                has_continuous_backup: random.percent(80),
+                ..Side::default()
+            })
+        });
+        World {
+            sides,
+            concurrency: *random.pick(&[3, 10, 30]),
+            random: RefCell::new(random),
+            now: Cell::new(1_000_000),
+            is_cut: Cell::new(false),
+            has_faults: Cell::new(true),
+            sent: RefCell::default(),
+            counters: RefCell::default(),
+            violation: RefCell::default(),
+            depth: Cell::new(0),
+            traces,
+        }
+    }
+
+    pub(super) fn side(&self, side: usize) -> RefMut<'_, Side> {
+        self.sides[side].borrow_mut()
+    }
+
+    pub(super) fn cluster(&self, side: usize) -> Option<Rc<Cluster>> {
+        self.side(side).leader.clone()
+    }
+
+    pub(super) fn tenant(&self, side: usize) -> Option<(Arc<Tenant>, Arc<TenantRecord>)> {
+        self.cluster(side)?.find(UID)
+    }
+
+    pub(super) fn last_move(&self, side: usize) -> Option<Move> {
+        self.tenant(side)?.1.last_move.as_deref().cloned()
+    }
+
+    /// Whether the tenant's root can make a side accept writes, by the phase and not by the table.
+    pub(super) fn serves(&self, side: usize) -> bool {
+        use MovePhase::{Aborted, Copying, Following, Received};
+        self.tenant(side).is_some_and(|(_, record)| {
+            !record.is_deleted()
+                && matches!(
+                    record.move_phase(),
+                    None | Some(Copying | Following | Aborted | Received)
+                )
+        })
+    }
+
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        self.random.borrow_mut().below(bound)
+    }
+
+    /// A number that no other call returns.
+    pub(super) fn fresh(&self) -> u64 {
+        self.now.set(self.now.get() + 1);
+        self.now.get()
+    }
+
+    pub(super) fn is_faulty(&self, percent: u64) -> bool {
+        self.has_faults.get() && self.below(100) < percent
+    }
+
+    pub(super) fn interleave(&self) {
+        while self.depth.get() < DEPTH_MAX && self.is_faulty(self.concurrency) {
+            self.depth.set(self.depth.get() + 1);
+            self.event();
+            self.depth.set(self.depth.get() - 1);
+        }
+    }
+
+    /// Commits what a leader has proposed without a result.
+    pub(super) fn commit_pending(&self, side: usize) {
+        let pending = std::mem::take(&mut self.side(side).uncommitted);
+        for (tenant, command) in pending {
+            drop(self.apply(side, tenant, &Caller::Server, &command));
+        }
+    }
+
+    /// Applies a command, and checks the world.
+    pub(super) fn apply(
+        &self,
+        side: usize,
+        tenant: TenantId,
+        caller: &Caller,
+        command: &Command,
+    ) -> Outcome {
+        self.commit_pending(side);
+        let cluster = self.cluster(side).ok_or(Refusal::UnhealthyCluster)?;
+        let before = self.last_move(side).map(|last| last.phase);
+        let outcome = cluster.apply(tenant, caller, command);
+        self.trace(side, || {
+            format!(
+                "{:.200} -> {:?}",
+                format!("{command:?}"),
+                outcome.as_ref().err()
+            )
+        });
+        self.check_transition(side, &cluster, before);
+        outcome
+    }
+
+    #[expect(clippy::print_stdout, reason = "the trace is for a terminal")]
+    pub(super) fn trace(&self, side: usize, text: impl FnOnce() -> String) {
+        if self.traces && self.violation.borrow().is_none() {
+            let phases = [0, 1].map(|side| self.last_move(side).map(|last| last.phase));
+            println!("{phases:?} side {side}: {}", text());
+        }
+    }
+
+    pub(super) fn require(&self, holds: bool, violation: &str) {
+        if !holds {
+            self.violation
+                .borrow_mut()
+                .get_or_insert_with(|| violation.to_owned());
+        }
+    }
+}
