@@ -806,6 +806,36 @@ tests:
               description: It may not be served anywhere. Repair the target, or the connection to it.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovestuck
 
+  - name: a source reports the problem second_copy
+    interval: 30s
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="second_copy", tenant="acme"}'
+        values: '1x10'
+    alert_rule_test:
+      - alertname: HoldfastSecondCopy
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast, tenant: acme}
+            exp_annotations:
+              summary: Two clusters serve tenant acme of holdfast.
+              description: Its copies diverge. Choose one, and delete the tenant on the other cluster.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsecondcopy
+
+  - name: a source reports the problem lost_on_target
+    interval: 30s
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="lost_on_target", tenant="acme"}'
+        values: '1x10'
+    alert_rule_test:
+      - alertname: HoldfastMovedTenantLost
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast, tenant: acme}
+            exp_annotations:
+              summary: The target of a move has lost tenant acme of holdfast.
+              description: Open the source's copy, or delete it if it is not needed.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovedtenantlost
+
   - name: a tenant has used up its quota
     interval: 1m
     input_series:

@@ -415,6 +415,24 @@ groups:
           summary: A move keeps tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }} fenced.
           description: It may not be served anywhere. Repair the target, or the connection to it.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovestuck
+      - alert: HoldfastSecondCopy
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="second_copy"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Two clusters serve tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }}.
+          description: Its copies diverge. Choose one, and delete the tenant on the other cluster.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsecondcopy
+      - alert: HoldfastMovedTenantLost
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="lost_on_target"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The target of a move has lost tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }}.
+          description: Open the source's copy, or delete it if it is not needed.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovedtenantlost
       - alert: HoldfastTenantQuotaUsed
         expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="no_space"}) > 0
         for: 5m
