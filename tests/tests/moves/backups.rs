@@ -25,7 +25,7 @@ fn archive(site: &Site, name: &str) -> String {
     format!("--backup-url=file://{}", site.path(name).display())
 }
 
-fn next_second() -> String {
+pub(super) fn next_second() -> String {
     let date = outcome(Command::new("date").args(["-ud", "1 second", "+%FT%TZ"]));
     date.unwrap().trim().to_owned()
 }

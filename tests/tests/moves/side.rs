@@ -10,7 +10,7 @@ use holdfast_tests::{
     eventually, free_port, outcome,
     wire::{get, put},
 };
-use std::{fs, future::ready, process::Command};
+use std::{fs, future::ready, path::PathBuf, process::Command};
 use tempfile::TempDir;
 
 pub(crate) struct Side {
@@ -171,6 +171,31 @@ impl Side {
         let admin = self.admin();
         let is_gone = async || record(&admin).await.is_none().then_some(());
         eventually(PATIENCE, "the tenant is removed", is_gone).await;
+    }
+
+    /// A file in the working directory of [`Self::ctl`].
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Kills the only member, and starts it with the result of a restore. Returns its output.
+    pub(crate) fn restore(&mut self, arguments: &str) -> String {
+        if !self.cluster.running().is_empty() {
+            self.cluster.kill(0);
+        }
+        self.cluster.wipe(0);
+        let member = self.cluster.member(0);
+        let (name, url) = (member.name(), member.peer_url());
+        let mut command = ctl(self.folder.path(), arguments);
+        command
+            .arg(format!("--name={name}"))
+            .arg(format!("--initial-cluster={name}={url}"))
+            .arg(format!("--initial-advertise-peer-urls={url}"))
+            .arg(format!("--data-dir={}", member.data_dir().display()))
+            .args(self.cluster.encryption_key());
+        let said = outcome(&mut command).unwrap();
+        self.cluster.restart(0);
+        said
     }
 
     /// Kills and restarts the only member.

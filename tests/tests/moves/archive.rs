@@ -1,0 +1,84 @@
+//! The continuous backup of one side, which a test can make fail.
+
+use super::{
+    backups::next_second,
+    side::{Side, pair_with},
+};
+use holdfast_tests::{
+    PATIENCE,
+    cluster::{ClusterOptions, Tenant},
+    eventually, outcome,
+    security::Site,
+    wire::put,
+};
+use std::fs;
+
+#[derive(Default)]
+pub(super) struct Archive(Site);
+
+/// A source and a target of one member, each with its archive.
+pub(super) async fn backed_up_pair([source, target]: &[Archive; 2]) -> (Side, Side) {
+    Box::pin(pair_with(1, source.options(), target.options())).await
+}
+
+impl Archive {
+    fn url(&self) -> String {
+        format!("--backup-url=file://{}", self.0.path("backups").display())
+    }
+
+    /// The flag for the backup key.
+    pub(super) fn key(&self) -> String {
+        self.0.backup_key()
+    }
+
+    /// The arguments of a subcommand of `holdfastctl backup`.
+    pub(super) fn command(&self, subcommand: &str) -> String {
+        format!("backup {subcommand} {} {}", self.url(), self.key())
+    }
+
+    pub(super) fn options(&self) -> ClusterOptions {
+        let folder = self.0.path("");
+        ClusterOptions::new()
+            .idle_neighbour()
+            .flag(self.url())
+            .flag(self.key())
+            .flag("--backup-interval=500ms")
+            .flag(format!("--sandbox-writable-paths={}", folder.display()))
+    }
+
+    /// Waits until the archive has all earlier changes of all tenants.
+    pub(super) async fn wait_current(&self, side: &Side) {
+        let verify = self.command(&format!("verify --at={}", next_second()));
+        let admin = side.admin();
+        eventually(3 * PATIENCE, "the backup is up to date", async || {
+            // An idle cluster writes few manifests.
+            admin.put(put("activity", "")).await.ok()?;
+            outcome(&mut side.ctl(Tenant::Default, &verify)).ok()
+        })
+        .await;
+    }
+
+    /// Makes all uploads fail, by a file in the place of the directory.
+    pub(super) fn block(&self, side: &mut Side) {
+        self.replace(side, |site| {
+            fs::create_dir_all(site.path("backups")).unwrap();
+            fs::rename(site.path("backups"), site.path("blocked")).unwrap();
+            fs::write(site.path("backups"), "").unwrap();
+        });
+    }
+
+    pub(super) fn unblock(&self, side: &mut Side) {
+        self.replace(side, |site| {
+            fs::remove_file(site.path("backups")).unwrap();
+            fs::rename(site.path("blocked"), site.path("backups")).unwrap();
+        });
+    }
+
+    /// Pauses the members meanwhile, because they would create a missing directory.
+    fn replace(&self, side: &mut Side, change: fn(&Site)) {
+        let running = side.cluster.running();
+        running.iter().for_each(|index| side.cluster.pause(*index));
+        change(&self.0);
+        running.iter().for_each(|index| side.cluster.resume(*index));
+    }
+}
