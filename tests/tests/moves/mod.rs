@@ -1,5 +1,6 @@
 //! Moves of the tenant `inside` between two clusters.
 
+mod all_paths;
 mod archive;
 mod backups;
 mod client;

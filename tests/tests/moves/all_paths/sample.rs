@@ -1,0 +1,233 @@
+//! The tenants that are copied, and what their clients can see of each row of the table.
+
+use crate::moves::{
+    client::{Client, fence, import_revision, import_status, importer, raise_alarm, row},
+    side::Side,
+};
+use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_proto::{
+    admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient},
+    etcdserverpb::{
+        AlarmRequest, AlarmType, LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest,
+    },
+};
+use holdfast_tests::{
+    Kind, Raw,
+    access::{merging, role, trusting, user},
+    cluster::Tenant,
+    outcome, register_ca,
+    wire::{del, everything, keys, put, put_leased, revision, values},
+};
+
+pub(super) const ISSUER: &str = "https://issuer.test";
+const PASSWORD: &str = "long-enough-password";
+/// Above the revisions that a rollback gives to a new tenant.
+const COMPACTED: i64 = 20;
+
+/// Rows of the table, each with one text for each thing that it names.
+pub(super) type Observation = Vec<(&'static str, Vec<String>)>;
+
+macro_rules! part {
+    ($name:literal, $($value:expr),+) => {
+        ($name, vec![$(format!("{:?}", $value)),+])
+    };
+}
+
+/// A tenant on one member.
+pub(super) struct Location<'a> {
+    pub(super) side: &'a Side,
+    pub(super) member: usize,
+    /// `None` for the tenant `default`.
+    pub(super) ca: Option<&'a TestCa>,
+}
+
+impl<'a> Location<'a> {
+    pub(super) fn new(side: &'a Side, ca: Option<&'a TestCa>) -> Self {
+        Location {
+            side,
+            member: 0,
+            ca,
+        }
+    }
+
+    pub(super) fn client(&self, user: &str) -> Client {
+        let issued = match self.ca {
+            Some(ca) => ca.issue(&TestLeaf::client(user)),
+            None => self
+                .side
+                .cluster
+                .certificates()
+                .clients()
+                .issue_client(user),
+        };
+        Client::new(self.side, self.member, &issued.unwrap())
+    }
+
+    pub(super) fn run(&self, arguments: &str) -> Result<String, String> {
+        outcome(&mut self.client("root").ctl(arguments))
+    }
+}
+
+/// Creates an empty tenant, and returns its CA.
+pub(super) async fn create_tenant(side: &Side, name: &str) -> TestCa {
+    let (ca, admin) = (TestCa::new(name).unwrap(), Box::new(side.admin()));
+    let request = pb::TenantCreateRequest {
+        name: name.to_owned(),
+        client_ca_pem: ca.cert_pem().to_owned(),
+        ..Default::default()
+    };
+    let mut tenants = TenantsClient::new(admin.carrier.clone());
+    tenants.tenant_create(request).await.unwrap();
+    register_ca(&admin, name, &ca).await.unwrap();
+    Location::new(side, Some(&ca))
+        .client("root")
+        .wait_accepted()
+        .await;
+    ca
+}
+
+/// One tenant has every feature, except for the states that would hide the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sample {
+    Full,
+    Importing,
+    Fenced,
+    Staging,
+}
+
+impl Sample {
+    pub(super) const ALL: [Sample; 4] = [Self::Full, Self::Importing, Self::Fenced, Self::Staging];
+
+    pub(super) fn name(self) -> &'static str {
+        ["full", "importing", "fenced", "staging"][self as usize]
+    }
+
+    pub(super) async fn fill(self, at: &Location<'_>) {
+        let root = at.client("root").wait_accepted().await;
+        if self != Sample::Importing {
+            root.put(put("plain", "value")).await.unwrap();
+        }
+        match self {
+            Sample::Full => Box::pin(fill_full(at, &root)).await,
+            Sample::Importing => import_revision(&root, 2).await,
+            Sample::Fenced => fence(&root).await,
+            Sample::Staging => assert!(accepts_part(&root, 0).await),
+        }
+    }
+
+    pub(super) async fn observe(self, at: &Location<'_>) -> Observation {
+        let root = at.client("root").wait_accepted().await;
+        let status = import_status(&root).await.unwrap();
+        vec![match self {
+            Sample::Full => return Box::pin(observe_full(at, &root, status.compacted)).await,
+            Sample::Importing => part!(
+                "unfinished import",
+                status.phase,
+                status.source,
+                status.keys
+            ),
+            Sample::Fenced => part!("fence of a migration", status.fenced_for),
+            Sample::Staging => part!("unfinished rollback", accepts_part(&root, 1).await),
+        }]
+    }
+}
+
+/// Stages a part of a rollback, which needs the earlier parts.
+async fn accepts_part(root: &Raw, part: u64) -> bool {
+    let request = pb::ImportStageRequest {
+        id: 1,
+        part,
+        rows: row(part as i64),
+        ..Default::default()
+    };
+    importer(root).import_stage(request).await.is_ok()
+}
+
+async fn fill_full(at: &Location<'_>, root: &Raw) {
+    root.user_add("alice", PASSWORD).await.unwrap();
+    let mut access = trusting("corp", ISSUER);
+    access
+        .roles
+        .push(role("writer", &[(Kind::Readwrite, "a/", "a0")]));
+    access.users.push(user("alice", &["writer"]));
+    root.access_apply(merging(access)).await.unwrap();
+    at.run("user limit alice quota-bytes=90000").unwrap();
+    at.run("role limit writer weight=3").unwrap();
+    for round in 0..COMPACTED / 2 {
+        root.put(put("changed", &round.to_string())).await.unwrap();
+        root.put(put("deleted", "value")).await.unwrap();
+        root.delete(del("deleted")).await.unwrap();
+    }
+    root.compact(COMPACTED).await.unwrap();
+    let alice = at.client("alice").connect().await.unwrap();
+    alice
+        .grant(LeaseGrantRequest { id: 7, ttl: 9_000 })
+        .await
+        .unwrap();
+    alice.put(put_leased("a/leased", "value", 7)).await.unwrap();
+    raise_alarm(root, AlarmType::Nospace).await;
+    for command in [
+        "tenant update full --limit=keys=999 --client-url=https://full.test:2379",
+        "tenant suspend full --mode=read-only",
+    ] {
+        at.side.run(Tenant::Default, command);
+    }
+}
+
+async fn observe_full(at: &Location<'_>, root: &Raw, compacted: i64) -> Observation {
+    let now = root.range(everything()).await.unwrap();
+    let mut history = Vec::new();
+    for revision in COMPACTED..=revision(&now.header) {
+        let earlier = root.range(RangeRequest {
+            revision,
+            ..everything()
+        });
+        history.extend(earlier.await.map(|found| found.kvs));
+    }
+    let id = now.kvs.first().map_or(0, |leased| leased.lease);
+    let lease = root.time_to_live(LeaseTimeToLiveRequest { id, keys: true });
+    let lease = lease.await.unwrap();
+    let alice = at.client("alice").connect().await.unwrap();
+    // A user's list has only its own leases.
+    let is_owner = alice.leases().await.is_ok_and(|own| own.contains(&id));
+    let has_password = alice.authenticate("alice", PASSWORD).await.is_ok();
+    let request = pb::GetLimitsRequest {
+        name: "alice".to_owned(),
+    };
+    let limits = AdminClient::new(root.carrier.clone())
+        .get_user_limits(request)
+        .await;
+    let limits = limits.into_iter().flat_map(|all| all.into_inner().limits);
+    let used: i64 = limits.filter_map(|limit| limit.used).sum();
+    let mut tenants = TenantsClient::new(root.carrier.clone());
+    let own = tenants.tenant_get_own(pb::TenantGetOwnRequest {}).await;
+    let own = own.unwrap().into_inner().tenant.unwrap();
+    let alarms = root.alarm(AlarmRequest::default()).await.unwrap().alarms;
+    let (access, _) = root.access_export().await;
+    vec![
+        part!("keys and values", keys(&now), values(&now)),
+        part!("earlier revisions of keys", history),
+        part!("users' used quota", used),
+        part!("owners of leases", is_owner),
+        part!(
+            "UID, name, mode, limits, address, client CAs",
+            own.uid,
+            own.name,
+            own.mode,
+            own.limits,
+            own.client_url,
+            own.client_ca_pem
+        ),
+        part!("revision", revision(&now.header)),
+        part!("compacted revision", compacted),
+        part!("leases", lease.granted_ttl, lease.keys),
+        part!("alarms", Vec::from_iter(alarms.iter().map(|it| it.alarm))),
+        part!(
+            "users, roles, issuers",
+            access.users,
+            has_password,
+            access.roles,
+            access.issuers
+        ),
+    ]
+}
