@@ -10,6 +10,7 @@ mod migrate;
 mod platform;
 mod point_in_time;
 mod rollback;
+mod rollback_users;
 mod tenants;
 
 use holdfast_proto::{
