@@ -74,7 +74,7 @@ pub(crate) struct ActiveMove {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Departure {
-    cluster: String,
+    pub(super) cluster: String,
     pub(crate) at_unix: i64,
 }
 

@@ -177,18 +177,31 @@ pub(super) async fn delete(fleet: &Fleet, stored: &mut Stored) -> Result<()> {
             "The tenant is deleted when its move has ended. If that is held, ask the platform's administrator to delete the TenantMove.",
         ));
     }
-    if let Some(record) = fleet.locate(stored).await? {
+    let present = fleet.locate(stored).await?;
+    let mut copies = Vec::new();
+    // A source would take the deletion for a loss, and keep its moved copy. One that is unavailable
+    // now reports that later.
+    let sources = std::collections::BTreeSet::from_iter(
+        stored.binding.departures.iter().map(|left| &left.cluster),
+    );
+    for source in sources
+        .into_iter()
+        .filter(|name| fleet.available_cluster(name).is_ok())
+    {
+        let record = fleet.record(source, &stored.binding).await?;
+        let moved =
+            record.filter(|record| super::fleet::move_phase(record) == pb::MovePhase::Moved);
+        copies.extend(moved.map(|record| (source, record)));
+    }
+    copies.extend(present.map(|record| (&stored.binding.cluster, record)));
+    for (cluster, record) in copies {
         // During a grace period, the data would fill the disk without a reservation.
         let request = pb::TenantDeleteRequest {
             name: record.name,
             force: true,
             grace_seconds: Some(0),
         };
-        fleet
-            .tenants(&stored.binding.cluster)
-            .await?
-            .tenant_delete(request)
-            .await?;
+        fleet.tenants(cluster).await?.tenant_delete(request).await?;
     }
     restore::delete_job(&fleet.context, &stored.binding).await?;
     objects::delete::<Service>(&fleet.context.api(), &stored.binding.tenant_name).await?;
