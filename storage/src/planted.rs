@@ -84,7 +84,7 @@ pub enum Defect {
     FenceBeforeBackup,
     /// A restore leaves the source of a running move unfenced.
     RestoredSourceServes,
-    /// An aborting source takes a target that does not know the move for one that has discarded it.
+    /// An aborting source serves again although the target has not discarded its copy.
     ReopenWithoutDiscard,
     /// The source removes its copy although the target's backup lacks the tenant.
     MovedCopyErasedEarly,

@@ -154,6 +154,9 @@ const CASES: &[&str] = &[
     "Move: a cluster outside the fleet",
     "Move: the tenant's root",
     "Move: another tenant's name or CA",
+    "Move: a hostile sender",
+    "Move: a less protected target",
+    "Move: a tenant pins itself",
     "Move: two writable copies",
 ];
 

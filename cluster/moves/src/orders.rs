@@ -84,8 +84,9 @@ pub fn confirm_moved(answer: &TransferResponse) -> Result<(), MoveError> {
     match answer.state() {
         CopyState::Open => Ok(()),
         _ => Err(refused(
-            "the tenant has moved, but the target no longer has it. If the target has lost it, \
-             open the copy here with `holdfastctl tenant move --abort --force`",
+            "the tenant has moved, but the target no longer has it. If it was deleted there or \
+             has moved on, delete the copy here. Only if it was lost, open the copy with \
+             `holdfastctl tenant move --abort --force`",
         )),
     }
 }

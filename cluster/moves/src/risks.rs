@@ -28,11 +28,13 @@ pub enum Risk {
     Limits,
     /// The fence does not wait until the source's backup has the move.
     SourceBackup,
+    /// No certificate names a user of the tenant on the target.
+    LockOut,
 }
 
 impl Risk {
     /// The names for `--accept`, in the order of the variants.
-    const NAMES: [&str; 10] = [
+    const NAMES: [&str; 11] = [
         "unknown",
         "encryption",
         "audit",
@@ -43,6 +45,7 @@ impl Risk {
         "revocations",
         "limits",
         "source-backup",
+        "lock-out",
     ];
 
     /// Its name for `--accept`.
@@ -100,15 +103,12 @@ pub(crate) fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {
 
 impl Assessment {
     /// Compares the clusters. `target` is `None` for 0.1.0.
-    ///
-    /// # Errors
-    /// No certificate would name a user of the tenant on the target.
     pub fn new(
         tenant: &Tenant,
         record: &TenantRecord,
         source: &Protections,
         target: Option<&Protections>,
-    ) -> Result<Assessment, MoveError> {
+    ) -> Assessment {
         let mut risks = match target {
             Some(target) => [
                 of_data(source, target),
@@ -130,13 +130,12 @@ impl Assessment {
             );
             sent.accepts_platform_ca = other.is_some_and(|other| is_subset(other, own));
             if !sent.accepts_platform_ca && record.client_cas.is_empty() {
-                return Err(refused(
-                    "the tenant accepts only the platform's CA, and the target may trust another \
-                     one: first give it a CA of its own with `holdfastctl tenant set-client-ca`, \
-                     or give both clusters the same --trusted-ca-file and release",
-                ));
-            }
-            if !sent.accepts_platform_ca || other.is_some_and(|other| !is_subset(own, other)) {
+                let text = "the tenant accepts only the platform's CA, and the target may trust \
+                            another one, so no certificate will ever work there: first give it a \
+                            CA of its own with `holdfastctl tenant set-client-ca`";
+                risks.push((Risk::LockOut, text.to_owned()));
+            } else if !sent.accepts_platform_ca || other.is_some_and(|other| !is_subset(own, other))
+            {
                 let text = "the target has other platform CAs, so the tenant's certificates from \
                             those of the source stop working";
                 risks.push((Risk::PlatformCa, text.to_owned()));
@@ -149,7 +148,7 @@ impl Assessment {
             is_strict: source.is_strict,
             platform_ca_keys: source.platform_ca_keys.clone(),
         };
-        Ok(Assessment { offer, risks })
+        Assessment { offer, risks }
     }
 
     /// A message about the risks that are not among the bits `accepted`, if there are any.

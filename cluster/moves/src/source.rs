@@ -32,7 +32,7 @@ const FENCE_AFTER_BYTES: u64 = 4 << 20;
 const CATCHING_UP: &str =
     "catching up with new writes; if this lasts, lower the tenant's limit units-per-second";
 const NOT_IN_BACKUP: &str = "waiting until the source's continuous backup has the move; if it \
-                             fails, repair it, or give --finish --accept=source-backup";
+                             fails, repair it, or repeat the command with --accept=source-backup";
 const UNKNOWN: &str = "the tenant stays fenced, because the target does not know the move and may \
                        have opened: if another cluster serves it, delete it here; otherwise force \
                        the abort";
@@ -122,10 +122,18 @@ impl Sender<'_> {
     /// Copies, follows, fences, compares and opens. It skips what is done already.
     fn transfer(&mut self) -> Result<(), MoveError> {
         self.leader.linearize(self.uid)?;
-        let was_fenced = self.running()?.phase == MovePhase::Fenced;
+        let last = self.running()?;
+        let was_fenced = last.phase == MovePhase::Fenced;
         let mut copy = self.call(None)?;
         // After the fence, a missing copy may have been open. A new one would hide that.
         if !was_fenced && copy.state() != CopyState::Open {
+            // On the way back, the new copy replaces the one that the target has kept for a loss.
+            if copy.state() == CopyState::Missing
+                && last.arrived_by != 0
+                && self.waits_for_backup(&last, last.arrived_by)
+            {
+                return Err(unavailable(NOT_IN_BACKUP));
+            }
             let offer = self.offer()?.map_err(unavailable)?;
             copy = self.call(Some(Step::Offer(offer)))?;
         }
@@ -167,6 +175,11 @@ impl Sender<'_> {
         }
     }
 
+    fn waits_for_backup(&self, last: &Move, move_id: u128) -> bool {
+        self.leader.backup(self.tenant.id, move_id) == BackupState::Pending
+            && !Risk::SourceBackup.is_in(last.accepted_risks.unwrap_or(0))
+    }
+
     /// Commits the next phase after a short round, or returns why the source waits and serves.
     fn advance(&mut self) -> Result<Option<String>, MoveError> {
         let last = self.running()?;
@@ -176,10 +189,7 @@ impl Sender<'_> {
             return Ok(Some(String::new()));
         }
         // A source that is restored without the move would serve beside the target.
-        if self.leader.backup(self.tenant.id, self.id) == BackupState::Pending
-            && !Risk::SourceBackup.is_in(last.accepted_risks.unwrap_or(0))
-            && !is_planted(Defect::FenceBeforeBackup)
-        {
+        if self.waits_for_backup(&last, self.id) && !is_planted(Defect::FenceBeforeBackup) {
             return Ok(Some(NOT_IN_BACKUP.to_owned()));
         }
         let offer = match self.offer()? {
@@ -261,9 +271,10 @@ impl Sender<'_> {
     fn confirm_abort(&mut self) -> Result<(), MoveError> {
         let copy = self.call(Some(Step::DiscardSeconds(DISCARDED_KEPT_SECS)))?;
         match copy.state() {
+            _ if is_planted(Defect::ReopenWithoutDiscard) => self.commit(MoveStep::Reopen),
             CopyState::Discarded => self.commit(MoveStep::Reopen),
             CopyState::Open => self.complete(),
-            _ if is_planted(Defect::ReopenWithoutDiscard) => self.commit(MoveStep::Reopen),
+
             _ if copy.serves() => Err(unavailable(SERVED_THERE)),
             _ => Err(unavailable(UNKNOWN)),
         }
@@ -288,7 +299,7 @@ impl Sender<'_> {
             ..self.request(None)?
         })?;
         let ((record, last), own) = (self.state()?, self.leader.protections());
-        let found = Assessment::new(&self.tenant, &record, &own, target.protections.as_ref())?;
+        let found = Assessment::new(&self.tenant, &record, &own, target.protections.as_ref());
         // A target that has the tenant refuses in any case. The abort then leads to its report.
         let accepted = last.accepted_risks.filter(|_| !target.serves());
         Ok(accepted

@@ -168,7 +168,7 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "holdfastctl tenant delete NAME --force",
             ),
             "lost_on_target" => (
-                "The copy here may be the last one. Delete it if it is not needed, or open it:",
+                "Delete the copy here if the tenant was deleted or has moved on. Otherwise open it:",
                 "holdfastctl tenant move NAME --abort --force",
             ),
             "fenced" => (

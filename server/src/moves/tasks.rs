@@ -16,6 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The target of an ended move is asked at once, and then after pauses that double up to this.
 const INQUIRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
+/// A problem is no longer reported if the target has not answered for this long.
+const UNANSWERED_MAX: Duration = Duration::from_secs(600);
+
 /// Keeps a task running for each move, while this member leads. Never returns.
 pub(super) async fn send_all(shared: Arc<Shared>) {
     // A task is replaced if its term, the id of its move, or the wish to abort changes.
@@ -60,6 +63,7 @@ struct Ended {
     follow_up: FollowUp,
     interval: Duration,
     due_at: Instant,
+    answered_at: Instant,
 }
 
 /// Asks the targets of ended moves, one cluster at a time, while this member leads. Never returns.
@@ -118,6 +122,7 @@ fn ended_moves(shared: &Shared, before: Vec<Ended>) -> Vec<Ended> {
             follow_up: FollowUp::default(),
             interval: POLL_INTERVAL,
             due_at: Instant::now(),
+            answered_at: Instant::now(),
         }))
     });
     all.collect()
@@ -126,9 +131,10 @@ fn ended_moves(shared: &Shared, before: Vec<Ended>) -> Vec<Ended> {
 /// After one failure, the other moves wait for their next turn: the target may be gone for ever.
 fn ask(task: &Task, urls: &[String], mut all: Vec<Ended>) -> Vec<Ended> {
     let link = task.link(urls);
-    let checked = all
-        .iter_mut()
-        .try_for_each(|ended| ended.follow_up.check(task, &link, ended.uid, &ended.last));
+    let checked = all.iter_mut().try_for_each(|ended| {
+        let checked = ended.follow_up.check(task, &link, ended.uid, &ended.last);
+        checked.map(|()| ended.answered_at = Instant::now())
+    });
     if let Err(error) = checked {
         tracing::debug!(%error, "cannot ask the target of an ended move");
         // Another move comes first next time.
@@ -138,6 +144,9 @@ fn ask(task: &Task, urls: &[String], mut all: Vec<Ended>) -> Vec<Ended> {
     for ended in &mut all {
         ended.interval = (2 * ended.interval).min(INQUIRY_INTERVAL_MAX);
         ended.due_at = now + ended.interval;
+        if now > ended.answered_at + UNANSWERED_MAX {
+            ended.follow_up.problem = None;
+        }
     }
     all
 }

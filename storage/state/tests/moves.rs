@@ -310,3 +310,29 @@ fn a_record_of_another_tenant_or_of_the_cluster_is_refused_on_every_path() {
         }
     }
 }
+
+#[test]
+fn a_copy_that_is_compacted_before_its_own_import_has_the_history_is_invalid() {
+    let (mut source, mut target) = sides();
+    let begin = ImportStep::Begin {
+        source: "etcd".into(),
+        source_compacted: 0,
+    };
+    source.write(Command::Import(begin)).unwrap();
+    source.import(ImportStep::Rows {
+        after: holdfast_storage::Revision::last(1),
+        rows: Vec::new(),
+        through: 5,
+        held_max: 0,
+    });
+    let export = source.export();
+    assert_eq!(export.validate(), Ok(()));
+    target.follow(&export);
+    target.import(ImportStep::Follow { compacted: 5 });
+    target.import(export.final_steps().unwrap().remove(0));
+    target
+        .internal(Command::Import(ImportStep::AdoptAll))
+        .unwrap();
+    let refusal = target.export().validate().unwrap_err().to_string();
+    assert!(refusal.contains("compacted before"), "{refusal}");
+}

@@ -141,6 +141,19 @@ async fn the_removal_of_a_moved_copy_is_cancelled_if_a_target_without_backup_los
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moved_copy_stays_if_the_target_is_founded_again_with_its_old_id() {
+    holdfast_only!();
+    let (source, mut target) = pair(1).await;
+    source.move_to(&target).await;
+    assert_eq!(hours_until_removal(&source).await, 24);
+    target.cluster.kill(0);
+    target.cluster.wipe(0);
+    target.cluster.restart(0);
+    wait_status(&source, LOST, true).await;
+    assert_eq!(removal_time(&source).await, NEVER);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_target_that_returns_after_a_forced_abort_is_critical_on_both_sides_until_a_deletion() {
     holdfast_only!();
     let (source, target) = pair(1).await;

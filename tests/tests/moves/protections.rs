@@ -102,4 +102,6 @@ async fn the_platform_ca_of_the_target_never_becomes_root_of_a_moved_tenant() {
     source.run(Tenant::Default, "tenant create no-ca");
     let command = source.order_for("no-ca", &accepted);
     fails_with(command, "accepts only the platform's CA").await;
+    // That must not let a tenant pin itself.
+    succeeds(source.order_for("no-ca", &format!("{to} --accept=lock-out"))).await;
 }

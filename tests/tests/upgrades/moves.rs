@@ -73,3 +73,18 @@ async fn a_finalization_of_the_source_completes_a_move_whose_target_has_opened()
     old.serves().await;
     new.refuses().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_source_goes_back_after_a_move_and_opens_its_copy_after_the_finalization() {
+    holdfast_only!();
+    let (mut new, mut old) = Box::pin(new_and_old()).await;
+    new.move_to(&old).await;
+    old.cluster.kill(0);
+    for release in [Old, New] {
+        release.roll_out(&mut new.cluster, &[0]);
+        new.reaches(MovePhase::Moved).await;
+    }
+    finalize(&new.cluster, 0).await;
+    succeeds(new.order("--abort --force")).await;
+    new.serves().await;
+}

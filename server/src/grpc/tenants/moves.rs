@@ -205,8 +205,7 @@ impl TenantsService<'_> {
         }
         self.until_applied(&tenant).await?;
         let own = protections(node, self.connection.tls.as_deref());
-        let found =
-            Assessment::new(&tenant, record, &own, target.protections.as_ref()).map_err(status)?;
+        let found = Assessment::new(&tenant, record, &own, target.protections.as_ref());
         let mut response = pb::TenantMoveResponse::default();
         if wire.action() == pb::MoveAction::DryRun {
             record.check_startable().map_err(refused)?;

@@ -162,7 +162,7 @@ impl Content {
             Content::Record(RecordKind::Import) => (
                 "unfinished import",
                 [Copied, LeftOut, Copied, LeftOut, LeftOut, LeftOut, LeftOut, Copied],
-                "The archive has such a tenant without its keys.",
+                "A restore of the archive must --exclude such a tenant.",
             ),
             Content::Record(RecordKind::Fence) => (
                 "fence of a migration",

@@ -5,9 +5,9 @@ use crate::kv::etcd_row::encode_as_etcd;
 use crate::kv::row_pins::RowPin;
 use crate::membership::stored_level;
 use crate::records::contents::CopyPath;
-use crate::records::error::RestoreError;
 use crate::records::key_suffix;
 use crate::records::stored_tenant::StoredTenant;
+use crate::records::tenant_records::TenantRecords;
 use crate::request::answer::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
@@ -156,9 +156,8 @@ impl Export {
 
     /// Checks the complete copy on the target, before it opens.
     pub fn validate(&self) -> Result<(), InvalidContents> {
-        let stored = CopyPath::Move
-            .read_records(&self.view, self.tenant.id)
-            .map_err(RestoreError::from)?;
+        let mut stored = TenantRecords::stored(&self.view, self.tenant.id)?;
+        stored.retain(|(key, _)| CopyPath::Move.carries(key));
         Validator(CopyPath::Move)
             .stored_records(self.tenant.id, &stored)
             .map(drop)

@@ -172,6 +172,11 @@ impl Validator {
             import.is_some() || !rollback.is_running(),
             "its rollback lacks its import",
         )?;
+        // Members prune at their own pace, and would then differ about further rows.
+        require(
+            transfers.serving_state() != ServingState::Copying || records.compacted <= Some(1),
+            "it is compacted before its import has the whole history",
+        )?;
         at_most("incomplete transaction", held.bytes, HELD_BYTES_MAX)?;
         self.counter("number of parts of rollbacks", rollback.end)?;
         Ok((records, transfers))
