@@ -131,8 +131,8 @@ impl Assessment {
             sent.accepts_platform_ca = other.is_some_and(|other| is_subset(other, own));
             if !sent.accepts_platform_ca && record.client_cas.is_empty() {
                 let text = "the tenant accepts only the platform's CA, and the target may trust \
-                            another one, so no certificate will ever work there: first give it a \
-                            CA of its own with `holdfastctl tenant set-client-ca`";
+                            another one, so no certificate will ever work there: its root should \
+                            first give it a CA of its own with `holdfastctl tenant set-client-ca`";
                 risks.push((Risk::LockOut, text.to_owned()));
             } else if !sent.accepts_platform_ca || other.is_some_and(|other| !is_subset(own, other))
             {
@@ -154,16 +154,13 @@ impl Assessment {
     /// A message about the risks that are not among the bits `accepted`, if there are any.
     pub fn objection(&self, accepted: u32) -> Option<String> {
         let open = self.risks.iter().filter(|(risk, _)| !risk.is_in(accepted));
-        let (mut names, texts): (Vec<_>, Vec<_>) =
-            open.map(|(risk, text)| (risk.name(), &**text)).unzip();
-        names.dedup();
-        (!names.is_empty()).then(|| {
-            format!(
-                "the move needs --accept={}: {}",
-                names.join(","),
-                texts.join("; ")
-            )
-        })
+        let texts = Vec::from_iter(open.map(|(_, text)| &**text)).join("; ");
+        let needed = Risk::names(
+            self.risks
+                .iter()
+                .fold(accepted, |bits, (risk, _)| bits | risk.bit()),
+        );
+        (!texts.is_empty()).then(|| format!("the move needs --accept={needed}: {texts}"))
     }
 }
 

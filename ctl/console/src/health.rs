@@ -164,7 +164,7 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "holdfastctl tenant get NAME",
             ),
             "second_copy" => (
-                "The two copies diverge. Choose one, and on the other cluster run:",
+                "This can outlast a deletion by a minute. If both clusters still list it, run on one:",
                 "holdfastctl tenant delete NAME --force",
             ),
             "lost_on_target" => (

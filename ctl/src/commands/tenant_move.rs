@@ -99,6 +99,7 @@ async fn dry_run(source: &mut Failover<'_>, mut request: TenantMoveRequest) -> R
     if missing.is_empty() {
         return output::write_stdout(format!("Tenant {} can move\n", request.name).as_bytes());
     }
+    missing.extend(request.accept.iter().cloned());
     let missing = Vec::from_iter(missing).join(",");
     Err(Failure::new(
         Exit::Error,

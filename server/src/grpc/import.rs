@@ -256,7 +256,7 @@ impl<'a> ImportService<'a> {
     /// The checks before any step.
     async fn admit(&self, call: &Call<'_>) -> Result<(), Status> {
         call.check_policy().await?;
-        // A fence or a rollback would abort the move.
+        // A rollback would delay the move, and rows without a history would abort it.
         let phase = self
             .node
             .state

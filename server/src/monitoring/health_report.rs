@@ -91,7 +91,7 @@ fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 4] {
         of_tenants(
             "importing",
             "An import is not finished",
-            those(&|it| it.transfers().import.is_some() && !it.is(ServingState::RollingBack)),
+            those(&|it| it.is(ServingState::Copying) || it.is(ServingState::Following)),
         ),
         of_tenants(
             "rolling_back",

@@ -31,7 +31,7 @@ async fn a_move_to_a_less_protected_cluster_is_refused_until_each_listed_risk_is
     let (to, all) = (target.to(), format!("--accept={}", RISKS.join(",")));
     fails_with(source.order(&to), &format!("needs {all}:")).await;
     let partly = source.order(&format!("{to} --accept={}", RISKS[1..].join(",")));
-    fails_with(partly, "needs --accept=encryption:").await;
+    fails_with(partly, &format!("needs {all}: the target does not encrypt")).await;
 
     let dry_run = source.order(&format!("{to} --dry-run"));
     let output = dry_run.output.clone();

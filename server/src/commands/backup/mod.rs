@@ -17,7 +17,7 @@ use holdfast_backup_file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, with_progress,
 };
 use holdfast_config::{Config, Outcome};
-use holdfast_state::{ServingState, TenantRecord};
+use holdfast_state::{MovePhase, Registry, ServingState, TenantRecord};
 use holdfast_storage::TenantId;
 use holdfast_storage::level::first_release;
 use platform::TenantFlags;
@@ -237,6 +237,17 @@ fn absence(record: &TenantRecord) -> &'static str {
         }
         _ => "",
     }
+}
+
+/// A line for each copy that a move has left, because no backup has those.
+fn moved_copies(registry: &Registry) -> String {
+    let moved = registry
+        .iter()
+        .filter(|(_, record)| record.move_phase() == Some(MovePhase::Moved));
+    let text = "moved to another cluster; only earlier backups have its keys";
+    moved
+        .map(|(_, record)| format!("Tenant {}: {text}.\n", record.name))
+        .collect()
 }
 
 fn notes(contents: &Contents) -> String {

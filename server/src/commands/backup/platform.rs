@@ -82,6 +82,7 @@ impl TenantFlags {
             others.report += &format!("Tenant {name}: {text}");
             others.names.extend(found.map(|_| name));
         }
+        others.report += &super::moved_copies(&platform.registry);
         let is_kept = |id| id == TenantId::DEFAULT || selected.contains(&id);
         platform.registry.prepare_restore();
         others.registry = platform.registry.to_records();

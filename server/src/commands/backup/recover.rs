@@ -239,6 +239,7 @@ async fn recover_each(
             Err(error) => missing += &format!("Tenant {name}: {error}.\n"),
         }
     }
+    said.extend(registry.as_ref().map(super::moved_copies));
     match missing.is_empty() {
         true => Ok((registry, said)),
         false if registry.is_none() => Err(CommandError::Incomplete(

@@ -150,9 +150,9 @@ fn the_revision_can_be_beyond_the_last_row() {
     assert_eq!((raised.rows, raised.records.revision), (1, 1_002));
     // After one more write, a member could not start.
     let said = refusal(&[("key", vec![(revision(i64::MAX / 2), Vec::new())])]);
-    assert!(said.contains("is impossible"), "{said}");
+    assert!(said.contains("may be at most"), "{said}");
     let said = refusal(&[("key", vec![change(2, "k", 2, i64::MAX / 2)])]);
-    assert!(said.contains("row 2/0 has an invalid"), "{said}");
+    assert!(said.contains("its version of a key is"), "{said}");
 }
 
 #[test]

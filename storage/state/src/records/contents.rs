@@ -117,7 +117,7 @@ impl Content {
             Content::Writers => (
                 "users' used quota",
                 [Copied, Copied, Copied, Copied, Copied, LeftOut, Copied, Copied],
-                "A restore into a tenant and a rollback match users by name; a rollback needs format level 2. A migration follows a watch, which names no writers.",
+                "Users are matched by name, in a rollback from level 2. A migration's watch names no writers.",
             ),
             Content::LeaseOwners => (
                 "owners of leases",
