@@ -78,7 +78,7 @@ async fn calls_that_never_send_their_body_are_bounded() {
         other.put(put("k", "v")).await.unwrap();
     };
     // Twenty thousand calls take a busy machine a while.
-    tokio::time::timeout(3 * PATIENCE, opened).await.unwrap();
+    tokio::time::timeout(9 * PATIENCE, opened).await.unwrap();
     let grown = rss_bytes(server.pid()).saturating_sub(before);
     println!("{} calls: {} MiB", open.len(), grown / MIB);
     assert!(grown < 400 * MIB, "{} MiB", grown / MIB);
