@@ -108,7 +108,8 @@ impl Transfer<'_> {
         (record.is_receiving() && id < self.id).then_some(id)
     }
 
-    /// Returns the checksum, if the step asks for one. A step that does not fit the copy is skipped.
+    /// Returns the checksum, if the step asks for one. A step that does not fit the copy is
+    /// skipped.
     fn run(&self, step: Step) -> Result<u32, MoveError> {
         use CopyState::{Complete, Copying, Empty, Following};
         let tenants = self.leader.tenants();

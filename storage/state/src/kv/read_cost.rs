@@ -113,8 +113,8 @@ pub(crate) fn check_visits(view: View<'_>, txn: &Txn, counted: Counted) -> Resul
     }
 }
 
-/// The keys that a transaction puts and deletes. Counts both arms: which one runs is known only after
-/// the compares.
+/// The keys that a transaction puts and deletes. Counts both arms: which one runs is known only
+/// after the compares.
 pub(crate) fn changed_keys(view: View<'_>, txn: &Txn) -> (u64, u64) {
     let counts = txn.arms().map(|op| match op {
         Op::Put(_) => (1, 0),

@@ -440,8 +440,8 @@ impl Machine {
         tenant.unload_index()
     }
 
-    /// Tells the store to drop rows that [`TenantIndex::prune`] removed from the index. `bytes` is their
-    /// logical size.
+    /// Tells the store to drop rows that [`TenantIndex::prune`] removed from the index. `bytes` is
+    /// their logical size.
     pub fn drop_rows(&mut self, tenant: &Tenant, dropped: Vec<Revision>, bytes: RowBytes) {
         if !tenant.index.not_replaced_since_prune() {
             // The store was replaced since, and may have older rows again that were dropped

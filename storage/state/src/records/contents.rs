@@ -1,7 +1,8 @@
 //! All that a tenant consists of, and what each path that copies a tenant does with it.
 //!
-//! A tenant's state record can only be written with a [`RecordKind`], and a new kind does not compile
-//! without its row in [`Content::row`]. `docs/reference/tenant-contents.md` shows the table.
+//! A tenant's state record can only be written with a [`RecordKind`], and a new kind does not
+//! compile without its row in [`Content::row`]. `docs/reference/tenant-contents.md` shows the
+//! table.
 
 use holdfast_storage::RecordKind;
 

@@ -271,9 +271,9 @@ impl TenantIndex {
     }
 
     /// Removes up to `max` versions from the index that are garbage at the compacted revision and
-    /// not [pinned](Tenant::has_pinned_rows). Returns their revisions, and whether no garbage is left.
-    /// Their rows must be dropped ([`crate::Machine::drop_rows`]) before the next call. Only one
-    /// thread may do this.
+    /// not [pinned](TenantIndex::has_pinned_rows). Returns their revisions, and whether no garbage
+    /// is left. Their rows must be dropped ([`crate::Machine::drop_rows`]) before the next call.
+    /// Only one thread may do this.
     pub fn prune(&self, max: usize) -> (Vec<Revision>, bool) {
         // The other tenants must not wait for a long command of this one.
         let Some(_alone) = self.pruning.try_lock() else {
@@ -295,9 +295,9 @@ impl TenantIndex {
         (pruned.dropped, pruned.done)
     }
 
-    /// Continues a call of [`TenantIndex::prune`] whose rows are not dropped yet. `None` if a snapshot
-    /// has replaced the index since: rows of two indexes must not be dropped together. Also `None`
-    /// while a queued command runs.
+    /// Continues a call of [`TenantIndex::prune`] whose rows are not dropped yet. `None` if a
+    /// snapshot has replaced the index since: rows of two indexes must not be dropped together.
+    /// Also `None` while a queued command runs.
     pub fn prune_more(&self, max: usize) -> Option<(Vec<Revision>, bool)> {
         let _alone = self.pruning.try_lock()?;
         let mut mvcc = self.write();
@@ -309,7 +309,8 @@ impl TenantIndex {
         Some((pruned.dropped, pruned.done))
     }
 
-    /// Whether [`TenantIndex::prune`] leaves compacted rows, because a [`DeferredAnswer`] may need them.
+    /// Whether [`TenantIndex::prune`] leaves compacted rows, because a [`DeferredAnswer`] may need
+    /// them.
     pub fn has_pinned_rows(&self) -> bool {
         let compacted = self.read().summary().compacted;
         self.row_pins.lock().prunable() < compacted
@@ -325,8 +326,8 @@ impl TenantIndex {
         self.read().loaded().is_some()
     }
 
-    /// Whether the index was not loaded since the start. Until then, the tenant's size and its number
-    /// of keys are 0, its leases have no keys, and it has a backlog.
+    /// Whether the index was not loaded since the start. Until then, the tenant's size and its
+    /// number of keys are 0, its leases have no keys, and it has a backlog.
     pub fn is_loading(&self) -> bool {
         self.read().summary().is_unread
     }

@@ -60,7 +60,8 @@ impl Tenant {
         }
     }
 
-    /// Like [`Tenant::loaded_index`], for a client's read. A rollback may have begun since its admission.
+    /// Like [`Tenant::loaded_index`], for a client's read. A rollback may have begun since its
+    /// admission.
     pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
         let index = self.loaded_index()?;
         self.serving

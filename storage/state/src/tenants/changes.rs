@@ -24,7 +24,8 @@ impl Tenants {
         }
     }
 
-    /// Stages the changes of a tenant's queued command. Views of the present position may lack them.
+    /// Stages the changes of a tenant's queued command. Views of the present position may lack
+    /// them.
     pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
         let changes_records = changes.iter().any(|change| backed_up_for(change).is_some());
         let note = |index| {

@@ -73,8 +73,8 @@ impl Tenants {
         self.by_id.read().values().cloned().collect()
     }
 
-    /// Gives all tenants the default one's rule for leases. It changes at one position in the log, and
-    /// does not depend on when a tenant was created or a member was restarted.
+    /// Gives all tenants the default one's rule for leases. It changes at one position in the log,
+    /// and does not depend on when a tenant was created or a member was restarted.
     pub(crate) fn share_lease_ownership(&self) {
         let tenants = self.by_id.read();
         let default = tenants.get(&TenantId::DEFAULT);
@@ -101,7 +101,8 @@ impl Tenants {
         self.members.read().clone()
     }
 
-    /// Checks that the cluster's format level has this command. Must be called before it is proposed.
+    /// Checks that the cluster's format level has this command. Must be called before it is
+    /// proposed.
     ///
     /// # Errors
     /// [`Refusal::NotFinalized`].
@@ -159,7 +160,8 @@ impl PurgedTenants {
         self.ids.insert(tenant);
     }
 
-    /// The store was replaced by one with `registry`. Its files or the old ones have data of `tenants`.
+    /// The store was replaced by one with `registry`. Its files or the old ones have data of
+    /// `tenants`.
     pub(crate) fn replace(&mut self, tenants: Vec<TenantId>, registry: &Registry) {
         self.installs += 1;
         self.ids.extend(tenants);
