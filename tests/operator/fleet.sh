@@ -117,10 +117,10 @@ has_key() { prints "of-${2:-$1}\$" as "$1" get owner; }
 name_of() { field .status.tenantName tenant "$1" -n apps; }
 is_in() { field ".status.cluster == \"$2\"" tenant "$1" -n apps; }
 
-# order_move TENANT TARGET [FIELDS]: sets $move.
+# order_move TENANT TARGET [FIELDS]: sets $move. The cluster `second` has no backup.
 order_move() {
     move=tenantmove/$1-$SRANDOM
-    apply TenantMove holdfast "${move#*/}" "tenant: {namespace: apps, name: $1}, targetCluster: $2, ${3:-}"
+    apply TenantMove holdfast "${move#*/}" "tenant: {namespace: apps, name: $1}, targetCluster: $2, accept: [backup], ${3:-}"
 }
 await_phase() { eventually prints "^($1)\$" field .status.phase "$move"; }
 # Waits until the tenant's Service leads only to this cluster.
