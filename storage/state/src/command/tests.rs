@@ -526,7 +526,10 @@ proptest! {
         let at = at.index(entry.len());
         entry[at] ^= flip;
         if let Ok(Some((tenant, other_caller, other))) = Command::decode_next(&mut Bytes::from(entry)) {
-            prop_assert!((tenant, other_caller, other) != (TenantId::DEFAULT, caller, command));
+            let (found, sent) = ((tenant, other_caller, other), (TenantId::DEFAULT, caller, command));
+            // The equality of rows ignores their writers, and their `Debug` form has them.
+            let is_same = found == sent && format!("{found:?}") == format!("{sent:?}");
+            prop_assert!(!is_same);
         }
     }
 }
