@@ -56,6 +56,8 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         max_connections: settings.number(Key::MaxConnections)?,
         max_connection_age: settings.time_or_never(Key::MaxConnectionAge)?,
         refuse_clients_when_degraded: settings.boolean(Key::RefuseClientsWhenDegraded)?,
+        auto_repair: settings.boolean(Key::AutoRepair)?,
+        quarantine_tenants: settings.list(Key::QuarantineTenants),
         leader_priority: settings.number(Key::LeaderPriority)?,
         max_pending_handshakes: settings.number(Key::MaxPendingHandshakes)?,
         max_watches_per_stream: settings.number(Key::MaxWatchesPerStream)?,

@@ -55,6 +55,10 @@ pub struct Config {
     pub refuse_clients_when_degraded: bool,
     /// The healthy voter with the highest priority leads.
     pub leader_priority: u32,
+    /// Whether damaged data is replaced by another member's copy.
+    pub auto_repair: bool,
+    /// The names of the tenants that stay in quarantine.
+    pub quarantine_tenants: Vec<String>,
     /// Maximum concurrent TLS handshakes.
     pub max_pending_handshakes: usize,
     /// Maximum watches per watch stream.

@@ -67,6 +67,7 @@ mod tests {
         distributed-tracing-address distributed-tracing-instance-id \
         distributed-tracing-service-name experimental-enable-v2v3 feature-gates host-whitelist \
         initial-cluster initial-cluster-token log-rotation-config-json name oidc-allowed-origins \
+        quarantine-tenants \
         peer-cert-allowed-cn peer-cert-allowed-hostname tenant-domain";
 
     #[test]

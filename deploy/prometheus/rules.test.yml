@@ -12,6 +12,8 @@ tests:
         values: '1x300'
       - series: 'process_start_time_seconds{job="holdfast", instance="n1"}'
         values: '1000x99 7000x200'
+      - series: 'holdfast_repairs_total{job="holdfast", instance="n1"}'
+        values: '0x99 1x200'
       - series: 'etcd_server_has_leader{job="holdfast", instance="n1"}'
         values: '1x300'
       - series: 'etcd_server_leader_changes_seen_total{job="holdfast", instance="n1"}'
@@ -862,6 +864,8 @@ tests:
         values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="damaged"}'
         values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="quarantined"}'
+        values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="not_verified"}'
         values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="no_backup_key"}'
@@ -909,9 +913,16 @@ tests:
             exp_annotations:
               summary: A member of holdfast has damaged data.
               description: >-
-                It cannot read a tenant, or its copy differs. Replace the member that "holdfastctl
-                status" names.
+                The cluster cannot repair it. Run "holdfastctl status".
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
+      - alertname: HoldfastRepairsFailOrRecur
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: Repairs on a member of holdfast fail or recur.
+              description: Run "holdfastctl status", and check the member's disk.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrepairsfailorrecur
       - alertname: HoldfastDataNotVerified
         eval_time: 1h
         exp_alerts:

@@ -453,14 +453,23 @@ groups:
             Its writes are refused. Run "holdfastctl status" to see whether a member is damaged.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcorrupt
       - alert: HoldfastDataDamaged
-        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="damaged"}) > 0
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind=~"damaged|no_good_copy"}) > 0
         labels: {severity: critical}
         annotations:
           summary: 'A member of {{ $labels.job }} has damaged data.'
           description: >-
-            It cannot read a tenant, or its copy differs. Replace the member that "holdfastctl
-            status" names.
+            The cluster cannot repair it. Run "holdfastctl status".
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
+      - alert: HoldfastRepairsFailOrRecur
+        expr: >-
+          max by (job) (holdfast_health_problems{job="holdfast", kind="quarantined"}) > 0
+          or max by (job) (increase(holdfast_repairs_total{job="holdfast"}[1d])) > 3.5
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Repairs on a member of {{ $labels.job }} fail or recur.'
+          description: Run "holdfastctl status", and check the member's disk.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrepairsfailorrecur
       - alert: HoldfastDataNotVerified
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="not_verified"}) > 0
         for: 1h

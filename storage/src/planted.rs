@@ -54,6 +54,10 @@ pub enum Defect {
     LogCutPastBacklog,
     /// A queued command stays in the store after it was applied, and a start applies it again.
     QueuedCommandReplayed,
+    /// A repair installs a copy whose log position the member has not reached.
+    RepairAhead,
+    /// A repair also drops the waiting commands that its copy lacks.
+    RepairDropsLaterCommands,
     /// A linearizable read does not wait for its tenant's backlog.
     ReadBeforeBacklog,
     /// An entry that replaces another one does not remove the entries behind it.
@@ -114,7 +118,7 @@ pub const MOVE_DEFECTS: [Defect; 9] = [
 ];
 
 /// Those that the simulation of one cluster finds.
-pub const DEFECTS: [Defect; 37] = [
+pub const DEFECTS: [Defect; 39] = [
     Defect::SyncSkipped,
     Defect::VoteNotKept,
     Defect::TermNotKept,
@@ -139,6 +143,8 @@ pub const DEFECTS: [Defect; 37] = [
     Defect::RevocationForgotten,
     Defect::LogCutPastBacklog,
     Defect::QueuedCommandReplayed,
+    Defect::RepairAhead,
+    Defect::RepairDropsLaterCommands,
     Defect::ReadBeforeBacklog,
     Defect::TailNotReplaced,
     Defect::LostSyncBelieved,

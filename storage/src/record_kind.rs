@@ -43,6 +43,9 @@ record_kinds! {
     Queued = b'b',
     /// The log index of the last command by which an administrator changed users or roles.
     AccessChanged = b'w',
+    /// This member's copy of the tenant is in quarantine, with the cause. It is not replicated, and
+    /// needs level 2. An empty value means that the copy lacks rows or commands.
+    Quarantine = b'e',
 }
 
 impl RecordKind {
@@ -51,6 +54,11 @@ impl RecordKind {
             .iter()
             .copied()
             .find(|kind| *kind as u8 == tag)
+    }
+
+    /// What the keys of a tenant's records of this kind begin with.
+    pub(crate) fn prefix(self, tenant: TenantId) -> Vec<u8> {
+        [&[self as u8][..], &tenant.0.to_be_bytes()].concat()
     }
 
     /// The kind and the tenant of a key; `None` if it belongs to no tenant.

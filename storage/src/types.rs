@@ -15,6 +15,11 @@ impl TenantId {
     /// No tenant has this bit. Rows under a number with it belong to the tenant without it.
     pub const STAGING_BIT: u32 = 1 << 31;
 
+    /// The numbers under which this tenant can have rows, ascending.
+    pub(crate) fn with_staging(self) -> [TenantId; 2] {
+        [self, TenantId(self.0 | TenantId::STAGING_BIT)]
+    }
+
     /// The tenant that the rows under this number belong to.
     pub(crate) fn owner(self) -> TenantId {
         TenantId(self.0 & !TenantId::STAGING_BIT)

@@ -45,7 +45,7 @@ enum {
     UNUSABLE = 16,
 };
 
-enum operation { NO_OPERATION, SYNC, WRITE, SHORT_WRITE };
+enum operation { NO_OPERATION, SYNC, WRITE, SHORT_WRITE, READ };
 
 /* A fault. The tests write it as bytes (`tests/src/fault_disk/control.rs`): little endian, no
  * padding. */

@@ -163,6 +163,16 @@ ssize_t writev(int fd, const struct iovec *parts, int count)
     return write_file(fd, parts, count, -1);
 }
 
+/* The store reads its segments with this call. This library uses `pread`. */
+ssize_t pread64(int fd, void *bytes, size_t length, off_t offset)
+{
+    int error = control == NULL ? 0 : injected(READ, fd, &(int64_t){0});
+    if (error == 0)
+        return syscall(SYS_pread64, fd, bytes, length, offset);
+    errno = error;
+    return -1;
+}
+
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off_t offset)
 {
     struct iovec part = {(void *)bytes, length};

@@ -13,6 +13,7 @@ mod auth;
 mod cluster;
 mod cluster_faults;
 mod console;
+mod damage;
 mod data;
 mod differential;
 mod disk_faults;

@@ -63,8 +63,8 @@ pub(super) const UNAUTHENTICATED_MAX: usize = 32;
 /// Maximum concurrent calls on an unauthenticated connection. Members wait for the response to
 /// their first call.
 pub(super) const STRANGERS_CALLS: usize = 4;
-/// Maximum connections per member: one for messages and calls, one for a snapshot, and two old ones
-/// whose loss this member has not noticed yet. Beyond it, the oldest is closed.
+/// Maximum connections per member: one for messages and calls, one for a snapshot, one for a repair,
+/// and an old one whose loss this member has not noticed yet. Beyond it, the oldest is closed.
 pub(super) const CONNECTIONS_PER_MEMBER: usize = 4;
 /// Time from accepting a connection to a valid Hello.
 pub(super) const HELLO_DEADLINE: Duration = Duration::from_secs(5);

@@ -13,6 +13,10 @@ use tonic::Status;
 /// The response to another member. Errors are sent unchanged.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
 
+/// The bytes of a snapshot in order. Read on a thread that may block, as fast as the receiver
+/// accepts them.
+pub type SnapshotPieces = Box<dyn Iterator<Item = std::io::Result<Bytes>> + Send>;
+
 /// A rejected client of the peer port.
 pub struct RefusedPeer<'a> {
     /// Its address.
@@ -99,6 +103,24 @@ pub trait PeerHandler: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(Status::unimplemented(
             "no audit log",
         ))))
+    }
+
+    /// The tenants that this member has no usable copy of.
+    fn quarantines(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    /// Begins the repair of a tenant whose hash differs from that of the members in `_majority`.
+    ///
+    /// # Errors
+    /// This member will not repair it.
+    fn diverged(&self, _from: u64, _tenant: u32, _majority: Vec<u64>) -> Result<(), Status> {
+        Err(Status::unimplemented("no repairs"))
+    }
+
+    /// Returns a snapshot of a tenant that has applied the log up to `_min_index`.
+    fn copy_tenant(&self, _from: u64, _tenant: u32, _min_index: u64) -> Reply<'_, SnapshotPieces> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("no repairs"))))
     }
 
     /// Describes the cluster, for new members.

@@ -26,6 +26,7 @@ mod metrics;
 mod net;
 mod notices;
 mod outbox;
+mod repair;
 mod resolve;
 mod security;
 mod serve;
@@ -35,15 +36,15 @@ pub use clocks::MemberClocks;
 pub use dial::CallError;
 pub use handler::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, KeepAlive, LeaseTimes,
-    MembershipChange, OutOfBounds, PeerHandler, RefusedPeer, Reply, SnapshotSink, StoreState,
-    TimeToLive, VerifiedTenants, snapshot_message,
+    MembershipChange, OutOfBounds, PeerHandler, RefusedPeer, Reply, SnapshotPieces, SnapshotSink,
+    StoreState, TimeToLive, VerifiedTenants, snapshot_message,
 };
 pub use hello::{Hello, Known, Me, PeerVersion, Refusal};
 pub use metrics::PeerMetrics;
 pub use net::{PeerAddress, PeerListener, PeerNet, PeerOptions, describe};
+pub use repair::TenantCopy;
 pub use resolve::Resolver;
 pub use security::Security;
-pub use snapshot::SnapshotPieces;
 
 #[cfg(test)]
 mod tests;

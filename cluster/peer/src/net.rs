@@ -6,8 +6,8 @@ use super::connection_limits::Connections;
 use super::dial::{CallError, Connection, KeepAlive as Pings, Requests};
 use super::frames::{FrameError, bounded};
 use super::handler::{
-    ChangeMembers, Description, HashAt, Hashes, KeepAlive, LeaseTimes, PeerHandler, TimeToLive,
-    VerifiedTenants,
+    ChangeMembers, Description, HashAt, Hashes, KeepAlive, LeaseTimes, PeerHandler, SnapshotPieces,
+    TimeToLive, VerifiedTenants,
 };
 use super::handshakes::Handshakes;
 use super::hello::{Me, PROTOCOL_VERSION, Refusal};
@@ -17,7 +17,7 @@ use super::link::Link;
 use super::notices::Notices;
 use super::outbox::WakeSignal;
 use super::security::Security;
-use super::snapshot::{self, SnapshotPieces};
+use super::snapshot;
 use super::{bounds, serve};
 use crate::metrics::PeerMetrics;
 use bytes::Bytes;
@@ -80,7 +80,7 @@ pub struct PeerAddress {
 pub struct PeerNet {
     pub(super) shared: Arc<Shared>,
     thread: Arc<Mutex<Thread>>,
-    runtime: Handle,
+    pub(super) runtime: Handle,
 }
 
 /// State of the thread `hf-peer`.
@@ -106,7 +106,7 @@ pub(super) struct Shared {
     pub(super) clocks: MemberClocks,
     /// Host names in the URLs of all members.
     pub(super) hosts: RwLock<Arc<[String]>>,
-    pub(super) sending: Semaphore,
+    pub(super) sending: Arc<Semaphore>,
     pub(super) receiving: Arc<Semaphore>,
     /// What this member reports about its health.
     pub(super) report: Mutex<Option<pb::HealthReport>>,
@@ -181,7 +181,7 @@ impl PeerNet {
             learned_keys: LearnedKeys::default(),
             clocks: MemberClocks::default(),
             hosts: RwLock::new(Arc::from([])),
-            sending: Semaphore::new(SNAPSHOTS_SENT),
+            sending: Arc::new(Semaphore::new(SNAPSHOTS_SENT)),
             receiving: Arc::new(Semaphore::new(1)),
             report: Mutex::default(),
             scheduling: holdfast_health::Stopwatch::default(),
@@ -572,7 +572,7 @@ impl PeerNet {
     }
 
     /// Makes a call on the connection of the message stream. Waits until the stream is up.
-    async fn call<T: Message + Default>(
+    pub(super) async fn call<T: Message + Default>(
         &self,
         to: u64,
         method: &'static str,

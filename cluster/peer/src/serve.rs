@@ -16,7 +16,7 @@ use super::hello::{Hello, PROTOCOL_VERSION, Refusal};
 use super::interruptions::Interruptions;
 use super::net::{PeerListener, Shared};
 use super::security::{Holder, SecureError, Secured};
-use super::{inbound, keys, snapshot};
+use super::{inbound, keys, repair, snapshot};
 use bytes::Bytes;
 use holdfast_certs::{HandshakeError, MemberPublicKey};
 use holdfast_proto::peer as pb;
@@ -397,7 +397,7 @@ impl Served {
                 description.was_removed = handler.has_removed(message.about);
                 Ok(answer(&description.to_wire()))
             }
-            _ => Err(Status::unimplemented("unknown method")),
+            _ => repair::serve(self, method, frames).await,
         }
     }
 
@@ -530,7 +530,7 @@ impl Served {
 }
 
 /// Reads the only message of a request, with a short timeout.
-async fn one<T: Message + Default>(mut frames: Frames<Incoming>) -> Result<T, Status> {
+pub(super) async fn one<T: Message + Default>(mut frames: Frames<Incoming>) -> Result<T, Status> {
     let bytes = first(&mut frames).await?;
     T::decode(bytes).map_err(|error| FrameError::from(error).status())
 }

@@ -6,7 +6,7 @@ use super::bounds::{
 };
 use super::dial::{CallError, Connection};
 use super::frames::{Body, FrameError, Frames, answer, frame};
-use super::handler::{PeerHandler, snapshot_message};
+use super::handler::{PeerHandler, SnapshotPieces, snapshot_message};
 use super::keys::{self, ProofError};
 use super::link::Link;
 use super::net::Shared;
@@ -26,10 +26,6 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::Status;
-
-/// The bytes of a snapshot in order. Read on a thread that may block, as fast as the receiver
-/// accepts them.
-pub type SnapshotPieces = Box<dyn Iterator<Item = io::Result<Bytes>> + Send>;
 
 /// How often the progress of a transfer is checked.
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -159,40 +155,15 @@ async fn transfer(
     pieces: SnapshotPieces,
 ) -> Result<u64, CallError> {
     snapshot_message(&message).map_err(|error| CallError::Malformed(error.to_string()))?;
-    let mut connection = connect(shared, link).await?;
-    let proving = keys::exchange(shared, handler, &mut connection, link.id);
-    let proven = tokio::time::timeout(HELLO_DEADLINE, Box::pin(proving)).await;
-    proven
-        .map_err(|_| CallError::Deadline)?
-        .map_err(|error| match error {
-            ProofError::Call(error) => error,
-            refused => CallError::Unreachable(refused.to_string()),
-        })?;
-    let (sender, waiting) = mpsc::channel(PIECES_AHEAD);
-    tokio::task::spawn_blocking(move || {
-        for piece in pieces {
-            let failed = piece.is_err();
-            // The channel is closed when the transfer has ended.
-            if sender.blocking_send(Some(piece)).is_err() || failed {
-                return;
-            }
-        }
-        let _ = sender.blocking_send(None);
-    });
+    let mut connection = connect_proven(shared, handler, link).await?;
     let first = frame(&pb::SnapshotPiece {
         hello: Some(shared.me.hello(link.id)),
         message,
         chunk: Bytes::new(),
         last: false,
     });
-    let progress = Arc::new(Progress::default());
-    let body = Pieces {
-        first: Some(first),
-        waiting,
-        rest: Bytes::new(),
-        is_over: false,
-        progress: progress.clone(),
-    };
+    let body = Pieces::read(Some(first), pieces);
+    let progress = body.progress.clone();
     let receiving = async {
         let body = body.boxed_unsync();
         let mut result = connection
@@ -221,6 +192,24 @@ async fn transfer(
         ));
     }
     Ok(progress.bytes.load(Ordering::Relaxed))
+}
+
+/// Like [`connect`], and both ends prove their keys.
+pub(super) async fn connect_proven(
+    shared: &Shared,
+    handler: &dyn PeerHandler,
+    link: &Link,
+) -> Result<Connection, CallError> {
+    let mut connection = connect(shared, link).await?;
+    let proving = keys::exchange(shared, handler, &mut connection, link.id);
+    let proven = tokio::time::timeout(HELLO_DEADLINE, Box::pin(proving)).await;
+    proven
+        .map_err(|_| CallError::Deadline)?
+        .map_err(|error| match error {
+            ProofError::Call(error) => error,
+            refused => CallError::Unreachable(refused.to_string()),
+        })?;
+    Ok(connection)
 }
 
 /// Opens a separate connection, so that a snapshot does not delay messages. Keep-alive pings are
@@ -270,7 +259,7 @@ async fn stalled(progress: &Progress) {
 }
 
 /// The body of a snapshot stream.
-struct Pieces {
+pub(super) struct Pieces {
     first: Option<Bytes>,
     /// `None` marks the end. If the channel closes without it, the reader failed.
     waiting: mpsc::Receiver<Option<io::Result<Bytes>>>,
@@ -278,6 +267,33 @@ struct Pieces {
     rest: Bytes,
     is_over: bool,
     progress: Arc<Progress>,
+}
+
+impl Pieces {
+    /// Reads on a thread that may block, until the transfer ends or stalls.
+    pub(super) fn read(first: Option<Bytes>, pieces: SnapshotPieces) -> Pieces {
+        let (sender, waiting) = mpsc::channel(PIECES_AHEAD);
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::spawn_blocking(move || {
+            for piece in pieces.map(Some).chain([None]) {
+                let failed = matches!(piece, Some(Err(_)));
+                // The timer runs in a task: outside one, it would panic when the runtime stops.
+                let sender = sender.clone();
+                let sent =
+                    runtime.spawn(async move { sender.send_timeout(piece, SNAPSHOT_STALL).await });
+                if !matches!(runtime.block_on(sent), Ok(Ok(()))) || failed {
+                    return;
+                }
+            }
+        });
+        Pieces {
+            first,
+            waiting,
+            rest: Bytes::new(),
+            is_over: false,
+            progress: Arc::default(),
+        }
+    }
 }
 
 impl http_body::Body for Pieces {
@@ -403,14 +419,14 @@ fn decode(bytes: Bytes) -> Result<pb::SnapshotPiece, Status> {
 }
 
 /// Why reading ended early.
-enum Ended {
+pub(super) enum Ended {
     /// The receiving thread reported an error.
     Refused,
     Broken(Status),
 }
 
 /// Reads all pieces into the channel. `None` marks the end.
-async fn read(
+pub(super) async fn read(
     frames: &mut Frames<Incoming>,
     pieces: &mpsc::Sender<Option<Bytes>>,
 ) -> Result<(), Ended> {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use holdfast_consensus::{Members, StateMachine};
 use holdfast_state::{
     APPLIED_ROWS_MAX, Command, Dispatched, INLINE_COST_MAX, IncomingState, Machine, Membership,
+    Repair, RepairError, RepairedState,
 };
 use holdfast_storage::LogPosition;
 use holdfast_storage::backend::StoreView;
@@ -87,6 +88,19 @@ impl<O: Observer> Applier<O> {
     /// The state machine.
     pub fn machine(&mut self) -> &mut Machine {
         &mut self.machine
+    }
+
+    /// See [`Machine::finish_repair`].
+    ///
+    /// # Errors
+    /// [`RepairError`].
+    pub fn finish_repair(
+        &mut self,
+        repair: &Repair,
+        state: RepairedState,
+    ) -> Result<RepairedState, RepairError> {
+        self.machine
+            .finish_repair(repair, state, self.observer.now(), self.lease_extension)
     }
 
     /// Passes the observer and the state to a function.

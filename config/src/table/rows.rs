@@ -96,6 +96,10 @@ rows! {
         "Turn clients away while this member's disks or links are much slower than the others'. Set it if every client can reach all members. Has no effect in profile etcd.");
     LeaderPriority = Row::new(Holdfast, "leader-priority", Int(0, 1000), "0",
         "The leadership moves to the healthy voter with the highest priority. Give the members of a distant site a lower one.");
+    AutoRepair = Row::new(Holdfast, "auto-repair", Bool, "true",
+        "Replace damaged data by another member's copy. With false, nothing is replaced, and a damaged tenant stays open until one of its commands needs the damaged part.");
+    QuarantineTenants = Row::new(Holdfast, "quarantine-tenants", List, "",
+        "Names of tenants that this member neither serves nor repairs. Their commands are stored, but not applied. For a command that ends the process at each start.");
     MaxPendingHandshakes = Row::new(Holdfast, "max-pending-handshakes", Int(1, 1_000_000), "1024",
         "Maximum concurrent TLS handshakes.");
     MaxWatchesPerStream = Row::new(Holdfast, "max-watches-per-stream", Int(1, 10_000_000), "100000",

@@ -124,7 +124,15 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
         }
         let (advice, command) = match problem.kind.as_str() {
             "damaged" => (
-                "Replace that member. Its log and the leader's have the details:",
+                "It is not repaired automatically. Compare the copies before you replace a member. See:",
+                LOG_COMMAND,
+            ),
+            "quarantined" => (
+                "The other members serve the tenant. Remove no member. If this lasts, see:",
+                LOG_COMMAND,
+            ),
+            "no_good_copy" => (
+                "Unless --quarantine-tenants names it, roll it back from the backup or delete it. See:",
                 LOG_COMMAND,
             ),
             "member_degraded" | "member_unavailable" => (
@@ -191,8 +199,10 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
         };
         all.push(Warning {
             // A member has a verdict only while the others can serve.
-            is_critical: (own.contains(&problem) && !problem.kind.starts_with("member_"))
-                || matches!(&*problem.kind, "damaged" | "second_copy")
+            is_critical: (own.contains(&problem)
+                && !problem.kind.starts_with("member_")
+                && problem.kind != "quarantined")
+                || matches!(&*problem.kind, "damaged" | "second_copy" | "no_good_copy")
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),
             ..warning(describe(problem), advice, command)

@@ -147,7 +147,11 @@ async fn hash_kv(context: &Context<'_>, cluster: bool, revision: i64) -> Result<
     let (answers, failed) = ask_each(context, cluster, "hash", ask).await?;
     context.show(Answer::HashKv(&answers))?;
     failed.map_or(Ok(()), Err)?;
-    super::status::check_other_tenants(context, &["corrupt", "damaged"]).await
+    super::status::check_other_tenants(
+        context,
+        &["corrupt", "damaged", "quarantined", "no_good_copy"],
+    )
+    .await
 }
 
 /// Queries the endpoints in turn, prints the errors, and returns the responses and the last error.

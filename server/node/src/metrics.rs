@@ -224,6 +224,21 @@ fn add_store(sampler: &mut Sampler<Node>) {
         |node| node.state.backlogs.tenant_count(),
     );
     sampler.gauge(
+        "holdfast_quarantined_tenants",
+        "Tenants that this member does not serve, because its copy cannot be used.",
+        |node| node.state.tenants.quarantined().len(),
+    );
+    sampler.counter(
+        "holdfast_repairs_total",
+        "Tenants that this member has repaired with another member's copy.",
+        |node| node.cluster.repairs.load(Ordering::Relaxed),
+    );
+    sampler.counter(
+        "holdfast_repair_received_bytes_total",
+        "Bytes that repairs have received from other members.",
+        |node| node.cluster.repair_bytes.load(Ordering::Relaxed),
+    );
+    sampler.gauge(
         "holdfast_index_bytes",
         "Estimated memory of the loaded indexes of all tenants.",
         |node| node.state.tenants.index_bytes(),

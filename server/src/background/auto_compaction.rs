@@ -68,7 +68,7 @@ struct Sample {
     revision: i64,
     compacted: i64,
     is_near_quota: bool,
-    /// Whether it is importing, rolling back or fenced.
+    /// Whether it is importing, rolling back, fenced or in quarantine.
     is_moving: bool,
     is_suspended: bool,
     at: Instant,
@@ -81,7 +81,8 @@ impl Sample {
             revision: tenant.revision(),
             compacted: tenant.compacted(),
             is_near_quota: tenant.quota_bytes().is_some_and(is_near),
-            is_moving: !tenant.serving.permits(RequestKind::ServerWrite),
+            is_moving: !tenant.serving.permits(RequestKind::ServerWrite)
+                || tenant.quarantine.is_active(),
             is_suspended: !tenant.serving.permits(RequestKind::Write),
             // Read last, so that the revision is at least this old.
             at: Instant::now(),

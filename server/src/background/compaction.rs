@@ -156,8 +156,11 @@ fn remove_revisions(
         node.store.compaction.removed(id, i64::MAX);
         return Batch::NOTHING;
     };
-    // The end of the load requests it again.
-    if tenant.index.is_loading() || (job.batches == 0 && node.store.compaction.is_done(&tenant)) {
+    // The end of the load or of the repair requests it again.
+    if tenant.quarantine.is_active()
+        || tenant.index.is_loading()
+        || (job.batches == 0 && node.store.compaction.is_done(&tenant))
+    {
         return Batch::NOTHING;
     }
     job.expire_pins(&tenant);

@@ -31,6 +31,7 @@ pub(crate) async fn clear_when_free(node: Arc<Node>) {
         for tenant in node.state.tenants.all() {
             if !tenant.alarms.has(AlarmKind::NoSpace)
                 || tenant.lag.has_backlog()
+                || tenant.quarantine.is_active()
                 || !tenant.has_space(tenant.quota_bytes().unwrap_or(0) / FREE_PARTS)
             {
                 continue;

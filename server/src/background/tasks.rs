@@ -133,6 +133,7 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
             let state = tenant.serving.transfers().rollback;
             let step = match state.phase {
                 RollbackPhase::None | RollbackPhase::Done => continue,
+                _ if tenant.quarantine.is_active() => continue,
                 // Its last step may be queued.
                 _ if state.is_running() && tenant.lag.has_backlog() => {
                     is_running = true;

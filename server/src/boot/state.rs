@@ -55,6 +55,7 @@ impl Directory {
             store.checkpoint()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
+        machine.quarantine_by_name(config.quarantine_tenants.clone());
         if machine.tenants().members().is_empty() && log.last_index() > 0 {
             // A member has no entries before it knows its cluster's members.
             return Err(BootError::StoreLost {

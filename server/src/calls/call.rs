@@ -5,7 +5,9 @@ use super::connection::Connection;
 use super::index_load::{load_index, pin_index};
 use super::payer::Payer;
 use super::report::{Ended, Reporter};
-use super::request_kind::request_kind;
+use super::request_kind::{
+    is_administration, manages_platform, request_kind, tells_how_the_cluster_is, waits_for_clients,
+};
 use super::stream::{HeldStream, StreamGuard};
 use super::tasks::boxed;
 use holdfast_auth::{
@@ -19,6 +21,7 @@ use holdfast_node::audit::Entry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
 use holdfast_state::{IndexPin, RequestKind};
+use holdfast_storage::TenantId;
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
 use std::future::Future;
@@ -36,24 +39,6 @@ pub(crate) fn policy_of(rpc: Rpc) -> Option<Policy> {
     static TABLE: LazyLock<Vec<Option<Policy>>> =
         LazyLock::new(|| Rpc::ALL.iter().map(|rpc| policy(rpc.path())).collect());
     TABLE.get(rpc as usize).copied().flatten()
-}
-
-/// RPCs that any client with a valid certificate may call, even if no user has its name. Load
-/// balancers and `etcdctl endpoint health` use them.
-fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::Status | Rpc::Alarm | Rpc::MemberList)
-}
-
-/// RPCs about users, members and tenants.
-fn is_administration(rpc: Rpc) -> bool {
-    matches!(rpc.service(), "etcdserverpb.Auth" | "etcdserverpb.Cluster")
-        || (rpc.service().starts_with("holdfast.admin.")
-            && !matches!(rpc, Rpc::ImportRows | Rpc::ImportStage))
-}
-
-/// RPCs that may wait for other clients for any time.
-fn waits_for_clients(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::Lock | Rpc::Campaign)
 }
 
 /// A call in progress.
@@ -83,6 +68,8 @@ pub(crate) struct Call<'a> {
     /// Whether learners serve the call, too.
     for_learners: bool,
     index_pin: Option<IndexPin<'a>>,
+    /// [`holdfast_state::Quarantine::changes`] at the begin.
+    quarantine_changes: u64,
     entry: Entry,
     /// `None` unless the call is traced.
     trace: Option<TraceContext>,
@@ -145,7 +132,7 @@ impl<'a> Call<'a> {
         let begun = Instant::now();
         enter(Phase::Other, begun);
         let is_public = policy_of(rpc) == Some(Policy::Public);
-        let mut failed = None;
+        let (mut failed, quarantine_changes) = (None, connection.tenant.quarantine.changes());
         // The leader decides about renewals, and its clock does not wait for this member.
         if rpc != Rpc::LeaseKeepAlive && connection.node().state.is_starting(&connection.tenant) {
             let started = connection.node().until_applied(&connection.tenant).await;
@@ -209,6 +196,7 @@ impl<'a> Call<'a> {
                 && metadata.contains_key(MIGRATION_HEADER),
             for_learners: matches!(rpc, Rpc::Status | Rpc::Snapshot),
             index_pin: pin_index(connection, rpc),
+            quarantine_changes,
             entry,
             trace: None,
         }
@@ -272,6 +260,7 @@ impl<'a> Call<'a> {
     /// Whether this member may serve the call.
     async fn check_member(&self) -> Result<(), Status> {
         self.check_served(RequestKind::Connect)?;
+        self.check_quarantine()?;
         if let Some(status) = &self.failed {
             return Err(status.clone());
         }
@@ -302,6 +291,15 @@ impl<'a> Call<'a> {
             during(Phase::Store, boxed(load_index(self.connection))).await?;
         }
         Ok(())
+    }
+
+    /// Fails if the tenant was in quarantine at any time of the call, which may have seen wrong state.
+    fn check_quarantine(&self) -> Result<(), Status> {
+        let tenant = &self.connection.tenant;
+        match tenant.quarantine.check_since(self.quarantine_changes) {
+            Err(_) if tenant.id == TenantId::DEFAULT && manages_platform(self.rpc) => Ok(()),
+            checked => checked.map_err(|refusal| status::refused(&refusal)),
+        }
     }
 
     /// Checks the tenant's serving state. A migration reads both of its sides in any case.
@@ -572,7 +570,10 @@ impl<'a> Call<'a> {
     ) -> Result<T, Status> {
         let unfinished = Unfinished(Some(self));
         let result = match self.check().await {
-            Ok(()) => work.await,
+            Ok(()) => {
+                let result = work.await;
+                self.check_quarantine().and(result)
+            }
             Err(status) => Err(status),
         };
         unfinished.done();
@@ -625,7 +626,10 @@ impl<'a> Call<'a> {
     ) -> Result<T, Status> {
         let unfinished = Unfinished(Some(self));
         let result = match self.check().await {
-            Ok(()) => open.await,
+            Ok(()) => {
+                let result = open.await;
+                self.check_quarantine().and(result)
+            }
             Err(status) => Err(status),
         };
         unfinished.done();

@@ -3,6 +3,8 @@
 
 use holdfast_connections::metrics::ConnectionMetrics;
 use holdfast_health::{Cause, Verdict};
+use holdfast_state::{RequestKind, Tenant};
+use holdfast_storage::TenantId;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,6 +24,8 @@ pub(crate) enum DrainReason {
     NoLeader,
     /// This member is unavailable for another cause.
     Unavailable,
+    /// Its tenant is in quarantine on this member.
+    Quarantine,
     /// Its tenant moves, or is served by another cluster.
     TenantAway,
 }
@@ -36,12 +40,22 @@ impl DrainReason {
         }
     }
 
+    /// Why this member keeps no connection of a tenant. Those of `default` also manage the platform.
+    pub(crate) fn of_tenant(tenant: &Tenant) -> Option<DrainReason> {
+        if !tenant.serving.permits(RequestKind::Connect) {
+            return Some(DrainReason::TenantAway);
+        }
+        (tenant.quarantine.is_active() && tenant.id != TenantId::DEFAULT)
+            .then_some(DrainReason::Quarantine)
+    }
+
     fn label(self) -> &'static str {
         match self {
             DrainReason::Age => "age",
             DrainReason::Degraded => "degraded",
             DrainReason::NoLeader => "no_leader",
             DrainReason::Unavailable => "unavailable",
+            DrainReason::Quarantine => "quarantine",
             DrainReason::TenantAway => "tenant_away",
         }
     }
@@ -53,6 +67,7 @@ impl DrainReason {
             DrainReason::Degraded => "this member is degraded",
             DrainReason::NoLeader => "this member cannot reach a leader",
             DrainReason::Unavailable => "this member is unavailable",
+            DrainReason::Quarantine => "the tenant is in quarantine on this member",
             DrainReason::TenantAway => "the tenant moves to another cluster",
         };
         Status::unavailable(format!("etcdserver: {cause}: connect again"))

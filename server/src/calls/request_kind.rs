@@ -1,4 +1,4 @@
-//! The row of each RPC in the table of serving states.
+//! The row of each RPC in the table of serving states, and other classes of RPCs.
 
 use holdfast_proto::Rpc;
 use holdfast_state::RequestKind;
@@ -30,4 +30,29 @@ pub(super) fn request_kind(rpc: Rpc) -> RequestKind {
         | Rpc::ImportRows | Rpc::ImportStage | Rpc::ImportStatus | Rpc::Lock | Rpc::Unlock
         | Rpc::Campaign | Rpc::Proclaim | Rpc::Resign => RequestKind::Call,
     }
+}
+
+/// RPCs that any client with a valid certificate may call, even if no user has its name. Load
+/// balancers and `etcdctl endpoint health` use them.
+pub(super) fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Status | Rpc::Alarm | Rpc::MemberList)
+}
+
+/// RPCs about users, members and tenants.
+pub(super) fn is_administration(rpc: Rpc) -> bool {
+    matches!(rpc.service(), "etcdserverpb.Auth" | "etcdserverpb.Cluster")
+        || (rpc.service().starts_with("holdfast.admin.")
+            && !matches!(rpc, Rpc::ImportRows | Rpc::ImportStage))
+}
+
+/// RPCs that may wait for other clients for any time.
+pub(super) fn waits_for_clients(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Lock | Rpc::Campaign)
+}
+
+/// RPCs that need nothing of `default` but its users, and so are served during its quarantine.
+pub(super) fn manages_platform(rpc: Rpc) -> bool {
+    tells_how_the_cluster_is(rpc)
+        || rpc == Rpc::MoveLeader
+        || (is_administration(rpc) && rpc.service() != Rpc::ImportStatus.service())
 }

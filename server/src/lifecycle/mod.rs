@@ -121,7 +121,12 @@ fn chain(error: &(dyn std::error::Error + 'static)) -> String {
 /// Makes a panic on any thread abort the process, after it was logged.
 fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
-        tracing::error!(panic = %panic, "panic: aborting the process");
+        match holdfast_state::applying_tenant() {
+            Some(tenant) => {
+                tracing::error!(%panic, %tenant, "panic: aborting the process; if this recurs, start with --quarantine-tenants={tenant}")
+            }
+            None => tracing::error!(%panic, "panic: aborting the process"),
+        }
         std::process::abort();
     }));
 }
@@ -355,7 +360,7 @@ async fn serve_clients(
 fn tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send>>> {
     let (members, leader, corruption) = (node.clone(), node.clone(), node.clone());
     let (contacts, votes) = (node.clone(), node.clone());
-    let forced = node.clone();
+    let (forced, repairs) = (node.clone(), node.clone());
     vec![
         Box::pin(async move { members.follow_members().await }),
         Box::pin(async move { cluster::watch_leader(&leader).await }),
@@ -363,6 +368,7 @@ fn tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send>>> {
         Box::pin(async move { cluster::promote_ready_learners(&votes).await }),
         Box::pin(async move { cluster::remove_forced_members(&forced).await }),
         Box::pin(async move { cluster::watch_for_corruption(&corruption).await }),
+        Box::pin(async move { cluster::repair_tenants(&repairs).await }),
     ]
 }
 

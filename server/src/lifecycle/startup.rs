@@ -82,6 +82,20 @@ pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
     }
     // The replayed log may have created tenants.
     node.state.until_tenants_known().await;
+    for name in &node.config.quarantine_tenants {
+        if !node
+            .state
+            .tenants
+            .all()
+            .iter()
+            .any(|tenant| *tenant.name() == **name)
+        {
+            tracing::warn!(
+                name,
+                "--quarantine-tenants names a tenant that does not exist"
+            );
+        }
+    }
     node.lifecycle.set_ready();
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
 use holdfast_connections::http2::Peeked;
 use holdfast_node::Node;
-use holdfast_state::{RequestKind, Tenant};
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -123,16 +123,28 @@ impl AwayClients {
     /// Lets a new connection wait briefly if its tenant is away. Returns how long it takes calls
     /// if the tenant stays away. That is usually zero, so that grpc-go's calls keep waiting. But
     /// only a failed call shows the reason, so a client that finds no other cluster gets some.
-    pub(super) async fn wait(&self, tenant: &Tenant, address: Option<SocketAddr>) -> Duration {
-        if tenant.serving.permits(RequestKind::Connect) {
+    pub(super) async fn wait(
+        &self,
+        node: &Node,
+        tenant: &Tenant,
+        address: Option<SocketAddr>,
+    ) -> Duration {
+        let Some(reason) = DrainReason::of_tenant(tenant) else {
             return Duration::ZERO;
-        }
+        };
         let begun = Instant::now();
         let (wait, grace) = self.attempt(tenant.id, address.map(|it| it.ip()), begun);
-        while !tenant.serving.permits(RequestKind::Connect) && begun.elapsed() < wait {
+        while DrainReason::of_tenant(tenant).is_some() && begun.elapsed() < wait {
             sleep(AWAY_POLL_INTERVAL).await;
         }
-        grace
+        match reason {
+            // A balancer keeps connecting, although other members serve its calls.
+            DrainReason::Quarantine if !node.peers_with_copy(tenant.id).is_empty() => {
+                Duration::ZERO
+            }
+            DrainReason::Quarantine => ERROR_DURATION,
+            _ => grace,
+        }
     }
 
     /// Counts a connection. Returns how long it waits, and how long it then takes calls.

@@ -25,7 +25,7 @@ use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::{Node, audit, request_timeout};
 use holdfast_shares::Resource;
-use holdfast_state::{RequestKind, ServingState};
+use holdfast_state::ServingState;
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
@@ -194,7 +194,10 @@ async fn connection(
         return;
     };
     // This precedes the choice of the account, because a tenant's users arrive last in a move.
-    let away_grace = shared.away_clients.wait(&client.tenant, address).await;
+    let away_grace = shared
+        .away_clients
+        .wait(node, &client.tenant, address)
+        .await;
     let traffic = node.admission.traffic.of(client.tenant.id);
     let (payer, open) = match count(&shared, &client, address, &mut permit, &traffic) {
         Ok(counted) => counted,
@@ -239,9 +242,11 @@ async fn serve(
 ) {
     let (node, memory) = (&shared.node, &connection.memory);
     let client_address = connection.client_address;
-    if away_grace.is_zero() && !client.tenant.serving.permits(RequestKind::Connect) {
+    if away_grace.is_zero()
+        && let Some(reason) = DrainReason::of_tenant(&client.tenant)
+    {
         // So `GOAWAY` is written together with `SETTINGS`, before grpc-go sends a call.
-        connection.begin_drain(DrainReason::TenantAway);
+        connection.begin_drain(reason);
     }
     let router = Router {
         connection: connection.clone(),
@@ -402,6 +407,7 @@ async fn tenant_ended(
     // The first look finds a change since the tenant was found.
     changes.mark_changed();
     let mut was_frozen = tenant.serving.is(ServingState::Suspended);
+    let mut was_quarantined = tenant.quarantine.is_active();
     let mut was_fenced = tenant.serving.is(ServingState::FencedForMigration);
     loop {
         if changes.changed().await.is_err() {
@@ -411,11 +417,16 @@ async fn tenant_ended(
             return reason;
         }
         was_frozen = tenant.serving.is(ServingState::Suspended);
-        if !tenant.serving.permits(RequestKind::Connect) {
+        // The streams of `default` must end, too, although it takes new connections.
+        let is_new = !std::mem::replace(&mut was_quarantined, tenant.quarantine.is_active())
+            && was_quarantined;
+        if let Some(reason) =
+            DrainReason::of_tenant(tenant).or(is_new.then_some(DrainReason::Quarantine))
+        {
             if !away_grace.is_zero() {
                 tokio::time::sleep(away_grace).await;
             }
-            connection.begin_drain(DrainReason::TenantAway);
+            connection.begin_drain(reason);
             continue;
         }
         // Clients then resolve their endpoints again, which may lead to the target.

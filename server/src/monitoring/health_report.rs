@@ -70,6 +70,46 @@ fn damage(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
     of_tenants("damaged", &summary, tenants)
 }
 
+/// The tenants that some members have no usable copy of, and those that none has one of.
+fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
+    let members = node.state.tenants.members();
+    let (mut repairable, mut lost, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (id, on) in node.quarantines() {
+        let Some(tenant) = node
+            .state
+            .tenants
+            .get(id)
+            .filter(|_| only.is_none_or(|only| only == id))
+        else {
+            continue;
+        };
+        if members
+            .iter()
+            .all(|member| on.contains(&member.id) || !member.is_started())
+        {
+            lost.push(tenant.name());
+        } else {
+            repairable.push(tenant.name());
+            names.extend(
+                on.iter()
+                    .filter_map(|id| Some(members.get(*id)?.name.clone())),
+            );
+        }
+    }
+    let summary = format!(
+        "Data waits for its repair on member {}",
+        Vec::from_iter(names).join(", ")
+    );
+    [
+        of_tenants("quarantined", &summary, repairable),
+        of_tenants(
+            "no_good_copy",
+            "No member has a usable copy of the data",
+            lost,
+        ),
+    ]
+}
+
 /// The tenants that are too large for the free disk space.
 fn disk_short(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
     let refused = among.iter().filter(|t| !node.store.has_room_for(t));
@@ -116,6 +156,7 @@ pub(crate) fn conditions(node: &Node, tenant: &Arc<Tenant>) -> Vec<pb::HealthPro
     let only = std::slice::from_ref(tenant);
     let all = [damage(node, only), disk_short(node, only)]
         .into_iter()
+        .chain(quarantines(node, Some(tenant.id)))
         .chain(transfers(only));
     all.filter(|problem| problem.count > 0).collect()
 }
@@ -181,6 +222,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             tenants_with(node, MoveProblem::LostOnTarget),
         ),
     ];
+    all.extend(quarantines(node, None));
     all.extend(sickness(node));
     all.extend(transfers(&tenants));
     all.extend(of_leader(node));

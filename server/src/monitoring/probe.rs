@@ -69,8 +69,8 @@ impl TenantProbe {
 
     /// Reads the key `health`, as etcd does.
     fn read(&self) -> Result<(), String> {
-        if !self.tenant.index.is_loaded() {
-            // A probe must not load the index of an idle tenant.
+        if !self.tenant.index.is_loaded() || self.tenant.quarantine.is_active() {
+            // A probe must not load the index of an idle tenant, or restart a member that repairs.
             return Ok(());
         }
         let range = Range {
@@ -149,6 +149,13 @@ impl Probe for TenantProbe {
             // The read would time out only after the prober has given up.
             if let verdict @ Verdict::Unavailable(_) = self.verdict() {
                 return Err(format!("this member is {verdict}"));
+            }
+            // The probes of `default` are those of the member, which serves the other tenants.
+            if let Err(refusal) = self.tenant.quarantine.check()
+                && (self.tenant.id != TenantId::DEFAULT
+                    || self.probe.node.state.tenants.all().len() == 1)
+            {
+                return Err(refusal.to_string());
             }
             match self.probe.node.raft.linearizable().await {
                 Ok(()) => self.read(),

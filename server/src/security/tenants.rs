@@ -43,7 +43,23 @@ impl TenantConnections {
     }
 
     /// Follows the changes of the tenants until the node stops.
-    pub(crate) async fn follow(&self, node: &Node, mut known: Known) {
+    pub(crate) async fn follow(&self, node: &Node, known: Known) {
+        tokio::join!(
+            self.follow_registry(node, known),
+            self.follow_quarantines(node)
+        );
+    }
+
+    async fn follow_quarantines(&self, node: &Node) {
+        let mut changes = node.cluster.quarantined.subscribe();
+        while changes.changed().await.is_ok() {
+            for id in changes.borrow_and_update().iter() {
+                self.notify(*id);
+            }
+        }
+    }
+
+    async fn follow_registry(&self, node: &Node, mut known: Known) {
         let mut changes = node.state.tenant_changes.clone();
         // The first value may be a change since `start`.
         changes.mark_changed();

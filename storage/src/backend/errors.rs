@@ -99,20 +99,56 @@ impl OpenError {
     }
 }
 
+/// A part of one tenant's segments is missing, invalid or unreadable. The text has no key, value or
+/// folder, because clients may see it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{part} of tenant {tenant} is damaged: {reason}")]
+pub struct Damage {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The row or the file.
+    pub part: String,
+    /// What is wrong with it.
+    pub reason: String,
+}
+
+impl Damage {
+    pub(super) fn of_row(tenant: TenantId, revision: Revision, reason: &str) -> Damage {
+        Damage {
+            tenant: tenant.owner(),
+            part: format!("row {}/{}", revision.main, revision.sub),
+            reason: reason.to_owned(),
+        }
+    }
+
+    pub(super) fn of_file(tenant: TenantId, path: &Path, reason: impl ToString) -> Damage {
+        Damage {
+            tenant: tenant.owner(),
+            part: format!("file {}", path.file_name().unwrap_or_default().display()),
+            reason: reason.to_string(),
+        }
+    }
+}
+
+/// Whether an error is about the file, and not about the process. File systems report their own
+/// corruption with `EUCLEAN` and `EBADMSG`.
+pub(super) fn is_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    use rustix::io::Errno;
+    matches!(error.kind(), NotFound | UnexpectedEof | InvalidData)
+        || matches!(
+            Errno::from_io_error(error),
+            Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG)
+        )
+}
+
 /// Why a row could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The record is not a valid row.
-    #[error("row {}/{} of tenant {tenant} is damaged: {reason}", revision.main, revision.sub)]
-    Corrupt {
-        /// The row's tenant.
-        tenant: TenantId,
-        /// The row's revision.
-        revision: Revision,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
-    /// A file could not be read, or is damaged.
+    /// Stored rows of one tenant are lost.
+    #[error(transparent)]
+    Damaged(#[from] Damage),
+    /// The catalog could not be read, or the process lacks a resource or a permission.
     #[error("store could not be read: {}: {source}", path.file_name().unwrap_or_default().display())]
     Io {
         /// The file or directory. The message has only its name, because clients may see it.

@@ -26,6 +26,7 @@ mod open;
 mod persist;
 mod reclaim;
 mod record;
+mod repair;
 mod replace;
 mod scan;
 mod staged;
@@ -33,10 +34,11 @@ mod staged;
 mod tests;
 
 pub use engine::MemoryStore;
-pub use errors::{OpenError, PersistError, ReadError};
+pub use errors::{Damage, OpenError, PersistError, ReadError};
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use persist::Persisted;
 pub use record::RowHeader;
+pub use repair::RepairError;
 pub use replace::{IncomingStore, ReplaceError};
 pub use scan::{RowHeaders, RowScan, StoreView};
 
@@ -78,7 +80,8 @@ pub struct StoreOptions {
     pub reserve_bytes: Option<u64>,
     /// Whether a store that cannot be repaired is renamed and replaced by an empty one. Use `false`
     /// if the raft log does not begin with its first entry and no peer or snapshot can rebuild the
-    /// store. Damage is then an error, and nothing is changed.
+    /// store. Damage in segments is then left to [`Store::damage`]. Other damage is an error, and
+    /// nothing is changed.
     pub may_set_aside: bool,
     /// Encrypts the files. A store opens only with the keyring that it was created with. It removes
     /// the keys of erased tenants, so two stores must not share a keyring.
@@ -163,7 +166,6 @@ impl Store {
         let opened = Opened {
             applied,
             installed: current.installed,
-            ..Opened::default()
         };
         let writer = Writer::Memory(engine);
         let store = Store::assemble(Arc::new(home), writer, &opened, options);
@@ -338,12 +340,8 @@ impl Store {
         let Some(record) = engine.get(tenant, revision)? else {
             return Ok(None);
         };
-        let row =
-            record::decode_sharing(revision, &record).map_err(|reason| ReadError::Corrupt {
-                tenant,
-                revision,
-                reason,
-            })?;
+        let row = record::decode_sharing(revision, &record)
+            .map_err(|reason| Damage::of_row(tenant, revision, reason))?;
         self.cache
             .insert(engine.generation(), tenant, revision, record);
         Ok(Some(row))

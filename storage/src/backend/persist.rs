@@ -62,7 +62,7 @@ impl<'a> Batch<'a> {
         }
         batch.drops.sort_unstable();
         let mut runs: Vec<_> = group.iter().flat_map(|chunk| &chunk.rows).collect();
-        runs.retain(|(tenant, _)| !batch.erased.contains(tenant));
+        runs.retain(|(tenant, _)| !batch.erased.contains(&tenant.owner()));
         runs.sort_by_key(|(tenant, _)| **tenant);
         for (&tenant, run) in runs {
             let kept = run
@@ -146,7 +146,7 @@ fn write_to_memory(engine: &MemoryEngine, batch: &Batch<'_>) -> Result<(), Persi
         .map(|(tenant, row)| ((*tenant, row.revision), Some(record::encode(row))))
         .collect();
     rows.extend(batch.drops.iter().map(|key| (*key, None)));
-    for &tenant in &batch.erased {
+    for tenant in batch.erased.iter().flat_map(|tenant| tenant.with_staging()) {
         let contents = engine.contents();
         let keys = contents
             .rows
@@ -229,7 +229,10 @@ impl Persister {
 
     pub(super) fn checkpoint(&mut self) -> Result<LogPosition, PersistError> {
         self.writer.checkpoint(self.persisted)?;
-        Ok(self.persisted)
+        Ok(match &self.writer {
+            Writer::Files(writer) => writer.checkpoint_position(),
+            Writer::Memory(_) => self.persisted,
+        })
     }
 }
 

@@ -43,7 +43,7 @@ pub struct IncomingStore {
     /// Describes the snapshot.
     pub info: SnapshotInfo,
     /// Declared before the guard: the engine must be closed before its files are removed.
-    writer: Writer,
+    pub(super) writer: Writer,
     guard: GenerationGuard,
 }
 
@@ -98,7 +98,10 @@ impl Drop for GenerationGuard {
 }
 
 impl IncomingGeneration {
-    fn begin(home: &Arc<Home>, options: &StoreOptions) -> Result<IncomingGeneration, OpenError> {
+    pub(super) fn begin(
+        home: &Arc<Home>,
+        options: &StoreOptions,
+    ) -> Result<IncomingGeneration, OpenError> {
         let generation = home.reserve();
         *home.incoming.lock() += 1;
         // From here on, the guard removes the files if anything fails.

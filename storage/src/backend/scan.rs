@@ -6,10 +6,11 @@
 
 use super::{
     engine::{RowIter, Snapshot},
-    errors::ReadError,
+    errors::{Damage, ReadError},
     record::{self, RowHeader},
     staged::{Capture, Chunk},
 };
+use crate::RecordKind;
 use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use holdfast_threads::CpuYielder;
@@ -131,17 +132,11 @@ impl Merge {
                 .get(&self.tenant)
                 .and_then(|t| t.rows.get(at))
                 .map(staged)
-                .ok_or(ReadError::Corrupt {
-                    revision,
-                    reason: "it is missing in memory",
-                    tenant: self.tenant,
+                .ok_or_else(|| {
+                    Damage::of_row(self.tenant, revision, "it is missing in memory").into()
                 }),
             Ok(Some((_, Found::Persisted(revision, record)))) => persisted(revision, &record)
-                .map_err(|reason| ReadError::Corrupt {
-                    tenant: self.tenant,
-                    revision,
-                    reason,
-                }),
+                .map_err(|reason| Damage::of_row(self.tenant, revision, reason).into()),
             Err(error) => Err(error),
         };
         // After an error the order of what follows is not known.
@@ -257,6 +252,28 @@ impl StoreView {
         Ok(found.into_iter().collect())
     }
 
+    /// All state records of a tenant, in key order.
+    ///
+    /// # Errors
+    /// As [`StoreView::meta`].
+    pub fn records_of(&self, tenant: TenantId) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+        let mut records = Vec::new();
+        for kind in RecordKind::ALL {
+            records.extend(self.meta(&kind.prefix(tenant))?);
+        }
+        records.sort_by_key(|(key, _)| key[0]);
+        Ok(records)
+    }
+
+    /// Whether a tenant has a record of a quarantine, or known damage. Its rows may then be wrong or
+    /// incomplete. Records that cannot be read count as damage.
+    pub fn is_quarantined(&self, tenant: TenantId) -> bool {
+        let records = self.meta(&RecordKind::Quarantine.prefix(tenant));
+        !records.is_ok_and(|records| records.is_empty())
+            || matches!(&self.snapshot, Snapshot::Files(_, engine)
+                if engine.damage().iter().any(|damage| damage.tenant == tenant))
+    }
+
     /// The tenants that have rows, in order of their ids.
     ///
     /// # Errors
@@ -278,8 +295,12 @@ impl StoreView {
         // A tenant whose last rows are dropped, but still on disk, has no rows.
         let mut with_rows = Vec::with_capacity(tenants.len());
         for tenant in tenants {
-            if let Some(first) = self.scan(tenant, Revision::first(0), i64::MAX).next() {
-                first?;
+            // A row that cannot be read counts, too.
+            if self
+                .scan(tenant, Revision::first(0), i64::MAX)
+                .next()
+                .is_some()
+            {
                 with_rows.push(tenant);
             }
         }

@@ -173,7 +173,7 @@ impl Chunk {
     }
 
     pub(super) fn drops(&self, tenant: TenantId, revision: Revision) -> bool {
-        self.erased.contains(&tenant) || self.drops.contains(&(tenant, revision))
+        self.erased.contains(&tenant.owner()) || self.drops.contains(&(tenant, revision))
     }
 
     fn find(&self, tenant: TenantId, revision: Revision) -> Lookup {

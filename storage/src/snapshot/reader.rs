@@ -2,11 +2,13 @@
 
 use super::{BLOCK_PAYLOAD_BYTES, MAGIC, TAG_END, TAG_META, TAG_ROW, VERSION};
 use crate::{
+    RecordKind,
     backend::{ReadError, RowScan, StoreView, encode_record},
     types::{LogPosition, Revision, TenantId},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_threads::CpuYielder;
+use std::collections::BTreeSet;
 
 /// The stream of one [`StoreView`]: an iterator of chunks of at most 256 KiB. It holds one chunk in
 /// memory (more only for a row that is larger). Ends after the first error.
@@ -26,12 +28,50 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// Begins a stream.
+    /// Begins a stream. A tenant in quarantine has neither rows nor queued commands in it, and its
+    /// record says so.
     ///
     /// # Errors
     /// [`ReadError`] if the tenants or state records cannot be read.
     pub fn new(view: StoreView, cluster_id: u64) -> Result<SnapshotReader, ReadError> {
-        let (tenants, meta, position) = (view.tenants()?, view.meta(&[])?, view.position());
+        let (mut tenants, mut meta) = (view.tenants()?, view.meta(&[])?);
+        let mut omitted = BTreeSet::new();
+        for (key, value) in &mut meta {
+            if let Some((RecordKind::Quarantine, tenant)) = RecordKind::of_key(key) {
+                value.clear();
+                omitted.insert(tenant);
+            }
+        }
+        tenants.retain(|tenant| !omitted.contains(&tenant.owner()));
+        meta.retain(|(key, _)| !matches!(RecordKind::of_key(key), Some((RecordKind::Queued, id)) if omitted.contains(&id)));
+        Ok(SnapshotReader::begin(view, cluster_id, tenants, meta))
+    }
+
+    /// Begins a stream with the rows and records of one tenant.
+    ///
+    /// # Errors
+    /// [`ReadError`] if its state records cannot be read.
+    pub fn of_tenant(
+        view: StoreView,
+        cluster_id: u64,
+        tenant: TenantId,
+    ) -> Result<SnapshotReader, ReadError> {
+        let meta = view.records_of(tenant)?;
+        Ok(SnapshotReader::begin(
+            view,
+            cluster_id,
+            tenant.with_staging().into(),
+            meta,
+        ))
+    }
+
+    fn begin(
+        view: StoreView,
+        cluster_id: u64,
+        tenants: Vec<TenantId>,
+        meta: Vec<(Bytes, Bytes)>,
+    ) -> SnapshotReader {
+        let position = view.position();
         let mut pending = BytesMut::with_capacity(BLOCK_PAYLOAD_BYTES + 1024);
         pending.put_u64(position.index);
         pending.put_u64(position.term);
@@ -40,7 +80,7 @@ impl SnapshotReader {
         for tenant in &tenants {
             pending.put_u32(tenant.0);
         }
-        Ok(SnapshotReader {
+        SnapshotReader {
             position,
             view,
             tenants: tenants.into_iter(),
@@ -53,7 +93,7 @@ impl SnapshotReader {
             meta_count: 0,
             row_count: 0,
             yielder: CpuYielder::default(),
-        })
+        }
     }
 
     /// The position that the snapshot is of.

@@ -32,8 +32,8 @@ pub use leases::rules::LeaseUse;
 pub use leases::{LeaseLife, TenantLeases};
 pub use machine::{
     Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX, IncomingState,
-    InstallFault, Machine, MachineOptions, Outcome, WriteCost, check_auth_counts,
-    check_stored_level, found_anew,
+    InstallFault, Machine, MachineOptions, Outcome, Repair, RepairError, RepairedState, WriteCost,
+    applying_tenant, check_auth_counts, check_stored_level, found_anew,
 };
 pub use membership::token_key::{KID_BYTES_MAX, TokenKeyRecord};
 pub use membership::{
@@ -65,6 +65,7 @@ pub use tenant::admission::KeyReservation;
 pub use tenant::alarms::Alarms;
 pub use tenant::index::{IndexPin, TenantIndex};
 pub use tenant::lag::Lag;
+pub use tenant::quarantine::{Quarantine, QuarantineCause, QuarantineReport};
 pub use tenant::quota::{
     LEASE_QUOTA_BYTES, SpaceRefusal, SpaceReservation, put_quota_bytes, txn_quota_bytes,
 };

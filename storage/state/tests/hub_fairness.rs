@@ -61,16 +61,21 @@ impl History for Puts {
         Ok(())
     }
 
-    fn before(&self, _: TenantId, _: &[u8], _: i64) -> Option<Row> {
-        None
+    fn before(
+        &self,
+        _: TenantId,
+        _: &[u8],
+        _: i64,
+    ) -> Result<Option<Row>, holdfast_state::Refusal> {
+        Ok(None)
     }
 
     fn may_watch(&self, _: TenantId, _: &Caller, _: &KeyRange) -> Result<(), Denied> {
         Ok(())
     }
 
-    fn row(&self, _: TenantId, _: Revision) -> Option<Row> {
-        None
+    fn row(&self, _: TenantId, _: Revision) -> Result<Option<Row>, holdfast_state::Refusal> {
+        Ok(None)
     }
 }
 

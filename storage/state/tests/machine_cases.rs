@@ -187,7 +187,7 @@ fn hostile_commands_leave_a_state_that_restores() {
 /// A row cannot be read while an entry is applied. Other members can read it, and would get another
 /// state. The steps before it are already done.
 #[test]
-fn an_unreadable_row_stops_the_machine_instead_of_half_a_transaction() {
+fn an_unreadable_row_stops_its_tenant_instead_of_half_a_transaction() {
     let mut node = Node::new();
     node.apply(&[(TenantId::DEFAULT, plain_put("a", 0))]);
     let store = node.machine().tenants().store().clone();
@@ -210,13 +210,15 @@ fn an_unreadable_row_stops_the_machine_instead_of_half_a_transaction() {
     let mut entry = Vec::new();
     Command::Txn(txn).encode(TenantId::DEFAULT, &Caller::Server, &mut entry);
     node.machine().defer_rows_after(APPLIED_ROWS_MAX);
-    let result = node
-        .machine()
-        .apply(position(1), entry.into(), NOW, &mut Vec::new());
+    let mut outcomes = Vec::new();
+    node.machine()
+        .apply(position(1), entry.into(), NOW, &mut outcomes)
+        .unwrap();
     assert!(
-        result.is_err(),
+        outcomes.is_empty(),
         "a transaction was answered that is half done"
     );
+    assert!(node.tenant(TenantId::DEFAULT).quarantine.is_active());
 }
 
 /// Keys alone come from the index and without their lease, except if the order depends on the value

@@ -26,6 +26,7 @@ mod membership;
 mod model;
 mod moves;
 mod node;
+mod quarantine;
 mod reference;
 mod replica;
 mod revocation;

@@ -294,7 +294,7 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
 }
 
 #[test]
-fn an_index_whose_rows_are_missing_is_an_error() {
+fn an_index_whose_rows_are_missing_begins_a_quarantine() {
     let mut group = Group::found(&[founder(1)]);
     let a = made(&mut group, "a");
     group.apply_by(a, &Caller::Server, &put("k", 0)).unwrap();
@@ -303,7 +303,7 @@ fn an_index_whose_rows_are_missing_is_an_error() {
     machine.unload_index(&tenant).unwrap();
     let lost = vec![Change::DropRow(a, Revision::first(2))];
     machine.tenants().store().stage(position, lost);
-    assert!(matches!(tenant.load_index(), Err(Refusal::Storage(_))));
+    assert!(matches!(tenant.load_index(), Err(Refusal::Damaged(_))));
     let mut entry = Vec::new();
     put("k", 0).encode(a, &Caller::Server, &mut entry);
     let next = LogPosition {
@@ -311,5 +311,6 @@ fn an_index_whose_rows_are_missing_is_an_error() {
         ..position
     };
     let applied = machine.apply(next, entry.into(), Millis(0), &mut Vec::new());
-    assert!(applied.is_err());
+    assert!(applied.is_ok() && tenant.quarantine.is_active());
+    assert_eq!(tenant.revision(), 2);
 }

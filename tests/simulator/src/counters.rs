@@ -41,6 +41,16 @@ counters! {
     backlogs_received,
     /// Queued commands whose tenant was removed meanwhile.
     queued_of_removed,
+    /// Times that rows of a tenant were damaged on a member.
+    damages,
+    /// Quarantines that a copy has ended.
+    repairs,
+    /// Repairs during which the leader changed.
+    repairs_across_terms,
+    /// Repairs during which the tenant was compacted.
+    repairs_across_compactions,
+    /// Repairs that a crash has ended.
+    repairs_killed,
     /// Indexes that were unloaded.
     indexes_unloaded,
     /// Proposals on a follower.

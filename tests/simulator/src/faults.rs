@@ -186,6 +186,11 @@ impl World {
         let power = self.random.percent(60);
         let id = self.nodes[place].id;
         self.trace(|_| format!("member {id} crashes, power {power}"));
+        let repairs = self.nodes[place]
+            .process
+            .as_ref()
+            .is_some_and(|it| it.repair.is_some());
+        self.truth().counters.repairs_killed += u64::from(repairs);
         self.end_process(place, power);
         let delay = self.random.around(SECOND);
         self.schedule(delay, Event::Start(place));

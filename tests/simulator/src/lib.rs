@@ -14,6 +14,7 @@
 
 mod clients;
 mod counters;
+mod damage;
 mod death;
 mod delivery;
 mod faults;

@@ -30,6 +30,10 @@ impl Neighbours {
         TenantId(self.last.max(TenantId::DEFAULT.0 + 1))
     }
 
+    pub(crate) fn compacted(&self, tenant: TenantId) -> i64 {
+        self.models.get(&tenant).map_or(-1, |model| model.compacted)
+    }
+
     /// Applies a command of another tenant than the default one.
     pub(crate) fn apply(
         &mut self,
@@ -93,7 +97,9 @@ impl Neighbours {
 impl World {
     /// Lets the leader propose something for another tenant.
     pub(crate) fn neighbour(&mut self) {
-        let delay = self.random.around(self.plan.think);
+        // A repair needs rows, and commands that arrive meanwhile.
+        let is_busy = self.has_damage() && !self.calm;
+        let delay = self.random.around(self.plan.think) / if is_busy { 8 } else { 1 };
         self.schedule(delay.min(SECOND), Event::Neighbour);
         if self.calm {
             return;

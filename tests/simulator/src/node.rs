@@ -15,9 +15,9 @@ use holdfast_replica::{
 };
 use holdfast_state::watch::{HubLimits, Wake};
 use holdfast_state::{
-    Applied, Dispatched, INLINE_COST_MAX, Machine, MachineOptions, Member, Tenant,
+    Applied, Dispatched, INLINE_COST_MAX, Machine, MachineOptions, Member, Refusal, Tenant,
 };
-use holdfast_storage::backend::{MemoryStore, Store, StoreOptions, StoreView};
+use holdfast_storage::backend::{MemoryStore, ReadError, Store, StoreOptions, StoreView};
 use holdfast_storage::disk::{DiskSpace, MemDisk};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
@@ -62,10 +62,15 @@ impl Witness {
         let tenants = machine.tenants();
         for tenant in sorted(tenants)
             .into_iter()
-            .filter(|tenant| !tenant.lag.has_backlog())
+            .filter(|tenant| !tenant.lag.has_backlog() && !tenant.quarantine.is_active())
         {
             let hash = match tenants.hash_kv(&tenant, 0) {
                 Ok(hash) => hash,
+                Err(Refusal::Damaged(_))
+                    if tenant.id != TenantId::DEFAULT && truth.counters.damages > 0 =>
+                {
+                    continue;
+                }
                 Err(error) => {
                     return truth.violated(|| format!("member {}: hash: {error}", self.member));
                 }
@@ -268,6 +273,7 @@ pub(crate) struct Process {
     pub(crate) delayed: Vec<(Ticket, Delayed)>,
     applied: Arc<AtomicU64>,
     pub(crate) machine_options: MachineOptions,
+    pub(crate) repair: Option<crate::damage::Attempt>,
 }
 
 /// What a ticket waits for after the core has completed it.
@@ -384,7 +390,9 @@ impl Process {
 fn read_view(view: StoreView) -> Result<Vec<Bytes>, String> {
     let reader = SnapshotReader::new(view, CLUSTER);
     let reader = reader.map_err(|error| error.to_string())?;
+    // Damage breaks the transfer off.
     reader
+        .take_while(|chunk| !matches!(chunk, Err(ReadError::Damaged(_))))
         .map(|chunk| chunk.map_err(|error| error.to_string()))
         .collect()
 }
@@ -549,6 +557,7 @@ impl Node {
             delayed: Vec::new(),
             applied,
             machine_options,
+            repair: None,
         });
         Ok(recovered.tail_cut.is_some())
     }

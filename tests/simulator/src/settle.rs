@@ -120,6 +120,8 @@ impl World {
                     && applied == last
                     && status.leader() != 0
                     && process.replica.backlogs.tenant_count() == 0
+                    && !self.awaits_repair(process)
+                    && (self.has_damage() || process.replica.tenants.quarantined().is_empty())
             })
         }) && self.requests.is_empty()
             && self.clients.iter().all(|client| client.waiting.is_none())

@@ -7,6 +7,7 @@ use crate::world::{Event, World, server_command};
 use holdfast_auth::Caller;
 use holdfast_replica::{Publication, Replica, Unpublished};
 use holdfast_state::{MemberVersion, Tenant, Tenants};
+use holdfast_storage::backend::ReadError;
 use holdfast_storage::crc32c;
 use holdfast_storage::level::newest_level;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ impl World {
             return self.failed(place, &error);
         }
         self.prune(place);
+        self.damage_and_repair(place);
         self.unload_indexes(place);
         self.end_leases(place);
         self.publish(place);
@@ -108,12 +110,15 @@ impl World {
             }
         }
         let mut unknown = None;
-        for tenant in sorted(&tenants) {
+        for tenant in sorted(&tenants)
+            .into_iter()
+            .filter(|it| !it.quarantine.is_active())
+        {
             let pruned = holdfast_replica::prune(&tenants, &tenant, most, |rows, bytes| {
                 applier.machine().drop_rows(&tenant, rows, bytes);
             });
             is_done &= pruned.is_done;
-            if !matches!(pruned.unsized_rows, Ok(0)) {
+            if !matches!(pruned.unsized_rows, Ok(0) | Err(ReadError::Damaged(_))) {
                 unknown = Some(pruned);
             }
         }

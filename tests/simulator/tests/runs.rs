@@ -34,6 +34,7 @@ fn no_seed_violates_anything() {
         total.indexes_unloaded,
         total.queued_commands,
         total.backlogs_restored,
+        total.repairs,
         total.forwards,
         total.linearizable_reads,
         total.watch_events,

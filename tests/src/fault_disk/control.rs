@@ -31,6 +31,7 @@ enum Operation {
     Sync = 1,
     Write = 2,
     ShortWrite = 3,
+    Read = 4,
 }
 
 /// A fault for all files whose path contains a text.
@@ -60,6 +61,11 @@ impl Fault {
     /// written.
     pub fn failed_sync(path: &str) -> Self {
         Self::new(Operation::Sync, path, Some(Errno::IO))
+    }
+
+    /// Each read at an offset fails with EIO.
+    pub fn failed_read(path: &str) -> Self {
+        Self::new(Operation::Read, path, Some(Errno::IO))
     }
 
     /// Each sync succeeds after this delay.

@@ -49,6 +49,7 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
     cluster.restart_all(&[0, 1, 2]);
 
     cluster.add_flag("--feature-gates=InitialCorruptCheck=true");
+    cluster.add_flag("--auto-repair=false");
     for healthy in 0..2 {
         cluster.terminate(healthy);
         cluster.restart(healthy);

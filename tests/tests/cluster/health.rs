@@ -6,37 +6,21 @@
 )]
 
 use super::{corruption::different_backups, restore::restore};
+use crate::damage::{ctl, repaired};
 use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 use holdfast_tests::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only,
-    security::holdfastctl,
-    wire::{put, random_value},
+    wire::{get, put, random_value, values},
 };
-use std::{fs, os::unix::fs::FileExt, path::Path, process::Command};
+use std::{fs, os::unix::fs::FileExt, path::Path};
 
 fn options() -> ClusterOptions {
     ClusterOptions::new()
         .steady()
         .flag("--corrupt-check-time=200ms")
-}
-
-/// The exit code and all output of a command of a tenant's root.
-fn ctl(cluster: &Cluster, tenant: Tenant, line: &str) -> (i32, String) {
-    let ended = Command::new(holdfastctl())
-        .args(cluster.certificates().client_flags(tenant, "root"))
-        .args([
-            "--endpoints",
-            &cluster.member(cluster.running()[0]).endpoint(),
-        ])
-        .args(["--dial-timeout=60s", "--command-timeout=60s"])
-        .args(line.split(' '))
-        .output()
-        .unwrap();
-    let text = String::from_utf8([ended.stdout, ended.stderr].concat());
-    (ended.status.code().unwrap(), text.unwrap())
 }
 
 async fn logged(cluster: &Cluster, text: &str) {
@@ -165,14 +149,12 @@ async fn changes_and_lag_are_no_damage_and_a_stopped_member_is_not_verified() {
     check(ctl(&cluster, Tenant::Default, "status"), 8, &expected);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: restores a cluster"]
-async fn a_member_with_another_value_gets_the_alarm_corrupt() {
-    holdfast_only!();
+/// A cluster whose members have these values for `k`, after a verification.
+async fn verified(options: ClusterOptions, values: [&str; 3]) -> Cluster {
     let folder = tempfile::tempdir().unwrap();
-    different_backups(folder.path(), ["right", "wrong"]).await;
-    let mut cluster = Cluster::start(3, options().missing(3));
-    for (member, name) in ["right", "right", "wrong"].into_iter().enumerate() {
+    different_backups(folder.path(), ["right", "wrong", "other"]).await;
+    let mut cluster = Cluster::start(3, options.missing(3));
+    for (member, name) in values.into_iter().enumerate() {
         let file = folder.path().join(name);
         restore(&cluster, member, file.to_str().unwrap())
             .await
@@ -180,6 +162,56 @@ async fn a_member_with_another_value_gets_the_alarm_corrupt() {
     }
     cluster.restart_all(&[0, 1, 2]);
     logged(&cluster, "compared all tenants").await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restores a cluster"]
+async fn a_member_with_another_value_is_repaired_and_the_tenant_goes_on_writing() {
+    holdfast_only!();
+    let cluster = verified(options(), ["right", "right", "wrong"]).await;
+    cluster
+        .admin(0)
+        .put(put("still", "writable"))
+        .await
+        .unwrap();
+    repaired(&cluster, 2, 1).await;
+    assert_eq!(
+        values(&cluster.admin(2).range(get("k")).await.unwrap()),
+        ["right"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restores a cluster"]
+async fn without_a_majority_or_between_releases_no_value_is_overwritten() {
+    holdfast_only!();
+    let mixed = options().member_env(2, "TEST_HOLDFAST_NEXT_LEVEL", "1");
+    for (options, expected) in [
+        (options(), ["right", "other", "wrong"]),
+        (mixed, ["right", "right", "wrong"]),
+    ] {
+        let cluster = verified(options, expected).await;
+        let refused = cluster.admin(0).put(put("k", "new")).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::DataLoss);
+        for (member, value) in expected.into_iter().enumerate() {
+            assert_eq!(
+                values(&cluster.admin(member).range(get("k")).await.unwrap()),
+                [value]
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restores a cluster"]
+async fn without_auto_repair_a_member_with_another_value_gets_the_alarm_corrupt() {
+    holdfast_only!();
+    let cluster = verified(
+        options().flag("--auto-repair=false"),
+        ["right", "right", "wrong"],
+    )
+    .await;
     let alarms = cluster
         .admin(0)
         .alarm(pb::AlarmRequest::default())
@@ -247,7 +279,7 @@ fn damage_segments(path: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes more than the store's caches hold"]
-async fn damaged_blocks_of_a_follower_are_reported_and_do_not_stop_the_tenant() {
+async fn damaged_blocks_of_a_follower_are_repaired_and_do_not_stop_the_tenant() {
     holdfast_only!();
     let cluster = Cluster::start(3, options().idle_neighbour());
     let (raw, follower) = (
@@ -264,12 +296,6 @@ async fn damaged_blocks_of_a_follower_are_reported_and_do_not_stop_the_tenant() 
     let member = cluster.member(follower);
     let damaged = async || (damage_segments(member.data_dir()) >= 2).then_some(());
     eventually(PATIENCE, "the rows are in tables", damaged).await;
-    logged(&cluster, "data corruption").await;
-    let expected = format!(
-        "Data is damaged on member {} in tenant inside.",
-        member.name()
-    );
-    check(ctl(&cluster, Tenant::Default, "status"), 1, &[&expected]);
-    check(ctl(&cluster, Tenant::Inside, "status"), 1, &[&expected]);
     raw.put(put("still", "writable")).await.unwrap();
+    repaired(&cluster, follower, 1).await;
 }

@@ -197,12 +197,8 @@ async fn outcome(
         }
     };
     let raw = server.raw().await;
-    // A start reads no values. A read of a damaged one fails, and never returns wrong data.
-    if relative
-        .extension()
-        .is_some_and(|extension| extension == "rows")
-        && raw.hash_kv(0).await.is_err()
-    {
+    // A damaged segment closes only its tenant, which never returns wrong data.
+    if is_segment(relative) && raw.hash_kv(0).await.is_err() {
         let said = server
             .log()
             .wait_after(0, "is damaged", holdfast_tests::PATIENCE);

@@ -84,6 +84,13 @@ pub(crate) const SUITES: &[Suite] = &[
         variable: fault_seconds("240"),
     },
     Suite {
+        name: "faults/damage",
+        about: "tenants' files are damaged under load, and the cluster repairs them",
+        tools: &[],
+        action: Ignored(blackbox("damage::faults::")),
+        variable: fault_seconds("240"),
+    },
+    Suite {
         name: "faults/cluster-disks",
         about: "a cluster on disks that fail, hang and lose power",
         tools: &[],

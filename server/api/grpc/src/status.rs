@@ -65,7 +65,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::NotEnoughStarted
         | Refusal::NotFinalized(_)
         | Refusal::MemberInstance => Code::FailedPrecondition,
-        Refusal::UnhealthyCluster => Code::Unavailable,
+        Refusal::UnhealthyCluster | Refusal::Damaged(_) | Refusal::Quarantined => Code::Unavailable,
         Refusal::AnswerLost | Refusal::Storage(_) => Code::Internal,
     };
     with_source(code, refusal.clone())

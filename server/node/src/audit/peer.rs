@@ -13,6 +13,7 @@ pub(super) const PEER_RPCS: [&str; 3] = [INTRODUCE, FORWARD, MOVE];
 const INTRODUCE: &str = "Peer/Introduce";
 const FORWARD: &str = "Peer/Forward";
 const MOVE: &str = "Peer/Move";
+const REPAIR: &str = "Peer/Repair";
 
 /// Writes audit records of the peer port.
 pub struct PeerAudit {
@@ -85,10 +86,20 @@ impl PeerAudit {
 
     /// Records the end of a move, for the platform and for the tenant.
     pub fn moved(&self, tenant: &Tenant, what: &str) {
+        self.record_for_both(MOVE, tenant, what);
+    }
+
+    /// Records a step of a quarantine or a repair, for the platform and for the tenant.
+    pub fn repair(&self, tenant: &Tenant, what: &str) {
+        self.record_for_both(REPAIR, tenant, what);
+    }
+
+    fn record_for_both(&self, rpc: &str, tenant: &Tenant, what: &str) {
         let name = tenant.name();
-        for of in [(DEFAULT_TENANT, None), (&*name, tenant.audit_id())] {
+        let own = tenant.audit_id().map(|id| (&*name, Some(id)));
+        for of in [(DEFAULT_TENANT, None)].into_iter().chain(own) {
             self.record(
-                MOVE,
+                rpc,
                 of,
                 None,
                 None,

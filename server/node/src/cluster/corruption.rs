@@ -74,6 +74,17 @@ impl Comparison {
         })
     }
 
+    /// The members with the hash that most voters have.
+    pub(super) fn majority(&self) -> Option<Vec<u64>> {
+        let right = self.of_majority()?.hash;
+        Some(
+            self.all()
+                .filter(|hashed| hashed.hash == right)
+                .map(|hashed| hashed.member)
+                .collect(),
+        )
+    }
+
     /// Whether all voters were compared.
     fn is_complete(&self) -> bool {
         self.all().filter(|hashed| hashed.is_voter).count() == self.voters
@@ -208,6 +219,13 @@ impl Node {
                     return Ok(());
                 }
                 Some(right) => {
+                    let majority = compared.majority().unwrap_or_default();
+                    if self
+                        .repair_divergence(tenant, self.identity.member, majority)
+                        .await
+                    {
+                        return Ok(());
+                    }
                     return Err(Corrupt::Own {
                         peer: right.member,
                         revision,

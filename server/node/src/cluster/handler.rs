@@ -12,7 +12,7 @@ use holdfast_grpc_api::status;
 use holdfast_peer::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, Known,
     LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, Reply,
-    SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
+    SnapshotPieces, SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
 };
 use holdfast_proto::peer::{AuditRequest, AuditResponse};
 use holdfast_replica::{member_change, security_change};
@@ -207,6 +207,10 @@ impl PeerHandler for Handler {
             let readable = node.linearizable(&tenant).await;
             readable.map_err(|error| unanswered(node, error))?;
             self.lead()?;
+            tenant
+                .quarantine
+                .check()
+                .map_err(|error| status::refused(&error))?;
             let now = self.node.state.clock.now();
             let life = tenant.leases.time_to_live(request.lease, false, now);
             Ok(life.map(|(time, _)| LeaseTimes {
@@ -274,6 +278,31 @@ impl PeerHandler for Handler {
             let accounts = &self.node.admission.accounts;
             let account = accounts.of_user(&tenant, request.account.into(), &caller);
             search.page(&account, request.cursor).await
+        })
+    }
+
+    fn quarantines(&self) -> Vec<u32> {
+        self.node.unusable_tenants().iter().map(|id| id.0).collect()
+    }
+
+    fn diverged(&self, from: u64, tenant: u32, majority: Vec<u64>) -> Result<(), Status> {
+        match from == self.node.raft.status.leader()
+            && self
+                .node
+                .quarantine_diverged(&*self.tenant(tenant)?, majority)
+        {
+            true => Ok(()),
+            false => Err(Status::failed_precondition(
+                "this member does not repair the tenant",
+            )),
+        }
+    }
+
+    fn copy_tenant(&self, from: u64, tenant: u32, min_index: u64) -> Reply<'_, SnapshotPieces> {
+        Box::pin(async move {
+            self.node
+                .copy_for(from, &*self.tenant(tenant)?, min_index)
+                .await
         })
     }
 

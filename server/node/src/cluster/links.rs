@@ -1,10 +1,9 @@
 //! Sends the raft group's messages to the other members.
 
-use bytes::Bytes;
 use holdfast_consensus::{ENTRY_BYTES_MAX, Outgoing, Peers};
 use holdfast_peer::bounds::FRAME_BYTES_MAX;
 use holdfast_peer::{PeerNet, SnapshotPieces};
-use holdfast_storage::backend::StoreView;
+use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::snapshot::SnapshotReader;
 use std::io;
 
@@ -39,7 +38,8 @@ impl Peers<StoreView> for Links {
         self.net.send(messages.collect::<Vec<_>>());
         for (to, message, view) in snapshots {
             tracing::info!(member = format!("{to:x}"), "sending a snapshot");
-            let pieces: SnapshotPieces = Box::new(Pieces::Begin(Some(view), self.cluster));
+            let cluster = self.cluster;
+            let pieces = pieces_of(move || SnapshotReader::new(view, cluster));
             self.net.send_snapshot(to, message, pieces);
         }
     }
@@ -47,29 +47,20 @@ impl Peers<StoreView> for Links {
 
 /// The chunks of a snapshot. The store is first read for the first chunk, on the thread that reads
 /// all chunks.
-enum Pieces {
-    Begin(Option<StoreView>, u64),
-    Reading(Box<SnapshotReader>),
-    Ended,
-}
-
-impl Iterator for Pieces {
-    type Item = io::Result<Bytes>;
-
-    fn next(&mut self) -> Option<io::Result<Bytes>> {
-        if let Pieces::Begin(view, cluster) = self {
-            let reader = SnapshotReader::new(view.take()?, *cluster);
-            *self = match reader {
-                Ok(reader) => Pieces::Reading(Box::new(reader)),
-                Err(error) => {
-                    *self = Pieces::Ended;
-                    return Some(Err(io::Error::other(error)));
-                }
-            };
-        }
-        match self {
-            Pieces::Reading(reader) => reader.next().map(|piece| piece.map_err(io::Error::other)),
-            Pieces::Begin(..) | Pieces::Ended => None,
-        }
-    }
+pub(super) fn pieces_of(
+    begin: impl FnOnce() -> Result<SnapshotReader, ReadError> + Send + 'static,
+) -> SnapshotPieces {
+    let pieces = std::iter::once_with(begin).flat_map(|begun| {
+        let (reader, error) = match begun {
+            Ok(reader) => (Some(reader), None),
+            Err(error) => (None, Some(Err(error))),
+        };
+        reader.into_iter().flatten().chain(error)
+    });
+    Box::new(pieces.map(|piece| {
+        piece.map_err(|error| {
+            tracing::warn!(%error, "cannot read this member's store for a snapshot");
+            io::Error::other(error)
+        })
+    }))
 }

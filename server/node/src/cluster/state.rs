@@ -40,6 +40,16 @@ pub struct Cluster {
     pub certificate_endings: Mutex<Vec<String>>,
     /// The results of verifications and backups.
     pub findings: Mutex<Findings>,
+    /// The tenants in quarantine on this member, a moment after each change.
+    pub quarantined: watch::Sender<BTreeSet<TenantId>>,
+    /// The tenants that each other member has no usable copy of, as of its last response.
+    pub(super) peer_quarantines: Mutex<BTreeMap<u64, BTreeSet<TenantId>>>,
+    /// For each tenant whose hash differs here, the members with the majority's hash.
+    pub(super) repair_sources: Mutex<BTreeMap<TenantId, Vec<u64>>>,
+    /// The number of quarantines that repairs have ended.
+    pub repairs: AtomicU64,
+    /// The bytes that repairs have received.
+    pub repair_bytes: AtomicU64,
     /// Members keep one verification at a time.
     pub(super) verifying: tokio::sync::Semaphore,
     /// What the data directory records about format levels.
@@ -89,6 +99,11 @@ impl Cluster {
             given_up_by: OnceLock::new(),
             certificate_endings: Mutex::default(),
             findings: Mutex::default(),
+            quarantined: watch::Sender::default(),
+            peer_quarantines: Mutex::default(),
+            repair_sources: Mutex::default(),
+            repairs: AtomicU64::new(0),
+            repair_bytes: AtomicU64::new(0),
             verifying: tokio::sync::Semaphore::new(1),
             directory_level: Mutex::default(),
             audit,
@@ -132,8 +147,8 @@ pub struct Findings {
     pub completed_at: Option<Instant>,
     /// Why its last attempt was incomplete.
     pub failure: Option<String>,
-    /// The members whose copy of a tenant differs or cannot be read, until the tenant is verified
-    /// again. Unlike an alarm, the tenant can neither raise nor clear this.
+    /// The members whose copy of a tenant differs or cannot be read, without a quarantine, until
+    /// the tenant is verified again. Unlike an alarm, the tenant can neither raise nor clear this.
     pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
     /// The age of the continuous backup, if it leads and knows a complete one.
     pub backup_age: Option<Duration>,

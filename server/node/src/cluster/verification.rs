@@ -90,9 +90,9 @@ impl Node {
             return Ok(None);
         };
         for (id, hash) in &hashes {
-            match hash {
-                Ok(_) => drop(self.cluster.findings.lock().damaged.remove(id)),
-                Err(reason) => self.note_damage(*id, self.identity.member, reason),
+            self.cluster.findings.lock().damaged.remove(id);
+            if let Err(reason) = hash {
+                tracing::warn!(tenant = %id, reason, "cannot verify this member's copy of a tenant");
             }
         }
         Ok(Some(
@@ -120,7 +120,7 @@ impl Node {
                 tenant = %tenant.name(),
                 member = format!("{member:x}"),
                 reason,
-                "data corruption: a member's copy of a tenant is damaged; replace the member"
+                "data corruption: a member's copy of a tenant is damaged, and is not repaired automatically"
             );
         }
     }
@@ -159,15 +159,15 @@ impl Node {
     /// Why a member has not answered.
     pub async fn verify_tenant(&self, id: TenantId) -> Result<bool, String> {
         self.verify(Vec::from_iter(self.state.tenants.get(id)))
-            .await?;
-        Ok(!self.cluster.findings.lock().damaged.contains_key(&id))
+            .await
     }
 
-    /// Verifies tenants. A member that fails is left out from then on, and named in the error.
-    async fn verify(&self, tenants: Vec<Arc<Tenant>>) -> Result<(), String> {
+    /// Returns whether the tenants are intact and equal. A member that fails is left out from then on,
+    /// and named in the error.
+    async fn verify(&self, tenants: Vec<Arc<Tenant>>) -> Result<bool, String> {
         let term = self.raft.status.term();
         let mut members: Vec<u64> = self.state.tenants.members().iter().map(|m| m.id).collect();
-        let mut outcome = Ok(());
+        let mut outcome = Ok(true);
         let sizes = tenants
             .into_iter()
             .map(|t| (t.id, t.size_bytes()))
@@ -206,16 +206,23 @@ impl Node {
                 return outcome;
             };
             for id in own.keys() {
-                self.judge(term, TenantId(*id), &hashes).await;
+                let is_sound = self.judge(term, TenantId(*id), &hashes).await;
+                outcome = outcome.map(|were_sound| were_sound && is_sound);
             }
             members = hashes.into_keys().collect();
         }
         outcome
     }
 
-    /// Only different data raises CORRUPT. A member that cannot read gives no wrong answers, so it
-    /// is no reason to stop the tenant's writes.
-    async fn judge(&self, term: u64, id: TenantId, hashes: &BTreeMap<u64, VerifiedTenants>) {
+    /// Returns whether all copies are intact and equal. Only a difference that cannot be repaired raises
+    /// CORRUPT: a member that cannot read gives no wrong answers.
+    async fn judge(
+        &self,
+        term: u64,
+        id: TenantId,
+        hashes: &BTreeMap<u64, VerifiedTenants>,
+    ) -> bool {
+        let mut are_readable = true;
         let members = self.state.tenants.members();
         let mut others = Vec::new();
         for member in members.iter() {
@@ -228,22 +235,39 @@ impl Node {
                     hash,
                     is_voter: !member.is_learner,
                 }),
-                Some(None) => self.note_damage(id, member.id, "it cannot be read"),
+                Some(None) => {
+                    are_readable = false;
+                    // After 0.1.0, a member reports its own damage, and the end of it.
+                    let reports = member.id == self.identity.member
+                        || self
+                            .cluster
+                            .peer_quarantines
+                            .lock()
+                            .contains_key(&member.id);
+                    if !reports {
+                        self.note_damage(id, member.id, "it cannot be read");
+                    }
+                }
                 None => {}
             }
         }
         others.sort_by_key(|hashed| hashed.member == self.identity.member);
-        let Some(own) = others.pop() else {
-            return;
+        let (Some(own), Some(tenant)) = (others.pop(), self.state.tenants.get(id)) else {
+            return are_readable;
         };
         let voters = members.iter().filter(|member| !member.is_learner).count();
-        for member in (Comparison {
+        let compared = Comparison {
             own,
             others,
             voters,
-        })
-        .suspects()
-        {
+        };
+        let suspects = compared.suspects();
+        for &member in &suspects {
+            if let Some(majority) = compared.majority()
+                && self.repair_divergence(&tenant, member, majority).await
+            {
+                continue;
+            }
             self.note_damage(id, member, "its hash differs from the other members");
             let command = Command::RaiseAlarm(Alarm {
                 member,
@@ -253,6 +277,7 @@ impl Node {
                 tracing::warn!(%error, "cannot raise the alarm CORRUPT");
             }
         }
+        are_readable && suspects.is_empty()
     }
 }
 

@@ -12,6 +12,7 @@ use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Done, ENTRY_BYTES, Failure, Submission, Ticket};
 use holdfast_shares::{Account, Charge, Resource, units};
 use holdfast_state::{Answer, Command, Dispatched, RequestKind, Tenant, TenantChange, WriteCost};
+use holdfast_storage::TenantId;
 use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -355,6 +356,9 @@ impl Worker {
         begun: Instant,
     ) -> Result<Expected, ProposeError> {
         self.node.state.tenants.check_readable(command)?;
+        if !command.is_of_platform() {
+            tenant.quarantine.check()?;
+        }
         // These add no rows, and are the way out of a full store.
         let frees_space = matches!(
             command,
@@ -495,15 +499,20 @@ impl Node {
 
     /// Waits for the tenant's present backlog, at most for the request timeout.
     pub async fn until_applied(&self, tenant: &Tenant) -> Result<(), ProposeError> {
-        let Some(applied) = self.state.backlogs.when_applied(tenant) else {
+        let changes = tenant.quarantine.changes();
+        if let Some(applied) = self.state.backlogs.when_applied(tenant) {
+            // Boxed, because few calls get here.
+            let applied = Box::pin(tokio::time::timeout(self.request_timeout(), applied));
+            during(Phase::Apply, applied)
+                .await
+                .map(drop)
+                .map_err(|_| ProposeError::TimedOut)?;
+        }
+        // The platform must stay manageable while only the keys of `default` are damaged.
+        if tenant.id == TenantId::DEFAULT && !tenant.quarantine.has_outdated_platform_users() {
             return Ok(());
-        };
-        // Boxed, because few calls get here.
-        let applied = Box::pin(tokio::time::timeout(self.request_timeout(), applied));
-        during(Phase::Apply, applied)
-            .await
-            .map(drop)
-            .map_err(|_| ProposeError::TimedOut)
+        }
+        Ok(tenant.quarantine.check_since(changes)?)
     }
 }
 

@@ -29,7 +29,9 @@ pub async fn renew_leases(
         let readable = node.linearizable(tenant).await;
         readable.map_err(|error| errors::unanswered(node, error))?;
         let checked = tenant.serving.check(RequestKind::LinearizableRead);
-        checked.map_err(|error| status::refused(&error))
+        checked
+            .and(tenant.quarantine.check())
+            .map_err(|error| status::refused(&error))
     };
     readable().await?;
     let now = || node.state.clock.now();

@@ -152,6 +152,12 @@ impl<'a> AdminService<'a> {
         call.run(async {
             self.connection.linearizable().await?;
             let command = call.authorize(Command::EnableLeaseOwnership).await?;
+            // The command would stop each member until all of its tenants are repaired.
+            if !self.node.quarantines().is_empty() {
+                return Err(Status::failed_precondition(
+                    "a tenant is in quarantine: see holdfastctl status",
+                ));
+            }
             let connection = self.connection.clone();
             let has_owners = self.tenant.leases.are_owned();
             // Off the runtime, because it reads files.

@@ -362,6 +362,44 @@ impl MemoryEngine {
         Ok(())
     }
 
+    /// Replaces a tenant's rows by those of `copy`, and changes `records`, in one batch.
+    pub(in crate::backend) fn adopt(
+        &self,
+        tenant: TenantId,
+        copy: &MemoryEngine,
+        records: BTreeMap<Bytes, Option<Bytes>>,
+    ) -> Result<(), PersistError> {
+        let (own, copy) = (self.contents(), copy.contents());
+        let old = own.rows.keys().map(|key| (*key, None));
+        let new = copy.rows.iter().map(|(key, row)| (*key, Some(row.clone())));
+        self.write(MemoryBatch {
+            rows: old
+                .chain(new)
+                .filter(|((id, _), _)| id.owner() == tenant)
+                .collect(),
+            meta: records.into_iter().collect(),
+            position: own.applied,
+        })
+    }
+
+    /// Makes a tenant's rows invalid, as far as `is_hit` chooses them.
+    pub(in crate::backend) fn damage(
+        &self,
+        tenant: TenantId,
+        mut is_hit: impl FnMut(Revision) -> bool,
+    ) -> Result<(), PersistError> {
+        let contents = self.contents();
+        let hit = contents
+            .rows
+            .keys()
+            .filter(|(id, revision)| *id == tenant && is_hit(*revision));
+        self.write(MemoryBatch {
+            rows: hit.map(|key| (*key, Some(Bytes::new()))).collect(),
+            meta: Vec::new(),
+            position: contents.applied,
+        })
+    }
+
     /// Makes all written batches durable.
     pub(in crate::backend) fn sync(&self) -> Result<(), PersistError> {
         let mut disk = self.store.disk.lock();

@@ -47,6 +47,11 @@ impl FileWriter {
             || self.can_continue_erasure()
     }
 
+    /// The position of the last checkpoint.
+    pub(in crate::backend) fn checkpoint_position(&self) -> LogPosition {
+        self.checkpointed.0
+    }
+
     /// The free space beyond all reserves.
     pub(super) fn spare_bytes(&self) -> u64 {
         let space = self.disk_space();
@@ -73,6 +78,10 @@ impl FileWriter {
             self.sync_segments().map_err(|error| self.stop(error))?;
             self.record_segments();
         }
+        if !self.failed_writes.is_empty() {
+            // Only the log has those rows, so it must not be cut.
+            return Ok(());
+        }
         set_position(&mut self.catalog, position);
         self.publish();
         let oldest_view = self.catalog.oldest_view();
@@ -92,10 +101,15 @@ impl FileWriter {
 
     fn sync_segments(&mut self) -> io::Result<()> {
         let files = Vec::from_iter(std::mem::take(&mut self.unsynced));
-        let directory = &self.engine.directory;
+        let (directory, failures) = (&self.engine.directory, parking_lot::Mutex::new(Vec::new()));
         let sync = |files: &[Unsynced]| {
             let mut files = files.iter().cloned();
-            files.try_for_each(|((id, part), (extent, crc))| directory.sync(id, part, extent, crc))
+            files.try_for_each(|((id, part), (extent, crc))| {
+                if let Err(error) = directory.sync(id, part, extent.clone(), crc) {
+                    failures.lock().push((id, part, extent.start, error));
+                }
+                io::Result::Ok(())
+            })
         };
         let mut shares = files.chunks(
             files
@@ -116,7 +130,10 @@ impl FileWriter {
                 .into_iter()
                 .try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
         })?;
-        directory.sync_names()
+        for (id, part, synced, error) in failures.into_inner() {
+            self.contain_failure(id, part, synced, error)?;
+        }
+        self.engine.directory.sync_names()
     }
 
     fn record_segments(&mut self) {

@@ -1,16 +1,23 @@
 //! What readers share with the writer. No lock here is held during I/O.
 
-use super::{catalog::CatalogView, directory::Directory, segment::Segment};
+use super::{
+    catalog::CatalogView,
+    directory::Directory,
+    segment::{Segment, SegmentId},
+};
 use crate::{
-    backend::{anchor::shown, errors::ReadError},
+    backend::{
+        anchor::shown,
+        errors::{Damage, ReadError},
+    },
     types::TenantId,
 };
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
 };
 
 /// How a store uses its disk. Lengths are those in the files, after compression.
@@ -29,6 +36,9 @@ pub struct StoreSpace {
 pub(in crate::backend) struct Contents {
     /// In revision order. No list is empty, and each segment has a row that is not dropped.
     pub(super) tenants: BTreeMap<TenantId, Arc<Vec<Segment>>>,
+    /// The segments that the start has found damaged. They are not in `tenants`, and their files and
+    /// records stay as they are. No row of their tenants can be read.
+    pub(super) unopened: Arc<BTreeMap<SegmentId, Damage>>,
     pub(super) catalog: CatalogView,
 }
 
@@ -39,7 +49,23 @@ impl Contents {
 
     /// The first tenant from `from` on that has rows.
     pub(in crate::backend) fn next_tenant(&self, from: TenantId) -> Option<TenantId> {
-        self.tenants.range(from..).next().map(|(tenant, _)| *tenant)
+        let opened = self.tenants.range(from..).next().map(|(tenant, _)| *tenant);
+        let unopened = self.first_unopened(from).map(|(id, _)| id.tenant);
+        opened.into_iter().chain(unopened).min()
+    }
+
+    fn first_unopened(&self, tenant: TenantId) -> Option<(&SegmentId, &Damage)> {
+        self.unopened
+            .range(SegmentId { tenant, number: 0 }..)
+            .next()
+    }
+
+    /// Fails if [`Contents::segments`] lacks some.
+    pub(super) fn check_opened(&self, tenant: TenantId) -> Result<(), Damage> {
+        match self.first_unopened(tenant) {
+            Some((id, damage)) if id.tenant == tenant => Err(damage.clone()),
+            _ => Ok(()),
+        }
     }
 
     /// The state records whose key begins with `prefix`.
@@ -60,8 +86,10 @@ pub(in crate::backend) struct FileEngine {
     pub(in crate::backend) generation: u64,
     pub(in crate::backend) space: Mutex<StoreSpace>,
     pub(in crate::backend) contents: RwLock<Arc<Contents>>,
-    /// The numbers of the segments whose damage is in the log.
-    pub(super) reported: Mutex<BTreeSet<u64>>,
+    /// The first damage found in each segment in use. Locked after `contents`.
+    pub(super) damaged: Mutex<BTreeMap<SegmentId, Damage>>,
+    /// See [`crate::backend::Store::expect_repairs`].
+    pub(in crate::backend) can_repair: AtomicBool,
     pub(super) path: PathBuf,
     pub(super) directory: Directory,
 }

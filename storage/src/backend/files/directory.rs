@@ -69,7 +69,11 @@ impl Directory {
         let open = || self.file(id, part, OFlags::RDONLY).map(Arc::new);
         let file = match part {
             Part::Rows => self.open_files.get_or_insert_with(&id.number, open)?,
-            Part::Headers => open()?,
+            Part::Headers => {
+                // A verification reads these first, and must notice if the other file was deleted.
+                self.open_files.remove(&id.number);
+                open()?
+            }
         };
         let mut bytes = vec![0; extent.len()];
         file.read_exact_at(&mut bytes, extent.start.into())?;
@@ -127,7 +131,10 @@ impl Directory {
         }
         match found == crc {
             true => Ok(()),
-            false => Err(io::Error::other("the disk has lost a write")),
+            false => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the disk has lost a write",
+            )),
         }
     }
 

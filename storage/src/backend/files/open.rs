@@ -6,13 +6,18 @@ use super::{
     checkpoint::{FORMAT_VERSION, set_position},
     contents::{Contents, FileEngine},
     directory::{Directory, Part},
+    kept_files::KeptFiles,
     manifests::check_manifest,
     read::{Headers, invalid},
     segment::{Entry, Segment, SegmentId},
     writer::{Erasure, FileWriter},
 };
 use crate::{
-    backend::{StoreOptions, anchor::Anchor, errors::OpenError},
+    backend::{
+        StoreOptions,
+        anchor::{Anchor, shown},
+        errors::{Damage, OpenError, is_damage},
+    },
     disk::Purpose,
     keyring::{Keyring, check_fingerprint},
     types::{LogPosition, TenantId},
@@ -52,8 +57,8 @@ pub(in crate::backend) fn create(
     sync_dir(path)
 }
 
-/// Returns the writer and the applied position. It needs no free space, and changes no segment
-/// unless it has found all of them.
+/// Returns the writer and the applied position. It needs no free space, and changes no damaged
+/// segment.
 pub(in crate::backend) fn open(
     path: &Path,
     generation: u64,
@@ -82,20 +87,27 @@ pub(in crate::backend) fn open(
     let erasures = erasures.map_err(in_catalog)?;
     let directory = Directory::open(segments_path.clone(), options.keyring.clone());
     let directory = directory.map_err(|error| OpenError::unreadable(&segments_path, error))?;
-    let segments = read_segments(&view, &directory)?;
-    discard_unsynced(&directory, &segments).map_err(OpenError::io(&segments_path))?;
+    let (segments, unopened) = read_segments(&view, &directory, options)?;
+    let ids = segments
+        .iter()
+        .map(|segment| &*segment.id)
+        .chain(unopened.keys());
+    let next_number = ids.map(|id| id.number + 1).max().unwrap_or(0);
+    discard_unsynced(&directory, &segments, &unopened).map_err(OpenError::io(&segments_path))?;
     let of_tenants = segments.chunk_by(|a, b| a.id.tenant == b.id.tenant);
     let contents = Contents {
         tenants: of_tenants
             .map(|all| (all[0].id.tenant, Arc::new(all.to_vec())))
             .collect(),
+        unopened: Arc::new(unopened.clone()),
         catalog: view,
     };
     let mut writer = FileWriter {
         engine: Arc::new(FileEngine {
             generation,
             space: Default::default(),
-            reported: Default::default(),
+            damaged: unopened.into(),
+            can_repair: false.into(),
             contents: Arc::new(contents).into(),
             path: path.to_owned(),
             directory,
@@ -103,11 +115,9 @@ pub(in crate::backend) fn open(
         purpose: Purpose::Reclaim,
         ballast: Ballast::open(path.join(BALLAST_FILE)),
         segment_bytes: options.segment_bytes,
-        next_number: segments
-            .iter()
-            .map(|segment| segment.id.number + 1)
-            .max()
-            .unwrap_or(0),
+        next_number,
+        failed_writes: BTreeMap::new(),
+        kept_files: KeptFiles::list(&segments_path).map_err(OpenError::io(&segments_path))?,
         total_bytes: segments.iter().map(Segment::bytes).sum(),
         dropped_bytes: segments
             .iter()
@@ -166,10 +176,15 @@ fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
     }
 }
 
-/// All segments, in the order of tenants and revisions.
-fn read_segments(catalog: &CatalogView, directory: &Directory) -> Result<Vec<Segment>, OpenError> {
+/// The intact segments, in the order of tenants and revisions, and the damaged ones. If the log can
+/// rebuild the store, damage is an error.
+fn read_segments(
+    catalog: &CatalogView,
+    directory: &Directory,
+    options: &StoreOptions,
+) -> Result<(Vec<Segment>, BTreeMap<SegmentId, Damage>), OpenError> {
     let records = catalog.records(Kind::Segment, &[]);
-    let mut segments = Vec::new();
+    let (mut segments, mut unopened) = (Vec::new(), BTreeMap::new());
     for (key, mut record) in
         records.map_err(|error| OpenError::unreadable(catalog.path(), error))?
     {
@@ -183,20 +198,38 @@ fn read_segments(catalog: &CatalogView, directory: &Directory) -> Result<Vec<Seg
             header_bytes,
             ..Segment::empty(id)
         };
-        check_length(&directory.path_of(id, Part::Headers), header_bytes)?;
-        read_entries(directory, &mut segment, &BitVec::from_bytes(&record))
-            .map_err(|error| OpenError::unreadable(&directory.path_of(id, Part::Headers), error))?;
-        check_length(&directory.path_of(id, Part::Rows), segment.row_bytes())?;
-        segments.push(segment);
+        let (path, reason) = match read_segment(directory, &mut segment, &record) {
+            Ok(()) => {
+                segments.push(segment);
+                continue;
+            }
+            Err(OpenError::Damaged { path, reason }) if !options.may_set_aside => (path, reason),
+            Err(OpenError::Io { path, source }) if is_damage(&source) => (path, source.to_string()),
+            Err(error) => return Err(error),
+        };
+        tracing::error!(path = %shown(&path).display(), error = reason, "a segment of the store is damaged");
+        unopened.insert(id, Damage::of_file(id.tenant, &path, reason));
     }
     segments.sort_by_key(|segment| (segment.id.tenant, segment.first()));
     match segments.is_sorted_by(|a, b| (a.id.tenant, a.last()) < (b.id.tenant, b.first())) {
-        true => Ok(segments),
+        true => Ok((segments, unopened)),
         false => Err(OpenError::damaged(
             catalog.path(),
             "has segments that overlap",
         )),
     }
+}
+
+fn read_segment(
+    directory: &Directory,
+    segment: &mut Segment,
+    dropped: &[u8],
+) -> Result<(), OpenError> {
+    let [rows, headers] = Part::BOTH.map(|part| directory.path_of(*segment.id, part));
+    check_length(&headers, segment.header_bytes)?;
+    read_entries(directory, segment, &BitVec::from_bytes(dropped))
+        .map_err(|error| OpenError::unreadable(&headers, error))?;
+    check_length(&rows, segment.row_bytes())
 }
 
 fn check_length(path: &Path, synced: u32) -> Result<(), OpenError> {
@@ -235,7 +268,15 @@ fn read_entries(directory: &Directory, segment: &mut Segment, dropped: &BitVec) 
 }
 
 /// Removes what was written after the checkpoint, and the segments that were obsolete at it.
-fn discard_unsynced(directory: &Directory, segments: &[Segment]) -> io::Result<()> {
+fn discard_unsynced(
+    directory: &Directory,
+    segments: &[Segment],
+    unopened: &BTreeMap<SegmentId, Damage>,
+) -> io::Result<()> {
+    let untouched: BTreeSet<_> = unopened
+        .keys()
+        .flat_map(|id| Part::BOTH.map(|part| directory.path_of(*id, part)))
+        .collect();
     let mut listed = HashMap::new();
     for segment in segments {
         for (part, length) in [
@@ -251,6 +292,7 @@ fn discard_unsynced(directory: &Directory, segments: &[Segment]) -> io::Result<(
     for file in fs::read_dir(&directory.path)? {
         let path = file?.path();
         match listed.get(&path) {
+            None if untouched.contains(&path) => {}
             Some(&(id, part, length)) if path.metadata()?.len() > length.into() => {
                 directory.truncate(id, part, length)?
             }

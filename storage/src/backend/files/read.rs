@@ -7,7 +7,10 @@ use super::{
     segment::{self, Segment, SegmentId},
 };
 use crate::{
-    backend::{anchor::shown, errors::ReadError},
+    backend::{
+        anchor::shown,
+        errors::{Damage, ReadError, is_damage},
+    },
     keyring::Keyring,
     types::{Revision, TenantId},
 };
@@ -101,6 +104,7 @@ impl FileEngine {
         revision: Revision,
     ) -> Result<Option<Bytes>, ReadError> {
         let contents = self.contents.read();
+        contents.check_opened(tenant)?;
         let segments = contents.segments(tenant);
         let Some((at, row)) = segment::find(segments, revision) else {
             return Ok(None);
@@ -121,12 +125,14 @@ impl FileEngine {
         let tenant = id.tenant;
         let keyring = self.directory.keyring.as_deref();
         block::decode(keyring, Place::Row(tenant, revision), block).map_err(|reason| {
-if self.reported.lock().insert(id.number) {
-let path = shown(&self.directory.path_of(id, Part::Rows));
-tracing::error!(path = %path.display(), offset, reason, "a row in the store is damaged; replace the member");
-}
-ReadError::Corrupt { tenant, revision, reason }
-})
+            self.note_damage(
+                id,
+                Part::Rows,
+                Some(offset),
+                Damage::of_row(tenant, revision, reason),
+            )
+            .into()
+        })
     }
 
     fn read_rows(&self, id: SegmentId, extent: Range<u32>) -> Result<Bytes, ReadError> {
@@ -134,10 +140,13 @@ ReadError::Corrupt { tenant, revision, reason }
         read.map_err(|error| self.unreadable(id, Part::Rows, error))
     }
 
-    fn unreadable(&self, id: SegmentId, part: Part, source: io::Error) -> ReadError {
-        ReadError::Io {
-            path: shown(&self.directory.path_of(id, part)),
-            source,
+    pub(super) fn unreadable(&self, id: SegmentId, part: Part, source: io::Error) -> ReadError {
+        let path = shown(&self.directory.path_of(id, part));
+        match is_damage(&source) {
+            true => self
+                .note_damage(id, part, None, Damage::of_file(id.tenant, &path, source))
+                .into(),
+            false => ReadError::Io { path, source },
         }
     }
 }
@@ -146,6 +155,8 @@ ReadError::Corrupt { tenant, revision, reason }
 pub(in crate::backend) struct SegmentScan {
     engine: Arc<FileEngine>,
     segments: Arc<Vec<Segment>>,
+    /// See [`super::Contents::check_opened`].
+    opened: Result<(), Damage>,
     /// The next row, as from [`segment::seek`].
     next: (usize, usize),
     through: Revision,
@@ -165,6 +176,7 @@ impl SegmentScan {
         let segments = contents.tenants.get(&tenant).cloned().unwrap_or_default();
         SegmentScan {
             engine: Arc::clone(engine),
+            opened: contents.check_opened(tenant),
             next: segment::seek(&segments, from).unwrap_or((segments.len(), 0)),
             segments,
             through,
@@ -194,6 +206,7 @@ impl SegmentScan {
 
     /// The next row's record.
     pub(in crate::backend) fn next_row(&mut self) -> Result<Option<(Revision, Bytes)>, ReadError> {
+        self.opened.clone()?;
         let Some((at, row, revision)) = self.advance() else {
             return Ok(None);
         };
@@ -221,6 +234,7 @@ impl SegmentScan {
     pub(in crate::backend) fn next_header(
         &mut self,
     ) -> Result<Option<(Revision, Bytes)>, ReadError> {
+        self.opened.clone()?;
         let Some((at, _, revision)) = self.advance() else {
             return Ok(None);
         };

@@ -12,7 +12,7 @@ use super::{
     writer::FileWriter,
 };
 use crate::{
-    backend::{anchor::shown, errors::PersistError},
+    backend::errors::{PersistError, ReadError},
     disk::Purpose,
     types::TenantId,
 };
@@ -72,6 +72,9 @@ impl FileWriter {
     pub(in crate::backend) fn reclaim(&mut self) -> Result<Reclaimed, PersistError> {
         self.check_running()?;
         self.remove_obsolete()?;
+        self.kept_files
+            .remove_expired(self.spare_bytes() == 0)
+            .map_err(|error| self.stop(error))?;
         self.unreadable
             .retain(|_, at| at.elapsed() < UNREADABLE_RETRY_DELAY);
         let tolerated = (self.total_bytes - self.dropped_bytes) / 100 * DROPPED_PERCENT
@@ -102,6 +105,9 @@ impl FileWriter {
         self.check_running()?;
         self.remove_obsolete()?;
         if job.newer.is_none() {
+            self.kept_files
+                .remove_of(job.tenant)
+                .map_err(|error| self.stop(error))?;
             self.unreadable.retain(|id, _| id.tenant != job.tenant);
         }
         let newer = *job.newer.get_or_insert(self.next_number);
@@ -143,14 +149,7 @@ impl FileWriter {
         let mut append = Append::to(&new, self.keyring());
         for segment in &segments[replaced.clone()] {
             if let Err(error) = self.copy(segment, &mut append) {
-                let path = shown(
-                    &self
-                        .engine
-                        .directory
-                        .path_of(*segment.id, Part::Rows)
-                        .with_extension("*"),
-                );
-                tracing::error!(path = %path.display(), %error, "cannot read a segment of the store to free its space; if this recurs, replace the member");
+                tracing::warn!(%error, "cannot read a segment of the store to free its space");
                 self.unreadable.insert(*segment.id, Instant::now());
                 return Ok(Reclaimed::Step);
             }
@@ -192,16 +191,24 @@ impl FileWriter {
         at - before..at + 1 + after
     }
 
-    fn copy(&self, segment: &Segment, append: &mut Append) -> io::Result<()> {
+    fn copy(&self, segment: &Segment, append: &mut Append) -> Result<(), ReadError> {
+        let unreadable = |part| move |error| self.engine.unreadable(*segment.id, part, error);
         let (directory, mut yielder) = (&self.engine.directory, CpuYielder::default());
-        let mut headers = Headers::read(directory, segment)?;
-        let rows = directory.read(*segment.id, Part::Rows, 0..segment.row_bytes())?;
+        let mut headers = Headers::read(directory, segment).map_err(unreadable(Part::Headers))?;
+        let rows = directory
+            .read(*segment.id, Part::Rows, 0..segment.row_bytes())
+            .map_err(unreadable(Part::Rows))?;
         for row in (0..segment.entries.len()).filter(|row| !segment.is_dropped(*row)) {
             let (revision, extent) = (segment.entries[row].revision(), segment.extent(row));
             let block = &rows[extent.start as usize..extent.end as usize];
-            append
-                .push_block(revision, &headers.take_record(revision)?, block)
-                .map_err(io::Error::other)?;
+            headers
+                .take_record(revision)
+                .and_then(|header| {
+                    append
+                        .push_block(revision, &header, block)
+                        .map_err(io::Error::other)
+                })
+                .map_err(unreadable(Part::Headers))?;
             yielder.tick();
         }
         Ok(())

@@ -80,10 +80,10 @@ impl FileWriter {
 
     fn has_data(&self, tenant: TenantId) -> io::Result<bool> {
         let contents = Arc::clone(&self.engine.contents.read());
-        let ids = [tenant, TenantId(tenant.0 | TenantId::STAGING_BIT)];
+        let ids = tenant.with_staging();
         let mut found = ids.iter().any(|id| contents.tenants.contains_key(id));
         for kind in RecordKind::ALL {
-            let prefix = [&[*kind as u8][..], &tenant.0.to_be_bytes()].concat();
+            let prefix = kind.prefix(tenant);
             found = found || !contents.catalog.records(Kind::State, &prefix)?.is_empty();
         }
         Ok(found)

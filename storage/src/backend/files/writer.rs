@@ -6,10 +6,16 @@ use super::{
     catalog::{Catalog, Kind},
     contents::{FileEngine, StoreSpace},
     directory::Part,
+    kept_files::KeptFiles,
     segment::{self, Segment, SegmentId},
 };
 use crate::{
-    backend::{StoreOptions, anchor::shown, batch::Batch, errors::PersistError},
+    backend::{
+        StoreOptions,
+        anchor::shown,
+        batch::Batch,
+        errors::{Damage, PersistError, is_damage},
+    },
     disk::{DiskSpace, Purpose, is_disk_full, space_at},
     types::{LogPosition, Revision, Row, TenantId},
 };
@@ -64,6 +70,9 @@ pub(in crate::backend) struct FileWriter {
     pub(super) obsolete: Vec<Obsolete>,
     /// Segments that could not be read for a copy, and when.
     pub(super) unreadable: BTreeMap<SegmentId, Instant>,
+    /// The first failed write of each tenant that is not repaired yet. No checkpoint may follow.
+    pub(super) failed_writes: BTreeMap<TenantId, (Instant, Damage)>,
+    pub(super) kept_files: KeptFiles,
     pub(super) erasures: BTreeMap<TenantId, Erasure>,
     /// The position of the last checkpoint, and [`Catalog::now`] after it.
     pub(super) checkpointed: (LogPosition, SeqNo),
@@ -184,14 +193,24 @@ impl FileWriter {
             u64::MAX
         };
         self.using_ballast(bytes, kept, |writer| {
-            let (space, directory) = (writer.disk_space(), &writer.engine.directory);
+            let (space, engine) = (writer.disk_space(), Arc::clone(&writer.engine));
+            let directory = &engine.directory;
             let reserve = reserve_bytes.unwrap_or_else(|| space.reserve(writer.purpose));
             // Without a reserve, it tries: a disk that is short of inodes counts as full, but is not.
             if reserve > 0 && space.free < reserve.saturating_add(bytes) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             let written = writes().try_for_each(|(id, (part, offset, bytes))| {
-                directory.write(id, part, offset, bytes)
+                match directory.write(id, part, offset, bytes) {
+                    Err(error) if is_damage(&error) => {
+                        let synced = writer
+                            .unsynced
+                            .get(&(id, part))
+                            .map_or(offset, |(extent, _)| extent.start);
+                        writer.contain_failure(id, part, synced, error)
+                    }
+                    written => written,
+                }
             });
             if written.is_err() {
                 writes()
@@ -216,8 +235,10 @@ impl FileWriter {
     pub(super) fn sync_segment(&mut self, id: SegmentId) -> Result<(), PersistError> {
         for part in Part::BOTH {
             if let Some((extent, crc)) = self.unsynced.remove(&(id, part)) {
-                let synced = self.engine.directory.sync(id, part, extent, crc);
-                synced.map_err(|error| self.stop(error))?;
+                let synced = self.engine.directory.sync(id, part, extent.clone(), crc);
+                synced
+                    .or_else(|error| self.contain_failure(id, part, extent.start, error))
+                    .map_err(|error| self.stop(error))?;
             }
         }
         Ok(())
@@ -244,12 +265,14 @@ impl FileWriter {
 
     /// Drops all rows of a tenant, and begins its erasure.
     fn erase(&mut self, tenant: TenantId) {
-        let segments = self.engine.change(tenant, std::mem::take);
-        self.retire(segments);
+        self.replace_segments(tenant, BTreeMap::new());
         self.begin_erasure(tenant);
     }
 
     pub(in crate::backend) fn begin_erasure(&mut self, tenant: TenantId) {
+        if let Err(error) = self.kept_files.remove_of(tenant) {
+            self.stop(error);
+        }
         self.catalog
             .set(Kind::Erasure, &tenant.0.to_be_bytes(), Some(&[]));
         self.erasures
@@ -265,6 +288,7 @@ impl FileWriter {
             self.dropped_bytes -= u64::from(segment.dropped_bytes);
             self.changed.remove(&id);
             self.unreadable.remove(&id);
+            self.engine.damaged.lock().remove(&id);
             for part in Part::BOTH {
                 self.unsynced.remove(&(id, part));
             }
@@ -330,7 +354,7 @@ impl FileWriter {
     }
 
     pub(in crate::backend) fn check_running(&mut self) -> Result<(), PersistError> {
-        match self.stopped.clone() {
+        match self.stopped.clone().or_else(|| self.unrepaired_write()) {
             None => Ok(()),
             Some(reason) => Err(self.stop(reason)),
         }

@@ -35,7 +35,7 @@ pub(super) fn image(from: &Path, to: &Path) {
     }
 }
 
-fn strict() -> StoreOptions {
+pub(super) fn strict() -> StoreOptions {
     StoreOptions {
         may_set_aside: false,
         cache_bytes: 0,
@@ -44,7 +44,7 @@ fn strict() -> StoreOptions {
 }
 
 /// A store with a checkpoint at 61.
-fn checkpointed(path: &Path) -> Store {
+pub(super) fn checkpointed(path: &Path) -> Store {
     let (store, _) = Store::open(path, strict()).unwrap();
     for main in (2..=60).step_by(2) {
         stage(&store, main..=main + 1);
@@ -54,11 +54,11 @@ fn checkpointed(path: &Path) -> Store {
     store
 }
 
-fn segment_file(store: &Path, name: &str) -> PathBuf {
+pub(super) fn segment_file(store: &Path, name: &str) -> PathBuf {
     store.join("generation-0/segments").join(name)
 }
 
-fn flip(path: &Path, at: usize) {
+pub(super) fn flip(path: &Path, at: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[at] ^= 0x70;
     fs::write(path, bytes).unwrap();
@@ -117,16 +117,15 @@ fn damage_to_any_file_is_an_error_or_changes_nothing() {
                 Some(offset) => flip(&target, offset),
                 None => fs::remove_file(&target).unwrap(),
             }
-            let is_rows = target
-                .extension()
-                .is_some_and(|extension| extension == "rows");
+            let is_segment = target.starts_with(segment_file(&path, ""));
             match Store::open(&path, strict()) {
                 Err(OpenError::Damaged { .. }) => refused += 1,
-                Ok((store, _)) if is_rows => {
+                Ok((store, _)) if is_segment => {
                     let mut rows = [T1, T2]
                         .into_iter()
                         .flat_map(|id| store.scan(id, rev(0), 99));
                     assert!(rows.any(|row| row.is_err()));
+                    assert_eq!(store.damage().len(), 1);
                     unreadable += 1;
                 }
                 Ok((store, _)) => check(&store, 61),
@@ -135,21 +134,25 @@ fn damage_to_any_file_is_an_error_or_changes_nothing() {
             fs::remove_dir_all(&path).unwrap();
         }
     }
-    assert!(refused > 30 && unreadable > 10, "{refused}, {unreadable}");
+    assert!(refused > 10 && unreadable > 30, "{refused}, {unreadable}");
 }
 
 #[test]
-fn a_short_segment_is_refused_untouched_or_set_aside_whole() {
+fn a_short_segment_stays_untouched_or_set_aside_whole() {
     for name in ["1-0.rows", "1-0.headers"] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("store");
         drop(checkpointed(&path));
         fs::write(segment_file(&path, name), b"short").unwrap();
+        let (store, _) = Store::open(&path, strict()).unwrap();
+        assert!(
+            matches!(&store.damage()[..], [one] if one.tenant == T1 && one.part.ends_with(name))
+        );
+        assert!(matches!(store.get(T1, rev(61)), Err(ReadError::Damaged(_))));
+        assert_eq!(store.tenants().unwrap(), [T1, T2]);
+        store.scrub(T2).unwrap();
+        drop(store);
         fs::write(segment_file(&path, "1-77.rows"), b"unlisted").unwrap();
-        match Store::open(&path, strict()) {
-            Err(OpenError::Damaged { path, .. }) => assert!(path.ends_with(name)),
-            other => panic!("{other:?}"),
-        }
         let (store, opened) = Store::open(&path, small()).unwrap();
         let aside = opened.set_aside.unwrap();
         assert_eq!(aside, dir.path().join("store.damaged-1"));

@@ -5,12 +5,13 @@ mod encryption;
 mod filling;
 mod memory;
 mod reclaiming;
+mod repair;
 mod replacing;
 mod threads;
 
 use super::*;
 use crate::types::{LogPosition, Revision};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
 
 pub(super) const T1: TenantId = TenantId(1);
 pub(super) const T2: TenantId = TenantId(2);

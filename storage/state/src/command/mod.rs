@@ -159,7 +159,7 @@ impl Command {
     }
 
     /// Whether this changes state that no tenant owns. Such a command is never queued.
-    pub(crate) fn is_of_platform(&self) -> bool {
+    pub fn is_of_platform(&self) -> bool {
         self.is_of_group()
             || matches!(
                 self,

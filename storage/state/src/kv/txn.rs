@@ -264,18 +264,15 @@ impl PendingRows<'_> {
         {
             return Ok(self.rows[at].clone());
         }
-        match self.store.get(self.tenant, revision) {
-            Ok(Some(row)) => Ok(row),
-            Ok(None) => Err(missing(revision)),
-            Err(error) => Err(Refusal::Storage(error.to_string())),
-        }
+        let row = self.store.get(self.tenant, revision)?;
+        row.ok_or_else(|| Refusal::Damaged(missing(revision)))
     }
 }
 
-/// The error for a row that is in the index, but not in the store.
-pub(crate) fn missing(revision: Revision) -> Refusal {
-    Refusal::Storage(format!(
+/// Describes a row that is in the index, but not in the store.
+pub(crate) fn missing(revision: Revision) -> String {
+    format!(
         "the row of revision {}.{} is missing",
         revision.main, revision.sub
-    ))
+    )
 }

@@ -130,9 +130,9 @@ impl Tenant {
 
     /// The owners for which [`Tenant::take_due_leases`] has work; some are named repeatedly. Empty
     /// unless this member is the leader, and while nobody can renew leases, because the tenant is
-    /// suspended, importing or fenced.
+    /// suspended, importing, fenced or in quarantine.
     pub fn due_lease_owners(&self, now: Millis) -> Vec<OwnerId> {
-        if !self.serving.permits(RequestKind::ExpireLeases) {
+        if self.quarantine.is_active() || !self.serving.permits(RequestKind::ExpireLeases) {
             return Vec::new();
         }
         self.leases.lock().due_owners(now, DUE_OWNERS_MAX).collect()
@@ -161,7 +161,10 @@ impl Tenant {
     /// An owner's next leases to revoke and to checkpoint. More may be due if their cost has
     /// reached `cost_max`.
     pub fn take_due_leases(&self, owner: OwnerId, now: Millis, cost_max: usize) -> DueLeases {
-        if !self.serving.permits(RequestKind::ExpireLeases) || self.lag.is_full() {
+        if self.quarantine.is_active()
+            || !self.serving.permits(RequestKind::ExpireLeases)
+            || self.lag.is_full()
+        {
             return DueLeases::default();
         }
         // While data is known to be corrupt, revocations would be refused: it is unclear which

@@ -3,9 +3,9 @@
 //! Each queued command is also a state record. That is staged with its entry, and removed with the
 //! command's changes. So checkpoints and snapshots have each command exactly once.
 
-use super::executor::{Applied, ApplyError, Executor};
+use super::executor::{Applied, ApplyError, Executor, unless_quarantined};
+use super::panic_context::PanicContext;
 use super::queued::{CommandPosition, QueuedCommand};
-use crate::command::Command;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use crate::tenants::verification::TenantScan;
@@ -15,7 +15,7 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::planted::{Defect, is_planted};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 
 /// With this many bytes in all backlogs, further entries stay in the log. From half of it, no tenant
@@ -123,6 +123,8 @@ pub struct Backlogs {
     /// Locked for reading while work runs.
     running: RwLock<()>,
     bytes: AtomicUsize,
+    /// See [`Backlogs::needs_snapshot`].
+    pub(super) is_blocked: AtomicBool,
     /// Counts each gain and loss of the leadership, so it is odd on the leader.
     pub(super) leadership: AtomicU64,
     /// See [`crate::Machine::defer_rows_after`].
@@ -137,6 +139,7 @@ impl Backlogs {
             changed: Condvar::new(),
             running: RwLock::default(),
             bytes: AtomicUsize::new(0),
+            is_blocked: AtomicBool::new(false),
             leadership: AtomicU64::new(0),
             applied_rows_max: Mutex::default(),
         }
@@ -149,6 +152,12 @@ impl Backlogs {
     /// The memory of all queued commands, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the next entry needs the state of a tenant in quarantine. This member then cannot reach
+    /// the position of another member's copy, and only a whole snapshot repairs it.
+    pub fn needs_snapshot(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
     }
 
     /// The number of tenants with a backlog.
@@ -179,7 +188,8 @@ impl Backlogs {
     }
 
     /// Resolves when the tenant's present backlog is applied; `None` if it has none. The receiver
-    /// is canceled if a snapshot is installed, in which those commands are applied, too.
+    /// is canceled if a snapshot is installed, in which those commands are applied, too. A quarantine
+    /// ends a backlog without applying it, so the caller must check for one.
     pub fn when_applied(&self, tenant: &Tenant) -> Option<oneshot::Receiver<()>> {
         if !tenant.lag.has_backlog() || is_planted(Defect::ReadBeforeBacklog) {
             return None;
@@ -234,8 +244,11 @@ impl Backlogs {
             return Ok(None);
         };
         let (begun, bytes) = (now(), work.command().map_or(0, QueuedCommand::memory_bytes));
-        let mut answer = None;
+        let (mut answer, _context) = (None, PanicContext::enter(&tenant));
         match work {
+            Work::Command(command, _) if tenant.quarantine.is_active() => {
+                command.wait_for_repair(&tenant)
+            }
             Work::Command(command, reply) => {
                 let mut executor = Executor::new(self.tenants.clone());
                 executor.applied_rows_max = *self.applied_rows_max.lock();
@@ -243,13 +256,17 @@ impl Backlogs {
                 executor.keeps_answers = reply
                     .as_ref()
                     .map_or(by_default, |reply| reply.keeps_answer);
-                let applied = executor.apply_queued(&tenant, &command, begun)?;
-                observe(command.position, &applied);
-                answer = reply.map(|reply| (reply.sender, applied));
+                match executor.apply_queued(&tenant, &command, begun)? {
+                    Some(applied) => {
+                        observe(command.position, &applied);
+                        answer = reply.map(|reply| (reply.sender, applied));
+                    }
+                    None => command.wait_for_repair(&tenant),
+                }
             }
-            Work::Load(bytes_max) => tenant
-                .preload_index(bytes_max)
-                .map_err(ApplyError::unreadable)?,
+            Work::Load(bytes_max) => {
+                unless_quarantined(&tenant, tenant.preload_index(bytes_max))?;
+            }
             Work::Lead { leadership, extend } => self.lead(&tenant, leadership, begun, extend),
             Work::Verify(scan) => {
                 drop(scan.send(TenantScan::of(&tenant, self.tenants.store.view().into())))
@@ -295,7 +312,25 @@ impl Backlogs {
     }
 
     pub(super) fn push(&self, tenant: &Arc<Tenant>, work: Work, now: Millis) {
+        match work {
+            Work::Command(command, _) if tenant.quarantine.is_active() => {
+                command.wait_for_repair(tenant)
+            }
+            work => self.push_locked(&mut self.lock(), tenant, work, now),
+        }
+    }
+
+    /// Ends a tenant's quarantine. No read misses the commands that have waited, and no thread skips one.
+    pub(super) fn resume(&self, tenant: &Arc<Tenant>, commands: Vec<QueuedCommand>, now: Millis) {
         let state = &mut *self.lock();
+        for command in commands {
+            self.push_locked(state, tenant, Work::Command(command, None), now);
+        }
+        tenant.quarantine.end();
+        self.is_blocked.store(false, Ordering::Relaxed);
+    }
+
+    fn push_locked(&self, state: &mut State, tenant: &Arc<Tenant>, work: Work, now: Millis) {
         let backlog = state.backlogs.entry(tenant.id).or_insert_with(|| {
             tenant.leases.lock().begin_backlog(now);
             tenant.lag.has_backlog.store(true, Ordering::Release);
@@ -331,7 +366,7 @@ impl Backlogs {
                     .oldest_index
                     .store(command.position.index, Ordering::Release);
             }
-            if Command::dependencies(&command.encoded()).changes_platform_users {
+            if command.changes_platform_users() {
                 backlog.auth_added = backlog.added;
             }
         }

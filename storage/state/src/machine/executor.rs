@@ -46,14 +46,35 @@ pub enum ApplyError {
     /// No member writes such an entry.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// A row that a command needs cannot be read. The entry may be applied in part, in memory only.
-    #[error("a row that a command needs cannot be read: {0}")]
-    Unreadable(String),
+    /// The store cannot be read, and no quarantine can contain that. The entry may be applied in
+    /// part, in memory only.
+    #[error("a command of tenant {tenant} cannot be applied: {reason}")]
+    Unreadable {
+        /// The tenant's name.
+        tenant: Arc<str>,
+        /// The error of the store.
+        reason: String,
+    },
 }
 
 impl ApplyError {
-    pub(super) fn unreadable(refusal: Refusal) -> ApplyError {
-        ApplyError::Unreadable(refusal.to_string())
+    pub(super) fn unreadable(tenant: &Tenant, refusal: &Refusal) -> ApplyError {
+        ApplyError::Unreadable {
+            tenant: tenant.name(),
+            reason: refusal.to_string(),
+        }
+    }
+}
+
+/// The result of loading an index; `None` if the tenant is in quarantine now.
+pub(super) fn unless_quarantined<T>(
+    tenant: &Tenant,
+    loaded: Result<T, Refusal>,
+) -> Result<Option<T>, ApplyError> {
+    match loaded {
+        Ok(value) => Ok(Some(value)),
+        Err(_) if tenant.quarantine.is_active() => Ok(None),
+        Err(refusal) => Err(ApplyError::unreadable(tenant, &refusal)),
     }
 }
 
@@ -115,20 +136,32 @@ impl Executor {
         }
     }
 
-    /// Executes a command, for which the index must be loaded if it needs it.
+    /// Executes a command, for which the index must be loaded if it needs it. If it meets damage,
+    /// the tenant is in quarantine, the store gets none of its changes, and the result is `None`.
     pub(super) fn execute(
         &mut self,
         tenant: &Tenant,
         caller: &Caller,
         command: &Command,
         now: Millis,
-    ) -> Result<Applied, ApplyError> {
-        match self.command(tenant, caller, command, now) {
-            Err(Refusal::Storage(reason)) => Err(ApplyError::Unreadable(reason)),
-            outcome => Ok(Applied {
-                outcome,
-                cost: std::mem::take(&mut self.command_cost),
-            }),
+    ) -> Result<Option<Applied>, ApplyError> {
+        let (changes, rows) = (
+            self.changes.len(),
+            self.rows.get(&tenant.id).map_or(0, Vec::len),
+        );
+        let skipped_to = self.skipped_to.clone();
+        let outcome = self.command(tenant, caller, command, now);
+        let cost = std::mem::take(&mut self.command_cost);
+        tenant.quarantine.begin_if_damaged(&outcome);
+        match outcome {
+            Err(refusal @ Refusal::Storage(_)) => Err(ApplyError::unreadable(tenant, &refusal)),
+            Err(Refusal::Damaged(_) | Refusal::Quarantined) => {
+                self.changes.truncate(changes);
+                self.skipped_to = skipped_to;
+                self.rows.entry(tenant.id).or_default().truncate(rows);
+                Ok(None)
+            }
+            outcome => Ok(Some(Applied { outcome, cost })),
         }
     }
 
@@ -139,15 +172,15 @@ impl Executor {
         tenant: &Arc<Tenant>,
         queued: &QueuedCommand,
         now: Millis,
-    ) -> Result<Applied, ApplyError> {
+    ) -> Result<Option<Applied>, ApplyError> {
         let (_, caller, command) =
             Command::decode_next(&mut queued.encoded())?.ok_or(DecodeError::Truncated)?;
         let (_loaded, _unpruned) = (tenant.index.pin(), tenant.index.pause_pruning());
         if cost::needs_index(tenant, &command) {
-            let mvcc = tenant
-                .loaded_index()
-                .map_err(ApplyError::unreadable)?
-                .fork();
+            let fork = tenant.loaded_index().map(|mvcc| mvcc.fork());
+            let Some(mvcc) = unless_quarantined(tenant, fork)? else {
+                return Ok(None);
+            };
             let collects_events = tenant.watches.stream_count() > 0
                 && cost::estimate(tenant, &caller, &command).cost <= EVENTS_COST_MAX;
             self.copy = Some(IndexCopy {
@@ -156,7 +189,9 @@ impl Executor {
             });
         }
         self.context = queued.context;
-        let applied = self.execute(tenant, &caller, &command, now)?;
+        let Some(applied) = self.execute(tenant, &caller, &command, now)? else {
+            return Ok(None);
+        };
         if !is_planted(Defect::QueuedCommandReplayed) {
             self.changes.push(Change::DropMeta(queued.key(tenant.id)));
         }
@@ -170,7 +205,7 @@ impl Executor {
         if let Some(deferred) = self.announce(&tenants, touched) {
             deferred.deliver();
         }
-        Ok(applied)
+        Ok(Some(applied))
     }
 
     /// Returns the old index, which takes long to free.
@@ -229,7 +264,10 @@ impl Executor {
         let deferred = all.inbox.push_applied(&mut self.messages);
         // Set after the inbox has the messages. The hub reads this first, so it has received
         // everything up to the revision that it reads.
-        for tenant in touched {
+        for tenant in touched
+            .iter()
+            .filter(|tenant| !tenant.quarantine.is_active())
+        {
             tenant.publish_revision();
         }
         deferred
@@ -360,6 +398,8 @@ impl Executor {
             writer: 0,
         };
         let mut outcome = run(&mut execution);
+        // While the index is locked, so that no reader sees half of the command.
+        tenant.quarantine.begin_if_damaged(&outcome);
         if execution.is_answer_cut && self.keeps_answers && outcome.is_ok() {
             outcome = Err(Refusal::AnswerLeftOut {
                 limit: ANSWER_BYTES_MAX,
@@ -383,7 +423,7 @@ impl Executor {
             + execution.kept_bytes / cost::READ_BYTES_PER_COST
             + (execution.deferred_rows + execution.bare_rows) / VISITS_PER_COST;
         let main = execution.txn.finish();
-        if main > before && !events.is_empty() {
+        if main > before && !events.is_empty() && !matches!(outcome, Err(Refusal::Damaged(_))) {
             self.transactions.push(Transaction {
                 tenant: tenant.id,
                 main,

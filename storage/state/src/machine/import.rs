@@ -183,8 +183,7 @@ impl Executor {
             return Ok(rows);
         }
         let prefix = record_key(RecordKind::Import, tenant.id, &[]);
-        let stored = self.tenants.store.view().meta(&prefix);
-        let stored = stored.map_err(|error| Refusal::Storage(error.to_string()))?;
+        let stored = self.tenants.store.view().meta(&prefix)?;
         let mut records = HashMap::<Bytes, Bytes>::from_iter(stored);
         // Those of the current entry are not in the store yet.
         for change in &self.changes {
@@ -199,7 +198,7 @@ impl Executor {
                 .get_mut(&key)
                 .and_then(|part| decode_rows(part).ok());
             let missing =
-                || Refusal::Storage("a part of an imported transaction is missing".into());
+                || Refusal::Damaged("a part of an imported transaction is missing".into());
             rows.extend(part.ok_or_else(missing)?);
             self.changes.push(Change::DropMeta(key));
         }

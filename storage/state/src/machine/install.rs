@@ -7,8 +7,8 @@
 //! lock, and then finds the row or the compaction that removed it.
 
 use super::Machine;
-use super::backlogs::Work;
-use super::restore::StoredState;
+use super::queued::QueuedCommand;
+use super::restore::{StoredCopy, StoredState};
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::records::error::RestoreError;
@@ -78,8 +78,12 @@ impl IncomingState {
     /// The index of its first queued command, or else of its position. A machine that has reached
     /// this entry must not install it: a tenant could go back to an earlier revision.
     pub fn oldest_index(&self) -> u64 {
-        let queued = self.state.queued.iter();
-        queued.fold(self.position.index, |oldest, (_, command)| {
+        let queued = self
+            .state
+            .tenants
+            .iter()
+            .flat_map(|(_, stored)| &stored.queued);
+        queued.fold(self.position.index, |oldest, command| {
             oldest.min(command.position.index)
         })
     }
@@ -128,20 +132,28 @@ impl Machine {
         if state.members.is_empty() && !tenants.members().is_empty() {
             return Err(InstallFault::NoMembers);
         }
-        let (backlogs, queued) = (self.backlogs.clone(), std::mem::take(&mut state.queued));
+        let usable = state
+            .tenants
+            .iter_mut()
+            .filter(|(_, stored)| stored.quarantine.is_none());
+        let queued: Vec<(TenantId, Vec<QueuedCommand>)> = usable
+            .map(|(id, stored)| (*id, std::mem::take(&mut stored.queued)))
+            .collect();
+        let backlogs = self.backlogs.clone();
         let _suspended = backlogs.suspend();
         let applying = tenants.applying.write();
         let installing = tenants.shared.indexes.installing.write();
-        tenants.change_indexes.lock().installed = position.index;
+        tenants.note_installation(position.index);
         tenants.store.install(store)?;
         // From here on nothing can fail.
         let replaced = self.replace(&tenants, state);
         drop(installing);
         self.count_leadership(false);
         backlogs.clear();
-        for (id, command) in queued {
+        for (id, commands) in queued {
             if let Some(tenant) = tenants.get(id) {
-                backlogs.push(&tenant, Work::Command(command, None), now);
+                backlogs.resume(&tenant, commands, now);
+                self.quarantine_if_named(&tenant);
             }
         }
         self.position = position;
@@ -173,7 +185,18 @@ impl Machine {
         registry.replaces(&tenants.registry());
         let mut gone: Vec<TenantId> = tenants.by_id.read().keys().copied().collect();
         let mut replaced = Vec::new();
-        for (id, state) in state.tenants {
+        for (
+            id,
+            StoredCopy {
+                state, quarantine, ..
+            },
+        ) in state.tenants
+        {
+            let close_if_omitted = |tenant: &Tenant| {
+                if let Some((cause, reason)) = &quarantine {
+                    tenant.quarantine.begin(*cause, reason);
+                }
+            };
             gone.retain(|other| *other != id);
             let Some(record) = registry.get(id) else {
                 continue;
@@ -181,6 +204,7 @@ impl Machine {
             let limits = registry.limits_of(id, record, self.options.quota_bytes);
             match tenants.get(id) {
                 Some(tenant) => {
+                    close_if_omitted(&tenant);
                     tenant.set_record(record, &limits);
                     let before = tenant.replace(state);
                     self.executor.messages.extend(news(&tenant, &before));
@@ -188,6 +212,7 @@ impl Machine {
                 }
                 None => {
                     let tenant = Tenant::new(id, record, &limits, state, &tenants.shared);
+                    close_if_omitted(&tenant);
                     let tenant = Arc::new(tenant);
                     tenants.by_id.write().insert(id, tenant.clone());
                     replaced.push((tenant, None));
@@ -219,7 +244,7 @@ impl Machine {
 
 /// The notifications for the hub about a tenant whose state was replaced. Permissions come first,
 /// so that no watch gets events from after the end of its permission.
-fn news(tenant: &Tenant, before: &TenantState) -> [Message; 2] {
+pub(super) fn news(tenant: &Tenant, before: &TenantState) -> [Message; 2] {
     [
         Message::Auth(AuthNotice {
             tenant: tenant.id,

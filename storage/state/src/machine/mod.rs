@@ -15,7 +15,9 @@ mod install;
 mod lease;
 mod members;
 mod options;
+mod panic_context;
 mod queued;
+mod repair;
 mod restore;
 mod rollback;
 mod tenants;
@@ -27,24 +29,27 @@ pub use executor::{Applied, ApplyError, Outcome};
 pub use install::{IncomingState, InstallFault};
 pub use members::{check_stored_level, found_anew};
 pub use options::MachineOptions;
+pub use panic_context::applying_tenant;
 pub use queued::CommandPosition;
+pub use repair::{Repair, RepairError, RepairedState};
 
 use crate::command::Command;
 use crate::registry::TenantError;
-use crate::request::answer::Answer;
+use crate::request::answer::{Answer, Refusal};
 use crate::tenant::Tenant;
 use crate::tenant::space::RowBytes;
 use crate::tenants::Tenants;
 use crate::tenants::verification::TenantScan;
 use backlogs::{Reply, Work};
 use bytes::Bytes;
-use executor::Executor;
+use executor::{Executor, unless_quarantined};
 use futures::channel::oneshot;
 use holdfast_auth::Caller;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
+use panic_context::PanicContext;
 use queued::{Context, QueuedCommand};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -61,7 +66,8 @@ const PLATFORM_DONE: Answer = Answer::Done {
 pub enum Dispatched {
     /// It was applied.
     Applied(Applied),
-    /// It is in its tenant's backlog. The receiver is canceled if a snapshot replaces that.
+    /// It is in its tenant's backlog. The receiver is canceled if a snapshot replaces that, or in
+    /// a quarantine.
     Queued(oneshot::Receiver<Applied>),
 }
 
@@ -100,6 +106,8 @@ pub struct Machine {
     queued: Vec<(Arc<Tenant>, Work)>,
     /// The tenants whose verification begins after the current entry.
     to_verify: Option<RangeInclusive<TenantId>>,
+    /// See [`Machine::quarantine_by_name`].
+    quarantined_names: Vec<String>,
 }
 
 impl Machine {
@@ -130,15 +138,25 @@ impl Machine {
     pub fn promote_leases(&self, now: Millis, extend: Millis) {
         let leadership = self.count_leadership(true);
         for tenant in self.tenants.all() {
-            // Queued checkpoints change the time from which leases restart.
-            match tenant.lag.oldest_index() {
-                Some(_) => {
-                    tenant.leases.lock().demote();
-                    self.backlogs
-                        .push(&tenant, Work::Lead { leadership, extend }, now);
-                }
-                None => self.backlogs.lead(&tenant, leadership, now, extend),
+            self.promote_leases_of(&tenant, leadership, now, extend);
+        }
+    }
+
+    fn promote_leases_of(
+        &self,
+        tenant: &Arc<Tenant>,
+        leadership: u64,
+        now: Millis,
+        extend: Millis,
+    ) {
+        // Queued checkpoints change the time from which leases restart.
+        match tenant.lag.oldest_index() {
+            Some(_) => {
+                tenant.leases.lock().demote();
+                self.backlogs
+                    .push(tenant, Work::Lead { leadership, extend }, now);
             }
+            None => self.backlogs.lead(tenant, leadership, now, extend),
         }
     }
 
@@ -181,6 +199,11 @@ impl Machine {
 
     /// Whether [`Machine::dispatch`] may be called with this entry before more queued work is done.
     pub fn can_dispatch(&self, entry: &[u8]) -> bool {
+        // In this order, because commands pass from a backlog to a quarantine.
+        self.can_pass_backlogs(entry) && self.can_pass_quarantines(entry)
+    }
+
+    fn can_pass_backlogs(&self, entry: &[u8]) -> bool {
         if self.backlogs.tenant_count() == 0 {
             return true;
         }
@@ -277,10 +300,15 @@ impl Machine {
                     at_once(self.platform_command(&own.tenant, &caller, &command, now))
                 }
                 Some(own) => {
+                    let _context = PanicContext::enter(&own.tenant);
                     self.note_access_change(&own.tenant, &command);
                     self.executor.context = Context::of(&self.tenants, &own.tenant, &command);
                     match self.apply_if_short(own, needs.is_inline(id), &caller, &command, now)? {
                         Some(applied) => Dispatched::Applied(applied),
+                        // The quarantine has begun within the entry, whose later commands need this one.
+                        None if needs.is_inline(id) && own.tenant.quarantine.is_active() => {
+                            return Err(ApplyError::unreadable(&own.tenant, &Refusal::Quarantined));
+                        }
                         None => Dispatched::Queued(self.queue(&own.tenant, encoded)),
                     }
                 }
@@ -307,6 +335,7 @@ impl Machine {
             return all.get_mut(at);
         }
         let tenant = self.tenants.get(id)?;
+        self.quarantine_if_named(&tenant);
         let lags = tenant.lag.has_backlog() || self.has_queued_commands(&tenant);
         all.push(Participant {
             cost_left: (!lags).then_some(self.inline_cost_max),
@@ -328,16 +357,18 @@ impl Machine {
             return Ok(None);
         };
         if !tenant.index.is_loaded() && cost::needs_index(tenant, command) {
-            if !is_forced {
+            let is_loaded = is_forced && unless_quarantined(tenant, tenant.load_index())?.is_some();
+            if !is_loaded {
                 return Ok(None);
             }
-            tenant.load_index().map_err(ApplyError::unreadable)?;
         }
         let estimate = cost::estimate(tenant, caller, command);
         if !is_forced && (estimate.is_long() || estimate.cost > cost_left) {
             return Ok(None);
         }
-        let applied = self.executor.execute(tenant, caller, command, now)?;
+        let Some(applied) = self.executor.execute(tenant, caller, command, now)? else {
+            return Ok(None);
+        };
         own.cost_left = Some(
             cost_left.saturating_sub(estimate.cost.max(applied.cost) + estimate.long_keys_cost),
         );
@@ -373,6 +404,7 @@ impl Machine {
 
     fn has_queued_commands(&self, tenant: &Tenant) -> bool {
         tenant.lag.oldest_index().is_some()
+            || tenant.quarantine.is_active()
             || self.queued.iter().any(|(other, _)| other.id == tenant.id)
     }
 
@@ -419,8 +451,8 @@ impl Machine {
             .into_iter()
             .filter(|tenant| ids.contains(&tenant.id));
         // Before the view is taken, which must have the last command of each that does not lag.
-        let (lagging, current): (Vec<_>, Vec<_>) =
-            chosen.partition(|tenant| self.has_queued_commands(tenant));
+        let (lagging, current): (Vec<_>, Vec<_>) = chosen
+            .partition(|tenant| self.has_queued_commands(tenant) && !tenant.quarantine.is_active());
         let view = Arc::new(self.tenants.store.view());
         let scans = current
             .iter()
@@ -443,8 +475,8 @@ impl Machine {
     /// Tells the store to drop rows that [`TenantIndex::prune`] removed from the index. `bytes` is
     /// their logical size.
     pub fn drop_rows(&mut self, tenant: &Tenant, dropped: Vec<Revision>, bytes: RowBytes) {
-        if !tenant.index.not_replaced_since_prune() {
-            // The store was replaced since, and may have older rows again that were dropped
+        if tenant.quarantine.is_active() || !tenant.index.not_replaced_since_prune() {
+            // The store was or will be replaced, and may have older rows again that were dropped
             // already. If a tombstone were dropped before its put, a restart would restore the key.
             // The current index knows all these rows, and is pruned like the previous one.
             return;

@@ -85,6 +85,17 @@ impl QueuedCommand {
         self.record.slice(CONTEXT_BYTES..)
     }
 
+    pub(super) fn changes_platform_users(&self) -> bool {
+        Command::dependencies(&self.encoded()).changes_platform_users
+    }
+
+    /// Leaves the command in the store until the tenant's quarantine ends.
+    pub(super) fn wait_for_repair(&self, tenant: &Tenant) {
+        tenant
+            .quarantine
+            .count_waiting(self.memory_bytes(), self.changes_platform_users());
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         OVERHEAD_BYTES + self.record.len()
     }

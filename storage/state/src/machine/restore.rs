@@ -6,6 +6,7 @@ use super::cost::INLINE_COST_MAX;
 use super::executor::Executor;
 use super::members::{stored_given_up, stored_members, stored_or_founding};
 use super::queued::{CommandPosition, QueuedCommand};
+use super::tenants::initial_users;
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
@@ -17,6 +18,7 @@ use crate::records::{
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
+use crate::tenant::quarantine::QuarantineCause;
 use crate::tenant::space::RowBytes;
 use crate::tenant::{Shared, Tenant, TenantState};
 use crate::tenants::Tenants;
@@ -34,7 +36,7 @@ use std::sync::atomic::AtomicU64;
 
 impl Machine {
     /// Rebuilds the state from the store, which was applied up to `applied`. The indexes of other
-    /// tenants than `default` are left to the [`Backlogs`].
+    /// tenants than `default` are left to the [`Backlogs`]. Damaged tenants begin in quarantine.
     ///
     /// # Errors
     /// [`RestoreError`] if the store does not hold a complete state.
@@ -53,6 +55,7 @@ impl Machine {
             shared: Shared {
                 indexes: Arc::new(Indexes::new(&store)),
                 lease_totals: Arc::default(),
+                quarantines: Arc::default(),
                 lease_ownership: options.lease_ownership,
             },
             inbox: Arc::new(Inbox::default()),
@@ -60,6 +63,7 @@ impl Machine {
             members: RwLock::new(Arc::new(members)),
             by_id: RwLock::default(),
             purged: Mutex::default(),
+            repairing: Mutex::default(),
             change_indexes: Mutex::default(),
             registry: RwLock::default(),
             applying: RwLock::default(),
@@ -70,18 +74,26 @@ impl Machine {
         });
         let backlogs = Arc::new(Backlogs::new(tenants.clone()));
         for (id, record) in registry.iter() {
-            let state =
-                restore_tenant(&view, &records, id, &options, now, id == TenantId::DEFAULT)?;
+            let stored = StoredCopy::read_or_quarantine(&view, &records, id, &options, now)?;
             let limits = registry.limits_of(id, record, options.quota_bytes);
-            let tenant = Arc::new(Tenant::new(id, record, &limits, state, &tenants.shared));
-            if !tenant.index.is_loaded() {
-                backlogs.push(&tenant, Work::Load(options.index_bytes_max), now);
+            let tenant = Arc::new(Tenant::new(
+                id,
+                record,
+                &limits,
+                stored.state,
+                &tenants.shared,
+            ));
+            match stored.quarantine {
+                Some((cause, reason)) => tenant.quarantine.begin(cause, &reason),
+                None if tenant.index.is_loaded() => {}
+                None => backlogs.push(&tenant, Work::Load(options.index_bytes_max), now),
             }
-            for command in QueuedCommand::restore(&records, id)? {
+            for command in stored.queued {
                 backlogs.push(&tenant, Work::Command(command, None), now);
             }
             tenants.by_id.write().insert(id, tenant);
         }
+        tenants.quarantine_damaged();
         tenants.share_lease_ownership();
         *tenants.registry.write() = registry;
         let purged = [purged, store.tenants_with_keys()].concat();
@@ -110,16 +122,88 @@ impl Machine {
             },
             queued: Vec::new(),
             to_verify: None,
+            quarantined_names: Vec::new(),
         })
     }
+}
+
+/// One tenant as a store has it.
+pub(super) struct StoredCopy {
+    pub(super) state: TenantState,
+    pub(super) queued: Vec<QueuedCommand>,
+    pub(super) quarantine: Option<(QuarantineCause, String)>,
+}
+
+impl StoredCopy {
+    /// Builds no index of a tenant in quarantine.
+    pub(super) fn read(
+        view: &StoreView,
+        records: &Records,
+        id: TenantId,
+        options: &MachineOptions,
+        now: Millis,
+        builds_index: bool,
+    ) -> Result<StoredCopy, RestoreError> {
+        let cause = QuarantineCause::stored(records, id);
+        Ok(StoredCopy {
+            state: restore_tenant(
+                view,
+                records,
+                id,
+                options,
+                now,
+                builds_index && cause.is_none(),
+            )?,
+            queued: QueuedCommand::restore(records, id)?,
+            quarantine: cause.map(|cause| (cause, cause.describe().to_owned())),
+        })
+    }
+
+    /// For a start, which of all tenants needs only the records of `default`.
+    fn read_or_quarantine(
+        view: &StoreView,
+        records: &Records,
+        id: TenantId,
+        options: &MachineOptions,
+        now: Millis,
+    ) -> Result<StoredCopy, RestoreError> {
+        let is_default = id == TenantId::DEFAULT;
+        let error = match StoredCopy::read(view, records, id, options, now, is_default) {
+            Err(error) if error.is_of_tenant() => error,
+            read => return read,
+        };
+        let cause = QuarantineCause::stored(records, id).max(Some(QuarantineCause::Damaged));
+        let quarantine = cause.map(|cause| (cause, error.redacted()));
+        if is_default {
+            let stored = StoredCopy::read(view, records, id, options, now, false)?;
+            return Ok(StoredCopy {
+                quarantine,
+                ..stored
+            });
+        }
+        let state = TenantState {
+            mvcc: Index::unread(1, -1),
+            // Without users, authentication would count as disabled.
+            auth: Arc::new(initial_users().map_err(|_| error)?.0),
+            access_changed_at: access_changed_at(view, id)?,
+            ..TenantState::empty(options.lease_checkpoint_interval)
+        };
+        Ok(StoredCopy {
+            state,
+            queued: Vec::new(),
+            quarantine,
+        })
+    }
+}
+
+fn access_changed_at(view: &StoreView, id: TenantId) -> Result<u64, RestoreError> {
+    Ok(revision_record(view, RecordKind::AccessChanged, id)?.map_or(0, i64::cast_unsigned))
 }
 
 /// The complete stored state, ready to be used.
 pub(super) struct StoredState {
     pub(super) registry: Registry,
-    pub(super) tenants: Vec<(TenantId, TenantState)>,
-    /// The backlogs of the sender.
-    pub(super) queued: Vec<(TenantId, QueuedCommand)>,
+    pub(super) tenants: Vec<(TenantId, StoredCopy)>,
     /// Removed tenants that still have data.
     pub(super) purged: Vec<TenantId>,
     /// Ordered by key id.
@@ -138,25 +222,20 @@ impl StoredState {
         let records = view.meta(&[])?;
         let (registry, purged) = restore_registry(view, &records)?;
         let mut tenants = Vec::with_capacity(registry.iter().len());
-        let (mut index_bytes, mut queued) = (0, Vec::new());
+        let mut index_bytes = 0;
         for (id, _) in registry.iter() {
             // Each index is built, because that validates the rows.
-            let mut state = restore_tenant(view, &records, id, options, now, true)?;
+            let mut stored = StoredCopy::read(view, &records, id, options, now, true)?;
+            let state = &mut stored.state;
             if id != TenantId::DEFAULT
                 && index_bytes + state.mvcc.memory_bytes() > options.index_bytes_max
             {
                 state.mvcc.unload(state.bytes.total);
             }
             index_bytes += state.mvcc.memory_bytes();
-            tenants.push((id, state));
-            queued.extend(
-                QueuedCommand::restore(&records, id)?
-                    .into_iter()
-                    .map(|command| (id, command)),
-            );
+            tenants.push((id, stored));
         }
         Ok(StoredState {
-            queued,
             members: stored_members(view)?,
             given_up: stored_given_up(view)?,
             token_keys: restore_token_keys(view)?,
@@ -217,7 +296,7 @@ fn restore_registry(
     Ok((registry, with_data.into_iter().collect()))
 }
 
-fn restore_tenant(
+pub(super) fn restore_tenant(
     store: &StoreView,
     records: &Records,
     id: TenantId,
@@ -260,8 +339,7 @@ fn restore_tenant(
         transfers,
         mvcc,
         leases: leases.into_inner(),
-        access_changed_at: revision_record(store, RecordKind::AccessChanged, id)?
-            .map_or(0, i64::cast_unsigned),
+        access_changed_at: access_changed_at(store, id)?,
         auth: Arc::new(auth),
         alarms,
         bytes,

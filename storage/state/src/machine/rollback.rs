@@ -278,7 +278,7 @@ impl Executor {
             return Ok(());
         }
         let part = decode_part(&mut row.value)
-            .map_err(|error| Refusal::Storage(format!("a part of a rollback: {error}")))?;
+            .map_err(|error| Refusal::Damaged(format!("a part of a rollback: {error}")))?;
         self.import_leases(tenant, &part.leases, now)?;
         for Row {
             key,
@@ -309,10 +309,8 @@ impl Executor {
 }
 
 fn read_part(store: &Store, id: TenantId, place: Revision) -> Result<Row, Refusal> {
-    let row = store
-        .get(id, place)
-        .map_err(|error| Refusal::Storage(error.to_string()))?;
-    row.ok_or_else(|| Refusal::Storage("a part of a rollback is missing".into()))
+    let row = store.get(id, place)?;
+    row.ok_or_else(|| Refusal::Damaged("a part of a rollback is missing".into()))
 }
 
 impl Rollback {
@@ -329,7 +327,7 @@ impl Rollback {
     /// current entry, which are not in the store yet.
     ///
     /// # Errors
-    /// [`ImportError::InvalidAccess`], [`ImportError::NotStaged`], [`Refusal::Storage`].
+    /// [`ImportError::InvalidAccess`], [`ImportError::NotStaged`], [`Refusal::Damaged`].
     pub fn staged_access(
         &self,
         tenant: TenantId,

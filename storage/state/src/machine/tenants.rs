@@ -186,11 +186,12 @@ impl Machine {
         // Under the lock, so that the tenant always counts as pending in one of the two places.
         self.tenants.store.stage(self.position, found.changes);
         purged.ids.remove(&found.tenant);
+        self.tenants.shared.quarantines.lock().remove(&found.tenant);
     }
 }
 
 /// The users of a new tenant: only `root`, without a password. Authentication is enabled.
-fn initial_users() -> Result<(AuthState, Vec<RecordChange>), AuthError> {
+pub(super) fn initial_users() -> Result<(AuthState, Vec<RecordChange>), AuthError> {
     let mut auth = AuthState::new();
     let mut records = Vec::new();
     let root = || ROOT.to_owned();

@@ -185,6 +185,11 @@ impl Content {
                 [Copied, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
                 "It is valid only with this cluster's log.",
             ),
+            Content::Record(RecordKind::Quarantine) => (
+                "quarantine",
+                [Converted, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
+                "The receiver gets the tenant from another member. The other paths need a good copy.",
+            ),
         }
     }
 }

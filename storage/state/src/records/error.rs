@@ -41,6 +41,25 @@ pub enum RestoreError {
     Level(#[from] LevelError),
 }
 
+impl RestoreError {
+    /// Whether an error in reading one tenant concerns only that tenant.
+    pub(crate) fn is_of_tenant(&self) -> bool {
+        use holdfast_storage::backend::ReadError::Damaged;
+        matches!(
+            self,
+            Self::Read(Damaged(_)) | Self::Rows { .. } | Self::Record { .. }
+        )
+    }
+
+    /// The text for the platform. Other errors than the store's may quote a key or a user's name.
+    pub(crate) fn redacted(&self) -> String {
+        match self {
+            RestoreError::Read(error) => error.to_string(),
+            _ => "its rows or state records are invalid".to_owned(),
+        }
+    }
+}
+
 pub(crate) fn damaged(key: &Bytes, reason: impl ToString) -> RestoreError {
     RestoreError::Record {
         key: key.clone(),

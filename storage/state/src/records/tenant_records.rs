@@ -138,6 +138,7 @@ impl TenantRecords {
             | RecordKind::Fence
             | RecordKind::Rollback
             | RecordKind::Queued
+            | RecordKind::Quarantine
             | RecordKind::AccessChanged => Vec::new(),
         }
     }

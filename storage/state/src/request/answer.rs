@@ -6,6 +6,7 @@ use crate::membership::Membership;
 use crate::registry::{TenantError, TenantRecord};
 use crate::transfer::import::ImportError;
 use holdfast_auth::{AuthError, Denied};
+use holdfast_storage::backend::ReadError;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::hash::Hash;
 use std::sync::Arc;
@@ -368,9 +369,24 @@ pub enum Refusal {
     /// A rule for users and roles forbids it.
     #[error(transparent)]
     Auth(#[from] AuthError),
-    /// The rows could not be read back.
+    /// This member's copy of the tenant is damaged.
+    #[error("etcdserver: this member's data is damaged: {0}")]
+    Damaged(String),
+    /// See [`crate::Quarantine`].
+    #[error("etcdserver: the tenant is in quarantine on this member: try another member")]
+    Quarantined,
+    /// The store could not be read, for a cause outside the tenant's segments.
     #[error("etcdserver: storage: {0}")]
     Storage(String),
+}
+
+impl From<ReadError> for Refusal {
+    fn from(error: ReadError) -> Refusal {
+        match error {
+            ReadError::Damaged(damage) => Refusal::Damaged(damage.to_string()),
+            ReadError::Io { .. } => Refusal::Storage(error.to_string()),
+        }
+    }
 }
 
 impl AlarmKind {

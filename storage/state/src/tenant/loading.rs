@@ -5,6 +5,7 @@ use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use crate::tenant::index::{Index, IndexSummary, attach_keys, build_index};
+use crate::tenant::quarantine::QuarantineCause;
 use crate::tenants::Tenants;
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;
@@ -41,7 +42,7 @@ impl Tenant {
     /// Loads the index if necessary, which reads all rows of the tenant.
     ///
     /// # Errors
-    /// [`Refusal::Storage`]. The index then stays unloaded.
+    /// An error of the store. The index then stays unloaded, and damage begins a quarantine.
     pub fn load_index(&self) -> Result<(), Refusal> {
         self.loaded_index().map(drop)
     }
@@ -64,6 +65,7 @@ impl Tenant {
     /// admission.
     pub(crate) fn readable_index(&self) -> Result<MappedRwLockReadGuard<'_, Mvcc>, Refusal> {
         let index = self.loaded_index()?;
+        self.quarantine.check()?;
         self.serving
             .check_at(ServingState::Active, RequestKind::Read)?;
         Ok(index)
@@ -90,7 +92,12 @@ impl Tenant {
         take: impl FnOnce(&mut Index, Mvcc) -> T,
     ) -> Result<Option<T>, Refusal> {
         let failed = |reason: &str| Refusal::Storage(format!("cannot load the index: {reason}"));
+        let damaged = |reason: String| {
+            self.quarantine.begin(QuarantineCause::Damaged, &reason);
+            Refusal::Damaged(reason)
+        };
         let _alone = self.index.loading.lock();
+        self.quarantine.check()?;
         let summary = match &*self.index.read() {
             Index::Loaded(_) => return Ok(None),
             Index::Unloaded(summary) => summary.clone(),
@@ -105,7 +112,10 @@ impl Tenant {
         {
             return Ok(None);
         }
-        let (mvcc, mut bytes) = built.map_err(|error| failed(&error.to_string()))?;
+        let (mvcc, mut bytes) = built.map_err(|error| match error.is_of_tenant() {
+            true => damaged(error.redacted()),
+            false => failed(&error.to_string()),
+        })?;
         if summary.is_unread {
             attach_keys(
                 &mvcc,
@@ -118,7 +128,7 @@ impl Tenant {
             return Ok(None);
         }
         if IndexSummary::of(&mvcc) != *summary {
-            return Err(failed(&format!(
+            return Err(damaged(format!(
                 "the store has {} rows and {} keys instead of {} and {}",
                 mvcc.versions(),
                 mvcc.keys(),

@@ -5,6 +5,7 @@ pub(crate) mod alarms;
 pub(crate) mod index;
 pub(crate) mod lag;
 pub(crate) mod loading;
+pub(crate) mod quarantine;
 pub(crate) mod quota;
 pub(crate) mod watches;
 
@@ -18,6 +19,7 @@ use crate::request::answer::Alarm;
 use crate::tenant::alarms::Alarms;
 use crate::tenant::index::{Index, Indexes, TenantIndex};
 use crate::tenant::lag::Lag;
+use crate::tenant::quarantine::{Quarantine, Quarantines};
 use crate::tenant::serving::Serving;
 use crate::tenant::space::{RowBytes, Space};
 use crate::tenant::watches::Watches;
@@ -41,6 +43,8 @@ pub struct Tenant {
     pub serving: Serving,
     /// How far it is behind the log on this member.
     pub lag: Lag,
+    /// Whether it is closed on this member.
+    pub quarantine: Quarantine,
     /// Its keys and their revisions.
     pub index: TenantIndex,
     /// Its leases.
@@ -61,6 +65,7 @@ pub struct Tenant {
 /// What all tenants of a member share.
 pub(crate) struct Shared {
     pub(crate) indexes: Arc<Indexes>,
+    pub(crate) quarantines: Quarantines,
     pub(crate) lease_totals: Arc<Mutex<LeaseTotals>>,
     /// See [`crate::MachineOptions::lease_ownership`].
     pub(crate) lease_ownership: bool,
@@ -137,6 +142,7 @@ impl Tenant {
             id,
             serving: Serving::new(record.serving_state(), state.transfers),
             lag: Lag::default(),
+            quarantine: Quarantine::new(id, shared.quarantines.clone()),
             index: TenantIndex::new(state.mvcc, shared.indexes.clone()),
             leases: TenantLeases::new(state.leases, shared.lease_totals.clone()),
             alarms: Alarms::default(),

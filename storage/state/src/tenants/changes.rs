@@ -12,9 +12,15 @@ impl Tenants {
         changed.unwrap_or(0).max(indexes.installed)
     }
 
-    /// The index of the last snapshot that this process has begun to install, or 0.
+    /// The index of the last snapshot or repair that this process has begun to install, or 0. It rises
+    /// with each.
     pub fn installed_at(&self) -> u64 {
         self.change_indexes.lock().installed
+    }
+
+    pub(crate) fn note_installation(&self, index: u64) {
+        let installed = &mut self.change_indexes.lock().installed;
+        *installed = index.max(*installed + 1);
     }
 
     /// Notes whose records the entry at `index` changes.

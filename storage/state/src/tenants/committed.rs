@@ -5,10 +5,12 @@ use crate::kv::read::{AnswerLimit, Rows};
 use crate::kv::txn;
 use crate::registry::TenantLimit;
 use crate::request::answer::Refusal;
+use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use crate::watch::{History, may_watch};
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_storage::{Revision, Row, TenantId};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Maximum rows that are read before they are counted.
@@ -44,25 +46,13 @@ impl CommittedRows<'_> {
     /// Reads the first of the rows, at least one.
     fn read(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
         let store = &self.tenants.store;
-        let unreadable = |error: holdfast_storage::backend::ReadError| {
-            tracing::error!(%error, "cannot read rows from the store");
-            Refusal::Storage(error.to_string())
-        };
         if let [revision] = revisions {
-            let mut row = store.get(self.tenant, *revision).map_err(unreadable)?;
-            if row.is_none() {
-                let _settled = self.tenants.applying.read();
-                row = store.get(self.tenant, *revision).map_err(unreadable)?;
-            }
-            return match row {
-                Some(row) => Ok(vec![row]),
-                None => Err(txn::missing(*revision)),
-            };
+            let row = self.tenants.row(self.tenant, *revision)?;
+            let missing = || Refusal::Storage(txn::missing(*revision));
+            return Ok(vec![row.ok_or_else(missing)?]);
         }
         let mut found = Vec::new();
-        store
-            .get_first(self.tenant, revisions, BYTES_AT_ONCE, &mut found)
-            .map_err(unreadable)?;
+        store.get_first(self.tenant, revisions, BYTES_AT_ONCE, &mut found)?;
         // The reader was too early for these. They are in memory once the entry is applied.
         for (row, revision) in found
             .iter_mut()
@@ -77,7 +67,12 @@ impl CommittedRows<'_> {
 
 impl History for Tenants {
     fn revision(&self, tenant: TenantId) -> i64 {
-        self.get(tenant).map_or(1, |tenant| tenant.revision())
+        // In quarantine, the index may have half of a command.
+        let of =
+            |state: Arc<Tenant>| Some(state.revision()).filter(|_| !state.quarantine.is_active());
+        self.get(tenant)
+            .and_then(of)
+            .unwrap_or_else(|| self.published(tenant))
     }
 
     fn compacted(&self, tenant: TenantId) -> i64 {
@@ -101,6 +96,8 @@ impl History for Tenants {
             // them. While a received store replaces this one, the compacted revision that belongs
             // to its rows is not published yet.
             let _settled = self.applying.read();
+            self.check_quarantine(tenant)
+                .map_err(|error| error.to_string())?;
             self.store.scan(tenant, Revision::first(from), through)
         };
         for row in rows {
@@ -112,16 +109,18 @@ impl History for Tenants {
         Ok(())
     }
 
-    fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Option<Row> {
-        let state = self.get(tenant)?;
-        let version = {
-            let mvcc = state.loaded_index().ok()?;
-            if main <= mvcc.compacted() {
-                return None;
-            }
-            mvcc.view().get_at(key, main - 1)?
+    fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Result<Option<Row>, Refusal> {
+        let Some(state) = self.get(tenant) else {
+            return Ok(None);
         };
-        self.row(tenant, version.modified)
+        let version = {
+            let mvcc = state.loaded_index()?;
+            if main <= mvcc.compacted() {
+                return Ok(None);
+            }
+            mvcc.view().get_at(key, main - 1)
+        };
+        version.map_or(Ok(None), |version| self.row(tenant, version.modified))
     }
 
     fn may_watch(&self, tenant: TenantId, caller: &Caller, keys: &KeyRange) -> Result<(), Denied> {
@@ -137,14 +136,21 @@ impl History for Tenants {
         })
     }
 
-    fn row(&self, tenant: TenantId, revision: Revision) -> Option<Row> {
-        self.committed(tenant).fetch(&[revision]).ok()?.pop()
+    fn row(&self, tenant: TenantId, revision: Revision) -> Result<Option<Row>, Refusal> {
+        if let Some(row) = self.store.get(tenant, revision)? {
+            return Ok(Some(row));
+        }
+        let _settled = self.applying.read();
+        // A repair or a snapshot may have removed the row.
+        self.check_quarantine(tenant)?;
+        Ok(self.store.get(tenant, revision)?)
     }
 }
 
 impl Tenants {
-    pub(crate) fn committed(&self, tenant: TenantId) -> CommittedRows<'_> {
-        self.committed_within(tenant, u64::MAX)
+    fn check_quarantine(&self, id: TenantId) -> Result<(), Refusal> {
+        self.get(id)
+            .map_or(Ok(()), |tenant| tenant.quarantine.check())
     }
 
     pub(crate) fn committed_within(&self, tenant: TenantId, most: u64) -> CommittedRows<'_> {

@@ -27,7 +27,7 @@ impl Tenants {
         let mut places = Place::all_of(&mut answer);
         for rows in &deferred.rows {
             let read = source.fetch(&rows.revisions).map_err(|error| match error {
-                Refusal::AnswerTooLarge { .. } => error,
+                Refusal::AnswerTooLarge { .. } | Refusal::Damaged(_) => error,
                 _ => Refusal::AnswerLost,
             })?;
             match places.get_mut(rows.step).ok_or(Refusal::AnswerLost)? {

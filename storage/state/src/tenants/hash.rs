@@ -31,7 +31,7 @@ impl Tenants {
     ///
     /// # Errors
     /// [`Refusal::Compacted`] and [`Refusal::FutureRevision`] for a revision that does not exist,
-    /// [`Refusal::Storage`] if rows cannot be read.
+    /// [`Refusal::Damaged`] if rows cannot be read.
     pub fn hash_kv(&self, tenant: &Tenant, revision: i64) -> Result<KvHash, Refusal> {
         let (snapshot, until, rows) = loop {
             let snapshot = tenant.snapshot_without_loading()?;
@@ -54,6 +54,7 @@ impl Tenants {
                 .scan(tenant.id, Revision::first(0), until.max(0));
             // The scan may be of a received store whose index is not in use yet.
             drop(self.applying.read());
+            tenant.quarantine.check()?;
             // The scan is of one moment. There must be no compaction between that moment and the
             // snapshot.
             if tenant.compacted() == snapshot.compacted() {
@@ -67,7 +68,7 @@ impl Tenants {
         let mut hash = holdfast_storage::crc32c(0, TABLE);
         let mut encoded = Vec::new();
         for row in rows {
-            let row = row.map_err(|error| Refusal::Storage(error.to_string()))?;
+            let row = row?;
             if row.revision.main <= view.compacted() && !is_kept(view, &row, until, none_lives) {
                 continue;
             }

@@ -13,6 +13,7 @@ use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::registry::Registry;
 use crate::request::answer::Refusal;
+use crate::tenant::quarantine::QuarantineCause;
 use crate::tenant::{Shared, Tenant};
 use crate::tenants::verification::{TenantScan, Verification};
 use crate::watch::Inbox;
@@ -33,6 +34,8 @@ pub struct Tenants {
     pub(crate) by_id: RwLock<HashMap<TenantId, Arc<Tenant>>>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) purged: Mutex<PurgedTenants>,
+    /// Held while a repair replaces a tenant's records in the store.
+    pub(crate) repairing: Mutex<()>,
     pub(crate) change_indexes: Mutex<ChangeIndexes>,
     /// Ordered by key id.
     pub(crate) token_keys: RwLock<Arc<Vec<TokenKeyRecord>>>,
@@ -71,6 +74,23 @@ impl Tenants {
     /// Every tenant.
     pub fn all(&self) -> Vec<Arc<Tenant>> {
         self.by_id.read().values().cloned().collect()
+    }
+
+    /// The tenants in quarantine, in the order of their ids.
+    pub fn quarantined(&self) -> Vec<Arc<Tenant>> {
+        let ids: Vec<TenantId> = self.shared.quarantines.lock().keys().copied().collect();
+        ids.into_iter().filter_map(|id| self.get(id)).collect()
+    }
+
+    /// Begins a quarantine for each tenant in whose segments the store has found damage.
+    pub fn quarantine_damaged(&self) {
+        for damage in self.store.damage() {
+            if let Some(tenant) = self.get(damage.tenant) {
+                tenant
+                    .quarantine
+                    .begin(QuarantineCause::Damaged, &damage.to_string());
+            }
+        }
     }
 
     /// Gives all tenants the default one's rule for leases. It changes at one position in the log,

@@ -1,10 +1,8 @@
 //! Finds the data that removed tenants have left in the store.
 
-use crate::records::record_key;
 use crate::tenants::Tenants;
-use crate::transfer::rollback::staging_id;
 use holdfast_storage::backend::ReadError;
-use holdfast_storage::{Change, RecordKind, TenantId};
+use holdfast_storage::{Change, TenantId};
 
 /// Data in the store that belongs to no tenant any more.
 pub struct PurgedData {
@@ -44,15 +42,10 @@ impl Tenants {
         let Some(tenant) = tenant else {
             return Ok(None);
         };
-        let view = self.store.view();
-        let mut changes = Vec::new();
-        for &kind in RecordKind::ALL {
-            let records = view.meta(&record_key(kind, tenant, &[]))?.into_iter();
-            changes.extend(records.map(|(key, _)| Change::DropMeta(key)));
-        }
-        for part in view.row_headers(staging_id(tenant)) {
-            changes.push(Change::DropRow(staging_id(tenant), part?.revision));
-        }
+        // A repair that began before the removal may be adding records.
+        let _repaired = self.repairing.lock();
+        let records = self.store.view().records_of(tenant)?.into_iter();
+        let mut changes: Vec<_> = records.map(|(key, _)| Change::DropMeta(key)).collect();
         changes.push(Change::EraseTenant(tenant));
         Ok(Some(PurgedData {
             tenant,

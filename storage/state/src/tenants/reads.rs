@@ -59,7 +59,7 @@ impl Tenants {
     /// A snapshot of a tenant's current index, for reads in several steps.
     ///
     /// # Errors
-    /// [`Refusal::Storage`] if the index cannot be loaded.
+    /// [`Refusal::Damaged`] if the index cannot be loaded.
     pub fn snapshot(&self, tenant: &Tenant) -> Result<Snapshot, Refusal> {
         Ok(tenant.readable_index()?.snapshot())
     }

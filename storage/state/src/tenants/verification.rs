@@ -7,6 +7,7 @@ use crate::kv::etcd_row::encode_as_etcd;
 use crate::records::error::RestoreError;
 use crate::records::tenant_records::TenantRecords;
 use crate::tenant::index::build_index;
+use crate::tenant::quarantine::QuarantineCause;
 use crate::tenant::{Tenant, hash_of_auth};
 use futures::channel::oneshot;
 use holdfast_storage::backend::StoreView;
@@ -41,6 +42,9 @@ struct Progress {
 
 pub(crate) struct TenantScan {
     id: TenantId,
+    tenant: Arc<Tenant>,
+    /// [`crate::Quarantine::changes`] at the time of the view.
+    quarantine_changes: u64,
     /// It keeps old files of the store.
     view: Arc<StoreView>,
     /// `None` if the index was not loaded, until the scan begins.
@@ -76,32 +80,49 @@ impl Verification {
             if bytes == 0 {
                 return None;
             }
-            let hash = scan.advance(&scan.view.clone(), &mut bytes).transpose()?;
-            progress.hashes.insert(scan.id, hash.map_err(describe));
+            let hash = match scan.was_quarantined() {
+                true => Err("it is in quarantine".to_owned()),
+                false => scan
+                    .advance(&scan.view.clone(), &mut bytes)
+                    .transpose()?
+                    .map_err(|error| scan.fail(&error)),
+            };
+            progress.hashes.insert(scan.id, hash);
             progress.pending.pop();
         }
         progress.later.is_empty().then(|| progress.hashes.clone())
     }
 }
 
-/// Other errors than those of the store may quote a key or a user's name.
-fn describe(error: RestoreError) -> String {
-    match error {
-        RestoreError::Read(error) => error.to_string(),
-        _ => "its rows or state records are invalid".to_owned(),
-    }
-}
-
 impl TenantScan {
     /// The index and the view must have the same commands.
-    pub(crate) fn of(tenant: &Tenant, view: Arc<StoreView>) -> TenantScan {
+    pub(crate) fn of(tenant: &Arc<Tenant>, view: Arc<StoreView>) -> TenantScan {
         TenantScan {
             id: tenant.id,
+            tenant: tenant.clone(),
+            quarantine_changes: tenant.quarantine.changes(),
             view,
             index: tenant.index.read().loaded().map(Mvcc::snapshot),
             next: None,
             hash: 0,
         }
+    }
+
+    fn was_quarantined(&self) -> bool {
+        self.tenant
+            .quarantine
+            .check_since(self.quarantine_changes)
+            .is_err()
+    }
+
+    /// The store knows of damaged files, but not of invalid contents.
+    fn fail(&self, error: &RestoreError) -> String {
+        if !matches!(error, RestoreError::Read(_)) {
+            self.tenant
+                .quarantine
+                .begin(QuarantineCause::Damaged, &error.redacted());
+        }
+        error.redacted()
     }
 
     fn begin(&mut self, view: &StoreView, budget: &mut u64) -> Result<Revision, RestoreError> {

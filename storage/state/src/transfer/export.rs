@@ -47,7 +47,7 @@ impl Tenants {
     /// The present state of a tenant.
     ///
     /// # Errors
-    /// [`Refusal::Storage`], here and in all methods of the result.
+    /// [`Refusal::Quarantined`]; an error of the store, here and in all methods of the result.
     pub fn export(&self, tenant: &Arc<Tenant>) -> Result<Export, Refusal> {
         let pin = {
             // Nothing is pruned while the index is locked.
@@ -57,6 +57,7 @@ impl Tenants {
         // The entry with that compaction may not be in the store yet.
         drop(self.applying.read());
         let view = self.store.view();
+        tenant.quarantine.check()?;
         let stored = StoredTenant::read(&view, tenant.id).map_err(unreadable)?;
         Ok(Export {
             revision: stored.revision,
@@ -75,7 +76,7 @@ impl Export {
             Revision::first(after.saturating_add(1)),
             i64::MAX,
         );
-        rows.map(|row| row.map_err(unreadable))
+        rows.map(|row| row.map_err(Refusal::from))
     }
 
     /// The steps that bring a copy from revision `after` to this one.

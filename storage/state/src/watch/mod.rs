@@ -27,6 +27,7 @@ pub use inbox::{HubLoad, Inbox, Message};
 pub(crate) use permission::may_watch;
 pub use permission::{AuthNotice, INTERRUPTED, Rights, denial_reason};
 
+use crate::request::answer::Refusal;
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_shares::Account;
@@ -190,7 +191,10 @@ pub trait History: Send + Sync {
         visit: &mut dyn FnMut(Row) -> bool,
     ) -> Result<(), String>;
     /// The row of `key` before revision `main`, unless it is deleted, compacted or was never there.
-    fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Option<Row>;
+    ///
+    /// # Errors
+    /// The row cannot be read.
+    fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Result<Option<Row>, Refusal>;
     /// Whether a caller may watch these keys now.
     ///
     /// # Errors
@@ -201,7 +205,10 @@ pub trait History: Send + Sync {
         usize::MAX
     }
     /// The row at a revision, unless it was compacted.
-    fn row(&self, tenant: TenantId, revision: Revision) -> Option<Row>;
+    ///
+    /// # Errors
+    /// The row cannot be read.
+    fn row(&self, tenant: TenantId, revision: Revision) -> Result<Option<Row>, Refusal>;
 }
 
 /// Encodes an event for the wire, with the previous row if requested.

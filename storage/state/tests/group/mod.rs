@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) struct Group {
-    dir: tempfile::TempDir,
+    pub(crate) dir: tempfile::TempDir,
     pub(crate) machine: Option<Machine>,
     /// The term of applied entries.
     pub(crate) term: u64,

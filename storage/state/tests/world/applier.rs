@@ -217,7 +217,12 @@ impl History for Applier {
         self.tenants.scan(tenant, from, through, visit)
     }
 
-    fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Option<Row> {
+    fn before(
+        &self,
+        tenant: TenantId,
+        key: &[u8],
+        main: i64,
+    ) -> Result<Option<Row>, holdfast_state::Refusal> {
         self.asked();
         self.tenants.before(tenant, key, main)
     }
@@ -227,7 +232,11 @@ impl History for Applier {
         self.tenants.may_watch(tenant, caller, keys)
     }
 
-    fn row(&self, tenant: TenantId, revision: Revision) -> Option<Row> {
+    fn row(
+        &self,
+        tenant: TenantId,
+        revision: Revision,
+    ) -> Result<Option<Row>, holdfast_state::Refusal> {
         self.asked();
         self.tenants.row(tenant, revision)
     }

@@ -13,13 +13,15 @@ use sample::{ISSUER, Location, Observation, Sample, create_tenant};
 use std::collections::BTreeMap;
 
 const PAGE: &str = include_str!("../../../../docs/reference/tenant-contents.md");
-/// No client can tell whether these arrive. Each other row needs an observation.
-const INVISIBLE_ROWS: [&str; 3] = [
+/// The samples cannot show whether these arrive. Each other row needs an observation.
+const INVISIBLE_ROWS: [&str; 4] = [
     // Profile `strict`, which tenants need, has this rule without a record.
     "rule that leases have owners",
     // Reads wait until it is applied.
     "backlog",
     "log index of the last change of access",
+    // Only a raft snapshot takes such a tenant. The tests `damage::` cover that and the backups.
+    "quarantine",
 ];
 /// This "yes" is for a committed rollback, whose end no client can delay. The sample has a staged
 /// one, which must not arrive.

@@ -2,11 +2,12 @@
 
 use super::fan_out::{deliver, length, replaced_by, wants};
 use super::shard::{CHANGE_NANOS, ROW_NANOS, Shard, State, VISIT_NANOS, Watch};
+use crate::request::answer::Refusal;
 use crate::watch::permission::UNREADABLE;
 use crate::watch::{EncodeEvent, History};
 use bytes::Bytes;
 use holdfast_storage::{Row, TenantId};
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 
 /// Maximum distinct revisions in one catch-up answer (etcd's limit).
 const CATCH_UP_REVISIONS: usize = 1000;
@@ -74,7 +75,11 @@ impl Shard {
                 watch.state = State::Stalled;
                 continue;
             }
-            let (events, through) = round.events(watch, through, &*self.history, self.encode);
+            let Ok((events, through)) = round.events(watch, through, &*self.history, self.encode)
+            else {
+                self.end(index, 0, 0, UNREADABLE.to_owned());
+                continue;
+            };
             self.cost += CHANGE_NANOS + events.len() as u64 * VISIT_NANOS;
             let bytes = length(&events);
             if bytes > round.delivery_bytes_max {
@@ -150,7 +155,7 @@ impl Round<'_> {
         through: i64,
         history: &dyn History,
         encode: EncodeEvent,
-    ) -> (Vec<Bytes>, i64) {
+    ) -> Result<(Vec<Bytes>, i64), Refusal> {
         let (previous, most) = (watch.request.previous, self.delivery_bytes_max);
         let first = self
             .rows
@@ -162,31 +167,32 @@ impl Round<'_> {
             self.visits += 1;
             if row.revision.main > last {
                 if bytes >= CATCH_UP_BYTES {
-                    return (events, last);
+                    return Ok((events, last));
                 }
                 (last, earlier) = (row.revision.main, events.len());
             }
             if !watch.request.keys.contains(&row.key) || !wants(&watch.request, row) {
                 continue;
             }
-            let event = self.encoded.entry((at, previous)).or_insert_with(|| {
-                let replaced = previous
-                    .then(|| replaced_by(history, self.tenant, row))
-                    .flatten();
-                let event = encode(row, replaced.as_ref());
-                self.bytes += event.len();
-                event
-            });
+            let event = match self.encoded.entry((at, previous)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let replaced = previous.then(|| replaced_by(history, self.tenant, row));
+                    let event = encode(row, replaced.transpose()?.flatten().as_ref());
+                    self.bytes += event.len();
+                    unknown.insert(event)
+                }
+            };
             bytes += event.len();
             events.push(event.clone());
             if bytes > most && earlier > 0 {
                 events.truncate(earlier);
-                return (events, last - 1);
+                return Ok((events, last - 1));
             } else if bytes > most {
-                return (events, last);
+                return Ok((events, last));
             }
         }
-        (events, through)
+        Ok((events, through))
     }
 }
 

@@ -3,6 +3,8 @@
 use super::shard::{
     CHANGE_NANOS, FanOut, Job, ROW_NANOS, Shard, State, Targets, VISIT_NANOS, Watch,
 };
+use crate::request::answer::Refusal;
+use crate::watch::permission::UNREADABLE;
 use crate::watch::{
     Delivery, DeliveryKind, EncodeEvent, Event, History, Transaction, WatchRequest,
 };
@@ -147,11 +149,19 @@ impl Shard {
         while bytes <= most
             && let Some((at, event)) = wanted.next()
         {
-            let event = encoded[at][usize::from(previous)].get_or_insert_with(|| {
-                let new = encode_applied(&*self.history, self.encode, self.tenant, event, previous);
-                self.cost += new.len() as u64 / 4 + if previous { ROW_NANOS } else { 0 };
-                new
-            });
+            let event = match &mut encoded[at][usize::from(previous)] {
+                Some(known) => known,
+                unknown => {
+                    let Ok(new) =
+                        encode_applied(&*self.history, self.encode, self.tenant, event, previous)
+                    else {
+                        drop(wanted);
+                        return self.end(index, 0, 0, UNREADABLE.to_owned());
+                    };
+                    self.cost += new.len() as u64 / 4 + if previous { ROW_NANOS } else { 0 };
+                    unknown.insert(new)
+                }
+            };
             bytes += event.len();
             events.push(event.clone());
         }
@@ -182,15 +192,15 @@ fn encode_applied(
     tenant: TenantId,
     event: &Event,
     previous: bool,
-) -> Bytes {
+) -> Result<Bytes, Refusal> {
     let row = &event.row;
     let replaced = match event.replaced.filter(|_| previous) {
         // The transaction has a put, and a delete without an upper bound, of the same key.
-        Some(revision) if revision.main == row.revision.main => replaced_by(history, tenant, row),
-        Some(revision) => history.row(tenant, revision),
+        Some(revision) if revision.main == row.revision.main => replaced_by(history, tenant, row)?,
+        Some(revision) => history.row(tenant, revision)?,
         None => None,
     };
-    encode(row, replaced.as_ref())
+    Ok(encode(row, replaced.as_ref()))
 }
 
 /// The length of events in an answer, in bytes.
@@ -227,9 +237,13 @@ pub(super) fn deliver(watch: &mut Watch, events: Vec<Bytes>, revision: i64, frag
 
 /// The row of a key before the transaction of `row`; `None` for a creation
 /// (docs/internals/etcd-behaviour.md §3.7).
-pub(super) fn replaced_by(history: &dyn History, tenant: TenantId, row: &Row) -> Option<Row> {
+pub(super) fn replaced_by(
+    history: &dyn History,
+    tenant: TenantId,
+    row: &Row,
+) -> Result<Option<Row>, Refusal> {
     if !row.tombstone && row.create_revision == row.revision.main {
-        return None;
+        return Ok(None);
     }
     history.before(tenant, &row.key, row.revision.main)
 }

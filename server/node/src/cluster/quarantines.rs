@@ -1,0 +1,143 @@
+//! Begins and reports this member's quarantines, and follows those of the other members.
+
+use crate::Node;
+use futures::future::join_all;
+use holdfast_config::Profile;
+use holdfast_state::{QuarantineCause, Tenant};
+use holdfast_storage::TenantId;
+use holdfast_storage::level::SECOND_LEVEL;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Node {
+    /// The members that have no usable copy, for each tenant with such a member.
+    pub fn quarantines(&self) -> BTreeMap<TenantId, BTreeSet<u64>> {
+        let mut by_member = self.cluster.peer_quarantines.lock().clone();
+        by_member.insert(self.identity.member, self.unusable_tenants());
+        let mut all = BTreeMap::<TenantId, BTreeSet<u64>>::new();
+        for member in self.state.tenants.members().iter() {
+            for id in by_member.remove(&member.id).unwrap_or_default() {
+                all.entry(id).or_default().insert(member.id);
+            }
+        }
+        all.retain(|id, _| self.state.tenants.get(*id).is_some());
+        all
+    }
+
+    /// The connected members that have last reported a usable copy of a tenant.
+    pub fn peers_with_copy(&self, id: TenantId) -> Vec<u64> {
+        let (mut peers, known) = (
+            self.cluster.net.connected(),
+            self.cluster.peer_quarantines.lock(),
+        );
+        peers.retain(|peer| known.get(peer).is_some_and(|ids| !ids.contains(&id)));
+        peers
+    }
+
+    /// Without `--auto-repair`, a damaged tenant need not be in quarantine.
+    pub(super) fn unusable_tenants(&self) -> BTreeSet<TenantId> {
+        let tenants = &self.state.tenants;
+        let damaged = tenants
+            .store()
+            .damage()
+            .into_iter()
+            .map(|damage| damage.tenant);
+        damaged
+            .chain(tenants.quarantined().iter().map(|tenant| tenant.id))
+            .collect()
+    }
+
+    /// Returns whether this member will replace its copy by one of `majority`.
+    pub(super) fn quarantine_diverged(&self, tenant: &Tenant, majority: Vec<u64>) -> bool {
+        // Without the record of level 2, a restart would open the wrong copy again.
+        let repairs = self.config.auto_repair
+            && self.identity.profile == Profile::Strict
+            && self.state.tenants.members().level() >= SECOND_LEVEL;
+        if repairs {
+            self.cluster
+                .repair_sources
+                .lock()
+                .insert(tenant.id, majority);
+            let cause = QuarantineCause::Diverged;
+            tenant.quarantine.begin(cause, cause.describe());
+        }
+        repairs
+    }
+
+    /// Makes `member` replace its copy, and returns whether it will. Between two releases, the
+    /// majority may be the one with the bug.
+    pub(super) async fn repair_divergence(
+        &self,
+        tenant: &Tenant,
+        member: u64,
+        majority: Vec<u64>,
+    ) -> bool {
+        let (net, own) = (&self.cluster.net, self.identity.member);
+        for &other in majority.iter().chain([&member]).filter(|id| **id != own) {
+            let described = net.describe(other, PEER_TIMEOUT).await;
+            if !described.is_ok_and(|it| {
+                it.release == crate::version::HOLDFAST && it.version == super::peer_version()
+            }) {
+                return false;
+            }
+        }
+        match member == own {
+            true => self.quarantine_diverged(tenant, majority),
+            false => net
+                .report_divergence(member, tenant.id.0, majority, PEER_TIMEOUT)
+                .await
+                .is_ok(),
+        }
+    }
+
+    /// Closes the tenants in which the store has found damage, and reports new quarantines.
+    pub(super) fn review_quarantines(&self) {
+        let tenants = &self.state.tenants;
+        if self.config.auto_repair {
+            tenants.quarantine_damaged();
+        }
+        let has_peers = !self.cluster.peer_quarantines.lock().is_empty();
+        tenants
+            .store()
+            .expect_repairs(self.config.auto_repair && has_peers);
+        self.cluster.quarantined.send_if_modified(|known| {
+            let all = tenants.quarantined();
+            for tenant in all.iter().filter(|tenant| !known.contains(&tenant.id)) {
+                let reason = tenant.quarantine.report().map(|it| it.reason).unwrap_or_default();
+                tracing::error!(tenant = %tenant.name(), reason, "a tenant is in quarantine on this member");
+                self.cluster.audit.repair(tenant, &format!("is in quarantine: {reason}"));
+            }
+            std::mem::replace(known, all.iter().map(|tenant| tenant.id).collect()) != *known
+        });
+    }
+
+    /// Asks the other members for their quarantines. One that does not respond keeps its last list.
+    pub async fn refresh_quarantines(&self) {
+        let cluster = &self.cluster;
+        let ask = async |peer| {
+            if let Ok(ids) = cluster.net.quarantines(peer, PEER_TIMEOUT).await {
+                cluster
+                    .peer_quarantines
+                    .lock()
+                    .insert(peer, ids.into_iter().map(TenantId).collect());
+            }
+        };
+        join_all(cluster.net.connected().into_iter().map(ask)).await;
+        let members = self.state.tenants.members();
+        cluster
+            .peer_quarantines
+            .lock()
+            .retain(|id, _| members.get(*id).is_some());
+    }
+
+    /// Never returns.
+    pub(super) async fn follow_peer_quarantines(&self) {
+        loop {
+            self.refresh_quarantines().await;
+            tokio::time::sleep(PEER_POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Repairs the tenants in quarantine, one at a time (`docs/internals/damage.md`).
+
+use super::links::pieces_of;
+use crate::Node;
+use holdfast_peer::{CallError, SnapshotPieces};
+use holdfast_state::{Machine, Repair, RepairError, RepairedState, Tenant};
+use holdfast_storage::TenantId;
+use holdfast_storage::level::SECOND_LEVEL;
+use holdfast_storage::snapshot::{InstallError, SnapshotReader};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tonic::Status;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long either side of a copy waits until it has reached the other's log position. Below the
+/// 5 s in which a member must respond.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause after an attempt doubles within these limits, also after a success: a failing disk
+/// can damage each new copy. It begins anew after [`BACK_OFF_MAX`] without an attempt.
+const BACK_OFF_MIN: Duration = Duration::from_millis(250);
+const BACK_OFF_MAX: Duration = Duration::from_secs(30);
+/// The tenants in quarantine share this evenly for their waiting commands, all of which a start reads.
+const WAITING_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Receive(#[from] InstallError),
+    #[error(transparent)]
+    Repair(#[from] RepairError),
+}
+
+/// When a tenant's next attempt is due.
+#[derive(Clone, Copy)]
+struct BackOff {
+    until: Instant,
+    pause: Duration,
+}
+
+/// Puts damaged tenants in quarantine, and repairs them. Never returns.
+pub async fn repair_tenants(node: &Arc<Node>) {
+    tokio::join!(
+        detect(node),
+        repair_in_turns(node),
+        node.follow_peer_quarantines()
+    );
+}
+
+/// Runs beside the repairs, which can take minutes.
+async fn detect(node: &Arc<Node>) {
+    loop {
+        node.review_quarantines();
+        if !node.cluster.quarantined.borrow().is_empty() {
+            let node = node.clone();
+            // This fails only at shutdown.
+            let _ = spawn_blocking(move || {
+                if node.with_machine(Machine::record_quarantines) {
+                    node.sync_store();
+                }
+            })
+            .await;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn repair_in_turns(node: &Arc<Node>) {
+    let mut back_offs = BTreeMap::<TenantId, BackOff>::new();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let all = node.state.tenants.quarantined();
+        back_offs.retain(|_, back_off| back_off.until.elapsed() < BACK_OFF_MAX);
+        let waiting_bytes_max = WAITING_BYTES_MAX / all.len().max(1) as u64;
+        for tenant in all {
+            let (id, node, begun) = (tenant.id, node.clone(), Instant::now());
+            let last = back_offs.get(&id).copied();
+            let is_due = last.is_none_or(|last| last.until <= begun);
+            let attempt = spawn_blocking(move || {
+                let has_tried = is_due && node.try_repair(&tenant);
+                node.limit_waiting_commands(&tenant, waiting_bytes_max);
+                has_tried
+            });
+            if attempt.await.unwrap_or(false) {
+                let pause = last.map_or(BACK_OFF_MIN, |last| BACK_OFF_MAX.min(last.pause * 2));
+                // A large tenant that cannot be repaired must leave the disks time for other work.
+                let until = Instant::now() + pause.max(begun.elapsed() * 4);
+                back_offs.insert(id, BackOff { until, pause });
+            }
+        }
+    }
+}
+
+impl Node {
+    fn with_machine<T>(&self, work: impl FnOnce(&mut Machine) -> T) -> T {
+        self.raft
+            .group
+            .with_machine(|applier| work(applier.machine()))
+    }
+
+    /// The persister meets the same errors, and handles them.
+    fn sync_store(&self) {
+        let store = self.state.tenants.store();
+        let _ = store.persist().and_then(|_| store.checkpoint());
+    }
+
+    /// Tries the other members' copies, and then the own one. Returns whether it has tried any.
+    fn try_repair(&self, tenant: &Arc<Tenant>) -> bool {
+        let (name, begun) = (tenant.name(), Instant::now());
+        if self
+            .config
+            .quarantine_tenants
+            .iter()
+            .any(|it| **it == *name)
+        {
+            return false;
+        }
+        self.review_quarantines();
+        let mut failures = Vec::new();
+        for source in self.repair_sources(tenant.id) {
+            let Some(repair) = self.with_machine(|machine| machine.begin_repair(tenant)) else {
+                return !failures.is_empty();
+            };
+            match self.repair_from(source, &repair) {
+                Ok(()) => {
+                    let (source, took_ms) =
+                        (format!("{source:x}"), begun.elapsed().as_millis() as u64);
+                    tracing::warn!(tenant = %name, source, took_ms, "repaired a tenant");
+                    self.cluster.audit.repair(
+                        tenant,
+                        &format!("was repaired from the copy of member {source}"),
+                    );
+                    self.cluster.repairs.fetch_add(1, Ordering::Relaxed);
+                    return true;
+                }
+                Err(error) => failures.push(format!("member {source:x}: {error}")),
+            }
+        }
+        tracing::warn!(tenant = %name, error = failures.join("; "), "cannot repair a tenant; retrying later");
+        true
+    }
+
+    fn repair_sources(&self, id: TenantId) -> Vec<u64> {
+        let (mut sources, preferred) = (self.cluster.net.connected(), self.peers_with_copy(id));
+        if let Some(majority) = self.cluster.repair_sources.lock().get(&id) {
+            sources.retain(|source| majority.contains(source));
+        }
+        if !self.config.auto_repair || self.state.backlogs.needs_snapshot() {
+            sources.clear();
+        }
+        // All tenants feel the load on a leader.
+        sources.sort_by_key(|source| {
+            (
+                !preferred.contains(source),
+                *source == self.raft.status.leader(),
+            )
+        });
+        sources.push(self.identity.member);
+        sources
+    }
+
+    fn repair_from(&self, source: u64, repair: &Repair) -> Result<(), AttemptError> {
+        let state = match source == self.identity.member {
+            true => repair.reload(self.config.auto_repair, self.state.clock.now())?,
+            false => self.fetch_copy(source, repair)?,
+        };
+        let _previous = self
+            .raft
+            .group
+            .with_machine(|applier| applier.finish_repair(repair, state))?;
+        self.cluster.repair_sources.lock().remove(&repair.tenant.id);
+        self.state.observer.clone().tell(&self.state.tenants);
+        self.store.compaction.requested_for([repair.tenant.id]);
+        self.raft.group.retry_apply();
+        self.review_quarantines();
+        self.sync_store();
+        Ok(())
+    }
+
+    fn fetch_copy(&self, source: u64, repair: &Repair) -> Result<RepairedState, AttemptError> {
+        let store = self.state.tenants.store();
+        let mut pieces = self
+            .cluster
+            .net
+            .copy_tenant(source, repair.tenant.id.0, repair.min_index);
+        let mut next = pieces.next_piece()?;
+        let mut installer = store.incoming_tenant(self.identity.cluster)?;
+        while let Some(piece) = next {
+            self.cluster
+                .repair_bytes
+                .fetch_add(piece.len() as u64, Ordering::Relaxed);
+            installer.push(&piece)?;
+            next = pieces.next_piece()?;
+        }
+        let (copy, received_at) = (installer.finish()?, Instant::now());
+        while store.staged_position().index < copy.info.position.index
+            && received_at.elapsed() < CATCH_UP_TIMEOUT
+        {
+            std::thread::sleep(CATCH_UP_POLL_INTERVAL);
+        }
+        Ok(repair.install(&copy, self.state.clock.now())?)
+    }
+
+    /// Without another good copy, the commands may be the last trace of acknowledged writes. But
+    /// then no member accepts further ones.
+    fn limit_waiting_commands(&self, tenant: &Arc<Tenant>, bytes_max: u64) {
+        if tenant
+            .quarantine
+            .report()
+            .is_some_and(|report| report.waiting_bytes > bytes_max)
+            && self.state.tenants.members().level() >= SECOND_LEVEL
+            && !self.peers_with_copy(tenant.id).is_empty()
+            && let Some(repair) = self.with_machine(|machine| machine.begin_repair(tenant))
+            && let Ok(keys) = repair.waiting_commands()
+        {
+            tracing::warn!(tenant = %tenant.name(), commands = keys.len(), "dropping the commands that wait for a repair, which other members apply");
+            self.with_machine(|machine| machine.drop_waiting_commands(repair, keys));
+        }
+    }
+
+    /// This member's copy of a tenant, for the repair of another member.
+    pub(super) async fn copy_for(
+        &self,
+        member: u64,
+        tenant: &Tenant,
+        min_index: u64,
+    ) -> Result<SnapshotPieces, Status> {
+        let (begun, id, cluster) = (Instant::now(), tenant.id, self.identity.cluster);
+        loop {
+            if self.unusable_tenants().contains(&id) {
+                return Err(Status::failed_precondition("it has no usable copy either"));
+            }
+            if let Some(view) = self.state.tenants.view_for_repair(tenant, min_index) {
+                self.cluster
+                    .audit
+                    .repair(tenant, &format!("is copied to member {member:x}"));
+                return Ok(pieces_of(move || {
+                    SnapshotReader::of_tenant(view, cluster, id)
+                }));
+            }
+            if begun.elapsed() > CATCH_UP_TIMEOUT {
+                return Err(Status::unavailable("its copy is behind"));
+            }
+            sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+    }
+}

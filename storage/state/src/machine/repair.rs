@@ -1,0 +1,326 @@
+//! Ends a quarantine (`docs/internals/damage.md`).
+
+use super::Machine;
+use super::install::news;
+use super::options::MachineOptions;
+use super::queued::QueuedCommand;
+use super::restore::{StoredCopy, restore_tenant};
+use crate::command::Command;
+use crate::records::error::RestoreError;
+use crate::records::{key_suffix, record_key};
+use crate::tenant::quarantine::{QuarantineCause, quarantine_key};
+use crate::tenant::{Tenant, TenantState};
+use crate::tenants::Tenants;
+use bytes::Bytes;
+use holdfast_storage::backend::{self, IncomingStore, ReadError, StoreView};
+use holdfast_storage::lease::Millis;
+use holdfast_storage::level::SECOND_LEVEL;
+use holdfast_storage::planted::{Defect, is_planted};
+use holdfast_storage::{Change, RecordKind, TenantId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The commands that arrive during a copy return to memory, and must leave room in the backlogs'
+/// budget of 128 MiB.
+const REPLAY_BYTES_MAX: u64 = 96 << 20;
+
+/// Why an attempt to repair a tenant has failed. The tenant stays in quarantine.
+#[derive(Debug, thiserror::Error)]
+pub enum RepairError {
+    /// The copy is damaged or incomplete.
+    #[error("the copy cannot be used: {}", .0.redacted())]
+    Invalid(#[from] RestoreError),
+    /// The copy is known to be wrong.
+    #[error("the copy cannot be used: {}", .0.describe())]
+    Quarantined(QuarantineCause),
+    /// The copy could take the tenant back to an earlier revision.
+    #[error("the copy lacks commands that this member has received")]
+    Behind,
+    /// This member would apply commands that the copy already has.
+    #[error("this member has not reached the log position of the copy")]
+    Ahead,
+    /// See the text.
+    #[error("the tenant has written over {} MiB during the copy", REPLAY_BYTES_MAX >> 20)]
+    TooManyCommands,
+    /// The attempt is no longer needed, or no longer enough.
+    #[error("the tenant or its quarantine has changed meanwhile")]
+    Obsolete,
+    /// The store has not taken the copy.
+    #[error(transparent)]
+    Store(#[from] backend::RepairError),
+}
+
+impl From<ReadError> for RepairError {
+    fn from(error: ReadError) -> RepairError {
+        RepairError::Invalid(error.into())
+    }
+}
+
+/// One attempt to repair a tenant. A member makes one at a time.
+///
+/// 1. [`Machine::begin_repair`] fixes the log position that a copy must have reached.
+/// 2. On any thread, [`Repair::install`] puts another member's copy into the store, or
+///    [`Repair::reload`] reads this member's own copy again.
+/// 3. [`Machine::finish_repair`] replaces the state in memory, and queues the waiting commands.
+#[derive(Clone)]
+pub struct Repair {
+    /// The tenant.
+    pub tenant: Arc<Tenant>,
+    /// A copy must have applied the tenant's commands up to this log index.
+    pub min_index: u64,
+    tenants: Arc<Tenants>,
+    options: MachineOptions,
+    /// These three are as of the begin.
+    cause: QuarantineCause,
+    waiting_bytes: u64,
+    generation: u64,
+}
+
+/// The state of a tenant outside the machine. Dropping it takes long for a large index.
+pub struct RepairedState(TenantState);
+
+impl Repair {
+    /// Validates another member's copy, and replaces the tenant's rows and records by it. The
+    /// commands after the copy's position keep waiting.
+    ///
+    /// # Errors
+    /// [`RepairError`]; the store is unchanged.
+    pub fn install(&self, copy: &IncomingStore, now: Millis) -> Result<RepairedState, RepairError> {
+        let (id, view, store) = (self.tenant.id, copy.view(), &self.tenants.store);
+        let index = view.position().index;
+        if index > store.staged_position().index && !is_planted(Defect::RepairAhead) {
+            return Err(RepairError::Ahead);
+        }
+        let stored = StoredCopy::read(&view, &view.records_of(id)?, id, &self.options, now, true)?;
+        if let Some((cause, _)) = stored.quarantine {
+            return Err(RepairError::Quarantined(cause));
+        }
+        let applied = stored
+            .queued
+            .first()
+            .map_or(index, |first| first.position.index - 1);
+        if applied < self.min_index {
+            return Err(RepairError::Behind);
+        }
+        let _not_erased = self.tenants.repairing.lock();
+        if self.check_current()? > REPLAY_BYTES_MAX {
+            return Err(RepairError::TooManyCommands);
+        }
+        store.replace_tenant(id, copy, self.generation, |key| {
+            is_newer_than_copy(key, index)
+        })?;
+        Ok(RepairedState(stored.state))
+    }
+
+    /// Reads the state from this member's own store. With `scrubs`, all values must be intact, too.
+    ///
+    /// # Errors
+    /// [`RepairError`].
+    pub fn reload(&self, scrubs: bool, now: Millis) -> Result<RepairedState, RepairError> {
+        let (id, store) = (self.tenant.id, &self.tenants.store);
+        if self.cause.needs_other_copy() {
+            return Err(RepairError::Quarantined(self.cause));
+        }
+        if scrubs {
+            store.scrub(id)?;
+        }
+        let view = store.view();
+        let state = restore_tenant(&view, &view.records_of(id)?, id, &self.options, now, true)?;
+        Ok(RepairedState(state))
+    }
+
+    /// The keys of the waiting commands, for [`Machine::drop_waiting_commands`].
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn waiting_commands(&self) -> Result<Vec<Bytes>, ReadError> {
+        Ok(self
+            .queued_records()?
+            .into_iter()
+            .map(|(key, _)| key)
+            .collect())
+    }
+
+    fn queued_records(&self) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+        self.tenants
+            .store
+            .meta(&record_key(RecordKind::Queued, self.tenant.id, &[]))
+    }
+
+    /// Returns the size of the commands since the begin.
+    fn check_current(&self) -> Result<u64, RepairError> {
+        let is_current = self.tenants.get(self.tenant.id).is_some()
+            && self.tenants.store.generation() == self.generation;
+        let report = self
+            .tenant
+            .quarantine
+            .report()
+            .filter(|report| is_current && report.cause == self.cause);
+        Ok(report
+            .ok_or(RepairError::Obsolete)?
+            .waiting_bytes
+            .saturating_sub(self.waiting_bytes))
+    }
+}
+
+/// Whether a record is one that a member goes on writing during a quarantine.
+fn is_newer_than_copy(key: &Bytes, copy_index: u64) -> bool {
+    match RecordKind::of_key(key) {
+        Some((RecordKind::Queued, _)) if is_planted(Defect::RepairDropsLaterCommands) => false,
+        Some((RecordKind::Queued, _)) => key_suffix(key)
+            .first_chunk()
+            .is_some_and(|index| u64::from_be_bytes(*index) > copy_index),
+        Some((RecordKind::Quarantine | RecordKind::AccessChanged, _)) => true,
+        _ => false,
+    }
+}
+
+impl Tenants {
+    /// A view for another member's [`Repair`]. `None` until the tenant has applied the log up to
+    /// `min_index`, and while it is in quarantine or damaged here.
+    pub fn view_for_repair(&self, tenant: &Tenant, min_index: u64) -> Option<StoreView> {
+        let _settled = self.applying.read();
+        let is_ready = self.store.staged_position().index >= min_index
+            && !tenant.lag.is_before(min_index)
+            && !tenant.quarantine.is_active()
+            && self.get(tenant.id).is_some();
+        let is_damaged = || {
+            self.store
+                .damage()
+                .iter()
+                .any(|damage| damage.tenant == tenant.id)
+        };
+        (is_ready && !is_damaged()).then(|| self.store.view())
+    }
+}
+
+impl Machine {
+    /// Applies no command of a tenant with one of these names, also if the log has yet to create or
+    /// rename it. Must be called before any backlog runs.
+    pub fn quarantine_by_name(&mut self, names: Vec<String>) {
+        self.quarantined_names = names;
+        for tenant in self.tenants.all() {
+            self.quarantine_if_named(&tenant);
+        }
+    }
+
+    pub(super) fn quarantine_if_named(&self, tenant: &Tenant) {
+        if self
+            .quarantined_names
+            .iter()
+            .any(|name| **name == *tenant.name())
+        {
+            let cause = QuarantineCause::Requested;
+            tenant.quarantine.begin(cause, cause.describe());
+        }
+    }
+
+    pub(super) fn can_pass_quarantines(&self, entry: &[u8]) -> bool {
+        let first = self
+            .tenants
+            .shared
+            .quarantines
+            .lock()
+            .keys()
+            .next()
+            .copied();
+        let Some(first) = first else {
+            return true;
+        };
+        let needs = Command::dependencies(entry);
+        let needs_default = |default: Arc<Tenant>| {
+            needs.is_inline(default.id)
+                || (needs.reads_platform_users && default.quarantine.has_outdated_platform_users())
+        };
+        let is_blocked = (needs.changes_all_tenants && !self.tenants.quarantined().is_empty())
+            || (first == TenantId::DEFAULT && self.tenants.get(first).is_some_and(needs_default));
+        self.backlogs
+            .is_blocked
+            .store(is_blocked, Ordering::Relaxed);
+        !is_blocked
+    }
+
+    /// Stages the records of the quarantines, and returns whether one has changed. Level 1 has no
+    /// such record: a restarted member finds the damage again when it reads it.
+    pub fn record_quarantines(&mut self) -> bool {
+        if self.tenants.members().level() < SECOND_LEVEL {
+            return false;
+        }
+        let all = self.tenants.quarantined().into_iter();
+        let records: Vec<_> = all
+            .filter_map(|tenant| tenant.quarantine.take_record())
+            .collect();
+        let has_changed = !records.is_empty();
+        self.tenants.store.stage(self.position, records);
+        has_changed
+    }
+
+    /// `None` outside a quarantine, and until the tenant's backlog has ended.
+    pub fn begin_repair(&mut self, tenant: &Arc<Tenant>) -> Option<Repair> {
+        let report = tenant.quarantine.report()?;
+        (!tenant.lag.has_backlog()).then(|| Repair {
+            tenant: tenant.clone(),
+            min_index: self.position.index,
+            tenants: self.tenants.clone(),
+            options: self.options.clone(),
+            cause: report.cause,
+            waiting_bytes: report.waiting_bytes,
+            generation: self.tenants.store.generation(),
+        })
+    }
+
+    /// Ends an attempt by removing [`Repair::waiting_commands`]. Only another member's copy can
+    /// repair the tenant afterwards. Does nothing at level 1, which cannot record that.
+    pub fn drop_waiting_commands(&mut self, repair: Repair, keys: Vec<Bytes>) {
+        if self.tenants.members().level() < SECOND_LEVEL || repair.check_current().is_err() {
+            return;
+        }
+        let (Repair { tenant, .. }, cause) = (repair, QuarantineCause::Incomplete);
+        tenant.quarantine.begin(cause, cause.describe());
+        tenant.quarantine.reset_waiting();
+        let changes = keys
+            .into_iter()
+            .map(Change::DropMeta)
+            .chain(tenant.quarantine.take_record());
+        self.tenants.store.stage(self.position, changes.collect());
+    }
+
+    /// Opens the tenant with a state from `repair`, and returns its previous one. A leader extends
+    /// its leases as in [`Machine::promote_leases`].
+    ///
+    /// # Errors
+    /// [`RepairError`].
+    pub fn finish_repair(
+        &mut self,
+        repair: &Repair,
+        RepairedState(mut state): RepairedState,
+        now: Millis,
+        extend: Millis,
+    ) -> Result<RepairedState, RepairError> {
+        repair.check_current()?;
+        let Repair {
+            tenant, tenants, ..
+        } = repair;
+        let commands = QueuedCommand::restore(&repair.queued_records()?, tenant.id)?;
+        let _applying = tenants.applying.write();
+        tenants.note_installation(self.position.index);
+        tenants.store.stage(
+            self.position,
+            vec![Change::DropMeta(quarantine_key(tenant.id))],
+        );
+        state.access_changed_at = tenant.access_changed_at.load(Ordering::Relaxed);
+        let before = {
+            let _installing = tenants.shared.indexes.installing.write();
+            tenant.replace(state)
+        };
+        tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
+        tenants.inbox.push_all(news(tenant, &before));
+        tenant.publish_revision();
+        self.backlogs.resume(tenant, commands, now);
+        if self.leads() {
+            let leadership = self.backlogs.leadership.load(Ordering::SeqCst);
+            self.promote_leases_of(tenant, leadership, now, extend);
+        }
+        Ok(RepairedState(before))
+    }
+}

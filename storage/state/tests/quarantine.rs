@@ -1,0 +1,256 @@
+//! Damage closes one tenant, whose commands wait for its repair.
+
+use crate::group::{Group, founder, publish};
+use crate::tenants::{made, put};
+use holdfast_auth::{AuthChange, Caller};
+use holdfast_state::request::{Op, Put, Txn};
+use holdfast_state::watch::History;
+use holdfast_state::{
+    Command, QuarantineCause, Refusal, Repair, RepairError, RepairedState, Tenant, Tenants,
+    applying_tenant,
+};
+use holdfast_storage::backend::IncomingStore;
+use holdfast_storage::lease::Millis;
+use holdfast_storage::snapshot::{Installer, SnapshotReader};
+use holdfast_storage::{LogPosition, Revision, TenantId};
+use std::sync::Arc;
+
+const A: TenantId = TenantId(2);
+const NOW: Millis = Millis(0);
+
+/// A member at a format level, whose tenant `a` has the key `old` on the disk.
+fn member(level: u32) -> Group {
+    let (mut group, mut published) = (Group::found(&[founder(1)]), publish(1, 1));
+    if let Command::MemberPublish { version, .. } = &mut published {
+        version.level = level;
+    }
+    group.apply(&published).unwrap();
+    assert_eq!(made(&mut group, "a"), A);
+    group.dispatch(A, &[put("old", 0)]);
+    group.reopen();
+    group
+}
+
+/// Writes a key before it reads the value of `old`.
+fn write_then_read() -> Command {
+    let (Command::Put(first), Command::Put(old)) = (put("half", 0), put("old", 0)) else {
+        unreachable!()
+    };
+    Command::Txn(Txn {
+        compares: Vec::new(),
+        success: vec![
+            Op::Put(first),
+            Op::Put(Put {
+                previous: true,
+                ..old
+            }),
+        ],
+        failure: Vec::new(),
+    })
+}
+
+fn receive(mut installer: Installer, reader: SnapshotReader) -> IncomingStore {
+    reader.for_each(|piece| installer.push(&piece.unwrap()).unwrap());
+    installer.finish().unwrap()
+}
+
+impl Group {
+    fn tenants(&self) -> Arc<Tenants> {
+        self.machine.as_ref().unwrap().tenants().clone()
+    }
+
+    fn a(&self) -> Arc<Tenant> {
+        self.tenants().get(A).unwrap()
+    }
+
+    fn reopen(&mut self) {
+        self.machine().record_quarantines();
+        self.restart(&[]);
+        self.machine().backlogs().run_all(NOW).unwrap();
+    }
+
+    fn dispatch(&mut self, id: TenantId, commands: &[Command]) {
+        let (mut entry, index) = (Vec::new(), self.machine().position().index + 1);
+        commands
+            .iter()
+            .for_each(|command| command.encode(id, &Caller::Server, &mut entry));
+        let position = LogPosition { index, term: 1 };
+        self.machine()
+            .apply(position, entry.into(), NOW, &mut Vec::new())
+            .unwrap();
+    }
+
+    /// Damages the value of `old`, or undoes that.
+    fn flip(&self) {
+        let path = self.dir.path().join("generation-0/segments/2-0.rows");
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[10] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+    }
+
+    fn begin(&mut self) -> Repair {
+        let tenant = self.a();
+        self.machine().begin_repair(&tenant).unwrap()
+    }
+
+    fn copy_from(&self, source: &Group) -> IncomingStore {
+        let view = source.tenants().view_for_repair(&source.a(), 0).unwrap();
+        receive(
+            self.tenants().store().incoming_tenant(7).unwrap(),
+            SnapshotReader::of_tenant(view, 7, A).unwrap(),
+        )
+    }
+
+    /// Finishes a repair, and compares the tenant with that of `good`, also after a restart.
+    fn finish(&mut self, repair: Repair, state: RepairedState, good: &Group) {
+        self.machine()
+            .finish_repair(&repair, state, NOW, NOW)
+            .unwrap();
+        drop(repair);
+        self.machine().backlogs().run_all(NOW).unwrap();
+        let hash = |group: &Group| group.tenants().hash_kv(&group.a(), 0).unwrap();
+        assert_eq!(hash(self), hash(good));
+        self.reopen();
+        assert_eq!(hash(self), hash(good));
+    }
+}
+
+#[test]
+fn a_command_that_meets_damage_is_applied_whole_and_once_when_the_error_has_passed() {
+    for (level, inline_cost) in [(1, u64::MAX), (2, u64::MAX), (2, 0)] {
+        let [mut own, mut good] = [level; 2].map(member);
+        own.flip();
+        own.a().load_index().unwrap();
+        own.machine().queue_after(inline_cost);
+        for group in [&mut own, &mut good] {
+            group.dispatch(A, &[put("before", 0), write_then_read(), put("after", 0)]);
+            group.apply(&put("of default", 0)).unwrap();
+        }
+        assert_eq!(
+            own.tenants().snapshot(&own.a()).err(),
+            Some(Refusal::Quarantined)
+        );
+        assert_eq!(
+            own.tenants().store().get(A, Revision::first(4)).unwrap(),
+            None
+        );
+        assert_eq!(own.machine().backlogs().bytes(), 0);
+        own.reopen();
+        let repair = own.begin();
+        assert!(matches!(
+            repair.reload(true, NOW),
+            Err(RepairError::Invalid(_))
+        ));
+        own.flip();
+        let state = repair.reload(true, NOW).unwrap();
+        own.finish(repair, state, &good);
+    }
+}
+
+#[test]
+fn a_copy_must_be_between_the_begin_of_the_repair_and_the_members_position() {
+    let [mut own, mut good] = [2; 2].map(member);
+    own.flip();
+    own.dispatch(A, &[write_then_read()]);
+    let repair = own.begin();
+    assert!(matches!(
+        repair.install(&own.copy_from(&good), NOW),
+        Err(RepairError::Behind)
+    ));
+    good.dispatch(A, &[write_then_read()]);
+    good.dispatch(A, &[put("in the copy", 0)]);
+    let copy = own.copy_from(&good);
+    assert!(matches!(
+        repair.install(&copy, NOW),
+        Err(RepairError::Ahead)
+    ));
+    own.dispatch(A, &[put("in the copy", 0)]);
+    for group in [&mut own, &mut good] {
+        group.dispatch(A, &[put("after the copy", 0)]);
+    }
+    let state = repair.install(&copy, NOW).unwrap();
+    drop(copy);
+    own.finish(repair, state, &good);
+}
+
+#[test]
+fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy() {
+    let [mut own, mut receiver, mut good] = [2; 3].map(member);
+    own.machine().quarantine_by_name(vec!["a".to_owned()]);
+    for group in [&mut own, &mut good] {
+        group.dispatch(A, &[put("new", 0)]);
+    }
+    own.machine().record_quarantines();
+    let reader = SnapshotReader::new(own.tenants().store().view(), 7).unwrap();
+    let snapshot = receive(receiver.tenants().store().incoming(None).unwrap(), reader);
+    receiver.machine().install(snapshot, NOW).unwrap();
+    assert!(
+        receiver
+            .tenants()
+            .view_for_repair(&receiver.a(), 0)
+            .is_none()
+    );
+    let repair = own.begin();
+    let keys = repair.waiting_commands().unwrap();
+    assert_eq!(keys.len(), 1);
+    own.machine().drop_waiting_commands(repair, keys);
+    for mut group in [own, receiver] {
+        group.reopen();
+        let repair = group.begin();
+        assert!(matches!(
+            repair.reload(true, NOW),
+            Err(RepairError::Quarantined(QuarantineCause::Incomplete))
+        ));
+        let state = repair.install(&group.copy_from(&good), NOW).unwrap();
+        group.finish(repair, state, &good);
+    }
+}
+
+#[test]
+fn a_damaged_previous_value_is_an_error_for_a_watch_and_not_a_missing_one() {
+    let own = member(2);
+    own.flip();
+    assert!(matches!(
+        own.tenants().before(A, b"old", 3),
+        Err(Refusal::Damaged(_))
+    ));
+}
+
+#[test]
+fn an_administrators_command_waits_only_behind_a_change_of_the_quarantined_platform_users() {
+    let (mut own, mut entry) = (member(2), Vec::new());
+    crate::tenants::create("b").encode(TenantId::DEFAULT, &Caller::Anonymous, &mut entry);
+    own.machine().quarantine_by_name(vec!["default".to_owned()]);
+    own.dispatch(TenantId::DEFAULT, &[put("k", 0)]);
+    assert!(own.machine().can_dispatch(&entry));
+    own.dispatch(
+        TenantId::DEFAULT,
+        &[Command::Auth(AuthChange::RoleAdd {
+            name: "r".to_owned(),
+        })],
+    );
+    own.reopen();
+    assert!(!own.machine().can_dispatch(&entry) && own.machine().backlogs().needs_snapshot());
+}
+
+#[test]
+fn a_thread_names_the_tenant_only_while_it_applies_its_command() {
+    let (mut own, mut entry, mut seen) = (member(2), Vec::new(), None);
+    put("k", 0).encode(A, &Caller::Server, &mut entry);
+    let machine = own.machine();
+    machine.queue_after(0);
+    machine
+        .dispatch(
+            LogPosition { index: 9, term: 1 },
+            &entry.into(),
+            NOW,
+            &mut Vec::new(),
+        )
+        .unwrap();
+    assert_eq!(applying_tenant(), None);
+    machine
+        .backlogs()
+        .run_next(|_| true, || NOW, |_, _| seen = applying_tenant())
+        .unwrap();
+    assert_eq!(seen.as_deref(), Some("a"));
+}

@@ -1,0 +1,209 @@
+//! Single cases of quarantine and repair.
+
+use super::{REPAIR_TIMEOUT, ctl, flip_last, options, repaired, status_says};
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
+use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_tests::wire::{Against, IntoOp, b, cmp, get, put, put_leased, txn, values};
+use holdfast_tests::{RawWatch, eventually, holdfast_only, watch_key};
+use tonic::Code;
+
+const TENANTS: [Tenant; 3] = [Tenant::Default, Tenant::Neighbour, Tenant::Inside];
+
+/// A stopped cluster in which the last row of each tenant is `k`.
+async fn stopped(size: usize, options: ClusterOptions) -> Cluster {
+    let mut cluster = Cluster::start(size, options);
+    for tenant in TENANTS {
+        for key in ["first", "k"] {
+            cluster
+                .client(tenant, 0, "root")
+                .put(put(key, "v"))
+                .await
+                .unwrap();
+        }
+        cluster.same_hash_in(tenant).await;
+    }
+    for member in cluster.all() {
+        cluster.terminate(member);
+    }
+    cluster
+}
+
+/// Waits until all members can read all rows, and compares them.
+async fn check_equal(cluster: &Cluster) {
+    for tenant in TENANTS {
+        for member in cluster.running() {
+            let hash = async || cluster.client(tenant, member, "root").hash_kv(0).await.ok();
+            eventually(REPAIR_TIMEOUT, "a member reads all rows", hash).await;
+        }
+        cluster.same_hash_in(tenant).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_followers_that_compare_damaged_values_keep_the_quorum_and_are_repaired() {
+    holdfast_only!();
+    let mut cluster = stopped(3, options()).await;
+    (1..3).for_each(|member| flip_last(&cluster, member, TENANTS[member], "rows"));
+    cluster.restart_all(&[0, 1, 2]);
+    cluster.lead(0).await;
+    for tenant in TENANTS.into_iter().rev() {
+        let is_unchanged = cmp("k", CompareResult::Equal, Against::Value(b("v")));
+        let request = txn(vec![is_unchanged], vec![put("k", "w").op()], Vec::new());
+        assert!(
+            cluster
+                .client(tenant, 0, "root")
+                .txn(request)
+                .await
+                .unwrap()
+                .succeeded
+        );
+    }
+    for member in 1..3 {
+        repaired(&cluster, member, 1).await;
+    }
+    check_equal(&cluster).await;
+    assert!(
+        cluster
+            .metric(2, "holdfast_repair_received_bytes_total")
+            .await
+            > 0.0
+    );
+    eventually(
+        REPAIR_TIMEOUT,
+        "the tenant sees the repair in its audit log",
+        async || {
+            let (_, records) = ctl(&cluster, Tenant::Inside, "tenant audit");
+            assert!(!records.contains("neighbour"), "{records}");
+            records.contains("Peer/Repair").then_some(())
+        },
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn members_with_damaged_headers_in_different_tenants_start_and_repair_each_other() {
+    holdfast_only!();
+    let mut cluster = stopped(3, options()).await;
+    (0..3).for_each(|member| flip_last(&cluster, member, TENANTS[member], "headers"));
+    cluster.restart_all(&[0, 1, 2]);
+    for member in 0..3 {
+        repaired(&cluster, member, 1).await;
+        cluster.kill(member);
+        cluster.restart(member);
+    }
+    cluster.wait_healthy().await;
+    check_equal(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_member_joins_although_each_other_one_has_a_damaged_value() {
+    holdfast_only!();
+    let mut cluster = stopped(3, options()).await;
+    (0..3).for_each(|member| flip_last(&cluster, member, TENANTS[member], "rows"));
+    cluster.restart_all(&[0, 1, 2]);
+    cluster.add(false).await;
+    check_equal(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_member_joins_a_single_server_whose_tenant_is_damaged() {
+    holdfast_only!();
+    let mut cluster = stopped(1, options()).await;
+    flip_last(&cluster, 0, Tenant::Inside, "rows");
+    cluster.restart(0);
+    let (new, _) = cluster.add(false).await;
+    let found = cluster
+        .client(Tenant::Neighbour, new, "root")
+        .range(get("k"))
+        .await;
+    assert_eq!(values(&found.unwrap()), ["v"]);
+    assert!(cluster.raw(new).range(get("first")).await.is_err());
+    assert_eq!(
+        status_says(
+            &cluster,
+            "No member has a usable copy of the data in tenant inside"
+        )
+        .await,
+        1
+    );
+    // The error passes.
+    flip_last(&cluster, 0, Tenant::Inside, "rows");
+    check_equal(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_watch_ends_instead_of_omitting_a_damaged_previous_value_and_other_keys_can_be_saved() {
+    holdfast_only!();
+    let mut cluster = stopped(1, options().flag("--auto-repair=false")).await;
+    flip_last(&cluster, 0, Tenant::Inside, "rows");
+    cluster.restart(0);
+    let raw = cluster.raw(0);
+    let request = pb::WatchCreateRequest {
+        prev_kv: true,
+        ..watch_key("k")
+    };
+    let (mut watch, _) = RawWatch::on(&raw, request).await;
+    raw.put(put("k", "w")).await.unwrap();
+    assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(values(&raw.range(get("first")).await.unwrap()), ["v"]);
+    assert_eq!(
+        status_says(&cluster, "No member has a usable copy").await,
+        1
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_leader_that_starts_with_a_tenant_in_quarantine_keeps_its_commands_and_leases() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, options());
+    cluster.terminate(2);
+    cluster.restart_with(2, "--quarantine-tenants=inside");
+    cluster.lead(2).await;
+    let [inside, neighbour] =
+        [Tenant::Inside, Tenant::Neighbour].map(|tenant| cluster.client(tenant, 0, "root"));
+    inside
+        .grant(pb::LeaseGrantRequest { id: 7, ttl: 1 })
+        .await
+        .unwrap();
+    inside.put(put_leased("leased", "v", 7)).await.unwrap();
+    neighbour
+        .grant(pb::LeaseGrantRequest { id: 7, ttl: 6 })
+        .await
+        .unwrap();
+    neighbour.put(put_leased("leased", "v", 7)).await.unwrap();
+    let has_expired = async |raw: &holdfast_tests::Raw| {
+        (raw.range(get("leased")).await.ok()?.count == 0).then_some(())
+    };
+    eventually(REPAIR_TIMEOUT, "the neighbour's lease expires", || {
+        has_expired(&neighbour)
+    })
+    .await;
+    assert_eq!(has_expired(&inside).await, None);
+    assert!(cluster.raw(2).range(get("leased")).await.is_err());
+    assert_eq!(
+        status_says(
+            &cluster,
+            "waits for its repair on member m2 in tenant inside"
+        )
+        .await,
+        8
+    );
+    assert!(
+        ctl(&cluster, Tenant::Inside, "status")
+            .1
+            .contains("waits for its repair on member m2")
+    );
+    cluster.terminate(2);
+    cluster.restart_with(2, "--quarantine-tenants=");
+    cluster.lead(2).await;
+    eventually(REPAIR_TIMEOUT, "the tenant's lease expires", || {
+        has_expired(&inside)
+    })
+    .await;
+    check_equal(&cluster).await;
+}
