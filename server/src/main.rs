@@ -2,7 +2,7 @@
 //! and shutdown.
 //!
 //! This crate connects the others and must not duplicate their responsibilities: no MVCC rules, no
-//! raft, no rustls, no lsm-tree.
+//! raft, no rustls, no fjall.
 
 mod background;
 mod boot;

@@ -2,7 +2,7 @@
 //!
 //! This crate must not know about the network, TLS, users or permissions. Key ranges arrive as
 //! plain bounds, time as a parameter; clocks only say how long to pause. It is the only crate that
-//! names lsm-tree.
+//! names fjall and lsm-tree.
 
 pub mod backend;
 pub mod datadir;

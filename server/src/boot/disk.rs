@@ -131,6 +131,7 @@ impl Directory {
         let options = StoreOptions {
             cache_bytes: config.value_cache_bytes,
             grown_cache_bytes: config.value_cache_max_bytes,
+            level: self.data_dir.level()?,
             // The store can be rebuilt only from a log that starts at the first entry.
             may_set_aside: log.mark().index <= 1 && is_alone,
             keyring: self.keyring.clone(),

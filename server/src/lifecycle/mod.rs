@@ -281,6 +281,7 @@ fn start_tasks(
 ) -> Result<(), AnyError> {
     let limit = holdfast_node::request_timeout(&node.config);
     tokio::spawn(node.raft.mailbox.clone().serve(limit));
+    tokio::spawn(crate::background::catalog_conversion::run(node.clone()));
     tokio::spawn(crate::background::tasks::review_accounts(node.clone()));
     if let Some(encryption) = &node.encryption {
         tokio::spawn(encryption.clone().probe_periodically());

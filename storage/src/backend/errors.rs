@@ -186,3 +186,15 @@ pub enum PersistError {
         max: usize,
     },
 }
+
+/// Why the catalog was not converted to fjall.
+#[derive(Debug, thiserror::Error)]
+pub enum ConversionError {
+    /// The disk has no room for a copy, or the copy could not be verified. The old catalog stays in
+    /// use, and a later call can succeed.
+    #[error("cannot convert the store's catalog: {0}")]
+    Postponed(io::Error),
+    /// The store could not be written.
+    #[error(transparent)]
+    Persist(#[from] PersistError),
+}

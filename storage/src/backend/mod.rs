@@ -17,6 +17,7 @@
 mod anchor;
 mod batch;
 mod cache;
+mod conversion;
 mod engine;
 mod errors;
 mod files;
@@ -34,7 +35,7 @@ mod staged;
 mod tests;
 
 pub use engine::MemoryStore;
-pub use errors::{Damage, OpenError, PersistError, ReadError};
+pub use errors::{ConversionError, Damage, OpenError, PersistError, ReadError};
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use persist::Persisted;
 pub use record::RowHeader;
@@ -83,6 +84,9 @@ pub struct StoreOptions {
     /// store. Damage in segments is then left to [`Store::damage`]. Other damage is an error, and
     /// nothing is changed.
     pub may_set_aside: bool,
+    /// The format level of the data directory. It decides the format of a store that is created. An
+    /// existing one keeps its format until [`Store::convert_catalog`].
+    pub level: u32,
     /// Encrypts the files. A store opens only with the keyring that it was created with. It removes
     /// the keys of erased tenants, so two stores must not share a keyring.
     pub keyring: Option<Arc<Keyring>>,
@@ -97,6 +101,7 @@ impl Default for StoreOptions {
             max_batch_bytes: 8 << 20,
             reserve_bytes: None,
             may_set_aside: true,
+            level: crate::level::FIRST_LEVEL,
             keyring: None,
         }
     }

@@ -138,7 +138,9 @@ fn copy_data(dir: &DataDir, keyring: Arc<Keyring>) -> Result<(), Cause> {
         };
         Ok(RaftLog::open(RealDisk::open(path)?, options)?.0)
     };
+    let level = dir.level()?;
     let store_options = |keyring| StoreOptions {
+        level,
         keyring,
         cache_bytes: 0,
         may_set_aside: false,

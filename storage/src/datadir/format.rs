@@ -5,7 +5,7 @@
 
 use super::errors::{DataDirError, io_error};
 use super::{DataDir, write_atomic};
-use crate::level::newest_level;
+use crate::level::{FIRST_LEVEL, newest_level};
 use std::path::Path;
 
 pub(super) const FORMAT_FILE: &str = "FORMAT";
@@ -16,6 +16,14 @@ const UNRELEASED_VERSIONS: u32 = 3;
 const UPGRADE_FILE: &str = "upgrade-started";
 
 impl DataDir {
+    /// The format level that the files in this directory may have.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn level(&self) -> Result<u32, DataDirError> {
+        Ok(read_level(&self.root)?.unwrap_or(FIRST_LEVEL))
+    }
+
     /// Durably closes the directory to programs that do not know `level`. It never lowers the level.
     ///
     /// # Errors

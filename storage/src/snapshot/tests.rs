@@ -12,6 +12,7 @@ const CLUSTER: u64 = 0xabcd;
 
 fn options() -> StoreOptions {
     StoreOptions {
+        level: crate::level::SECOND_LEVEL,
         reserve_bytes: Some(0),
         ..StoreOptions::default()
     }

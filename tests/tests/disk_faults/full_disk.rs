@@ -239,7 +239,12 @@ async fn a_member_starts_without_any_room_and_takes_deletes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
 async fn a_store_whose_disk_was_full_in_the_middle_of_a_write_goes_on() {
-    for file in [".rows", ".headers", "/catalog/tables/", "/catalog/v"] {
+    for file in [
+        ".rows",
+        ".headers",
+        "/fjall/keyspaces/1/tables/",
+        "/fjall/keyspaces/1/v",
+    ] {
         let disk = FaultDisk::new();
         let mut server = Server::start_with(disk.options().flag("--snapshot-count=5"));
         let (mut taken, _) = fill(&server, vec![], 12).await;

@@ -91,6 +91,7 @@ const OWNERS: &[&str] = &[
     "rcgen: certs",
     "x509-parser: certs",
     // Each of these can be replaced in one place.
+    "fjall: storage",
     "lsm-tree: storage",
     "raft: consensus",
     "object_store: continuous-backup",

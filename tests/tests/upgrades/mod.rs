@@ -4,6 +4,7 @@
 //! that level, except in the suite `upgrade`, which names the real previous release.
 
 mod backups;
+mod catalog;
 mod finalization;
 mod moves;
 mod under_load;

@@ -61,6 +61,7 @@ pub(crate) const MANUAL_TESTS: &[Tests] = &[
     tests("holdfast-peer", "tests::cost::"),
     tests("holdfast-storage", "index_scale::measure_one_million_keys"),
     tests("holdfast-storage", "lease::tests::how_long_"),
+    tests("holdfast-storage", "backend::tests::catalog::how_long_"),
     tests("holdfast-state", "install::how_long_"),
     blackbox("tenants::leases::how_long_"),
     blackbox("fixtures::generate::"),

@@ -340,6 +340,7 @@ impl PeerHandler for Handler {
             was_removed: false,
             release: crate::version::HOLDFAST.to_owned(),
             directory_level: node.cluster.directory_level.lock().level,
+            has_converted_catalog: !node.state.tenants.store().has_old_catalog(),
         }
     }
 }

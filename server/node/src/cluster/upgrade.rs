@@ -9,7 +9,7 @@ use holdfast_proto::admin::{MemberRelease, UpgradeStatusResponse};
 use holdfast_state::{Member, Tenant};
 use holdfast_storage::TenantId;
 use holdfast_storage::datadir::{DataDir, DataDirError};
-use holdfast_storage::level::{FIRST_LEVEL, first_release, newest_level};
+use holdfast_storage::level::{FIRST_LEVEL, SECOND_LEVEL, first_release, newest_level};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -84,6 +84,24 @@ impl Node {
             recorded.lock().upgrade_started_at = Some(started_at);
         }
         Ok(())
+    }
+
+    /// Whether the data directory has the level for a catalog on fjall, and all members with lower
+    /// ids answer that they have one. So a conversion that ends a member does not spread.
+    pub async fn may_convert_catalog(&self) -> bool {
+        if self.cluster.directory_level.lock().level < SECOND_LEVEL {
+            return false;
+        }
+        let members = self.state.tenants.members();
+        let earlier = members
+            .iter()
+            .filter(|member| member.id < self.identity.member && member.has_published());
+        let answers =
+            join_all(earlier.map(|member| self.cluster.net.describe(member.id, MEMBER_TIMEOUT)))
+                .await;
+        answers
+            .into_iter()
+            .all(|answer| answer.is_ok_and(|peer| peer.has_converted_catalog))
     }
 
     /// When this member first ran a release above the cluster's present level, in Unix seconds.

@@ -150,6 +150,12 @@ fn found(
     store.persist()?;
     store.checkpoint()?;
     data_dir.raise_level(restored.level())?;
+    // The level was not known when the store was created.
+    if restored.level() >= holdfast_storage::level::SECOND_LEVEL {
+        store
+            .convert_catalog()
+            .map_err(|error| failed_at(data_dir.root(), std::io::Error::other(error)))?;
+    }
     // Write the identity last: without it, the next start reports an incomplete data directory.
     data_dir.write_identity(&identity)?;
 

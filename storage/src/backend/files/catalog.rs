@@ -1,13 +1,19 @@
 //! The LSM tree with all small records. Changes stay in memory until a flush writes all or none.
+//! It is a keyspace of fjall. At format level 1, it is a tree of fjall's engine, lsm-tree.
 
-use super::manifests::{CURRENT_FILE, TABLES_DIR};
+use super::database::{
+    CACHE_BYTES, CatalogDatabase, FJALL_DIR, OPEN_FILES_MAX, io_error, remove_unused,
+};
+use super::manifests::{CURRENT_FILE, TABLES_DIR, check_manifest};
 use super::sealed_record;
-use crate::backend::anchor::Anchor;
+use crate::backend::{StoreOptions, anchor::Anchor, errors::OpenError};
 use crate::keyring::{CipherError, Keyring};
+use crate::level::SECOND_LEVEL;
 use bytes::Bytes;
+use holdfast_files::sync_dir;
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo,
-    SequenceNumberCounter,
+    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
+    Memtable, SeqNo, SequenceNumberCounter, ValueType,
     compaction::Leveled,
     config::{CompressionPolicy, FilterPolicy},
 };
@@ -22,8 +28,6 @@ use std::{
 pub(in crate::backend) const KEY_BYTES_MAX: usize = 65_534;
 /// Small tables keep merges short, and the space that they need small.
 const TABLE_BYTES: u64 = 2 << 20;
-const CACHE_BYTES: u64 = 2 << 20;
-const OPEN_FILES_MAX: usize = 16;
 /// The tree cannot list more than 255 flushes that it has not merged.
 const UNMERGED_FLUSHES_MAX: usize = 200;
 
@@ -46,17 +50,13 @@ impl Kind {
     }
 }
 
-fn io_error(error: lsm_tree::Error) -> io::Error {
-    match error {
-        lsm_tree::Error::Io(error) => error,
-        error => io::Error::new(io::ErrorKind::InvalidData, error),
-    }
-}
-
 /// The records at one moment.
 #[derive(Clone)]
 pub(super) struct CatalogView {
     tree: AnyTree,
+    /// See [`CatalogDatabase::overlay`].
+    overlay: Option<Arc<Memtable>>,
+    folder: Arc<Path>,
     keyring: Option<Arc<Keyring>>,
     /// The tree keeps its state at this sequence number while a clone exists.
     before: Arc<SeqNo>,
@@ -66,7 +66,7 @@ pub(super) struct CatalogView {
 
 impl CatalogView {
     pub(super) fn path(&self) -> &Path {
-        &self.tree.tree_config().path
+        &self.folder
     }
 
     /// The records whose key begins with `prefix`. With a keyring, it reads all state records of the
@@ -76,7 +76,8 @@ impl CatalogView {
         if self.keyring.is_some() {
             stored_prefix.truncate(sealed_record::visible(&stored_prefix).len());
         }
-        let found = self.tree.prefix(stored_prefix, *self.before, None);
+        let overlay = self.overlay.clone().map(|overlay| (overlay, *self.before));
+        let found = self.tree.prefix(stored_prefix, *self.before, overlay);
         // Copies, because a slice would keep its whole block in memory.
         let copies = found.map(|record| -> io::Result<(Bytes, Bytes)> {
             let (key, value) = record.into_inner().map_err(io_error)?;
@@ -96,7 +97,12 @@ impl CatalogView {
 
 /// The writing side.
 pub(super) struct Catalog {
-    tree: AnyTree,
+    pub(super) folder: Arc<Path>,
+    pub(super) tree: AnyTree,
+    /// The owner of `tree`; `None` at format level 1.
+    database: Option<CatalogDatabase>,
+    /// [`Catalog::now`] after a conversion, while the old files exist.
+    converted_at: Option<SeqNo>,
     keyring: Option<Arc<Keyring>>,
     /// Why a record could not be encrypted. No flush may follow.
     failure: Option<CipherError>,
@@ -109,26 +115,71 @@ pub(super) struct Catalog {
     anchor: Arc<Anchor>,
 }
 
+/// Opens or creates the tree of format level 1.
+fn open_bare_tree(path: &Path) -> io::Result<(AnyTree, SequenceNumberCounter)> {
+    let sequence = SequenceNumberCounter::default();
+    let tree = Config::new(path, sequence.clone(), SequenceNumberCounter::default())
+        .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
+        .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
+        .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
+        // All reads are by prefix.
+        .filter_policy(FilterPolicy::disabled())
+        .open()
+        .map_err(io_error)?;
+    Ok((tree, sequence))
+}
+
 impl Catalog {
-    /// Opens the tree, or creates it.
-    pub(super) fn open(
-        path: &Path,
-        keyring: Option<Arc<Keyring>>,
+    /// Creates an empty catalog in the format of [`StoreOptions::level`].
+    pub(super) fn create(
+        folder: &Path,
+        options: &StoreOptions,
         anchor: &Arc<Anchor>,
     ) -> io::Result<Catalog> {
-        let sequence = SequenceNumberCounter::default();
-        let tree = Config::new(path, sequence.clone(), SequenceNumberCounter::default())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
-            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
-            .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
-            // All reads are by prefix.
-            .filter_policy(FilterPolicy::disabled())
-            .open()
-            .map_err(io_error)?;
-        sequence.set(tree.get_highest_seqno().unwrap_or(0) + 1);
+        let mut database = None;
+        if options.level >= SECOND_LEVEL {
+            database = Some(CatalogDatabase::create(&folder.join(FJALL_DIR))?);
+            sync_dir(folder)?;
+        }
+        Catalog::new(folder, database, options, anchor)
+    }
+
+    /// Opens an existing catalog of either format.
+    pub(super) fn open(
+        folder: &Path,
+        options: &StoreOptions,
+        anchor: &Arc<Anchor>,
+    ) -> Result<Catalog, OpenError> {
+        let unreadable = |error| OpenError::unreadable(folder, error);
+        let path = folder.join(FJALL_DIR);
+        let database = if path.try_exists().map_err(unreadable)? {
+            Some(CatalogDatabase::open(&path)?)
+        } else {
+            check_manifest(folder)?;
+            // The last process may have ended before it synced the checkpoint that is visible now.
+            sync_dir(folder).map_err(unreadable)?;
+            None
+        };
+        Catalog::new(folder, database, options, anchor).map_err(unreadable)
+    }
+
+    fn new(
+        folder: &Path,
+        database: Option<CatalogDatabase>,
+        options: &StoreOptions,
+        anchor: &Arc<Anchor>,
+    ) -> io::Result<Catalog> {
+        let (tree, sequence) = match &database {
+            Some(database) => (database.tree(), database.sequence()),
+            None => open_bare_tree(folder)?,
+        };
+        sequence.fetch_max(tree.get_highest_seqno().unwrap_or(0) + 1);
         Ok(Catalog {
+            folder: folder.into(),
             tree,
-            keyring,
+            database,
+            converted_at: None,
+            keyring: options.keyring.clone(),
             failure: None,
             sequence,
             views: Vec::new(),
@@ -137,25 +188,48 @@ impl Catalog {
         })
     }
 
+    pub(super) fn is_on_fjall(&self) -> bool {
+        self.database.is_some()
+    }
+
+    /// Continues on a copy of all records. Existing views keep the old tree.
+    pub(super) fn switch_to(&mut self, database: CatalogDatabase) {
+        database.sequence().fetch_max(self.now() + 1);
+        (self.tree, self.sequence) = (database.tree(), database.sequence());
+        self.database = Some(database);
+        self.converted_at = Some(self.now());
+    }
+
     /// `None` removes the record.
     pub(super) fn set(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) {
         let (key, now) = (kind.key(key), self.sequence.next());
-        (_, self.buffered_bytes) = match (&self.keyring, value) {
+        match (&self.keyring, value) {
+            (None, value) => self.buffer(key, value, now),
+            (Some(keyring), Some(value)) => match sealed_record::seal(keyring, &key, value) {
+                Ok((key, value)) => self.buffer(key, Some(&value), now),
+                Err(error) => self.failure = Some(error),
+            },
+            (Some(keyring), None) => {
+                // A tenant without a key has no records.
+                if let Ok(key) = sealed_record::stored_key(keyring, &key) {
+                    self.buffer(key, None, now);
+                }
+            }
+        }
+    }
+
+    fn buffer(&mut self, key: Vec<u8>, value: Option<&[u8]>, now: SeqNo) {
+        let (bytes, _) = match (&self.database, value) {
+            (Some(database), value) => {
+                let kind = value.map_or(ValueType::Tombstone, |_| ValueType::Value);
+                let change =
+                    InternalValue::from_components(key, value.unwrap_or_default(), now, kind);
+                database.overlay.insert(change)
+            }
             (None, Some(value)) => self.tree.insert(key, value, now),
             (None, None) => self.tree.remove(key, now),
-            (Some(keyring), Some(value)) => match sealed_record::seal(keyring, &key, value) {
-                Ok((key, value)) => self.tree.insert(key, value, now),
-                Err(error) => {
-                    self.failure = Some(error);
-                    return;
-                }
-            },
-            (Some(keyring), None) => match sealed_record::stored_key(keyring, &key) {
-                Ok(key) => self.tree.remove(key, now),
-                // A tenant without a key has no records.
-                Err(_) => return,
-            },
         };
+        self.buffered_bytes += bytes;
     }
 
     /// Fails if any [`Catalog::set`] has failed.
@@ -175,19 +249,35 @@ impl Catalog {
         self.views.push(Arc::downgrade(&before));
         CatalogView {
             tree: self.tree.clone(),
+            overlay: self
+                .database
+                .as_ref()
+                .map(|database| Arc::clone(&database.overlay)),
+            folder: Arc::clone(&self.folder),
             keyring: self.keyring.clone(),
             before,
             _anchor: Arc::clone(&self.anchor),
         }
     }
 
-    /// [`Catalog::now`] of the oldest view. A flush or merge removes the files that were replaced
-    /// before it.
+    /// [`Catalog::now`] of the oldest view.
     pub(super) fn oldest_view(&self) -> SeqNo {
         self.views
             .iter()
             .find_map(Weak::upgrade)
             .map_or(self.now(), |before| *before)
+    }
+
+    /// Removes the files that were replaced before the oldest view.
+    pub(super) fn remove_replaced(&mut self) -> io::Result<()> {
+        let (path, oldest) = (&self.tree.tree_config().path, self.oldest_view());
+        if self.converted_at.take_if(|at| *at <= oldest).is_some() {
+            remove_unused(&self.folder, true)?;
+        }
+        self.tree
+            .get_version_history_lock()
+            .maintenance(path, oldest)
+            .map_err(io_error)
     }
 
     pub(super) fn disk_bytes(&self) -> u64 {
@@ -200,25 +290,37 @@ impl Catalog {
         if self.tree.l0_run_count() >= UNMERGED_FLUSHES_MAX {
             self.merge_all()?;
         }
-        self.tree.rotate_memtable();
         self.buffered_bytes = 0;
-        self.write(|tree, oldest| tree.flush(&tree.get_flush_lock(), oldest).map(drop))
+        let (tree, oldest) = (&self.tree, self.oldest_view());
+        Self::write(tree, || match &mut self.database {
+            Some(database) => database.flush(),
+            None => {
+                tree.rotate_memtable();
+                tree.flush(&tree.get_flush_lock(), oldest)
+                    .map(drop)
+                    .map_err(io_error)
+            }
+        })
     }
 
     /// Merges some tables, if a level has too many.
     pub(super) fn merge_some(&self) -> io::Result<()> {
         let strategy = Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES));
-        self.write(|tree, oldest| tree.compact(strategy, oldest))
+        let (tree, oldest) = (&self.tree, self.oldest_view());
+        Self::write(tree, || tree.compact(strategy, oldest).map_err(io_error))
     }
 
     /// Rewrites all tables, without the records that were removed before the oldest view.
     pub(super) fn merge_all(&self) -> io::Result<()> {
-        self.write(|tree, oldest| tree.major_compact(TABLE_BYTES, oldest))
+        let (tree, oldest) = (&self.tree, self.oldest_view());
+        Self::write(tree, || {
+            tree.major_compact(TABLE_BYTES, oldest).map_err(io_error)
+        })
     }
 
     /// If the error says that the disk is full, nothing has changed, and the call can be repeated.
-    fn write(&self, work: impl FnOnce(&AnyTree, SeqNo) -> lsm_tree::Result<()>) -> io::Result<()> {
-        let path = &self.tree.tree_config().path;
+    fn write(tree: &AnyTree, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let path = &tree.tree_config().path;
         let current = || fs::read(path.join(CURRENT_FILE));
         let tables = || -> io::Result<BTreeSet<PathBuf>> {
             fs::read_dir(path.join(TABLES_DIR))?
@@ -226,7 +328,7 @@ impl Catalog {
                 .collect()
         };
         let (current_before, tables_before) = (current()?, tables()?);
-        let Err(error) = work(&self.tree, self.oldest_view()).map_err(io_error) else {
+        let Err(error) = work() else {
             return Ok(());
         };
         if current()? != current_before {

@@ -156,8 +156,11 @@ impl FileWriter {
         }
     }
 
-    /// Removes the segments that neither a reader nor the last checkpoint needs.
+    /// Removes the files that neither a reader nor the last checkpoint needs.
     pub(super) fn remove_obsolete(&mut self) -> Result<(), PersistError> {
+        self.catalog
+            .remove_replaced()
+            .map_err(|error| self.stop(error))?;
         let is_unused = |segment: &mut Obsolete| {
             segment.since <= self.checkpointed.1 && Arc::strong_count(&segment.id) == 1
         };

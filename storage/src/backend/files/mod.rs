@@ -1,5 +1,6 @@
 //! The store's files. Each tenant's rows are appended to its own *segments*, in revision order.
-//! The *catalog*, an LSM tree, has the state records, the list of segments and the applied position.
+//! The *catalog*, an LSM tree in fjall, has the state records, the list of segments and the applied
+//! position.
 //!
 //! There is no journal, because the raft log is one. A checkpoint syncs the segments and then
 //! flushes the catalog, which is atomic. A start discards what was written after that.
@@ -14,6 +15,8 @@ mod catalog;
 mod checkpoint;
 mod contents;
 mod damage;
+mod conversion;
+mod database;
 mod directory;
 mod kept_files;
 mod manifests;

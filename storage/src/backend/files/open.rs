@@ -5,9 +5,9 @@ use super::{
     catalog::{Catalog, CatalogView, Kind},
     checkpoint::{FORMAT_VERSION, set_position},
     contents::{Contents, FileEngine},
+    database,
     directory::{Directory, Part},
     kept_files::KeptFiles,
-    manifests::check_manifest,
     read::{Headers, invalid},
     segment::{Entry, Segment, SegmentId},
     writer::{Erasure, FileWriter},
@@ -51,7 +51,7 @@ pub(in crate::backend) fn create(
             .concat();
         holdfast_files::write_synced(&path.join(FINGERPRINT_FILE), &bytes, 0o600)?;
     }
-    let mut catalog = Catalog::open(&path.join(CATALOG_DIR), options.keyring.clone(), anchor)?;
+    let mut catalog = Catalog::create(&path.join(CATALOG_DIR), options, anchor)?;
     set_position(&mut catalog, LogPosition::default());
     catalog.flush()?;
     sync_dir(path)
@@ -68,23 +68,11 @@ pub(in crate::backend) fn open(
     let (catalog_path, segments_path) = (path.join(CATALOG_DIR), path.join(SEGMENTS_DIR));
     let in_catalog = |error| OpenError::unreadable(&catalog_path, error);
     check_keyring(path, options.keyring.as_deref())?;
-    check_manifest(&catalog_path)?;
-    // The last process may have ended before it synced the checkpoint that is visible now.
-    sync_dir(&catalog_path).map_err(in_catalog)?;
-    let mut catalog =
-        Catalog::open(&catalog_path, options.keyring.clone(), anchor).map_err(in_catalog)?;
+    let mut catalog = Catalog::open(&catalog_path, options, anchor)?;
     let view = catalog.view();
     let applied = read_position(&view)?;
-    let erasure = |mut key: Bytes| {
-        Ok((
-            TenantId(key.try_get_u32()?),
-            Erasure::Removed(catalog.now()),
-        ))
-    };
-    let erasures = view
-        .records(Kind::Erasure, &[])
-        .and_then(|all| all.into_keys().map(erasure).collect());
-    let erasures = erasures.map_err(in_catalog)?;
+    let erasures = read_erasures(&view, catalog.now()).map_err(in_catalog)?;
+    database::remove_unused(&catalog_path, catalog.is_on_fjall()).map_err(in_catalog)?;
     let directory = Directory::open(segments_path.clone(), options.keyring.clone());
     let directory = directory.map_err(|error| OpenError::unreadable(&segments_path, error))?;
     let (segments, unopened) = read_segments(&view, &directory, options)?;
@@ -154,6 +142,13 @@ fn check_keyring(generation: &Path, keyring: Option<&Keyring>) -> Result<(), Ope
         Err(_) => None,
     };
     check_fingerprint(keyring, found).map_err(|reason| OpenError::Key { path, reason })
+}
+
+/// The erasures that were not finished. They begin again.
+fn read_erasures(catalog: &CatalogView, now: u64) -> io::Result<BTreeMap<TenantId, Erasure>> {
+    let erasure = |mut key: Bytes| Ok((TenantId(key.try_get_u32()?), Erasure::Removed(now)));
+    let records = catalog.records(Kind::Erasure, &[])?;
+    records.into_keys().map(erasure).collect()
 }
 
 fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
@@ -315,8 +310,12 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let mut catalog =
-            Catalog::open(dir.path(), None, &Anchor::take(dir.path()).unwrap()).unwrap();
+        let mut catalog = Catalog::create(
+            dir.path(),
+            &StoreOptions::default(),
+            &Anchor::take(dir.path()).unwrap(),
+        )
+        .unwrap();
         catalog.set(Kind::Checkpoint, &[], Some(&3u32.to_be_bytes()));
         assert!(matches!(
             read_position(&catalog.view()),

@@ -88,7 +88,12 @@ fn whatever_became_of_later_writes_a_store_opens_at_its_checkpoint() {
             }
             fs::write(file, bytes).unwrap();
         }
-        fs::write(dir.path().join("generation-0/catalog/tables/99"), b"half").unwrap();
+        fs::write(
+            dir.path()
+                .join("generation-0/catalog/fjall/keyspaces/1/tables/99"),
+            b"half",
+        )
+        .unwrap();
         let (store, opened) = Store::open(dir.path(), strict()).unwrap();
         assert_eq!((opened.applied, lengths()), (at(61), synced));
         check(&store, 61);
@@ -169,6 +174,11 @@ fn missing_folders_are_damage() {
     for folder in [
         "generation-0",
         "generation-0/catalog",
+        "generation-0/catalog/fjall",
+        "generation-0/catalog/fjall/keyspaces",
+        "generation-0/catalog/fjall/keyspaces/0",
+        "generation-0/catalog/fjall/keyspaces/1",
+        "generation-0/catalog/fjall/keyspaces/1/tables",
         "generation-0/segments",
     ] {
         let dir = tempfile::tempdir().unwrap();
@@ -242,7 +252,12 @@ fn a_start_and_an_index_need_no_values() {
 #[test]
 fn replaced_tables_are_removed_before_the_directory_is_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let tables = || files_in(&dir.path().join("generation-0/catalog/tables"));
+    let tables = || {
+        files_in(
+            &dir.path()
+                .join("generation-0/catalog/fjall/keyspaces/1/tables"),
+        )
+    };
     let mut store = Store::open(dir.path(), strict()).unwrap().0;
     for main in 2..=20 {
         stage(&store, main..=main);

@@ -1,5 +1,6 @@
 //! Tests of the store's public interface.
 
+mod catalog;
 mod damage;
 mod encryption;
 mod filling;
@@ -62,6 +63,7 @@ pub(super) fn small() -> StoreOptions {
         segment_bytes: 16 << 10,
         max_batch_bytes: 64 << 10,
         reserve_bytes: Some(0),
+        level: crate::level::SECOND_LEVEL,
         ..StoreOptions::default()
     }
 }

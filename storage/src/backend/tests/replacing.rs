@@ -198,7 +198,7 @@ fn a_kill_at_any_point_of_the_switch_leaves_the_old_or_the_new() {
     store.install(incoming).unwrap();
     let after = killed("after");
     let half_removed = killed("half removed");
-    fs::remove_file(half_removed.join("generation-0/catalog/current")).unwrap();
+    fs::remove_file(half_removed.join("generation-0/catalog/fjall/version")).unwrap();
     let without_lock = killed("without lock");
     fs::remove_file(without_lock.join("store.lock")).unwrap();
     drop(reading);
