@@ -69,6 +69,7 @@ impl FileWriter {
         if self.changed.is_empty()
             && self.checkpointed == (position, self.catalog.now())
             && !self.can_continue_erasure()
+            && !self.can_purge_commands(self.catalog.oldest_view())
         {
             self.renew_ballast();
             return Ok(());
@@ -96,7 +97,7 @@ impl FileWriter {
         }
         self.checkpointed.1 = self.catalog.now();
         self.publish();
-        Ok(())
+        self.remove_obsolete()
     }
 
     fn sync_segments(&mut self) -> io::Result<()> {
@@ -158,9 +159,11 @@ impl FileWriter {
 
     /// Removes the files that neither a reader nor the last checkpoint needs.
     pub(super) fn remove_obsolete(&mut self) -> Result<(), PersistError> {
+        let oldest_view = self.catalog.oldest_view();
         self.catalog
             .remove_replaced()
             .map_err(|error| self.stop(error))?;
+        self.removed_commands.mark_unlinked(oldest_view);
         let is_unused = |segment: &mut Obsolete| {
             segment.since <= self.checkpointed.1 && Arc::strong_count(&segment.id) == 1
         };
@@ -217,6 +220,12 @@ impl FileWriter {
         })
     }
 
+    fn can_purge_commands(&self, oldest_view: u64) -> bool {
+        self.removed_commands
+            .is_rewrite_due(oldest_view, self.catalog.disk_bytes())
+            && self.can_rewrite_catalog()
+    }
+
     fn can_rewrite_catalog(&self) -> bool {
         self.disk_space()
             .has_room(Purpose::Reclaim, self.catalog.disk_bytes())
@@ -229,8 +238,10 @@ impl FileWriter {
         let is_due = |erasure: &Erasure| {
             has_room && matches!(*erasure, Erasure::Removed(at) if at <= oldest_view)
         };
-        if self.erasures.values().any(is_due) {
+        if self.erasures.values().any(is_due) || self.can_purge_commands(oldest_view) {
             self.catalog.merge_all()?;
+            self.removed_commands
+                .mark_rewritten(oldest_view, self.catalog.now());
         }
         for erasure in self.erasures.values_mut() {
             *erasure = match *erasure {

@@ -94,6 +94,7 @@ impl FileWriter {
         self.erasures
             .values_mut()
             .for_each(|erasure| *erasure = Erasure::Merged(now));
+        self.removed_commands.mark_rewritten(now, now);
         self.checkpointed.1 = now;
         self.publish();
         Ok(self.remove_obsolete()?)

@@ -135,6 +135,8 @@ impl FileWriter {
         }
         for (key, value) in records {
             self.catalog.set(Kind::State, key, value.as_deref());
+            self.removed_commands
+                .count(key, value.as_deref(), self.catalog.now());
         }
         self.replace_segments(tenant, new);
         self.publish();

@@ -23,6 +23,7 @@ mod manifests;
 mod open;
 mod read;
 mod reclaim;
+mod removed_commands;
 mod sealed_record;
 mod segment;
 mod tenant_keys;

@@ -9,6 +9,7 @@ use super::{
     directory::{Directory, Part},
     kept_files::KeptFiles,
     read::{Headers, invalid},
+    removed_commands::RemovedCommands,
     segment::{Entry, Segment, SegmentId},
     writer::{Erasure, FileWriter},
 };
@@ -116,6 +117,7 @@ pub(in crate::backend) fn open(
         obsolete: Vec::new(),
         unreadable: BTreeMap::new(),
         erasures,
+        removed_commands: RemovedCommands::new(&catalog),
         checkpointed: (applied, catalog.now()),
         catalog,
         is_full: false,

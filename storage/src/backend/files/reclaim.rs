@@ -49,12 +49,15 @@ pub enum Reclaimed {
 }
 
 /// The removal of all rows of a tenant that were dropped and persisted before its first step.
+/// It also removes the applied commands of the tenant's backlog from the catalog.
 #[derive(Debug)]
 pub struct Defragmentation {
     /// The tenant.
     pub tenant: TenantId,
     /// Segments from this number on were begun after the first step.
     newer: Option<u64>,
+    /// When the last command was removed before the first step.
+    last_removal: Option<u64>,
 }
 
 impl Defragmentation {
@@ -63,6 +66,7 @@ impl Defragmentation {
         Defragmentation {
             tenant,
             newer: None,
+            last_removal: None,
         }
     }
 }
@@ -111,6 +115,10 @@ impl FileWriter {
             self.unreadable.retain(|id, _| id.tenant != job.tenant);
         }
         let newer = *job.newer.get_or_insert(self.next_number);
+        let last_removal = *job
+            .last_removal
+            .get_or_insert(self.removed_commands.last_removal(job.tenant));
+        let has_commands = self.removed_commands.request_purge(last_removal);
         let is_due = |id: &SegmentId| id.tenant == job.tenant && id.number < newer;
         let contents = self.engine.contents.read();
         let with_dropped = contents
@@ -124,7 +132,7 @@ impl FileWriter {
         drop(contents);
         match due.iter().find(|id| !self.unreadable.contains_key(id)) {
             Some(id) => self.rewrite(*id),
-            None if self.obsolete.iter().any(|segment| is_due(&segment.id)) => {
+            None if has_commands || self.obsolete.iter().any(|segment| is_due(&segment.id)) => {
                 Ok(Reclaimed::Waiting)
             }
             None if due.is_empty() => Ok(Reclaimed::Done),

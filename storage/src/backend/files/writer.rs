@@ -7,6 +7,7 @@ use super::{
     contents::{FileEngine, StoreSpace},
     directory::Part,
     kept_files::KeptFiles,
+    removed_commands::RemovedCommands,
     segment::{self, Segment, SegmentId},
 };
 use crate::{
@@ -57,6 +58,7 @@ pub(in crate::backend) struct FileWriter {
     /// Which reserve of the disk new rows must leave.
     pub(in crate::backend) purpose: Purpose,
     pub(super) catalog: Catalog,
+    pub(super) removed_commands: RemovedCommands,
     pub(super) ballast: Ballast,
     pub(super) segment_bytes: u64,
     pub(super) next_number: u64,
@@ -122,6 +124,8 @@ impl FileWriter {
         }
         for (key, value) in &batch.meta {
             self.catalog.set(Kind::State, key, value.as_deref());
+            self.removed_commands
+                .count(key, value.as_deref(), self.catalog.now());
         }
         batch.erased.iter().for_each(|tenant| self.erase(*tenant));
         for tenant in tenants {

@@ -161,6 +161,69 @@ fn a_flipped_truncated_or_deleted_file_of_a_catalog_never_gives_other_contents()
     }
 }
 
+/// Queues commands of 64 KiB that cannot be compressed, and removes them after some checkpoints.
+fn queue_and_apply(store: &Store, count: u64) {
+    let key = |number| record_key(RecordKind::Queued, number);
+    for number in 0..count {
+        let words = (number << 13..).take(1 << 13).map(u64::to_le_bytes);
+        let mut value: Vec<u8> = words
+            .flat_map(|word| xxhash_rust::xxh3::xxh3_64(&word).to_le_bytes())
+            .collect();
+        value.extend(SECRET);
+        store.stage(at(1), vec![Change::PutMeta(key(number), value.into())]);
+    }
+    for index in 2..6 {
+        store.stage(at(index), Vec::new());
+        sync(store);
+    }
+    store.stage(at(6), (0..count).map(key).map(Change::DropMeta).collect());
+    sync(store);
+}
+
+#[test]
+fn applied_commands_leave_the_catalog_by_themselves_when_they_take_much_space() {
+    for (level, restarts) in [
+        (FIRST_LEVEL, false),
+        (SECOND_LEVEL, false),
+        (SECOND_LEVEL, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path(), level);
+        let view = store.view();
+        queue_and_apply(&store, 80);
+        assert!(store.disk_bytes() > 5 << 20);
+        drop(view);
+        if restarts {
+            drop(store);
+            store = open(dir.path(), level);
+        }
+        sync(&store);
+        assert!(store.disk_bytes() < 64 << 10 && !has_secret(dir.path()));
+    }
+}
+
+#[test]
+fn a_defragmentation_ends_when_no_file_has_the_tenants_applied_commands() {
+    for level in LEVELS {
+        for obstacle in ["none", "view", "restart"] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut store = open(dir.path(), level);
+            queue_and_apply(&store, 1);
+            assert_eq!(defragment(&store, T2), Reclaimed::Done);
+            if obstacle == "view" {
+                let _view = store.view();
+                assert_eq!(defragment(&store, T1), Reclaimed::Waiting);
+            } else if obstacle == "restart" {
+                drop(store);
+                store = open(dir.path(), level);
+            }
+            assert!(has_secret(dir.path()));
+            assert_eq!(defragment(&store, T1), Reclaimed::Done);
+            assert!(!has_secret(dir.path()), "{level}, {obstacle}");
+        }
+    }
+}
+
 #[test]
 #[ignore = "prints times"]
 fn how_long_a_million_leases_take() {
