@@ -204,6 +204,38 @@ async fn defragment_and_the_removal_of_a_tenant_erase_its_data_on_each_member() 
     cluster.same_hash_in(Tenant::Default).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn the_removal_of_a_tenant_frees_its_files_on_a_disk_without_free_inodes() {
+    let disk = SmallDisk::mount("1500m,nr_inodes=400");
+    let cluster = Cluster::start(
+        1,
+        ClusterOptions::new().idle_neighbour().data(0, disk.data()),
+    );
+    let segments = disk.data().join("store/generation-0/segments");
+    let files = || fs::read_dir(&segments).unwrap().count();
+    fill(&cluster.raw(0), 72).await;
+    // It returns when the rows are in their two segments.
+    defragment(&cluster.raw(0)).await.unwrap();
+    let before = files();
+    disk.fill_with_names();
+    let delete = TenantDeleteRequest {
+        name: "inside".to_owned(),
+        force: true,
+        grace_seconds: Some(0),
+    };
+    TenantsClient::new(cluster.admin(0).carrier)
+        .tenant_delete(delete)
+        .await
+        .unwrap();
+    let log = cluster.member(0).log();
+    assert!(
+        log.wait_after(0, "erased a removed tenant", PATIENCE)
+            .is_some()
+    );
+    assert!(files() <= before - 4);
+}
+
 async fn writes_come_back(raw: &Raw) {
     eventually(RECOVERY, "writes are back", async || {
         write(raw, 0).await.ok()

@@ -97,7 +97,9 @@ impl FileWriter {
         }
         self.checkpointed.1 = self.catalog.now();
         self.publish();
-        self.remove_obsolete()
+        self.remove_obsolete()?;
+        self.spare_inodes.renew();
+        Ok(())
     }
 
     fn sync_segments(&mut self) -> io::Result<()> {
@@ -187,6 +189,7 @@ impl FileWriter {
     /// Allocates room for a checkpoint and a step of reclaiming. Unless the log may need the space, it
     /// adds room for tombstones, which have their key in both files.
     pub(super) fn renew_ballast(&mut self) {
+        self.spare_inodes.renew();
         let for_segment = self.total_bytes.min(self.segment_bytes);
         let least = self.checkpoint_ballast_bytes() + for_segment;
         self.ballast.grow_to(least);
@@ -227,19 +230,21 @@ impl FileWriter {
     }
 
     fn can_rewrite_catalog(&self) -> bool {
-        self.disk_space()
-            .has_room(Purpose::Reclaim, self.catalog.disk_bytes())
+        // Unlike `disk_space`, this ignores a lack of inodes, because the rewrite has spare ones.
+        let stat = rustix::fs::statvfs(&self.engine.path);
+        stat.map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
+            >= self.catalog.disk_bytes()
     }
 
     /// Follows a flush, before which `oldest_view` was read.
     fn merge_catalog(&mut self, oldest_view: u64) -> io::Result<()> {
-        self.catalog.merge_some()?;
+        self.spare_inodes.lend_to(|| self.catalog.merge_some())?;
         let has_room = self.can_rewrite_catalog();
         let is_due = |erasure: &Erasure| {
             has_room && matches!(*erasure, Erasure::Removed(at) if at <= oldest_view)
         };
         if self.erasures.values().any(is_due) || self.can_purge_commands(oldest_view) {
-            self.catalog.merge_all()?;
+            self.spare_inodes.lend_to(|| self.catalog.merge_all())?;
             self.removed_commands
                 .mark_rewritten(oldest_view, self.catalog.now());
         }

@@ -26,6 +26,7 @@ mod reclaim;
 mod removed_commands;
 mod sealed_record;
 mod segment;
+mod spare_inodes;
 mod tenant_keys;
 mod writer;
 

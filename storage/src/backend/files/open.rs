@@ -11,6 +11,7 @@ use super::{
     read::{Headers, invalid},
     removed_commands::RemovedCommands,
     segment::{Entry, Segment, SegmentId},
+    spare_inodes::SpareInodes,
     writer::{Erasure, FileWriter},
 };
 use crate::{
@@ -35,6 +36,7 @@ use std::{
 
 const CATALOG_DIR: &str = "catalog";
 const SEGMENTS_DIR: &str = "segments";
+const SPARE_INODES_DIR: &str = "spare-inodes";
 const BALLAST_FILE: &str = "ballast";
 /// Only if encrypted: the keyring's fingerprint, and its complement to detect damage.
 const FINGERPRINT_FILE: &str = "fingerprint";
@@ -102,6 +104,7 @@ pub(in crate::backend) fn open(
             directory,
         }),
         purpose: Purpose::Reclaim,
+        spare_inodes: SpareInodes::new(path.join(SPARE_INODES_DIR)),
         ballast: Ballast::open(path.join(BALLAST_FILE)),
         segment_bytes: options.segment_bytes,
         next_number,

@@ -9,6 +9,7 @@ use super::{
     kept_files::KeptFiles,
     removed_commands::RemovedCommands,
     segment::{self, Segment, SegmentId},
+    spare_inodes::{CHECKPOINT_INODES, SpareInodes},
 };
 use crate::{
     backend::{
@@ -60,6 +61,7 @@ pub(in crate::backend) struct FileWriter {
     pub(super) catalog: Catalog,
     pub(super) removed_commands: RemovedCommands,
     pub(super) ballast: Ballast,
+    pub(super) spare_inodes: SpareInodes,
     pub(super) segment_bytes: u64,
     pub(super) next_number: u64,
     /// The length of all segments in use, and the part of it that is dropped.
@@ -332,6 +334,7 @@ impl FileWriter {
 
     /// Runs `work`, which writes about `bytes`. While the disk is full, it frees that much of the
     /// ballast above `kept_bytes` and tries again. Another program may take whatever more it freed.
+    /// Work that may use all, some or none of the ballast may do so with the spare inodes, too.
     pub(super) fn using_ballast(
         &mut self,
         bytes: u64,
@@ -341,11 +344,17 @@ impl FileWriter {
         let (before, mut step) = (self.ballast.bytes(), bytes + STEP_BYTES_MIN);
         let can_help =
             before.saturating_sub(kept_bytes) >= bytes.saturating_sub(self.disk_space().free);
+        let kept_inodes = match kept_bytes {
+            0 => 0,
+            u64::MAX => usize::MAX,
+            _ => CHECKPOINT_INODES,
+        };
         let result = loop {
             let smaller = before.saturating_sub(step).max(kept_bytes);
             match work(self) {
                 Ok(()) => break Ok(()),
                 Err(error) if !is_disk_full(&error) => return Err(self.stop(error)),
+                Err(error) if self.spare_inodes.release_after(&error, kept_inodes) => {}
                 Err(_) if can_help && self.ballast.shrink_to(smaller) => step *= 2,
                 Err(_) => {
                     break Err(PersistError::NoSpace {
@@ -355,6 +364,7 @@ impl FileWriter {
             }
         };
         self.ballast.grow_to(before);
+        self.spare_inodes.renew();
         result
     }
 

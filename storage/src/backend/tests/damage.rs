@@ -109,6 +109,8 @@ fn damage_to_any_file_is_an_error_or_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (original, path) = (dir.path().join("original"), dir.path().join("damaged"));
     drop(checkpointed(&original));
+    // These files are empty, and a start creates them again.
+    fs::remove_dir_all(original.join("generation-0/spare-inodes")).unwrap();
     let (mut refused, mut unreadable) = (0, 0);
     for file in files_in(&original) {
         let target = path.join(file.strip_prefix(&original).unwrap());
