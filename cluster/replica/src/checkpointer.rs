@@ -4,6 +4,10 @@
 //! Checkpoints depend on the size of the log, not on the number of changed rows: transactions
 //! without changes also fill the disk. On a full disk, syncs and truncations still work, and free
 //! space.
+//!
+//! A checkpoint syncs two files for each tenant that wrote. So each one is followed by a *pause* in
+//! proportion to its syncs: 50 s for 1,000 tenants. The pause delays periodic checkpoints and those
+//! that clients ask for, but none that bounds the log, memory or disk space.
 
 use holdfast_consensus::{CoreError, LogAllowance, Status};
 use holdfast_storage::LogPosition;
@@ -43,7 +47,7 @@ pub struct CheckpointOptions {
     /// Number of entries that trigger a checkpoint before [`CheckpointOptions::interval`] has
     /// passed.
     pub entries: u64,
-    /// Interval between checkpoints, if the log has new entries.
+    /// Interval between checkpoints, if the log has new entries. It is longer after many syncs.
     pub interval: Millis,
     /// Minimum time between checkpoints, regardless of the number of entries.
     pub interval_min: Millis,
@@ -74,6 +78,11 @@ const LOW_DISK_LOG_BYTES: u64 = 16 << 20;
 /// Retry interval while the store's disk is full.
 const RETRY_INTERVAL: Millis = Millis(1_000);
 
+/// The pause for each sync of a checkpoint, which gives 40 syncs a second.
+const PAUSE_PER_SYNC: Millis = Millis(25);
+/// Bounds how long a Defragment waits. Beyond 1,200 tenants that write, the rate of syncs rises.
+const PAUSE_MAX: Millis = Millis(60_000);
+
 /// How to truncate the raft log after a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct LogCut {
@@ -95,6 +104,9 @@ pub struct Checkpointer {
     persisted: LogPosition,
     checkpointed: LogPosition,
     checkpointed_at: Millis,
+    /// The pause after the last checkpoint. It begins when the previous pause ends.
+    pause_from: Millis,
+    pause: Millis,
     /// Size of the log after the last truncation.
     log_bytes: u64,
 }
@@ -109,6 +121,8 @@ impl Checkpointer {
             persisted: LogPosition::default(),
             checkpointed: LogPosition::default(),
             checkpointed_at: now,
+            pause_from: now,
+            pause: Millis(0),
             log_bytes: status.log_bytes(),
         }
     }
@@ -161,6 +175,12 @@ impl Checkpointer {
         Ok(())
     }
 
+    /// Whether a client's request may cause a checkpoint now. It may be one pause ahead, so a single
+    /// request does not wait, and a loop of them does not raise the rate of syncs.
+    pub fn accepts_request(&self, now: Millis) -> bool {
+        now >= self.pause_from
+    }
+
     /// If a checkpoint is due, syncs the store and calls `cut` to truncate the raft log. Also works
     /// on a full disk, where it frees space. `at_once` forces it.
     ///
@@ -180,6 +200,9 @@ impl Checkpointer {
             return Ok(());
         }
         self.checkpointed_at = now;
+        // The pauses of checkpoints that could not wait do not add up.
+        self.pause_from = self.pause_from.min(now).plus(self.pause).max(now);
+        self.pause = Millis(store.checkpoint_syncs() * PAUSE_PER_SYNC.0).min(PAUSE_MAX);
         let mut has_failed = false;
         // Also without new entries, because rows are dropped and copied between them.
         match store.checkpoint() {
@@ -217,7 +240,7 @@ impl Checkpointer {
         (status.disk_full() && entries > 0)
             // An earlier attempt may have written some of the rows.
             || (is_short_of_room && since >= options.interval_min)
-            || since >= options.interval
+            || (since >= options.interval && now >= self.pause_from.plus(self.pause))
             || (since >= options.interval_min && entries >= options.entries)
             || status.log_bytes() >= self.log_bytes.saturating_add(CHECKPOINT_LOG_BYTES)
     }

@@ -5,4 +5,5 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+mod checkpoints;
 mod two_replicas;

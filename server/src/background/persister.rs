@@ -74,7 +74,9 @@ impl Persister {
                 .min(interval * 2)
                 .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
             reclaimer.step(store, bytes.map(|_| persisted_at.elapsed()))?;
-            let (is_early, checkpointed_at) = (reclaimer.wants_checkpoint(store), Instant::now());
+            let may_request = checkpointer.accepts_request(node.state.clock.now());
+            let is_early = reclaimer.wants_checkpoint(store, may_request);
+            let checkpointed_at = Instant::now();
             checkpoint(node, &mut checkpointer, &mut log_keys, stopped || is_early)?;
             if is_early {
                 reclaimer.checkpointed(checkpointed_at.elapsed());

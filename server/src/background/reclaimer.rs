@@ -26,6 +26,8 @@ pub(super) struct Reclaimer {
     checkpoint_at: Instant,
     /// Whether a step has had to wait since the last early checkpoint.
     has_waited: bool,
+    /// The steps in a row that have had to wait since then.
+    waiting_steps: usize,
     has_reclaimed: bool,
 }
 
@@ -38,12 +40,13 @@ impl Reclaimer {
             defragment_at: Instant::now(),
             checkpoint_at: Instant::now(),
             has_waited: false,
+            waiting_steps: 0,
             has_reclaimed: false,
         }
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.has_reclaimed || !self.running.is_empty()
+        self.has_reclaimed || self.waiting_steps < self.running.len()
     }
 
     /// Takes new requests, before the staged changes are persisted.
@@ -74,6 +77,9 @@ impl Reclaimer {
                 .accepted
                 .drain(..)
                 .map(|(id, callers)| (Defragmentation::new(id), callers));
+            if begun.len() > 0 {
+                self.waiting_steps = 0;
+            }
             self.running.extend(begun);
         }
         self.defragment(store)
@@ -86,11 +92,16 @@ impl Reclaimer {
         {
             match store.defragment(&mut job)? {
                 ended @ (Reclaimed::Done | Reclaimed::Unreadable) => {
+                    self.waiting_steps = 0;
                     self.tenants.remove(&job.tenant);
                     callers.send_replace(Some(ended == Reclaimed::Done));
                 }
                 step => {
                     self.has_waited |= step == Reclaimed::Waiting;
+                    self.waiting_steps = match step {
+                        Reclaimed::Waiting => self.waiting_steps + 1,
+                        _ => 0,
+                    };
                     self.running.push_back((job, callers));
                 }
             }
@@ -100,13 +111,15 @@ impl Reclaimer {
     }
 
     /// Whether to make a checkpoint before it is due. [`Reclaimer::checkpointed`] must follow.
-    pub(super) fn wants_checkpoint(&self, store: &Store) -> bool {
-        Instant::now() >= self.checkpoint_at && (self.has_waited || store.wants_checkpoint())
+    /// A defragmentation gets one only if `may_request`.
+    pub(super) fn wants_checkpoint(&self, store: &Store, may_request: bool) -> bool {
+        Instant::now() >= self.checkpoint_at
+            && ((self.has_waited && may_request) || store.wants_checkpoint())
     }
 
     pub(super) fn checkpointed(&mut self, took: Duration) {
         self.checkpoint_at = Instant::now() + (took * PAUSE_FACTOR).max(CHECKPOINT_PAUSE_MIN);
-        self.has_waited = false;
+        (self.has_waited, self.waiting_steps) = (false, 0);
     }
 }
 

@@ -44,6 +44,14 @@ impl Store {
         matches!(&self.persister.lock().writer, Writer::Files(writer) if writer.wants_checkpoint())
     }
 
+    /// About how many syncs a checkpoint would make now: two for each tenant that wrote, and a few.
+    pub fn checkpoint_syncs(&self) -> u64 {
+        match &self.persister.lock().writer {
+            Writer::Files(writer) => writer.checkpoint_syncs(),
+            Writer::Memory(_) => 0,
+        }
+    }
+
     /// The tenants of [`crate::Change::EraseTenant`] whose last file was removed since the last call.
     /// It removes their keys. After a crash, one may be reported again.
     pub fn take_erased(&self) -> Vec<TenantId> {

@@ -19,6 +19,8 @@ pub(super) const FORMAT_VERSION: u32 = 1;
 /// Concurrent syncs share the commits of the file system's journal, and the device's latency.
 const SYNC_THREADS_MAX: usize = 8;
 const SYNCS_PER_THREAD_MIN: usize = 16;
+/// The syncs of a checkpoint for folders and the catalog, with its share of the merges.
+const CATALOG_SYNCS: u64 = 10;
 /// Changes of the catalog in memory, and obsolete segments, for which a checkpoint comes early.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 pub(super) const OBSOLETE_BYTES_MAX: u64 = 96 << 20;
@@ -100,6 +102,11 @@ impl FileWriter {
         self.remove_obsolete()?;
         self.spare_inodes.renew();
         Ok(())
+    }
+
+    /// About how many syncs a checkpoint would make now.
+    pub(in crate::backend) fn checkpoint_syncs(&self) -> u64 {
+        self.unsynced.len() as u64 + CATALOG_SYNCS
     }
 
     fn sync_segments(&mut self) -> io::Result<()> {
