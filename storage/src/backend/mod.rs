@@ -74,7 +74,7 @@ pub struct StoreOptions {
     /// Bytes after which a tenant's rows continue in a new segment. Reclaiming copies this much at once.
     pub segment_bytes: u64,
     /// Bytes after which staged changes become one batch. One [`Store::stage`] call is never
-    /// split.
+    /// split, but it is encoded in pieces of about this size.
     pub max_batch_bytes: usize,
     /// Free bytes that must remain on the disk. Below that, [`Store::persist`] returns an error.
     /// `None` means the share of the disk that [`crate::disk::DiskSpace::reserve`] returns.

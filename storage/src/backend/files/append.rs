@@ -130,6 +130,13 @@ impl Append {
         ]
     }
 
+    /// Frees the encoded bytes after they were written.
+    pub(super) fn free_buffers(&mut self) {
+        self.row_offset += std::mem::take(&mut self.rows).len() as u32;
+        self.header_offset += std::mem::take(&mut self.headers).len() as u32;
+        self.open_block = Vec::new();
+    }
+
     /// Makes the written rows a part of their segment.
     pub(super) fn apply_to(&self, segment: &mut Segment) {
         let entries = Arc::make_mut(&mut segment.entries);
@@ -138,6 +145,6 @@ impl Append {
             entries.reserve_exact(self.entries.len().max(entries.len() / 8));
         }
         entries.extend_from_slice(&self.entries);
-        segment.header_bytes += self.headers.len() as u32;
+        segment.header_bytes = self.header_offset + self.headers.len() as u32;
     }
 }

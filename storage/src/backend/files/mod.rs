@@ -21,6 +21,7 @@ mod directory;
 mod kept_files;
 mod manifests;
 mod open;
+mod pieces;
 mod read;
 mod reclaim;
 mod removed_commands;

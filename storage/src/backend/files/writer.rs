@@ -19,9 +19,8 @@ use crate::{
         errors::{Damage, PersistError, is_damage},
     },
     disk::{DiskSpace, Purpose, is_disk_full, space_at},
-    types::{LogPosition, Revision, Row, TenantId},
+    types::{LogPosition, Revision, TenantId},
 };
-use holdfast_threads::CpuYielder;
 use lsm_tree::SeqNo;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -95,17 +94,7 @@ impl FileWriter {
         options: &StoreOptions,
     ) -> Result<(), PersistError> {
         let tenants = self.add_keys(batch)?;
-        let mut appends = Vec::new();
-        let mut yielder = CpuYielder::default();
-        for rows in batch.rows.chunk_by(|a, b| a.0 == b.0) {
-            self.encode(rows, &mut appends, &mut yielder)
-                .map_err(|reason| self.stop(reason))?;
-        }
-        if !appends.is_empty() {
-            let written = self.write_appends(&mut appends, options.reserve_bytes, batch.is_rescue);
-            self.is_full = written.is_err();
-            written?;
-        }
+        let appends = self.write_rows(batch, options)?;
         for append in &appends {
             self.engine.change(append.id.tenant, |segments| {
                 let last = segments.pop_if(|last| *last.id == append.id);
@@ -138,35 +127,6 @@ impl FileWriter {
         }
         self.catalog.check().map_err(|error| self.stop(error))?;
         self.publish();
-        Ok(())
-    }
-
-    /// Encodes some rows of one tenant.
-    fn encode(
-        &mut self,
-        rows: &[(TenantId, &Row)],
-        appends: &mut Vec<Append>,
-        yielder: &mut CpuYielder,
-    ) -> Result<(), &'static str> {
-        let tenant = rows[0].0;
-        let tail = self.engine.contents.read().segments(tenant).last().cloned();
-        let mut last = tail.as_ref().and_then(Segment::last);
-        let segment_bytes = self.segment_bytes;
-        let mut open = tail
-            .as_ref()
-            .map(|tail| Append::to(tail, self.keyring()))
-            .filter(|open| !open.is_full(segment_bytes));
-        for (_, row) in rows {
-            if last.replace(row.revision) >= Some(row.revision) {
-                return Err("a tenant's rows are not in revision order");
-            }
-            let append =
-                open.get_or_insert_with(|| Append::to(&self.new_segment(tenant), self.keyring()));
-            append.push(row)?;
-            appends.extend(open.take_if(|open| open.is_full(segment_bytes)));
-            yielder.tick();
-        }
-        appends.extend(open);
         Ok(())
     }
 

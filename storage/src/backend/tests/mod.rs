@@ -5,6 +5,7 @@ mod damage;
 mod encryption;
 mod filling;
 mod memory;
+mod pieces;
 mod reclaiming;
 mod repair;
 mod replacing;
