@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Longer keys are stored outside the buffer and shared. So copying a node costs a bounded number
 /// of bytes, however long the clients' keys are. It also keeps every offset within `u16`.
-const PACKED_MAX: usize = 256;
+pub(super) const PACKED_MAX: usize = 256;
 
 /// A node holds one key more than its maximum before it is split, and a quarter more while it is
 /// merged with a small neighbour.
@@ -133,6 +133,13 @@ impl Keys {
 
     pub(super) fn push(&mut self, key: &[u8]) {
         self.insert(self.len, key);
+    }
+
+    /// Appends a key that is longer than [`PACKED_MAX`], without a copy.
+    pub(super) fn push_long(&mut self, key: Arc<[u8]>) {
+        let position = self.len as u16;
+        self.push(&[]);
+        self.long.push((position, key));
     }
 
     pub(super) fn remove(&mut self, position: usize) {

@@ -7,6 +7,7 @@
 use super::build::build;
 use super::chains::{Chains, Place};
 use super::entries::Entries;
+use super::keys::PACKED_MAX;
 use super::node::{LEAF_MAX, Leaf};
 use super::version::Version;
 use super::{FIRST_REVISION, Mvcc, NEVER_COMPACTED};
@@ -14,6 +15,7 @@ use crate::{Revision, Row};
 use std::collections::HashMap;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
+use std::sync::Arc;
 
 /// Higher revisions are damage: at a million writes per second it takes 146,000 years to get there.
 /// Arithmetic on lower ones cannot overflow.
@@ -110,8 +112,7 @@ pub struct Restore {
     revision: i64,
     compacted: i64,
     last: Option<Revision>,
-    /// All distinct keys, concatenated.
-    arena: Vec<u8>,
+    arena: Arena,
     slots: Vec<Slot>,
     chains: Chains,
     /// The slot of a key by the key's hash; slots of equal hashes are chained.
@@ -120,7 +121,29 @@ pub struct Restore {
     superseded: usize,
 }
 
+/// All distinct keys.
+#[derive(Default)]
+struct Arena {
+    /// Short keys, concatenated.
+    packed: Vec<u8>,
+    /// The tree shares these, so that they are in memory only once.
+    long: Vec<Arc<[u8]>>,
+}
+
+impl Arena {
+    /// Returns the key's [`Slot::start`].
+    fn push(&mut self, key: &[u8]) -> usize {
+        if key.len() > PACKED_MAX {
+            self.long.push(key.into());
+            return self.long.len() - 1;
+        }
+        self.packed.extend_from_slice(key);
+        self.packed.len() - key.len()
+    }
+}
+
 struct Slot {
+    /// The key's position in [`Arena::packed`] or [`Arena::long`].
     start: usize,
     len: u32,
     /// One more than the slot of another key with the same hash, 0 for none.
@@ -156,7 +179,7 @@ impl Restore {
             revision,
             compacted,
             last: None,
-            arena: Vec::new(),
+            arena: Arena::default(),
             slots: Vec::new(),
             chains: Chains::default(),
             table: HashMap::default(),
@@ -176,7 +199,7 @@ impl Restore {
             let mut at = first;
             loop {
                 let slot = &mut self.slots[at as usize];
-                if &self.arena[slot.start..slot.start + slot.len as usize] == row.key {
+                if slot.key(&self.arena) == row.key {
                     if !follows(&slot.current, &version) {
                         return Err(RestoreError::Discontinuous(row.revision));
                     }
@@ -198,13 +221,12 @@ impl Restore {
         };
         self.table.insert(hash, slot);
         self.slots.push(Slot {
-            start: self.arena.len(),
+            start: self.arena.push(row.key),
             len,
             next,
             current: version,
             older: None,
         });
-        self.arena.extend_from_slice(row.key);
         self.last = Some(row.revision);
         Ok(())
     }
@@ -253,7 +275,10 @@ impl Restore {
             };
             for (_, number) in rest.by_ref().take(share) {
                 let slot = &slots[number as usize];
-                leaf.keys.push(slot.key(&arena));
+                match slot.long_key(&arena) {
+                    Some(key) => leaf.keys.push_long(Arc::clone(key)),
+                    None => leaf.keys.push(slot.key(&arena)),
+                }
                 let (chain, history) = chains.take(slot.current, slot.older);
                 leaf.entries.push(&slot.current, chain, history);
             }
@@ -263,22 +288,29 @@ impl Restore {
             root: build(leaves),
             revision,
             compacted,
-            key_bytes: arena.len(),
+            key_bytes: slots.iter().map(|slot| slot.len as usize).sum(),
             superseded,
         })
     }
 }
 
 impl Slot {
-    fn key<'a>(&self, arena: &'a [u8]) -> &'a [u8] {
-        &arena[self.start..self.start + self.len as usize]
+    fn long_key<'a>(&self, arena: &'a Arena) -> Option<&'a Arc<[u8]>> {
+        (self.len as usize > PACKED_MAX).then(|| &arena.long[self.start])
+    }
+
+    fn key<'a>(&self, arena: &'a Arena) -> &'a [u8] {
+        match self.long_key(arena) {
+            Some(key) => key,
+            None => &arena.packed[self.start..self.start + self.len as usize],
+        }
     }
 }
 
 /// The slots' numbers in the order of their keys, each with the eight bytes behind the common
 /// prefix of all keys. Those bytes decide most comparisons without reading the keys, which are
 /// scattered in memory.
-fn in_key_order(arena: &[u8], slots: &[Slot]) -> Vec<(u64, u32)> {
+fn in_key_order(arena: &Arena, slots: &[Slot]) -> Vec<(u64, u32)> {
     let Some(first) = slots.first().map(|slot| slot.key(arena)) else {
         return Vec::new();
     };
