@@ -192,6 +192,10 @@ impl Child {
             return self.sum.live;
         }
         match &self.node {
+            _ if self.sum.newest <= at && self.sum.live == self.sum.keys => window.len(),
+            Node::Leaf(leaf) if self.sum.newest <= at => window
+                .filter(|position| leaf.entries.alive(*position))
+                .count(),
             Node::Leaf(leaf) => window
                 .filter(|position| leaf.entries.at(*position, at).is_some())
                 .count(),
