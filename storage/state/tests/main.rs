@@ -16,6 +16,7 @@ mod hub;
 mod hub_fairness;
 mod hub_gap;
 mod hub_thread;
+mod inline;
 mod install;
 mod install_watch;
 mod machine;

@@ -1,8 +1,8 @@
-//! Estimates how long commands take to apply, from the keys and rows that they touch.
+//! Estimates the cost of commands for admission control, from the keys and rows that they touch.
 //!
-//! These estimates may differ between members. They decide whether this member accepts a client's
-//! command, and on which thread it applies one, but never what an applied command does.
+//! These estimates may differ between members. They never decide what an applied command does.
 
+use super::inline::{self, LONG_COST};
 use crate::command::Command;
 use crate::kv::bounds::ROW_COST;
 use crate::kv::read;
@@ -17,41 +17,14 @@ use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_shares::units;
 use holdfast_storage::TenantId;
-use std::sync::atomic::Ordering;
 
 /// What a tenant's commands of one entry may cost before the others are queued: up to 10 ms.
 /// Changing one key costs 1.
 pub const INLINE_COST_MAX: u64 = 10_000;
 
-/// A command of this cost is always queued.
-const LONG_COST: u64 = 4_000;
-
-/// The cost of reading a value of 1 MB. The index does not know whether a value is shorter.
-const VALUE_COST_MAX: u64 = 500;
-
-/// The bytes of a deleted key, which are written again, at a cost of 1.
-const KEY_BYTES_PER_COST: u64 = 1_024;
-
 /// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
 /// counts only afterwards.
 pub(super) const READ_BYTES_PER_COST: u64 = 2_048;
-
-/// The work of a command, as far as the index knows it.
-#[derive(Clone, Copy)]
-pub(super) struct Estimate {
-    pub(super) cost: u64,
-    /// Stored values that it compares, sorts or keeps.
-    values: u64,
-    /// The keys that it deletes or copies, in the unit of `cost`, if all were the longest one.
-    pub(super) long_keys_cost: u64,
-}
-
-impl Estimate {
-    pub(super) fn is_long(self) -> bool {
-        self.values.saturating_mul(VALUE_COST_MAX)
-            >= LONG_COST.saturating_sub(self.cost + self.long_keys_cost)
-    }
-}
 
 /// The cost of a client's command for admission control, estimated before it enters the log.
 #[derive(Clone, Copy, Debug)]
@@ -85,15 +58,16 @@ impl Tenants {
     /// Estimates the cost of a client's command from the current state, with that of checking its
     /// permissions.
     pub fn write_cost(&self, tenant: &Tenant, caller: &Caller, command: &Command) -> WriteCost {
-        let estimate = estimate(tenant, caller, command);
+        let (of_keys, values) = of_keys(tenant, command);
+        let other = besides_keys(tenant, caller, command);
         WriteCost {
-            examined_values: estimate.values,
-            may_be_long: estimate.is_long()
-                || estimate.values > 0
+            examined_values: values,
+            may_be_long: values > 0
+                || inline::cost_if_short(tenant, command, || other).is_none()
                 || matches!(command, Command::Txn(txn) if reads_spans(txn)),
             kept_bytes: self.kept_bytes(tenant, command),
             payload_bytes: command.payload_bytes(),
-            apply_cost: estimate.cost,
+            apply_cost: of_keys + other,
         }
     }
 }
@@ -134,45 +108,42 @@ pub(super) fn needs_index(tenant: &Tenant, command: &Command) -> bool {
     }
 }
 
-pub(super) fn estimate(tenant: &Tenant, caller: &Caller, command: &Command) -> Estimate {
+/// The cost of the keys that a command changes and visits, and the number of stored values that it
+/// compares, sorts or keeps.
+pub(super) fn of_keys(tenant: &Tenant, command: &Command) -> (u64, u64) {
     let mut values = command.kept_keys().len() as u64;
-    let (of_stored_keys, other) = match command {
-        Command::DeleteRange(delete) => (
-            tenant
-                .loaded_index()
-                .map_or(1, |index| keys(index.view(), &delete.keys)),
-            0,
-        ),
-        Command::Txn(txn) => tenant.loaded_index().map_or((0, 1), |index| {
+    let cost = match command {
+        Command::DeleteRange(delete) => tenant
+            .loaded_index()
+            .map_or(1, |index| keys(index.view(), &delete.keys)),
+        Command::Txn(txn) => tenant.loaded_index().map_or(0, |index| {
             let reads = Reads::of(index.view(), txn, Counted::Stored);
             let (puts, deletes) = changed_keys(index.view(), txn);
             values += reads.values;
-            (
-                deletes + reads.visits / VISITS_PER_COST,
-                1 + puts + reads.values * ROW_COST,
-            )
+            puts + deletes + reads.visits / VISITS_PER_COST + reads.values * ROW_COST
         }),
-        Command::LeaseRevoke { id } => (tenant.leases.key_count(*id) as u64, 1),
-        Command::Auth(AuthChange::Batch(_))
-        | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision) => {
-            (0, LONG_COST)
-        }
-        _ => (0, cost_of_import(tenant, command)),
+        Command::LeaseRevoke { id } => tenant.leases.key_count(*id) as u64,
+        _ => 0,
     };
+    (cost, values)
+}
+
+/// The rest of a command's cost, with that of checking its permissions.
+pub(super) fn besides_keys(tenant: &Tenant, caller: &Caller, command: &Command) -> u64 {
     let of_decision = match caller {
         Caller::Oidc(_) => tenant.auth().decision_micros(caller),
         _ => 0,
     };
-    let longest_key = tenant.space.longest_key.load(Ordering::Relaxed) as u64;
-    Estimate {
-        cost: of_stored_keys + other + of_decision + cost_of_leases(tenant, caller, command),
-        values,
-        long_keys_cost: of_stored_keys * (longest_key / KEY_BYTES_PER_COST),
-    }
+    base_cost(tenant, command) + of_decision + cost_of_leases(tenant, caller, command)
 }
 
-fn cost_of_import(tenant: &Tenant, command: &Command) -> u64 {
+fn base_cost(tenant: &Tenant, command: &Command) -> u64 {
     match command {
+        Command::DeleteRange(_) => 0,
+        Command::Auth(AuthChange::Batch(_))
+        | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision) => {
+            LONG_COST
+        }
         Command::Import(ImportStep::Rows { rows, through, .. }) => {
             let held = if *through == 0 {
                 0

@@ -182,7 +182,9 @@ impl Executor {
                 return Ok(None);
             };
             let collects_events = tenant.watches.stream_count() > 0
-                && cost::estimate(tenant, &caller, &command).cost <= EVENTS_COST_MAX;
+                && cost::of_keys(tenant, &command).0
+                    + cost::besides_keys(tenant, &caller, &command)
+                    <= EVENTS_COST_MAX;
             self.copy = Some(IndexCopy {
                 mvcc,
                 collects_events,

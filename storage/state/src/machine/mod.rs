@@ -11,6 +11,7 @@ mod checks;
 mod cost;
 mod executor;
 mod import;
+mod inline;
 mod install;
 mod lease;
 mod members;
@@ -362,16 +363,16 @@ impl Machine {
                 return Ok(None);
             }
         }
-        let estimate = cost::estimate(tenant, caller, command);
-        if !is_forced && (estimate.is_long() || estimate.cost > cost_left) {
+        let other = || cost::besides_keys(tenant, caller, command);
+        let short = inline::cost_if_short(tenant, command, other);
+        if !is_forced && short.is_none_or(|cost| cost > cost_left) {
             return Ok(None);
         }
         let Some(applied) = self.executor.execute(tenant, caller, command, now)? else {
             return Ok(None);
         };
-        own.cost_left = Some(
-            cost_left.saturating_sub(estimate.cost.max(applied.cost) + estimate.long_keys_cost),
-        );
+        own.cost_left =
+            Some(cost_left.saturating_sub(short.unwrap_or(cost_left).max(applied.cost)));
         own.has_applied = true;
         Ok(Some(applied))
     }
