@@ -26,6 +26,8 @@ pub struct ProfileSettings {
     /// Maximum keys deleted by one request, and maximum keys attached to one lease; absent for no
     /// limit.
     pub max_deleted_keys: Option<NonZeroU64>,
+    /// The default limit of the total length of a tenant's keys; absent for no limit.
+    pub total_key_bytes: Option<NonZeroU64>,
     /// Destinations of audit records, without duplicates; empty for none.
     pub audit_sinks: Vec<AuditSink>,
     /// Permitted CORS origins of browsers. By default, profile `strict` permits none.
@@ -63,6 +65,7 @@ pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfi
             listen_peer_urls: settings.urls(Key::ListenPeerUrls)?,
             min_password_length: settings.number(Key::MinPasswordLength)?,
             max_deleted_keys: NonZeroU64::new(settings.number(Key::MaxDeletedKeys)?),
+            total_key_bytes: NonZeroU64::new(settings.number(Key::TotalKeyBytes)?),
             audit_sinks: audit::sinks(settings)?,
             corrupt_check_time: settings.time_or_never(Key::CorruptCheckTime)?,
         })

@@ -112,6 +112,9 @@ rows! {
     MaxDeletedKeys = Row::new(Holdfast, "max-deleted-keys", Int(0, MAX), "0",
         "Maximum keys that one request may delete, and that one lease may have, also in an import. Each takes about 350 \
          bytes of memory until its deletion is stored. 0 means no limit.").strict("4000000");
+    TotalKeyBytes = Row::new(Holdfast, "total-key-bytes", Int(0, MAX), "0",
+        "Maximum total length of the keys of each tenant, unless its limit of this name is set. Keys are in memory, and \
+         deleted ones count until they are compacted. 0 means no limit.").unit("bytes").strict("268435456");
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
         "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share.")
         .unit("bytes");

@@ -31,6 +31,7 @@ fn each_profile_has_its_defaults() {
                 listen_peer_urls: Vec::new(),
                 min_password_length: 12,
                 max_deleted_keys: NonZeroU64::new(4_000_000),
+                total_key_bytes: NonZeroU64::new(256 << 20),
                 audit_sinks: vec![AuditSink::File("/var/lib/h/audit/audit.log".into())],
                 cors: Allowed::Only(Vec::new()),
                 only_own_hosts: true,
@@ -47,6 +48,7 @@ fn each_profile_has_its_defaults() {
                 ],
                 min_password_length: 0,
                 max_deleted_keys: None,
+                total_key_bytes: None,
                 audit_sinks: Vec::new(),
                 cors: Allowed::Any,
                 only_own_hosts: false,
@@ -86,7 +88,7 @@ fn each_profile_has_its_defaults() {
 fn what_is_given_counts_in_every_profile() {
     let config = args(
         "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --cors=* --host-whitelist=* --audit-log=none \
-         --corrupt-check-time=0 --listen-peer-urls=http://[::1]:7",
+         --total-key-bytes=9 --corrupt-check-time=0 --listen-peer-urls=http://[::1]:7",
     );
     for profile in [Profile::Strict, Profile::Etcd] {
         assert_eq!(
@@ -97,6 +99,7 @@ fn what_is_given_counts_in_every_profile() {
                 listen_peer_urls: vec![ListenUrl::parse_peer("http://[::1]:7").expect("valid")],
                 min_password_length: 8,
                 max_deleted_keys: NonZeroU64::new(7),
+                total_key_bytes: NonZeroU64::new(9),
                 audit_sinks: Vec::new(),
                 cors: Allowed::Any,
                 only_own_hosts: false,

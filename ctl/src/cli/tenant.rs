@@ -212,7 +212,7 @@ pub(crate) struct TenantMoveArgs {
 #[derive(Args)]
 pub(crate) struct TenantLimits {
     /// Limit as name=value: bytes (of all data), keys, key-bytes, deleted-keys,
-    /// value-bytes, request-bytes,
+    /// total-key-bytes, value-bytes, request-bytes,
     /// txn-operations, leases, watches, streams, connections, users, roles, requests-per-second,
     /// units-per-second, weight, user-quota-bytes, auto-compaction-seconds (history to keep; 0
     /// disables automatic compaction). Bytes take units, such as 500M or 2Gi. Can be repeated.

@@ -122,6 +122,7 @@ pub(super) async fn check(
 fn measure(backup: &Backup, map: &KeyMap) -> Result<(Needs, Option<i64>), BackupError> {
     let (mut needs, mut leases, mut too_large) = (Needs::default(), HashMap::new(), None);
     let (mut revision, mut rows, mut bytes) = (0, 0, 0);
+    let (mut live_keys, mut key_bytes) = (0, 0);
     with_progress("checking", |progress| {
         backup.read_rows(progress, |row| {
             let Some(key) = map.target_key(&row.key) else {
@@ -139,15 +140,17 @@ fn measure(backup: &Backup, map: &KeyMap) -> Result<(Needs, Option<i64>), Backup
             if bytes > HELD_BYTES_MAX {
                 too_large = Some(revision);
             }
-            match row.tombstone {
-                true => leases.remove(&key[..]),
-                false => leases.insert(key.to_vec(), row.lease),
-            };
-            needs.at_least("keys", leases.len());
+            // A deleted key keeps its entry, as in the target's index.
+            let before = leases.insert(key.to_vec(), (!row.tombstone).then_some(row.lease));
+            key_bytes += before.map_or(key.len(), |_| 0);
+            live_keys += usize::from(!row.tombstone);
+            live_keys -= usize::from(before.flatten().is_some());
+            needs.at_least("keys", live_keys);
             Ok::<_, BackupError>(())
         })
     })?;
-    needs.add_leases(leases.into_values());
+    needs.at_least("total-key-bytes", key_bytes);
+    needs.add_leases(leases.into_values().flatten());
     Ok((needs, too_large))
 }
 

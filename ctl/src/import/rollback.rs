@@ -246,6 +246,10 @@ async fn stage(
         needs.add_row(name.len(), key.value_bytes);
     }
     needs.at_least("keys", keys.len());
+    needs.at_least(
+        "total-key-bytes",
+        keys.iter().map(|(name, _)| name.len()).sum(),
+    );
     needs.add_leases(keys.iter().map(|(_, key)| key.lease));
     preflight::report(&needs.unmet(status))?;
 

@@ -13,9 +13,9 @@ use holdfast_node::admission::Admission;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_shares::{Account, Resource};
 use holdfast_state::{
-    Command, GrantReservation, ImportStep, KeyReservation, LEASE_QUOTA_BYTES, LeaseReservation,
-    ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, put_quota_bytes, txn_quota_bytes,
-    validate_put, validate_txn,
+    Command, GrantReservation, ImportStep, KeyBytesReservation, KeyReservation, LEASE_QUOTA_BYTES,
+    LeaseReservation, ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, put_quota_bytes,
+    txn_quota_bytes, validate_put, validate_txn,
 };
 use holdfast_traces::{Phase, during};
 use std::sync::Arc;
@@ -31,6 +31,7 @@ const FEW_ROWS: u64 = 8;
 pub(crate) struct WritePermit {
     _space: Option<SpaceReservation>,
     _keys: Option<KeyReservation>,
+    _key_bytes: Option<KeyBytesReservation>,
     _lease_keys: Option<LeaseReservation>,
     _leases: Vec<GrantReservation>,
     _auth_change: Option<OwnedSemaphorePermit>,
@@ -106,6 +107,7 @@ impl<'a> WriteAdmission<'a> {
         self.validate(command).map_err(refuse)?;
         let exceeded = |refusal: Refusal| limit_exceeded(tenant, &refusal);
         let keys = tenant.check_request_limits(command).map_err(exceeded)?;
+        let key_bytes = Quota::new(self.connection).reserve_key_bytes(command)?;
         let lease_keys = match tenant.deleted_keys_max(self.settings.max_deleted_keys) {
             Some(limit) => tenant.reserve_lease_keys(command, limit).map_err(refuse)?,
             None => None,
@@ -127,6 +129,7 @@ impl<'a> WriteAdmission<'a> {
         Ok(WritePermit {
             _space: space,
             _keys: keys,
+            _key_bytes: key_bytes,
             _lease_keys: lease_keys,
             _leases: leases,
             _auth_change: auth_change,

@@ -10,7 +10,8 @@ use holdfast_node::raft::worker::Worker;
 use holdfast_proto::LIMIT_HEADER;
 use holdfast_shares::Account;
 use holdfast_state::{
-    Alarm, AlarmKind, Command, Refusal, SpaceRefusal, SpaceReservation, Tenant, TenantLimit,
+    Alarm, AlarmKind, Command, KeyBytesReservation, Refusal, SpaceRefusal, SpaceReservation,
+    Tenant, TenantLimit,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +101,23 @@ impl<'a> Quota<'a> {
         Err(status::refused(&Refusal::TooManyRequests))
     }
 
+    /// Reserves the new keys of a command within [`TenantLimit::TotalKeyBytes`].
+    pub(crate) fn reserve_key_bytes(
+        &self,
+        command: &Command,
+    ) -> Result<Option<KeyBytesReservation>, Status> {
+        let tenant = self.tenant;
+        let Some(limit) = tenant.total_key_bytes_max(self.node.settings().total_key_bytes) else {
+            return Ok(None);
+        };
+        tenant
+            .reserve_key_bytes(command, limit)
+            .map_err(|refusal| match refusal {
+                Refusal::NoSpace => key_bytes_exceeded(tenant, limit),
+                refusal => status::refused(&refusal),
+            })
+    }
+
     /// Rejects a request that adds data while the tenant is too large for the free disk space.
     pub(crate) fn check_disk_space(&self) -> Result<(), Status> {
         if self.node.store.has_room_for(self.tenant) {
@@ -147,6 +165,15 @@ impl<'a> Quota<'a> {
 
 fn user_quota_exceeded(name: &str, stored: u64, quota: u64) -> Status {
     let text = format!("user {name} holds {stored} of {quota} bytes");
+    with_limit(status::refused(&Refusal::NoSpace), &text)
+}
+
+fn key_bytes_exceeded(tenant: &Tenant, limit: u64) -> Status {
+    let (name, used) = (tenant.name(), tenant.total_key_bytes());
+    let text = format!(
+        "tenant {name} has the limit total-key-bytes={limit}, and holds {used}: \
+         delete keys and compact, or raise the limit"
+    );
     with_limit(status::refused(&Refusal::NoSpace), &text)
 }
 

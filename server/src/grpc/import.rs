@@ -236,7 +236,16 @@ impl<'a> ImportService<'a> {
 
     fn import_limits(&self) -> impl Iterator<Item = (String, u64)> {
         let (node, all) = (self.node, TenantLimit::ALL.iter());
-        all.map(|limit| (limit.name(), self.tenant.limit(*limit)))
+        // A rollback may keep what the tenant has beyond this limit.
+        let key_bytes = self
+            .tenant
+            .total_key_bytes_max(node.settings().total_key_bytes);
+        let key_bytes = key_bytes.map(|limit| limit.max(self.tenant.total_key_bytes()));
+        let value = move |limit| match limit {
+            TenantLimit::TotalKeyBytes => key_bytes,
+            limit => self.tenant.limit(limit),
+        };
+        all.map(move |limit| (limit.name(), value(*limit)))
             .chain([
                 (
                     "--max-request-bytes",

@@ -58,7 +58,7 @@ pub(crate) fn protections(node: &Node, listener: Option<&ListenerTls>) -> Protec
 
 /// The limits that refuse requests. The target itself checks that data and leases fit.
 fn limits(node: &Node) -> HashMap<String, u64> {
-    use TenantLimit::{AutoCompactionSeconds, Bytes, UserQuotaBytes, Weight};
+    use TenantLimit::{AutoCompactionSeconds, Bytes, TotalKeyBytes, UserQuotaBytes, Weight};
     let of_member = [
         (
             "--max-request-bytes",
@@ -70,6 +70,10 @@ fn limits(node: &Node) -> HashMap<String, u64> {
             node.settings().max_deleted_keys.map(u64::from),
         ),
         (UserQuotaBytes.name(), node.config.user_quota_bytes),
+        (
+            TotalKeyBytes.name(),
+            node.settings().total_key_bytes.map(u64::from),
+        ),
     ];
     let mut defaults = node.state.tenants.registry().default_limits().clone();
     defaults.retain(|limit, _| !matches!(limit, Bytes | Weight | AutoCompactionSeconds));

@@ -65,6 +65,7 @@ pub(crate) fn changes(node: &Node) -> Vec<String> {
     let texts = [
         "client certificates need the usage clientAuth, and fresh revocation lists where there are any",
         "one request deletes 4,000,000 keys at most (--max-deleted-keys)",
+        "the keys of a tenant, without values, take 256 MiB at most (--total-key-bytes)",
         "a token is accepted on a connection with a client certificate only if both name the same user",
         "/metrics on the client port needs authentication; new passwords need at least 12 bytes; an audit log is written",
     ];

@@ -199,6 +199,11 @@ impl Mvcc {
         self.root.live()
     }
 
+    /// The total length of all keys, with deleted ones that are not pruned yet.
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
     /// An estimate of the index's memory, without nodes that only snapshots hold.
     pub fn memory_bytes(&self) -> usize {
         // Measured values: a current version with its share of half-filled leaves and of inner

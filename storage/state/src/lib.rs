@@ -64,6 +64,7 @@ pub use tenant::Tenant;
 pub use tenant::admission::KeyReservation;
 pub use tenant::alarms::Alarms;
 pub use tenant::index::{IndexPin, TenantIndex};
+pub use tenant::key_bytes::KeyBytesReservation;
 pub use tenant::lag::Lag;
 pub use tenant::quarantine::{Quarantine, QuarantineCause, QuarantineReport};
 pub use tenant::quota::{

@@ -19,6 +19,7 @@ mod hub_thread;
 mod inline;
 mod install;
 mod install_watch;
+mod key_bytes;
 mod machine;
 mod machine_cases;
 mod members;

@@ -19,7 +19,7 @@ fn apply(node: &mut Node, step: ImportStep) -> Result<(), Refusal> {
 }
 
 /// The keys have the lease `id`.
-fn stage(id: u64, number: u64, keys: std::ops::Range<u32>) -> ImportStep {
+pub(crate) fn stage(id: u64, number: u64, keys: std::ops::Range<u32>) -> ImportStep {
     let row = |key: u32| Row {
         revision: Revision::first(0),
         key: key.to_string().into(),

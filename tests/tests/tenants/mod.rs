@@ -17,6 +17,7 @@ mod leases;
 mod life_cycle;
 pub(crate) mod limits;
 mod login_floods;
+mod long_keys;
 mod long_responses;
 mod metrics;
 mod reflection;

@@ -1,7 +1,7 @@
 //! Which members can read a command.
 
 use super::Command;
-use crate::registry::{Move, MoveStep, TenantChange};
+use crate::registry::{Move, MoveStep, TenantChange, TenantLimit};
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::AuthChange;
@@ -15,6 +15,10 @@ impl Command {
         match self {
             Command::Import(ImportStep::AdoptAll | ImportStep::RaiseRevision) => SECOND_LEVEL,
             Command::Tenant(TenantChange::Move { step, .. }) => step.level(),
+            Command::Tenant(TenantChange::Create { limits, .. }) => level_of_limits(limits.keys()),
+            Command::Tenant(TenantChange::Limit { set, reset, .. }) => {
+                level_of_limits(set.keys().chain(reset))
+            }
             // Stands for a new command in the test of upgrades.
             Command::Auth(AuthChange::RoleAdd { name })
                 if name == "next-level" && newest_level() == TEST_LEVEL =>
@@ -52,6 +56,14 @@ impl Command {
     }
 }
 
+fn level_of_limits<'a>(limits: impl Iterator<Item = &'a TenantLimit>) -> u32 {
+    let levels = limits.map(|limit| match limit {
+        TenantLimit::TotalKeyBytes => SECOND_LEVEL,
+        _ => FIRST_LEVEL,
+    });
+    levels.fold(FIRST_LEVEL, u32::max)
+}
+
 impl MoveStep {
     fn level(&self) -> u32 {
         let of_move = |last: &Move| last.accepted_risks.map_or(FIRST_LEVEL, |_| SECOND_LEVEL);
@@ -59,7 +71,8 @@ impl MoveStep {
             MoveStep::Accept(_) | MoveStep::ForceOpen(_) | MoveStep::Keep { .. } => SECOND_LEVEL,
             MoveStep::Start(new) => of_move(new),
             MoveStep::Receive(sent) | MoveStep::Open(sent) => {
-                sent.last_move.as_deref().map_or(FIRST_LEVEL, of_move)
+                let level = sent.last_move.as_deref().map_or(FIRST_LEVEL, of_move);
+                level.max(level_of_limits(sent.limits.keys()))
             }
             MoveStep::Restart
             | MoveStep::Report(_)

@@ -174,6 +174,7 @@ impl Executor {
         let mut value = Vec::new();
         encode_part(part, &mut value);
         self.put_part(tenant, &mut state, KEYS_PART, value);
+        tenant.count_staged_keys(part);
         Ok(state)
     }
 

@@ -48,6 +48,8 @@ pub enum TenantLimit {
     KeyBytes,
     /// Keys that a request deletes, or that a lease has.
     DeletedKeys,
+    /// Bytes of all distinct keys, with deleted ones that are not compacted.
+    TotalKeyBytes,
 }
 
 impl TenantLimit {
@@ -71,6 +73,7 @@ impl TenantLimit {
         TenantLimit::AutoCompactionSeconds,
         TenantLimit::KeyBytes,
         TenantLimit::DeletedKeys,
+        TenantLimit::TotalKeyBytes,
     ];
 
     /// Its name for operators.
@@ -94,6 +97,7 @@ impl TenantLimit {
             TenantLimit::AutoCompactionSeconds => "auto-compaction-seconds",
             TenantLimit::KeyBytes => "key-bytes",
             TenantLimit::DeletedKeys => "deleted-keys",
+            TenantLimit::TotalKeyBytes => "total-key-bytes",
         }
     }
 

@@ -214,7 +214,7 @@ impl Drop for KeyReservation {
     }
 }
 
-fn visit_puts<'a>(
+pub(super) fn visit_puts<'a>(
     txn: &'a Txn,
     visit: &mut dyn FnMut(&'a Put) -> Result<(), Refusal>,
 ) -> Result<(), Refusal> {

@@ -37,6 +37,7 @@ pub(crate) struct IndexSummary {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     pub(crate) keys: usize,
+    pub(crate) key_bytes: usize,
     pub(crate) versions: usize,
     /// Whether the index was never loaded. The numbers of keys and versions are then 0.
     pub(crate) is_unread: bool,
@@ -48,6 +49,7 @@ impl IndexSummary {
             revision: mvcc.revision(),
             compacted: mvcc.compacted(),
             keys: mvcc.keys(),
+            key_bytes: mvcc.key_bytes(),
             versions: mvcc.versions(),
             is_unread: false,
         }
@@ -60,6 +62,7 @@ impl Index {
             revision,
             compacted,
             keys: 0,
+            key_bytes: 0,
             versions: 0,
             is_unread: true,
         }))

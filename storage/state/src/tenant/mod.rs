@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod alarms;
 pub(crate) mod index;
+pub(crate) mod key_bytes;
 pub(crate) mod lag;
 pub(crate) mod loading;
 pub(crate) mod quarantine;

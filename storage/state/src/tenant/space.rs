@@ -68,6 +68,10 @@ pub(crate) struct Space {
     pub(super) bytes: AtomicU64,
     /// New keys of commands in the log, if keys are limited.
     pub(super) reserved_keys: AtomicU64,
+    /// The bytes of keys that commands in flight may add, if those are limited.
+    pub(super) reserved_key_bytes: AtomicU64,
+    /// The bytes of keys in the parts of the latest rollback that this process has applied.
+    pub(super) staged_key_bytes: AtomicU64,
     /// Rows that are not pruned.
     pub(super) stored: Mutex<ByWriter>,
     /// All commands in flight of this member.

@@ -191,6 +191,8 @@ pub struct HeldRows {
     pub(crate) rows: u64,
     /// Those that are no deletions.
     pub(crate) puts: u64,
+    /// The total length of their keys.
+    pub(crate) put_key_bytes: u64,
     /// The number of state records that have them.
     pub(crate) records: u32,
     pub(crate) last: Option<Revision>,
@@ -199,10 +201,12 @@ pub struct HeldRows {
 impl HeldRows {
     /// The same with a further record.
     pub(crate) fn with(self, rows: &[Row]) -> HeldRows {
+        let puts = || rows.iter().filter(|row| !row.tombstone);
         HeldRows {
             bytes: self.bytes + rows.iter().map(row_bytes).sum::<u64>(),
             rows: self.rows + rows.len() as u64,
-            puts: self.puts + rows.iter().filter(|row| !row.tombstone).count() as u64,
+            puts: self.puts + puts().count() as u64,
+            put_key_bytes: self.put_key_bytes + puts().map(|row| row.key.len() as u64).sum::<u64>(),
             records: self.records + 1,
             last: rows.last().map(|row| row.revision).or(self.last),
         }

@@ -1,0 +1,96 @@
+//! The limit of the total length of a tenant's keys.
+
+use crate::node::{Node, TENANTS};
+use crate::rollback::stage;
+use crate::tenants::{create, put};
+use holdfast_auth::KeyRange;
+use holdfast_state::request::DeleteRange;
+use holdfast_state::{
+    Command, ImportStep, Refusal, RollbackStep, TenantChange, TenantLimit, TenantLimits,
+};
+use holdfast_storage::{Revision, TenantId};
+
+const ID: TenantId = TENANTS[1];
+const FULL: Result<(), Refusal> = Err(Refusal::NoSpace);
+
+/// Admits and applies a command.
+fn write(node: &mut Node, limit: u64, command: Command) -> Result<(), Refusal> {
+    let _reserved = node.tenant(ID).reserve_key_bytes(&command, limit)?;
+    node.apply(&[(ID, command)]).remove(0).unwrap();
+    Ok(())
+}
+
+#[test]
+fn keys_count_from_their_admission_until_they_are_pruned() {
+    let node = &mut Node::new();
+    let in_flight = node.tenant(ID).reserve_key_bytes(&put("a", 0), 5).unwrap();
+    assert_eq!(write(node, 5, put("12345", 0)), FULL);
+    drop(in_flight);
+    write(node, 5, put("12345", 0)).unwrap();
+    let delete = Command::DeleteRange(DeleteRange {
+        keys: KeyRange::All,
+        previous: false,
+    });
+    for command in [put("12345", 0), delete.clone(), put("12345", 0), delete] {
+        write(node, 1, command).unwrap();
+    }
+    node.machine().tenants().store().persist().unwrap();
+    node.restart();
+    assert_eq!(write(node, 5, put("a", 0)), FULL);
+    write(node, 6, put("a", 0)).unwrap();
+    let revision = node.tenant(ID).revision();
+    write(node, 5, Command::Compact { revision }).unwrap();
+    assert!(node.prune(ID, 100, true));
+    write(node, 5, put("bcde", 0)).unwrap();
+}
+
+#[test]
+fn a_rollback_may_stage_the_limit_or_what_the_tenant_has() {
+    let node = &mut Node::new();
+    write(node, 6, put("123456", 0)).unwrap();
+    for (id, limit, bytes) in [(1, 8, 8), (2, 1, 6)] {
+        let mut stage = |part, keys| write(node, limit, Command::Import(stage(id, part, keys)));
+        stage(0, 0..3).unwrap();
+        stage(1, 3..bytes).unwrap();
+        stage(1, 3..bytes).unwrap();
+        assert_eq!(stage(2, 9..10), FULL);
+    }
+}
+
+#[test]
+fn an_import_counts_each_key_once() {
+    let ImportStep::Rollback(RollbackStep::Stage(part)) = stage(1, 0, 0..5) else {
+        unreachable!()
+    };
+    let import = Command::Import(ImportStep::Rows {
+        after: Revision::first(0),
+        rows: [part.rows.clone(), part.rows].concat(),
+        through: 9,
+        held_max: 0,
+    });
+    let node = Node::new();
+    let admit = |limit| node.tenant(ID).reserve_key_bytes(&import, limit).map(drop);
+    assert_eq!([4, 5].map(admit), [FULL, Ok(())]);
+}
+
+#[test]
+fn no_command_names_the_limit_before_the_finalization() {
+    let mut node = Node::new();
+    for (limit, expected) in [
+        (TenantLimit::Keys, Ok(())),
+        (TenantLimit::TotalKeyBytes, Err(Refusal::NotFinalized(2))),
+    ] {
+        let mut create = create("a");
+        if let Command::Tenant(TenantChange::Create { limits, .. }) = &mut create {
+            limits.insert(limit, 1);
+        }
+        let update = |set, reset| {
+            let name = "a".to_owned();
+            Command::Tenant(TenantChange::Limit { name, set, reset })
+        };
+        let set = update([(limit, 1)].into(), Vec::new());
+        for command in [create, set, update(TenantLimits::new(), vec![limit])] {
+            assert_eq!(node.machine().tenants().check_readable(&command), expected);
+        }
+    }
+}
