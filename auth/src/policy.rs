@@ -238,6 +238,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
         Policy::PlatformAdmin,
     ),
     (
+        "/holdfast.admin.v1.Tenants/TenantReset",
+        Policy::PlatformAdmin,
+    ),
+    (
         "/holdfast.admin.v1.Tenants/TenantSetClientCas",
         Policy::TenantAdmin,
     ),

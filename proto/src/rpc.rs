@@ -155,6 +155,7 @@ mod table {
         TenantSetMode = Unary "holdfast.admin.v1.Tenants" "TenantSetMode";
         TenantDelete = Unary "holdfast.admin.v1.Tenants" "TenantDelete";
         TenantUndelete = Unary "holdfast.admin.v1.Tenants" "TenantUndelete";
+        TenantReset = Unary "holdfast.admin.v1.Tenants" "TenantReset";
         TenantMove = Unary "holdfast.admin.v1.Tenants" "TenantMove";
         TenantRegisterClientCas = Unary "holdfast.admin.v1.Tenants" "TenantRegisterClientCas";
         TenantGetOwn = Unary "holdfast.admin.v1.Tenants" "TenantGetOwn";

@@ -167,6 +167,7 @@ pub fn security_change(command: &Command) -> Option<String> {
             TenantChange::SetMode { name, .. } => format!("change the mode of tenant {name:?}"),
             TenantChange::Delete { name, .. } => format!("delete tenant {name:?}"),
             TenantChange::Undelete { name } => format!("restore tenant {name:?}"),
+            TenantChange::Reset { id, .. } => format!("reset tenant {id}"),
             TenantChange::Purge { id, .. } => format!("remove tenant {id}"),
         },
         Command::Import(ImportStep::Begin { .. }) => "begin an import".to_owned(),

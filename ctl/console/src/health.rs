@@ -167,6 +167,10 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
                 "Requests are refused until the cluster has completed it. Check again:",
                 "holdfastctl status",
             ),
+            "awaiting_rollback" => (
+                "The tenant has no data, and is not served. Its root restores the backup:",
+                "holdfastctl tenant rollback --help",
+            ),
             "fenced_for_move" => (
                 "The tenant is not served. This shows what its move waits for:",
                 "holdfastctl tenant get NAME",

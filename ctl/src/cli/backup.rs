@@ -197,7 +197,7 @@ pub(crate) struct RollbackArgs {
     /// A snapshot of the tenant, or of the platform.
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<String>,
-    /// The server's --backup-url; needs --at or --revision.
+    /// The server's --backup-url; needs --at or --revision, except after `tenant reset`.
     #[arg(long)]
     pub(crate) backup_url: Option<String>,
     /// The server's --backup-key-file.

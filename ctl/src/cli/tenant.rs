@@ -99,6 +99,18 @@ pub(crate) enum TenantCommand {
     ///
     /// Its keys, users and CAs stay.
     Rename { name: String, new_name: String },
+    /// Discard the data and users of a tenant that is damaged on all members.
+    ///
+    /// This cannot be undone, so verify the backup first. It is refused while a member may have a
+    /// good copy. Name, UID, CAs and limits stay. The tenant serves nothing until its root runs
+    /// `tenant rollback --with-users`.
+    Reset {
+        #[arg(value_parser = tenant_name)]
+        name: String,
+        /// The revision of its newest backup, if the member knows none.
+        #[arg(long, value_name = "REVISION")]
+        last_revision: Option<u64>,
+    },
     /// Serve all requests of a suspended tenant again.
     Resume {
         #[arg(value_parser = tenant_name)]

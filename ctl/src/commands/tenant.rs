@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use holdfast_proto::admin::{
     Tenant, TenantAuditRequest, TenantCreateRequest, TenantDeleteRequest, TenantListRequest,
-    TenantMode, TenantRenameRequest, TenantSetModeRequest, TenantUndeleteRequest,
-    TenantUpdateRequest,
+    TenantMode, TenantRenameRequest, TenantResetRequest, TenantSetModeRequest,
+    TenantUndeleteRequest, TenantUpdateRequest,
 };
 use tonic::{Code, Response};
 
@@ -50,6 +50,10 @@ pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Resul
         TenantCommand::Rollback(args) => {
             Box::pin(import::rollback(context.client.globals(), args)).await
         }
+        TenantCommand::Reset {
+            name,
+            last_revision,
+        } => reset(context, name, *last_revision).await,
         TenantCommand::Delete(args) => delete(context, args).await,
         TenantCommand::SetClientCa { cas, force } => tenant_cas::set(context, cas, *force).await,
         TenantCommand::RegisterClientCa { name, cas } => {
@@ -351,6 +355,22 @@ fn grace_seconds(args: &TenantDeleteArgs) -> Result<Option<i64>, Failure> {
         return bad_arguments("--grace takes whole seconds that are not negative");
     }
     Ok(Some(grace.whole_seconds()))
+}
+
+async fn reset(context: &Context<'_>, name: &str, revision: Option<u64>) -> Result<(), Failure> {
+    let send = |link: Link| {
+        let request = TenantResetRequest {
+            name: name.to_owned(),
+            last_revision: revision.unwrap_or(0),
+        };
+        async move { link.tenants().tenant_reset(request).await }
+    };
+    let response = context.client.call(Retry::Safe, send).await?;
+    let said = format!(
+        "Tenant {name} reset\nIt serves again when its root has run `holdfastctl tenant rollback \
+         {name} --with-users` with a backup\n"
+    );
+    show(context, response.tenant, &said)
 }
 
 async fn undelete(context: &Context<'_>, name: &str) -> Result<(), Failure> {

@@ -33,38 +33,21 @@ use crate::{
     server_program::{self, flag},
 };
 
+const USAGE: &str =
+    "tenant rollback needs either --snapshot, or --backup-url with --at or --revision";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Replaces the keys of the caller's tenant by those of a backup.
 pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(), Failure> {
-    let ((Some(_), None, None, None)
-    | (None, Some(_), Some(_), None)
-    | (None, Some(_), None, Some(_))) = (&args.snapshot, &args.backup_url, &args.at, args.revision)
+    let ((Some(_), None, None, None) | (None, Some(_), _, None) | (None, Some(_), None, Some(_))) =
+        (&args.snapshot, &args.backup_url, &args.at, args.revision)
     else {
-        let text =
-            "tenant rollback needs either --snapshot, or --backup-url with --at or --revision";
-        return Err(Failure::new(Exit::BadArguments, text));
+        return Err(Failure::new(Exit::BadArguments, USAGE));
     };
     let target = Side::connect("target", globals, &args.retry).await?;
     let status = target.status().await?;
+    check_target(&status, args)?;
     let tenant = &status.tenant;
-    if *tenant != args.name {
-        return Err(failed(format!(
-            "the credentials are of tenant {tenant:?}. Only the root of a tenant can roll it back"
-        )));
-    } else if status.phase() != ImportPhase::None || !status.fenced_for.is_empty() {
-        return Err(failed(format!(
-            "tenant {tenant:?} is fenced, or in an import or a rollback"
-        )));
-    } else if args.with_users && !["", "root"].contains(&&*status.user) {
-        return Err(failed(
-            "--with-users would delete your own user. Run it as root",
-        ));
-    } else if args.with_users && status.auth_revision == 0 {
-        return Err(failed(
-            "--with-users needs format level 2: a platform administrator must upgrade all members, and run `holdfastctl upgrade finalize`",
-        ));
-    }
     let backup = open(&status, args).await?;
     if backup.contents.revisions().0 <= 1 {
         return Err(failed(
@@ -119,6 +102,35 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
             say(format!("Note: {note}"))?;
         }
         say("Users, roles and issuers are restored. The user root keeps its present password.")?;
+    } else if status.awaits_rollback {
+        say("Note: the reset has removed all users but root. --with-users restores them.")?;
+    }
+    Ok(())
+}
+
+fn check_target(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<(), Failure> {
+    let tenant = &status.tenant;
+    let wants_newest = args.backup_url.is_some() && args.at.is_none() && args.revision.is_none();
+    if *tenant != args.name {
+        return Err(failed(format!(
+            "the credentials are of tenant {tenant:?}. Only the root of a tenant can roll it back"
+        )));
+    } else if wants_newest && !status.awaits_rollback {
+        return Err(Failure::new(Exit::BadArguments, USAGE));
+    } else if (status.phase() != ImportPhase::None && !status.awaits_rollback)
+        || !status.fenced_for.is_empty()
+    {
+        return Err(failed(format!(
+            "tenant {tenant:?} is fenced, or in an import or a rollback"
+        )));
+    } else if args.with_users && !["", "root"].contains(&&*status.user) {
+        return Err(failed(
+            "--with-users would delete your own user. Run it as root",
+        ));
+    } else if args.with_users && status.auth_revision == 0 {
+        return Err(failed(
+            "--with-users needs format level 2: a platform administrator must upgrade all members, and run `holdfastctl upgrade finalize`",
+        ));
     }
     Ok(())
 }

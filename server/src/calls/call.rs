@@ -20,7 +20,7 @@ use holdfast_login::{How, Identified, token_of};
 use holdfast_node::audit::Entry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{IndexPin, RequestKind};
+use holdfast_state::{IndexPin, RequestKind, ServingState};
 use holdfast_storage::TenantId;
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
@@ -249,6 +249,12 @@ impl<'a> Call<'a> {
     /// Checks that precede the handling of every call.
     async fn check(&self) -> Result<(), Status> {
         self.check_member().await?;
+        let serving = &self.connection.tenant.serving;
+        let needs_user = self.who.is_err() || self.rpc == Rpc::Authenticate;
+        if needs_user && serving.is(ServingState::AwaitingRollback) {
+            // The rollback brings the caller's user back, so the client must retry.
+            self.check_served(RequestKind::Read)?;
+        }
         // Public RPCs neither reveal nor change data, so an expired token is no reason to reject
         // them.
         if policy_of(self.rpc) != Some(Policy::Public) {

@@ -28,7 +28,7 @@ pub(super) fn request_kind(rpc: Rpc) -> RequestKind {
         | Rpc::WhoAmI | Rpc::CanI | Rpc::WhoCan | Rpc::ImportBegin | Rpc::ImportCommit
         | Rpc::ImportFence | Rpc::ImportFinish | Rpc::ImportFollow | Rpc::ImportLeases
         | Rpc::ImportRows | Rpc::ImportStage | Rpc::ImportStatus | Rpc::Lock | Rpc::Unlock
-        | Rpc::Campaign | Rpc::Proclaim | Rpc::Resign => RequestKind::Call,
+        | Rpc::Campaign | Rpc::Proclaim | Rpc::Resign | Rpc::TenantReset => RequestKind::Call,
     }
 }
 

@@ -234,6 +234,7 @@ pub(crate) fn serve(
         Rpc::TenantSetMode => unary!(TenantsService::tenant_set_mode),
         Rpc::TenantDelete => unary!(TenantsService::tenant_delete),
         Rpc::TenantMove => unary!(TenantsService::tenant_move),
+        Rpc::TenantReset => unary!(TenantsService::tenant_reset),
         Rpc::TenantUndelete => unary!(TenantsService::tenant_undelete),
         Rpc::TenantRegisterClientCas => unary!(TenantsService::tenant_register_client_cas),
         Rpc::TenantGetOwn => unary!(TenantsService::tenant_get_own),

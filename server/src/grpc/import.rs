@@ -14,7 +14,7 @@ use holdfast_node::Node;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Answer, Command, CopyPath, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, MovePhase,
-    Refusal, RollbackPart, RollbackStep, Tenant, TenantError, TenantLimit, Validator,
+    Refusal, RollbackPart, RollbackStep, ServingState, Tenant, TenantError, TenantLimit, Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::level::SECOND_LEVEL;
@@ -76,6 +76,7 @@ impl<'a> ImportService<'a> {
                 } else {
                     self.auth().revision()
                 },
+                awaits_rollback: tenant.serving.is(ServingState::AwaitingRollback),
                 uid: uid.unwrap_or_default().to_string(),
                 fenced_for: tenant.serving.transfers().fence.unwrap_or_default(),
                 user: user.unwrap_or_default().to_owned(),

@@ -122,7 +122,7 @@ fn disk_short(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
 }
 
 /// The states in which tenants refuse writes because their keys move.
-fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 4] {
+fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 5] {
     let those = |has: &dyn Fn(&Serving) -> bool| {
         let found = tenants.iter().filter(|tenant| has(&tenant.serving));
         found.map(|tenant| tenant.name()).collect()
@@ -137,6 +137,11 @@ fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 4] {
             "rolling_back",
             "A rollback is not finished",
             those(&|it| it.is(ServingState::RollingBack)),
+        ),
+        of_tenants(
+            "awaiting_rollback",
+            "A rollback must follow the reset",
+            those(&|it| it.is(ServingState::AwaitingRollback)),
         ),
         of_tenants(
             "fenced",

@@ -82,6 +82,7 @@ pub use transfer::import::{
     HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,
     ImportProgress, ImportSource, ImportStep,
 };
+pub use transfer::reset::ResetTenant;
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
 pub use transfer::transfers::Transfers;
 pub use transfer::validator::{InvalidContents, Validator};

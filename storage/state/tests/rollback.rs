@@ -3,8 +3,8 @@
 use crate::node::{Node, TENANTS};
 use holdfast_auth::{AuthChange, AuthState, Caller, UserId};
 use holdfast_state::{
-    Alarm, AlarmKind, Command, ImportError, ImportStep, Refusal, RollbackPart, RollbackStep,
-    TenantChange,
+    Alarm, AlarmKind, Answer, Command, ImportError, ImportStep, Refusal, RollbackPart,
+    RollbackStep, TenantChange, TenantError,
 };
 use holdfast_storage::lease::{LeaseRecord, Millis};
 use holdfast_storage::{Revision, Row, TenantId};
@@ -286,4 +286,58 @@ fn users_are_not_rolled_back_before_the_upgrade_is_finalized() {
     for step in [stage_access(1, b"s"), commit_with_access(2, 2, 1)] {
         assert_eq!(check(step), Err(Refusal::NotFinalized(2)));
     }
+}
+
+#[test]
+fn a_reset_tenant_keeps_its_record_and_is_closed_until_a_rollback() {
+    let node = &mut Node::new();
+    let reset = |node: &mut Node, id| {
+        let change = TenantChange::Reset {
+            id,
+            last_revision: 1 << 50,
+        };
+        node.apply(&[(TenantId::DEFAULT, Command::Tenant(change))])
+            .remove(0)
+    };
+    let before = node.machine().tenants().registry().get(ID).cloned();
+    let Ok(Answer::Tenant(id, record)) = reset(node, ID) else {
+        panic!("the reset is refused")
+    };
+    assert_eq!(Some(record), before);
+    assert_eq!(reset(node, ID), Err(TenantError::NotFound.into()));
+    assert_eq!(
+        reset(node, TenantId::DEFAULT),
+        Err(TenantError::Default.into())
+    );
+    let user = node.tenant(id).auth().user("root").unwrap().clone();
+    let root = Caller::User {
+        id: user.id,
+        token: None,
+    };
+    let closed = Some(Refusal::from(ImportError::AwaitingRollback));
+    for (step, refusal) in [
+        (ImportStep::Follow { compacted: 0 }, &closed),
+        (ImportStep::Finish { lease_keys_max: 9 }, &closed),
+        (stage(1, 0, 0..9), &None),
+        (ImportStep::Rollback(RollbackStep::Discard(1)), &None),
+        (stage(2, 0, 0..3), &None),
+        (commit(2, 1, 9), &None),
+    ] {
+        let tenant = node.tenant(id);
+        assert_eq!(node.machine().tenants().snapshot(&tenant).err(), closed);
+        assert!(tenant.revision() > 1 << 50 && tenant.compacted() == tenant.revision());
+        drop(tenant);
+        let mut outcomes = node.apply_by(&[(id, root.clone(), Command::Import(step))]);
+        assert_eq!(outcomes.remove(0).err(), *refusal);
+        node.machine().tenants().store().persist().unwrap();
+        node.restart();
+    }
+    while node.tenant(id).serving.transfers().rollback.is_running() {
+        let step = RollbackStep::Continue(node.tenant(id).revision());
+        node.apply(&[(id, Command::Import(ImportStep::Rollback(step)))])
+            .remove(0)
+            .unwrap();
+    }
+    assert!(node.tenant(id).serving.transfers().import.is_none());
+    assert_eq!(node.tenant(id).keys(), 3);
 }

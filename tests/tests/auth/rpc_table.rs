@@ -496,6 +496,14 @@ pub(super) fn rows() -> Vec<Row> {
         admin::TenantUndeleteRequest { name: name() },
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Tenants/TenantReset",
+        Root,
+        admin::TenantResetRequest {
+            name: name(),
+            last_revision: 0,
+        },
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Tenants/TenantMove",
         Root,
         admin::TenantMoveRequest {

@@ -77,6 +77,7 @@ tenant/update Tenants/TenantUpdate Root {"name":"x","limits":{"keys":1}}
 tenant/rename Tenants/TenantRename Root {"name":"x","new_name":"y"}
 tenant/set-mode Tenants/TenantSetMode Root {"name":"x","mode":"TENANT_MODE_ACTIVE"}
 tenant/delete Tenants/TenantDelete Root {"name":"x","grace_seconds":0}
+tenant/reset Tenants/TenantReset Root {"name":"x"}
 tenant/undelete Tenants/TenantUndelete Root {"name":"x"}
 tenant/move Tenants/TenantMove Root {"name":"x","action":"MOVE_ACTION_ABORT"}
 tenant/register-client-cas Tenants/TenantRegisterClientCas Root {"name":"x"}

@@ -25,6 +25,7 @@ pub fn refused(refusal: &Refusal) -> Status {
             | ImportError::Importing
             | ImportError::Following
             | ImportError::RollingBack
+            | ImportError::AwaitingRollback
             | ImportError::Fenced,
         ) => Code::Unavailable,
         Refusal::Import(_) => Code::FailedPrecondition,

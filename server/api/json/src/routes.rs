@@ -149,6 +149,7 @@ const PATHS: &[(&str, &str)] = &[
         "tenant/register-client-cas",
         "/holdfast.admin.v1.Tenants/TenantRegisterClientCas",
     ),
+    ("tenant/reset", "/holdfast.admin.v1.Tenants/TenantReset"),
     ("tenant/move", "/holdfast.admin.v1.Tenants/TenantMove"),
     ("tenant/get-own", "/holdfast.admin.v1.Tenants/TenantGetOwn"),
     (

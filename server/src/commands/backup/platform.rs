@@ -182,6 +182,9 @@ fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> 
         ServingState::Copying | ServingState::Following => {
             "; its import is not finished, and must be continued at this revision"
         }
+        ServingState::AwaitingRollback => {
+            "; its data was damaged and is MISSING: roll it back from another backup"
+        }
         ServingState::FencedForMigration => "; fenced by a migration",
         _ => "",
     };

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 mod moves;
+mod reset;
 
 use super::requirements::Whole;
 use crate::calls::call::Call;

@@ -58,7 +58,7 @@ impl TenantsService<'_> {
         .map(Reply::new)
     }
 
-    fn record_named(&self, name: &str) -> Result<(TenantId, Arc<TenantRecord>), Status> {
+    pub(super) fn record_named(&self, name: &str) -> Result<(TenantId, Arc<TenantRecord>), Status> {
         let registry = self.state.tenants.registry();
         let found = registry
             .named(name)

@@ -14,6 +14,7 @@ impl Command {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Command::Import(ImportStep::AdoptAll | ImportStep::RaiseRevision) => SECOND_LEVEL,
+            Command::Tenant(TenantChange::Reset { .. }) => SECOND_LEVEL,
             Command::Tenant(TenantChange::Move { step, .. }) => step.level(),
             Command::Tenant(TenantChange::Create { limits, .. }) => level_of_limits(limits.keys()),
             Command::Tenant(TenantChange::Limit { set, reset, .. }) => {

@@ -22,6 +22,7 @@ const PURGE: u8 = 7;
 const REGISTER: u8 = 8;
 const SET_CLIENT_URL: u8 = 9;
 const MOVE: u8 = 10;
+const RESET: u8 = 11;
 const BEGIN_TIMELINE: u8 = 19;
 
 pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
@@ -89,6 +90,11 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             out.put_u8(UNDELETE);
             blob(name.as_bytes(), out);
         }
+        TenantChange::Reset { id, last_revision } => {
+            out.put_u8(RESET);
+            unsigned(u64::from(id.0), out);
+            unsigned(*last_revision, out);
+        }
         TenantChange::Purge { id, now } => {
             out.put_u8(PURGE);
             unsigned(u64::from(id.0), out);
@@ -146,6 +152,10 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         },
         UNDELETE => TenantChange::Undelete {
             name: take_text(body)?,
+        },
+        RESET => TenantChange::Reset {
+            id: take_tenant(body)?,
+            last_revision: take_unsigned(body)?,
         },
         PURGE => TenantChange::Purge {
             id: take_tenant(body)?,

@@ -347,6 +347,10 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
             step
         }),
         text().prop_map(|name| TenantChange::Undelete { name }),
+        any::<(u32, u64)>().prop_map(|(id, last_revision)| TenantChange::Reset {
+            id: TenantId(id),
+            last_revision
+        }),
         (any::<u32>(), any::<u64>()).prop_map(|(id, now)| TenantChange::Purge {
             id: TenantId(id),
             now,

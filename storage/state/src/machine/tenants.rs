@@ -9,14 +9,15 @@ use crate::registry::{
 use crate::request::answer::{Answer, Refusal};
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
+use crate::tenant::index::Index;
 use crate::tenant::{Tenant, TenantState};
 use crate::tenants::purged::PurgedData;
 use crate::transfer::import::{ImportSource, ImportStep};
+use crate::transfer::reset::{ResetTenant, initial_users};
 use crate::watch::{AuthNotice, Message, Rights};
-use holdfast_auth::{
-    AuthChange, AuthError, AuthState, ROOT, RecordChange, RequiredAccess, RequiredRole,
-};
+use holdfast_auth::{RecordChange, RequiredAccess, RequiredRole};
 use holdfast_storage::lease::Millis;
+use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{Change, RecordKind, TenantId};
 use std::sync::Arc;
@@ -51,6 +52,14 @@ impl Machine {
                 if let Some(tenant) = tenants.get(id) {
                     self.executor.begin_copying(&tenant, ImportSource::Move, 0);
                 }
+            }
+            TenantEffect::Reset {
+                replaced,
+                last_revision,
+            } => {
+                self.purge_tenant(replaced);
+                let state = self.reset_state(id, last_revision)?;
+                self.insert_tenant(id, &record, state, now);
             }
             TenantEffect::Purged => self.purge_tenant(id),
             TenantEffect::AllLimits => self.update_limits(),
@@ -114,6 +123,29 @@ impl Machine {
                 RecordChange::Drop(key) => Change::DropMeta(auth_key(id, &key)),
             });
         }
+        self.insert_tenant(id, record, state, now);
+        Ok(())
+    }
+
+    /// The tenant is closed before any request can find it.
+    fn reset_state(&mut self, id: TenantId, last_revision: u64) -> Result<TenantState, Refusal> {
+        let reset = ResetTenant::after(last_revision).map_err(Refusal::Auth)?;
+        let records = reset.records(id).into_iter();
+        self.executor
+            .changes
+            .extend(records.map(|(key, value)| Change::PutMeta(key, value)));
+        let mut mvcc = Mvcc::new();
+        let mut txn = mvcc.begin();
+        txn.skip_to(reset.revision);
+        let revision = txn.finish();
+        mvcc.compact(revision).map_err(|_| Refusal::Compacted)?;
+        let mut state = TenantState::empty(self.options.lease_checkpoint_interval);
+        (state.mvcc, state.auth) = (Index::Loaded(mvcc), Arc::new(reset.auth));
+        state.transfers.import = Some(ResetTenant::IMPORT);
+        Ok(state)
+    }
+
+    fn insert_tenant(&self, id: TenantId, record: &TenantRecord, state: TenantState, now: Millis) {
         let counts_leases = self.leads();
         let limits = self.limits_of(id, record);
         let tenant = Tenant::new(id, record, &limits, state, &self.tenants.shared);
@@ -125,7 +157,6 @@ impl Machine {
             tenant.leases.enable_ownership();
         }
         self.tenants.by_id.write().insert(id, Arc::new(tenant));
-        Ok(())
     }
 
     fn update_tenant(&mut self, id: TenantId, record: &TenantRecord, now: Millis) {
@@ -188,26 +219,4 @@ impl Machine {
         purged.ids.remove(&found.tenant);
         self.tenants.shared.quarantines.lock().remove(&found.tenant);
     }
-}
-
-/// The users of a new tenant: only `root`, without a password. Authentication is enabled.
-pub(super) fn initial_users() -> Result<(AuthState, Vec<RecordChange>), AuthError> {
-    let mut auth = AuthState::new();
-    let mut records = Vec::new();
-    let root = || ROOT.to_owned();
-    for change in [
-        AuthChange::UserAdd {
-            name: root(),
-            password: None,
-        },
-        AuthChange::RoleAdd { name: root() },
-        AuthChange::UserGrantRole {
-            user: root(),
-            role: root(),
-        },
-        AuthChange::Enable,
-    ] {
-        records.extend(auth.apply(&change)?.records);
-    }
-    Ok((auth, records))
 }

@@ -88,6 +88,14 @@ pub enum TenantChange {
         /// The tenant.
         name: String,
     },
+    /// Replace a tenant by one with the same record and a new number, which has no data and serves
+    /// nothing until a rollback. The proposer has checked that no member has a good copy.
+    Reset {
+        /// The tenant. A repeated command finds no tenant with this number.
+        id: TenantId,
+        /// The highest revision of it that the proposer knows.
+        last_revision: u64,
+    },
     /// Remove the data of a deleted tenant permanently. Only the server itself does this.
     Purge {
         /// The tenant.
@@ -153,6 +161,7 @@ impl Registry {
             }
             TenantChange::Delete { name, purged_at } => self.delete(name, *purged_at),
             TenantChange::Undelete { name } => self.undelete(name),
+            TenantChange::Reset { id, last_revision } => self.reset(*id, *last_revision),
             TenantChange::Purge { id, now } => self.purge(*id, *now),
         }
     }
@@ -292,6 +301,36 @@ impl Registry {
                 _ => Ok(()),
             }
         })
+    }
+
+    fn reset(
+        &mut self,
+        replaced: TenantId,
+        last_revision: u64,
+    ) -> Result<AppliedChange, TenantError> {
+        if replaced == TenantId::DEFAULT {
+            return Err(TenantError::Default);
+        }
+        let record = TenantRecord::clone(self.get(replaced).ok_or(TenantError::NotFound)?);
+        // The other side of a move may have a good copy.
+        record.check_startable()?;
+        let id = self.next_id()?;
+        self.last = id;
+        let changes = vec![
+            record::put_last(id, self.last_sequence),
+            record::drop_tenant(replaced),
+        ];
+        self.unlink(replaced);
+        self.count_change(replaced);
+        Ok(self.put(
+            id,
+            record,
+            TenantEffect::Reset {
+                replaced,
+                last_revision,
+            },
+            changes,
+        ))
     }
 
     fn purge(&mut self, id: TenantId, now: u64) -> Result<AppliedChange, TenantError> {

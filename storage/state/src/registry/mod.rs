@@ -330,6 +330,11 @@ pub(crate) enum TenantEffect {
     Created,
     /// The tenant is a new copy for a move. The contents of an earlier copy must be removed.
     Receiving { replaced: Option<TenantId> },
+    /// The tenant awaits a rollback, in place of one whose contents must be removed.
+    Reset {
+        replaced: TenantId,
+        last_revision: u64,
+    },
     /// It serves again although another cluster may have served it, so its revision must rise.
     ForcedOpen,
     /// Its contents must be removed.

@@ -38,11 +38,13 @@ pub enum ServingState {
     RollingBack,
     /// It is the source of a migration, whose target may have later writes.
     FencedForMigration,
+    /// The platform has reset it, because no member had a good copy. Only `RollingBack` follows.
+    AwaitingRollback,
 }
 
 impl ServingState {
     /// All states, in the order of their declaration.
-    pub const ALL: [ServingState; 9] = [
+    pub const ALL: [ServingState; 10] = [
         ServingState::Active,
         ServingState::ReadOnly,
         ServingState::Suspended,
@@ -52,5 +54,6 @@ impl ServingState {
         ServingState::Following,
         ServingState::RollingBack,
         ServingState::FencedForMigration,
+        ServingState::AwaitingRollback,
     ];
 }

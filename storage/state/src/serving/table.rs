@@ -26,7 +26,7 @@ pub enum RequestKind {
     ReadLeases,
     /// A linearizable read, or the renewal of a lease. No other store may have later writes.
     LinearizableRead,
-    /// A client changes keys or leases, compacts, or stages a rollback.
+    /// A client changes keys or leases, or compacts.
     Write,
     /// A client changes users, roles or issuers.
     ChangeAccess,
@@ -36,6 +36,8 @@ pub enum RequestKind {
     Import,
     /// A client sets or lifts the fence of a migration.
     Fence,
+    /// A client stages a part of a rollback.
+    StageRollback,
     /// A client commits a rollback, or repeats that.
     CommitRollback,
     /// The leader looks for expired leases. Their holders must be able to renew them.
@@ -67,24 +69,26 @@ impl RequestKind {
             //                         │  │  │  │  │  │  Following
             //                         │  │  │  │  │  │  │  RollingBack
             //                         │  │  │  │  │  │  │  │  FencedForMigration
-            Self::Connect          => [1, 1, 1, 0, 0, 1, 1, 1, 1],
-            Self::Call             => [1, 1, 0, 0, 0, 1, 1, 1, 1],
-            Self::Read             => [1, 1, 0, 0, 0, 0, 1, 0, 1],
-            Self::Watch            => [1, 1, 0, 0, 0, 0, 1, 0, 0],
-            Self::ReadLeases       => [1, 1, 0, 0, 0, 0, 0, 0, 1],
-            Self::LinearizableRead => [1, 1, 0, 0, 0, 0, 0, 0, 0],
-            Self::Write            => [1, 0, 0, 0, 0, 0, 0, 0, 0],
-            Self::ChangeAccess     => [1, 0, 0, 0, 0, 1, 1, 1, 0],
-            Self::Administer       => [1, 0, 0, 0, 0, 1, 1, 1, 1],
-            Self::Import           => [1, 0, 0, 0, 0, 1, 1, 0, 0],
-            Self::Fence            => [1, 0, 0, 0, 0, 0, 0, 0, 1],
-            Self::CommitRollback   => [1, 0, 0, 0, 0, 0, 0, 1, 0],
-            Self::ExpireLeases     => [1, 1, 0, 0, 0, 0, 0, 0, 0],
-            Self::ServerWrite      => [1, 1, 1, 0, 0, 0, 0, 0, 0],
-            Self::ServerCompact    => [1, 1, 1, 0, 0, 0, 1, 0, 1],
-            Self::ServerUpkeep     => [1, 1, 1, 0, 0, 1, 1, 1, 1],
-            Self::ServerImport     => [1, 1, 1, 1, 1, 1, 1, 0, 0],
-            Self::ServerControl    => [1, 1, 1, 1, 1, 1, 1, 1, 1],
+            //                         │  │  │  │  │  │  │  │  │  AwaitingRollback
+            Self::Connect          => [1, 1, 1, 0, 0, 1, 1, 1, 1, 1],
+            Self::Call             => [1, 1, 0, 0, 0, 1, 1, 1, 1, 1],
+            Self::Read             => [1, 1, 0, 0, 0, 0, 1, 0, 1, 0],
+            Self::Watch            => [1, 1, 0, 0, 0, 0, 1, 0, 0, 0],
+            Self::ReadLeases       => [1, 1, 0, 0, 0, 0, 0, 0, 1, 0],
+            Self::LinearizableRead => [1, 1, 0, 0, 0, 0, 0, 0, 0, 0],
+            Self::Write            => [1, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+            Self::ChangeAccess     => [1, 0, 0, 0, 0, 1, 1, 1, 0, 1],
+            Self::Administer       => [1, 0, 0, 0, 0, 1, 1, 1, 1, 1],
+            Self::Import           => [1, 0, 0, 0, 0, 1, 1, 0, 0, 0],
+            Self::Fence            => [1, 0, 0, 0, 0, 0, 0, 0, 1, 0],
+            Self::StageRollback    => [1, 0, 0, 0, 0, 0, 0, 0, 0, 1],
+            Self::CommitRollback   => [1, 0, 0, 0, 0, 0, 0, 1, 0, 1],
+            Self::ExpireLeases     => [1, 1, 0, 0, 0, 0, 0, 0, 0, 0],
+            Self::ServerWrite      => [1, 1, 1, 0, 0, 0, 0, 0, 0, 0],
+            Self::ServerCompact    => [1, 1, 1, 0, 0, 0, 1, 0, 1, 0],
+            Self::ServerUpkeep     => [1, 1, 1, 0, 0, 1, 1, 1, 1, 1],
+            Self::ServerImport     => [1, 1, 1, 1, 1, 1, 1, 0, 0, 0],
+            Self::ServerControl    => [1, 1, 1, 1, 1, 1, 1, 1, 1, 1],
         }
     }
 
@@ -108,7 +112,7 @@ impl RequestKind {
             Command::Import(ImportStep::Fence { .. }) => (Self::Fence, Self::Fence),
             Command::Import(ImportStep::Rollback(step)) => match step {
                 RollbackStep::Stage(_) | RollbackStep::StageAccess { .. } => {
-                    (Self::Write, Self::ServerWrite)
+                    (Self::StageRollback, Self::ServerWrite)
                 }
                 RollbackStep::Commit { .. } | RollbackStep::CommitWithAccess { .. } => {
                     (Self::CommitRollback, Self::CommitRollback)
@@ -169,6 +173,7 @@ impl ServingState {
                 RequestKind::LinearizableRead => ImportError::Following.into(),
                 _ => ImportError::Importing.into(),
             },
+            Self::AwaitingRollback => ImportError::AwaitingRollback.into(),
             Self::RollingBack => ImportError::RollingBack.into(),
             Self::FencedForMigration => ImportError::Fenced.into(),
         })

@@ -101,6 +101,11 @@ pub enum ImportError {
     /// A client uses a tenant between the commit and the end of a rollback.
     #[error("etcdserver: the tenant is being rolled back, and serves again when that is complete")]
     RollingBack,
+    /// A client uses a tenant between its reset and the commit of a rollback.
+    #[error(
+        "etcdserver: the tenant's data was damaged, and it serves again after `holdfastctl tenant rollback`"
+    )]
+    AwaitingRollback,
     /// A client uses a fenced tenant.
     #[error("etcdserver: the tenant is fenced, because its keys move to another tenant or cluster")]
     Fenced,
@@ -150,6 +155,8 @@ pub enum ImportSource {
     Named(String),
     /// The leader of another cluster.
     Move,
+    /// There are no steps: the tenant was reset, and only a rollback fills it.
+    Reset,
 }
 
 impl ImportSource {
@@ -168,6 +175,7 @@ impl ImportSource {
         match self {
             ImportSource::Named(name) => name.clone(),
             ImportSource::Move => Self::MOVE.to_owned(),
+            ImportSource::Reset => "a rollback after a reset".to_owned(),
         }
     }
 }

@@ -9,6 +9,9 @@ use crate::transfer::rollback::{PARTS_MAX, Rollback, RollbackPhase};
 use bytes::{Buf, Bytes};
 use holdfast_storage::{RecordKind, TenantId};
 
+/// The phase in the record of [`ImportSource::Reset`]. Clients may have used any name of a source.
+const RESET_PHASE: u8 = 2;
+
 /// The replicated state of what enters or leaves a tenant.
 #[derive(Clone, Debug, Default)]
 pub struct Transfers {
@@ -28,6 +31,9 @@ impl Transfers {
         match (&self.import, &self.fence) {
             // The copy may be open in the registry while this member still applies its rows.
             (Some(import), _) if import.source == ImportSource::Move => ServingState::Elsewhere,
+            (Some(import), _) if import.source == ImportSource::Reset => {
+                ServingState::AwaitingRollback
+            }
             (Some(_), _) if self.rollback.is_running() => ServingState::RollingBack,
             (Some(import), _) if import.is_following => ServingState::Following,
             (Some(_), _) => ServingState::Copying,
@@ -75,7 +81,10 @@ pub(crate) fn held_key(tenant: TenantId, part: u32) -> Bytes {
 }
 
 pub(crate) fn encode_progress(progress: &ImportProgress) -> Bytes {
-    let mut record = vec![u8::from(progress.is_following)];
+    let mut record = vec![match progress.source {
+        ImportSource::Reset => RESET_PHASE,
+        ImportSource::Named(_) | ImportSource::Move => u8::from(progress.is_following),
+    }];
     let begin = ImportStep::Begin {
         source: progress.source.encode(),
         source_compacted: progress.source_compacted,
@@ -96,13 +105,16 @@ fn restore_import(
     let mut rest = value.slice(value.len().min(1)..);
     let progress = match (value.first(), decode_import(&mut rest)) {
         (
-            Some(&phase @ (0 | 1)),
+            Some(&phase @ (0 | 1 | RESET_PHASE)),
             Ok(ImportStep::Begin {
                 source,
                 source_compacted,
             }),
         ) if *key == prefix && rest.is_empty() => ImportProgress {
-            source: ImportSource::decode(&source),
+            source: match phase {
+                RESET_PHASE => ImportSource::Reset,
+                _ => ImportSource::decode(&source),
+            },
             source_compacted,
             is_following: phase == 1,
         },

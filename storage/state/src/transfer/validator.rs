@@ -172,6 +172,11 @@ impl Validator {
             import.is_some() || !rollback.is_running(),
             "its rollback lacks its import",
         )?;
+        require(
+            transfers.serving_state() != ServingState::AwaitingRollback
+                || (self.0 != CopyPath::Move && !rollback.is_running() && held.rows == 0),
+            "it was reset, and cannot await its rollback here",
+        )?;
         // Members prune at their own pace, and would then differ about further rows.
         require(
             transfers.serving_state() != ServingState::Copying || records.compacted <= Some(1),

@@ -179,7 +179,8 @@ fn change(cluster: &Cluster, tenant: &Tenant) {
     );
     if tenant.serving.transfers().import.is_some() {
         assert!(
-            tenant.serving.permits(RequestKind::Import),
+            tenant.serving.permits(RequestKind::Import)
+                || tenant.serving.permits(RequestKind::StageRollback),
             "its import cannot continue"
         );
         return;

@@ -142,7 +142,7 @@ impl Platform<'_> {
         let (records, transfers) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
         if transfers.import.is_some() {
             return Err(invalid(
-                "the tenant was in an import, so its data is incomplete",
+                "the tenant was in an import or damaged, so its data is incomplete",
             ));
         }
         let (revision, file) = (records.revision, FileWriter::new(out));

@@ -1,0 +1,73 @@
+//! Resets a tenant of which no member has a good copy, so that its root can roll it back.
+//!
+//! The tenant's CAs stay, so the platform's administrator gains no access to it.
+
+use super::{TenantsService, refused};
+use crate::calls::call::Call;
+use crate::grpc::requirements::Whole;
+use holdfast_connections::answer_body::Reply;
+use holdfast_proto::{Rpc, admin as pb};
+use holdfast_state::{
+    Command, CopyPath, ServingState, Tenant, TenantChange, TenantError, Validator, stored_revision,
+};
+use tonic::{Request, Status};
+
+impl TenantsService<'_> {
+    pub(crate) async fn tenant_reset(
+        &self,
+        request: Request<pb::TenantResetRequest>,
+    ) -> Result<Reply<pb::TenantResetResponse>, Status> {
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantReset, request).await;
+        call.entry().object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            self.connection.linearizable().await?;
+            let (id, record) = self.record_named(&wire.name)?;
+            let old = self.state.tenants.get(id);
+            let old = old.ok_or_else(|| refused(TenantError::NotFound))?;
+            if old.serving.is(ServingState::AwaitingRollback) && !old.quarantine.is_active() {
+                call.authorize(Whole).await?;
+                return Ok(self.shown(id, &record));
+            }
+            let holders = self.connection.node().possible_copies(id).await;
+            if !holders.is_empty() {
+                return Err(Status::failed_precondition(format!(
+                    "etcdserver: member {} may have a good copy of the tenant: a reset needs all \
+                     members to run, and to have it in quarantine",
+                    holders.join(", ")
+                )));
+            }
+            let last_revision = self.last_revision(&old, wire.last_revision)?;
+            let command = Command::Tenant(TenantChange::Reset { id, last_revision });
+            let new = self.change_tenant(&call, command).await?;
+            tracing::warn!(
+                tenant = new.name,
+                last_revision,
+                "reset a tenant that was damaged on all members; it awaits a rollback"
+            );
+            Ok(new)
+        })
+        .await
+        .map(|new| Reply::new(pb::TenantResetResponse { tenant: Some(new) }))
+    }
+
+    /// The highest revision that this member or the caller knows.
+    fn last_revision(&self, tenant: &Tenant, given: u64) -> Result<u64, Status> {
+        let max = Validator(CopyPath::Move).counter_max().unsigned_abs();
+        if given > max {
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: the last revision must be at most {max}"
+            )));
+        }
+        let stored = stored_revision(&self.state.tenants.store().view(), tenant.id);
+        let known = stored.unwrap_or(1).max(tenant.revision()).unsigned_abs();
+        // An import can begin at any revision, so a missing one cannot be estimated.
+        if known <= 1 && given == 0 {
+            return Err(Status::failed_precondition(
+                "etcdserver: this member knows no revision of the tenant: give that of its newest \
+                 backup as --last-revision",
+            ));
+        }
+        Ok(known.max(given))
+    }
+}
