@@ -193,6 +193,9 @@ fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
             time_text(recovered.records_time_ms)
         );
     }
+    if recovered.is_interrupted {
+        text += "; it was damaged then, and later changes have no backup";
+    }
     if recovered.is_importing {
         text += "; its import was not finished, and must be started again";
     }

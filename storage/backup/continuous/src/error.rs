@@ -29,6 +29,11 @@ pub enum ArchiveError {
     /// The member's store cannot be read.
     #[error("cannot read the store: {0}")]
     Rows(#[from] ReadError),
+    /// The leader has no good copy of the tenant with this name.
+    #[error(
+        "tenant {0} is damaged on the leader, and keeps its last backup until it is repaired or rolled back"
+    )]
+    NoGoodCopy(String),
     /// State records are invalid.
     #[error("{0}")]
     Records(#[from] RestoreError),

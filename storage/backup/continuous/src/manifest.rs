@@ -103,6 +103,10 @@ pub struct Chain {
     /// The newest part.
     #[prost(message, required, tag = "10")]
     pub last: Part,
+    /// Whether a leader had no good copy of the tenant after the newest part. A full backup
+    /// follows, because a copy that differed from the other members' may have written this chain.
+    #[prost(bool, tag = "11")]
+    pub is_interrupted: bool,
 }
 
 /// A full backup or an increment, and the state of the tenant that it leads to.

@@ -41,6 +41,8 @@ pub struct Recovered {
     pub records_time_ms: u64,
     /// Whether it was the target of an unfinished import. The snapshot then has no keys.
     pub is_importing: bool,
+    /// Whether this is [`Target::Newest`], and damage has kept later changes from the archive.
+    pub is_interrupted: bool,
     /// The tenant's own half of its serving state.
     pub serving: ServingState,
     /// The state records for which `backup` has no place, with the tenant's number in the archive.
@@ -226,6 +228,7 @@ impl Recovery {
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
             is_importing: plan.parts[plan.state].is_importing,
+            is_interrupted: target == Target::Newest && plan.chain.is_interrupted,
             serving: Transfers::decode(&other_records, ids.1)?.serving_state(),
             other_records,
         })

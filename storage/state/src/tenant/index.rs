@@ -259,7 +259,7 @@ impl TenantIndex {
     }
 
     /// How often a received state has replaced this one.
-    pub(crate) fn replacements(&self) -> u64 {
+    pub fn replacements(&self) -> u64 {
         self.replaced.load(Ordering::Relaxed)
     }
 

@@ -2,6 +2,7 @@
 
 mod faults;
 mod model;
+mod quarantine;
 mod world;
 
 use crate::{ArchiveError, Recovery, Target};

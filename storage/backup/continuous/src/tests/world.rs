@@ -85,7 +85,8 @@ impl Group {
         self.machine
             .apply(position, entry.into(), Millis(0), &mut outcomes)
             .unwrap();
-        outcomes[0].is_ok()
+        // A command of a tenant in quarantine waits, and has no outcome yet.
+        outcomes.first().is_some_and(Result::is_ok)
     }
 }
 

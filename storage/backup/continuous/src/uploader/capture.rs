@@ -96,6 +96,11 @@ impl Source {
 
     fn describe(&self, view: &StoreView, last: &Part) -> Result<Part, ArchiveError> {
         let time = self.shared.now().max(last.until);
+        if view.is_quarantined(self.id) {
+            let tenant = self.shared.uploader.tenants.get(self.id);
+            let name = tenant.map_or(self.id.to_string(), |it| it.name().to_string());
+            return Err(ArchiveError::NoGoodCopy(name));
+        }
         let mut stored = StoredTenant::read(view, self.id)?;
         if stored.uid != self.uid || self.shared.is_outdated() {
             return Err(ArchiveError::Conflict("the tenant was removed or replaced"));

@@ -6,7 +6,7 @@ use super::tenant::TenantBackup;
 use crate::clock::{Alignment, READING_INTERVAL_MS, Stamp, unix_ms};
 use crate::manifest::{NUMBER_MAX, REGISTRY, manifests_of, numbered_name, timeline_name};
 use crate::{ArchiveError, Chain, Manifest};
-use holdfast_state::{REGISTRY_ID, ServingState, TenantUid, Timeline, stored_level};
+use holdfast_state::{REGISTRY_ID, ServingState, Tenant, TenantUid, Timeline, stored_level};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -21,6 +21,10 @@ const DELETIONS_MAX: usize = 8;
 /// How often old chains are deleted and the newest ones checked, unless full backups are more frequent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 const SUPERSEDED: ArchiveError = ArchiveError::Conflict("another leader has written the manifest");
+
+fn lacks_good_copy(tenant: &Tenant) -> bool {
+    tenant.quarantine.is_active() || tenant.serving.is(ServingState::AwaitingRollback)
+}
 
 /// What the tasks of a leader share.
 pub(super) struct Shared {
@@ -49,7 +53,7 @@ impl Shared {
         self.alignment.convert(now)
     }
 
-    /// Whether a snapshot has replaced the store, with compactions that were not reported.
+    /// Whether a snapshot or a repair has replaced rows, with compactions that were not reported.
     pub(super) fn is_outdated(&self) -> bool {
         self.uploader.tenants.installed_at() != self.installed_at
     }
@@ -72,6 +76,13 @@ impl Shared {
         });
         let oldest = times.min().flatten();
         *self.uploader.complete_at_ms.lock() = oldest.map(|at| (self.term, at));
+    }
+
+    /// See [`Chain::is_interrupted`].
+    fn interrupt_chain(&self, uid: &str) {
+        if let Some(chain) = self.manifest.lock().newest_chain(uid) {
+            chain.is_interrupted = true;
+        }
     }
 
     /// Marks all newest chains as damaged. An archive that has lost a manifest may be empty.
@@ -148,6 +159,10 @@ pub(crate) struct Leader {
     has_lost_manifest: bool,
     /// By UID; `None` while a task has it.
     backups: HashMap<String, Option<TenantBackup>>,
+    /// The UIDs of the tenants that the last round has left out, for lack of a good copy.
+    skipped: HashSet<String>,
+    /// How often the state of each tenant had been replaced when this leader began.
+    replacements: HashMap<TenantId, u64>,
     uploads: JoinSet<TenantBackup>,
     /// At most one.
     pub(crate) checks: JoinSet<()>,
@@ -254,7 +269,10 @@ impl Leader {
             replaced_at: Mutex::default(),
             checked: Mutex::default(),
         };
+        let tenants = uploader.tenants.all().into_iter();
         Ok(Leader {
+            skipped: HashSet::new(),
+            replacements: tenants.map(|it| (it.id, it.index.replacements())).collect(),
             shared: Arc::new(shared),
             number,
             has_failed: false,
@@ -268,10 +286,16 @@ impl Leader {
     }
 
     /// Uploads that take longer than `patience` continue, and get into a later manifest. Returns
-    /// whether the manifest has all changes from before the call.
+    /// whether the manifest has all changes from before the call that this member can read.
     pub(super) async fn round(&mut self, patience: Duration) -> Result<bool, ArchiveError> {
         let shared = self.shared.clone();
         shared.uploader.archive.create_directory(&shared.timeline)?;
+        if shared.is_outdated() {
+            self.interrupt_repaired().await?;
+            return Err(ArchiveError::Conflict(
+                "a snapshot or a repair has replaced rows",
+            ));
+        }
         if self.has_failed {
             // This is cheaper than files of all tenants that are written in vain.
             self.commit().await?;
@@ -283,9 +307,9 @@ impl Leader {
         }
         let mut present = written
             .histories
-            .values()
-            .filter(|history| history.removed.is_none());
-        let is_complete = present.all(|history| {
+            .iter()
+            .filter(|(uid, history)| history.removed.is_none() && !self.skipped.contains(*uid));
+        let is_complete = present.all(|(_, history)| {
             history
                 .chains
                 .last()
@@ -301,9 +325,30 @@ impl Leader {
         Ok(is_complete)
     }
 
+    /// Ends the chains of repaired tenants, whose quarantine may have been shorter than a round.
+    async fn interrupt_repaired(&mut self) -> Result<(), ArchiveError> {
+        let (shared, tenants) = (&self.shared, &self.shared.uploader.tenants);
+        // A former leader may have received a snapshot, which replaces all tenants.
+        if shared.uploader.member.leading_term() != Some(shared.term) {
+            return Ok(());
+        }
+        self.uploads.shutdown().await;
+        for tenant in tenants.all() {
+            let before = self.replacements.get(&tenant.id).copied().unwrap_or(0);
+            let uid = tenants.registry().get(tenant.id).map(|record| record.uid);
+            if let Some(uid) = uid
+                && (tenant.quarantine.is_active() || tenant.index.replacements() != before)
+            {
+                shared.interrupt_chain(&uid.to_string());
+            }
+        }
+        self.commit().await.map(drop)
+    }
+
     /// Uploads the changes before `now`, and returns the manifest that it has written.
     async fn upload(&mut self, now: Stamp, patience: Duration) -> Result<Manifest, ArchiveError> {
         self.has_lost_manifest = false;
+        self.skipped.clear();
         let mut started = HashSet::new();
         while let Some(Ok(backup)) = self.uploads.try_join_next() {
             self.backups.insert(backup.uid.clone(), Some(backup));
@@ -363,13 +408,21 @@ impl Leader {
             &self.shared,
             uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
         );
-        // An earlier leader may have uploaded commands that are still queued here.
-        if shared
-            .uploader
-            .tenants
-            .get(id)
-            .is_some_and(|tenant| tenant.lag.is_before(shared.inherited_index))
+        let tenant = shared.uploader.tenants.get(id);
+        if let Some(name) = tenant
+            .as_ref()
+            .filter(|it| lacks_good_copy(it))
+            .map(|it| it.name())
         {
+            shared
+                .uploader
+                .failed(&name, &ArchiveError::NoGoodCopy(name.to_string()));
+            shared.interrupt_chain(&key);
+            self.skipped.insert(key);
+            return None;
+        }
+        // An earlier leader may have uploaded commands that are still queued here.
+        if tenant.is_some_and(|tenant| tenant.lag.is_before(shared.inherited_index)) {
             return None;
         }
         let new = || Some(TenantBackup::new(shared.clone(), id, uid));

@@ -189,7 +189,10 @@ impl Uploader {
                     },
                 )
             };
-            let (revisions, now) = (self.tenants.all().iter().map(read).collect(), self.tick());
+            // Other members may serve later revisions of a tenant that is in quarantine here.
+            let mut tenants = self.tenants.all();
+            tenants.retain(|tenant| !tenant.quarantine.is_active());
+            let (revisions, now) = (tenants.iter().map(read).collect(), self.tick());
             if now - begun <= READING_INTERVAL_MS {
                 self.clock.lock().mark(now, revisions);
             }

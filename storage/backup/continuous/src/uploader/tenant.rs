@@ -70,7 +70,9 @@ impl TenantBackup {
 
     fn can_extend(&self, chain: &Chain) -> bool {
         let key_id = self.source.shared.uploader.archive.key_id();
-        !chain.is_damaged && (chain.key_id, chain.tenant_id) == (key_id, self.source.id.0)
+        !chain.is_damaged
+            && !chain.is_interrupted
+            && (chain.key_id, chain.tenant_id) == (key_id, self.source.id.0)
     }
 
     /// Makes the next increment follow the manifest.
@@ -199,6 +201,7 @@ impl TenantBackup {
         chain.last.until = next.part.until;
         if let Some(listed) = manifest.lock().newest_chain(&self.uid) {
             chain.is_damaged = listed.is_damaged;
+            chain.is_interrupted = listed.is_interrupted;
             *listed = chain;
         }
         self.source.records = self.pending.take().map(|uploaded| uploaded.records);
