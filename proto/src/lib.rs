@@ -173,6 +173,10 @@ pub const SERVED_DESCRIPTOR_SETS: [&[u8]; 3] = [
 /// other side may have later writes. It grants no access.
 pub const MIGRATION_HEADER: &str = "holdfast-migration";
 
+/// The header of the platform's Snapshot with the names of tenants, separated by commas, whose data
+/// it may leave out if they are in quarantine.
+pub const EXCLUDE_DAMAGED_HEADER: &str = "holdfast-exclude-damaged";
+
 /// The header of a refusal that says whose limit is reached. The message must stay etcd's.
 pub const LIMIT_HEADER: &str = "holdfast-limit";
 

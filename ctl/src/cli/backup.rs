@@ -21,7 +21,12 @@ pub(crate) enum SnapshotCommand {
     ///
     /// That of the tenant default also has all other tenants, encrypted with the members' backup
     /// key.
-    Save { file: OsString },
+    Save {
+        file: OsString,
+        /// Leave out the data of these tenants, separated by commas, if they are in quarantine.
+        #[arg(long, value_name = "NAMES")]
+        exclude_damaged: Option<String>,
+    },
     /// Verify a snapshot file and show its contents.
     ///
     /// With -w simple: hash, revision, total keys, total size, version. Other tenants are only

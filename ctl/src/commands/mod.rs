@@ -155,7 +155,10 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
             profile::upgrade(&context()?, *check).await
         }
         Command::Snapshot(command) => match command {
-            SnapshotCommand::Save { file } => snapshot::save(&context()?, file.as_ref()).await,
+            SnapshotCommand::Save {
+                file,
+                exclude_damaged,
+            } => snapshot::save(&context()?, file.as_ref(), exclude_damaged.as_deref()).await,
             SnapshotCommand::Status { file, server } => backup::status(file, server, style).await,
             SnapshotCommand::Verify(args) => backup::verify(args).await,
             SnapshotCommand::Restore(args) => backup::restore(globals, args).await,

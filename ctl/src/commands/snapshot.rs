@@ -2,8 +2,9 @@
 
 use std::{os::unix::ffi::OsStrExt, path::Path};
 
+use holdfast_proto::EXCLUDE_DAMAGED_HEADER;
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming, metadata::AsciiMetadataValue};
 
 use super::Context;
 use crate::{
@@ -16,11 +17,19 @@ use crate::{
     signals::until_interrupted,
 };
 
-pub(super) async fn save(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
-    until_interrupted(save_file(context, path)).await
+pub(super) async fn save(
+    context: &Context<'_>,
+    path: &Path,
+    excluded: Option<&str>,
+) -> Result<(), Failure> {
+    until_interrupted(save_file(context, path, excluded)).await
 }
 
-async fn save_file(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
+async fn save_file(
+    context: &Context<'_>,
+    path: &Path,
+    excluded: Option<&str>,
+) -> Result<(), Failure> {
     let endpoints = &context.client.globals().endpoints;
     if endpoints.len() != 1 {
         return Err(interrupted(format!(
@@ -32,11 +41,11 @@ async fn save_file(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
     // A snapshot can take long, so the timeout applies only if the user has set it.
     let version = if context.client.globals().command_timeout_given {
         let limit = context.client.globals().command_timeout;
-        tokio::time::timeout(limit, receive(context, &mut part))
+        tokio::time::timeout(limit, receive(context, &mut part, excluded))
             .await
             .unwrap_or_else(|_| Err(interrupted(DEADLINE)))?
     } else {
-        receive(context, &mut part).await?
+        receive(context, &mut part, excluded).await?
     };
     part.finish(path)?;
 
@@ -51,11 +60,25 @@ async fn save_file(context: &Context<'_>, path: &Path) -> Result<(), Failure> {
 }
 
 /// Writes the stream to the file and returns the storage version of the server.
-async fn receive(context: &Context<'_>, part: &mut PartFile) -> Result<String, Failure> {
+async fn receive(
+    context: &Context<'_>,
+    part: &mut PartFile,
+    excluded: Option<&str>,
+) -> Result<String, Failure> {
     let refused =
         |status: &Status| interrupted(status_text(status)).with_advice(refusal::advice(status));
+    let excluded = excluded.map(AsciiMetadataValue::try_from).transpose();
+    let excluded = excluded.map_err(|_| {
+        Failure::new(
+            Exit::BadArguments,
+            "--exclude-damaged takes names of tenants",
+        )
+    })?;
     let link = context.client.any_link().await?;
-    let opened = context.client.with_token(link, open).await;
+    let opened = context
+        .client
+        .with_token(link, |link| open(link, excluded.clone()))
+        .await;
     let (mut first, mut stream) = opened.map_err(|status| refused(&status))?;
     let mut version = String::new();
     let mut missing = None;
@@ -84,8 +107,13 @@ async fn receive(context: &Context<'_>, part: &mut PartFile) -> Result<String, F
 /// Starts a snapshot. It succeeds once the first chunk has arrived.
 async fn open(
     link: Link,
+    excluded: Option<AsciiMetadataValue>,
 ) -> Result<(Option<SnapshotResponse>, Streaming<SnapshotResponse>), Status> {
-    let request = SnapshotRequest {};
+    let mut request = Request::new(SnapshotRequest {});
+    if let Some(names) = excluded {
+        request.metadata_mut().insert(EXCLUDE_DAMAGED_HEADER, names);
+    }
+    let request = request;
     let mut stream = link.maintenance().snapshot(request).await?.into_inner();
     Ok((stream.message().await?, stream))
 }

@@ -251,7 +251,12 @@ impl<'a> MaintenanceService<'a> {
         match call.open(call.authorize(Whole)).await {
             Ok(_) => {
                 let who = call.who()?.clone();
-                Ok(snapshot::stream(self.connection.clone(), who, guard))
+                Ok(snapshot::stream(
+                    self.connection.clone(),
+                    who,
+                    request.metadata(),
+                    guard,
+                ))
             }
             Err(status) => {
                 guard.code = status.code();

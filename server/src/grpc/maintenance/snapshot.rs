@@ -5,6 +5,7 @@
 //! so that no view of the store stays open for long.
 
 use crate::calls::connection::Connection;
+use crate::calls::errors::refuse;
 use crate::calls::file_stream::{self, QUEUED_MESSAGES, Sender};
 use crate::calls::stream::{AnswerStream, StreamGuard};
 use crate::calls::tasks::off_runtime;
@@ -15,10 +16,12 @@ use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{ExportError, Layout, ReadAt, SpareFile, TemporaryFile};
 use holdfast_login::Identified;
 use holdfast_node::version;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{EXCLUDE_DAMAGED_HEADER, etcdserverpb as pb};
 use holdfast_shares::Resource;
+use holdfast_state::{Refusal, Tenant};
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::is_disk_full;
+use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_threads::CpuYielder;
 use sha2::{Digest, Sha256};
 use std::io::{self, Write};
@@ -26,6 +29,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 /// Pieces of some 256 KiB that wait between the writing thread and the stream.
 const QUEUED_PIECES: usize = 16;
@@ -36,6 +40,8 @@ const WAIT_STEP: Duration = Duration::from_micros(500);
 /// How long a snapshot waits for queued commands. Admission keeps a backlog far shorter, so that
 /// no tenant can prevent the backup of all.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(600);
+/// How often that wait looks for a quarantine, in which no command is applied.
+const QUARANTINE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Takes about as long to hash as a row takes to write.
 const HASH_STEP_BYTES: usize = 2 << 10;
 /// Bytes in one message, as in etcd.
@@ -49,10 +55,15 @@ pub(crate) const NO_BACKUP_KEY: &str = "a snapshot of default must contain the o
 pub(crate) fn stream(
     connection: Arc<Connection>,
     who: Arc<Identified>,
+    metadata: &MetadataMap,
     guard: StreamGuard,
 ) -> AnswerStream<pb::SnapshotResponse> {
+    let names = metadata
+        .get(EXCLUDE_DAMAGED_HEADER)
+        .and_then(|names| names.to_str().ok());
+    let excludable = names.unwrap_or_default().to_owned();
     let handler = move |mut sender| async move {
-        let sent = send(&connection, &who, &mut sender).await;
+        let sent = send(&connection, &who, &excludable, &mut sender).await;
         if let Err(status) = &sent {
             tracing::error!(error = status.message(), "cannot send a snapshot");
         }
@@ -72,6 +83,7 @@ fn unwritten(error: io::Error) -> Status {
 async fn send(
     connection: &Arc<Connection>,
     who: &Identified,
+    excludable: &str,
     sender: &mut Sender<pb::SnapshotResponse>,
 ) -> Result<(), Status> {
     let begun = Instant::now();
@@ -82,14 +94,15 @@ async fn send(
             "etcdserver: {NO_BACKUP_KEY}"
         )));
     }
-    until_applied(connection).await?;
+    let (tenants, excluded) = select_tenants(connection, excludable)?;
+    until_applied(connection, &tenants).await?;
     let (place, writer) = (sender.place.clone(), connection.clone());
     let ((measured, layout), (pieces, mut received)) =
         (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
     let writing = tokio::task::spawn_blocking(move || {
         // Held to the end, even if the client cancels its call.
         let _place = place;
-        write(&writer, measured, pieces)
+        write(&writer, &excluded, measured, pieces)
     });
     // Without these, the thread has failed, and returns the reason below.
     let (index, length) = layout.await.unwrap_or_default();
@@ -123,25 +136,70 @@ async fn send(
     Ok(())
 }
 
+/// The tenants whose data the snapshot has, and those that it leaves out at the client's request.
+fn select_tenants(
+    connection: &Connection,
+    excludable: &str,
+) -> Result<(Vec<Arc<Tenant>>, Vec<TenantId>), Status> {
+    let (all, config) = (&connection.node().state.tenants, &connection.node().config);
+    let mut tenants = vec![connection.tenant.clone()];
+    if connection.tenant.id == TenantId::DEFAULT && !config.snapshot_default_only {
+        tenants = all.all();
+        let registry = all.registry();
+        tenants.retain(|it| {
+            registry
+                .get(it.id)
+                .is_some_and(|record| !record.is_elsewhere())
+        });
+    }
+    let excluded = tenants.extract_if(.., |it| {
+        it.id != connection.tenant.id
+            && excludable.split(',').any(|name| *name == *it.name())
+            && (it.quarantine.is_active() || all.store().view().is_quarantined(it.id))
+    });
+    let excluded: Vec<_> = excluded.map(|tenant| tenant.id).collect();
+    if !excluded.is_empty() && all.members().level() < SECOND_LEVEL {
+        return Err(refuse(Refusal::NotFinalized(SECOND_LEVEL)));
+    }
+    tenants.iter().try_for_each(|it| check_quarantine(it))?;
+    Ok((tenants, excluded))
+}
+
+fn check_quarantine(tenant: &Tenant) -> Result<(), Status> {
+    if !tenant.quarantine.is_active() {
+        return Ok(());
+    }
+    let name = tenant.name();
+    Err(Status::unavailable(format!(
+        "etcdserver: snapshot: tenant {name} is in quarantine on this member; try another member, \
+         or save the other tenants with `holdfastctl snapshot save --exclude-damaged={name}`"
+    )))
+}
+
 /// Waits for the commands that are queued now, which another member may have acknowledged.
-async fn until_applied(connection: &Connection) -> Result<(), Status> {
+async fn until_applied(connection: &Connection, tenants: &[Arc<Tenant>]) -> Result<(), Status> {
     let state = &connection.node().state;
-    let tenants = match connection.tenant.id {
-        TenantId::DEFAULT => state.tenants.all(),
-        _ => vec![connection.tenant.clone()],
-    };
     let waits: Vec<_> = tenants
         .iter()
         .filter(|tenant| tenant.lag.oldest_index().is_some())
-        .filter_map(|tenant| Some((tenant.name(), state.backlogs.when_applied(tenant)?)))
+        .filter_map(|tenant| Some((tenant, state.backlogs.when_applied(tenant)?)))
         .collect();
-    let deadline = tokio::time::Instant::now() + BACKLOG_WAIT_MAX;
-    for (name, applied) in waits {
-        if tokio::time::timeout_at(deadline, applied).await.is_err() {
-            return Err(Status::unavailable(format!(
-                "etcdserver: snapshot: this member has not applied all writes of tenant {name}; try another member"
-            )));
+    let deadline = Instant::now() + BACKLOG_WAIT_MAX;
+    for (tenant, applied) in waits {
+        let mut applied = std::pin::pin!(applied);
+        while tokio::time::timeout(QUARANTINE_POLL_INTERVAL, &mut applied)
+            .await
+            .is_err()
+        {
+            check_quarantine(tenant)?;
+            if Instant::now() >= deadline {
+                let name = tenant.name();
+                return Err(Status::unavailable(format!(
+                    "etcdserver: snapshot: this member has not applied all writes of tenant {name}; try another member"
+                )));
+            }
         }
+        check_quarantine(tenant)?;
     }
     Ok(())
 }
@@ -174,6 +232,7 @@ impl Client<'_> {
 /// those that the client did not take in time, and the hash.
 fn write(
     connection: &Connection,
+    excluded: &[TenantId],
     measured: oneshot::Sender<(u64, u64)>,
     pieces: mpsc::Sender<Bytes>,
 ) -> io::Result<(TemporaryFile, Bytes)> {
@@ -191,7 +250,8 @@ fn write(
         .transpose()
         .map_err(io::Error::other)?;
     let view = node.state.tenants.store().view();
-    let layout = Layout::of(&view, id, node.identity.cluster, keys.as_ref()).map_err(failed)?;
+    let layout =
+        Layout::of(&view, id, node.identity.cluster, keys.as_ref(), excluded).map_err(failed)?;
     // If the client is gone, the first piece finds out.
     let _ = measured.send((view.position().index, layout.bytes));
     let mut out = Outlet {

@@ -38,6 +38,9 @@ pub enum ExportError {
     /// The state records cannot be read.
     #[error(transparent)]
     Records(#[from] RestoreError),
+    /// The view has no good copy of a tenant.
+    #[error("tenant number {0} is in quarantine on this member; try another member")]
+    Quarantined(TenantId),
 }
 
 /// Writes the database of `tenant` to the empty file `out`, without the checksum that follows it in
@@ -53,12 +56,27 @@ pub fn write(
     keys: Option<&KeySet>,
     out: impl Write + Seek,
 ) -> Result<u64, ExportError> {
+    write_excluding(view, tenant, cluster_id, keys, &[], out)
+}
+
+/// Like [`write`]. The `excluded` other tenants are written as after a reset, which needs level 2.
+pub(crate) fn write_excluding(
+    view: &StoreView,
+    tenant: TenantId,
+    cluster_id: u64,
+    keys: Option<&KeySet>,
+    excluded: &[TenantId],
+    out: impl Write + Seek,
+) -> Result<u64, ExportError> {
+    if view.is_quarantined(tenant) {
+        return Err(ExportError::Quarantined(tenant));
+    }
     if Rollback::running_in(view, tenant)?.is_some() {
         return Err(io::Error::other("the tenant is being rolled back").into());
     }
     let mut file = FileWriter::new(out);
     if tenant == TenantId::DEFAULT {
-        platform::write(&mut file, view, cluster_id, keys)?;
+        platform::write(&mut file, view, cluster_id, keys, excluded)?;
     }
     let records = TenantRecords::read(view, tenant)?;
     let level = stored_level(view)?;

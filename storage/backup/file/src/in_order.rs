@@ -4,7 +4,7 @@
 //! That is much faster than a copy on the disk.
 
 use crate::encryption::KeySet;
-use crate::{ExportError, write};
+use crate::export::{ExportError, write_excluding};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::StoreView;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -15,13 +15,15 @@ pub struct Layout<'a> {
     tenant: TenantId,
     cluster_id: u64,
     keys: Option<&'a KeySet>,
+    excluded: &'a [TenantId],
     first_pages: Vec<u8>,
     /// The length of the database.
     pub bytes: u64,
 }
 
 impl<'a> Layout<'a> {
-    /// Reads all rows once. The arguments are those of [`write`].
+    /// Reads all rows once. The arguments are those of [`crate::write`]. The `excluded` other
+    /// tenants are written as after a reset, which needs format level 2.
     ///
     /// # Errors
     /// [`ExportError`].
@@ -30,25 +32,27 @@ impl<'a> Layout<'a> {
         tenant: TenantId,
         cluster_id: u64,
         keys: Option<&'a KeySet>,
+        excluded: &'a [TenantId],
     ) -> Result<Layout<'a>, ExportError> {
         let mut out = InOrder {
             out: io::sink(),
             first_pages: &[],
             rewritten: None,
         };
-        let bytes = write(view, tenant, cluster_id, keys, &mut out)?;
+        let bytes = write_excluding(view, tenant, cluster_id, keys, excluded, &mut out)?;
         let first_pages = out.rewritten.unwrap_or_default();
         Ok(Layout {
             view,
             tenant,
             cluster_id,
             keys,
+            excluded,
             first_pages,
             bytes,
         })
     }
 
-    /// Writes the same file as [`write`], without seeking.
+    /// Writes the same file as [`crate::write`], without seeking.
     ///
     /// # Errors
     /// [`ExportError`].
@@ -58,7 +62,14 @@ impl<'a> Layout<'a> {
             first_pages: &self.first_pages,
             rewritten: None,
         };
-        write(self.view, self.tenant, self.cluster_id, self.keys, &mut out)?;
+        write_excluding(
+            self.view,
+            self.tenant,
+            self.cluster_id,
+            self.keys,
+            self.excluded,
+            &mut out,
+        )?;
         match out.rewritten.as_ref() == Some(&self.first_pages) {
             true => Ok(()),
             false => Err(io::Error::other("the rows have changed between two passes").into()),

@@ -80,7 +80,7 @@ fn save(tenants: u8) -> Vec<Vec<u8>> {
     let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
     store.stage(LogPosition { index: 1, term: 1 }, changes);
     let (view, keys, mut out) = (store.view(), keys("a"), Pieces(Vec::new()));
-    let layout = Layout::of(&view, TenantId::DEFAULT, 7, Some(&keys)).unwrap();
+    let layout = Layout::of(&view, TenantId::DEFAULT, 7, Some(&keys), &[]).unwrap();
     layout.write(&mut out).unwrap();
     out.0
 }

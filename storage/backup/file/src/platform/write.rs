@@ -7,7 +7,7 @@ use super::{
 use crate::ExportError;
 use crate::bolt::{BucketWriter, FileWriter};
 use crate::encryption::{Cipher, KeySet};
-use holdfast_state::{Registry, Rollback, TenantRecords, staging_id, stored_revision};
+use holdfast_state::{Registry, ResetTenant, Rollback, TenantRecords, staging_id, stored_revision};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
 use holdfast_threads::CpuYielder;
@@ -23,6 +23,7 @@ pub(crate) fn write<W: Write + Seek>(
     view: &StoreView,
     cluster_id: u64,
     keys: Option<&KeySet>,
+    excluded: &[TenantId],
 ) -> Result<(), ExportError> {
     let registry = Registry::read(view)?;
     let mut records = registry.to_records();
@@ -51,7 +52,10 @@ pub(crate) fn write<W: Write + Seek>(
             .iter()
             .filter(|(id, record)| *id != TenantId::DEFAULT && !record.is_elsewhere())
         {
-            stream.add_tenant(view, id)?;
+            match excluded.contains(&id) {
+                true => stream.add_reset_tenant(view, id)?,
+                false => stream.add_tenant(view, id)?,
+            }
         }
         stream.end_chunk(true)?;
         stream.file.add(STREAM, stream.bucket)?;
@@ -70,7 +74,24 @@ struct Stream<'a, W> {
 }
 
 impl<W: Write + Seek> Stream<'_, W> {
+    /// A restored cluster keeps this tenant closed, instead of forgetting it or serving it empty.
+    fn add_reset_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
+        let reset = ResetTenant::after(stored_revision(view, id)?.unsigned_abs());
+        for (key, value) in reset.map_err(io::Error::other)?.records(id) {
+            self.add(Item {
+                tenant: id.0,
+                key,
+                value,
+                ..Item::default()
+            })?;
+        }
+        Ok(())
+    }
+
     fn add_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
+        if view.is_quarantined(id) {
+            return Err(ExportError::Quarantined(id));
+        }
         let rollback = Rollback::running_in(view, id)?;
         let owners = [Some(id), rollback.is_some().then(|| staging_id(id))];
         for (key, value) in TenantRecords::stored(view, id)?.into_iter().chain(rollback) {
