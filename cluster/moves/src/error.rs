@@ -27,6 +27,7 @@ impl From<Refusal> for MoveError {
         match refusal {
             // An earlier move of this tenant is about to end, or this one has changed.
             Refusal::Tenant(TenantError::Away | TenantError::OtherMove) => unavailable(text),
+            Refusal::Quarantined => unavailable(text),
             _ => refused(text),
         }
     }

@@ -17,7 +17,9 @@ pub use error::MoveError;
 pub use follow_up::{FollowUp, MoveProblem};
 pub use leader::{Event, Leader, Link, PendingResponse};
 pub use level::check_levels;
-pub use orders::{FORCED_WARNING, check_movable, confirm_moved, forced_step, inquiry};
+pub use orders::{
+    FORCED_WARNING, check_movable, check_quarantine, confirm_moved, forced_step, inquiry,
+};
 pub use risks::{Assessment, Risk};
 pub use source::send;
 pub use target::receive;

@@ -1,6 +1,6 @@
 //! Decides the orders of an administrator, which any member can get.
 
-use crate::error::{MoveError, refused};
+use crate::error::{MoveError, refused, unavailable};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{CopyState, TransferRequest, TransferResponse};
 use holdfast_state::{Move, MovePhase, MoveStep, Refusal, ServingState, Tenant, TenantUid};
@@ -16,9 +16,23 @@ pub const FORCED_WARNING: &str = "the tenant was opened without the target's con
                                   target returns or is restored, both accept writes until you \
                                   delete the tenant on one of them";
 
-/// Refuses a tenant whose migration a move at this format level cannot carry.
+/// Lets a move wait while this member has no good copy of the tenant.
+pub fn check_quarantine(tenant: &Tenant) -> Result<(), MoveError> {
+    match tenant.quarantine.is_active() {
+        true => Err(unavailable(
+            "the tenant is in quarantine, and must be repaired first: see `holdfastctl status`",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a damaged tenant, and one whose migration a move at this format level cannot carry.
 pub fn check_movable(tenant: &Tenant, level: u32) -> Result<(), MoveError> {
+    check_quarantine(tenant)?;
     match tenant.serving.transfers().serving_state() {
+        ServingState::AwaitingRollback => Err(refused(
+            "the tenant was reset, and must be rolled back first",
+        )),
         ServingState::Copying | ServingState::Following | ServingState::FencedForMigration
             if level < SECOND_LEVEL =>
         {

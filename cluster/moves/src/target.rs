@@ -3,6 +3,7 @@
 use crate::error::{MoveError, refused, unavailable};
 use crate::leader::{Event, Leader, commit_step, find, serves};
 use crate::level::check_request;
+use crate::orders::check_quarantine;
 use crate::risks::is_subset;
 use bytes::Bytes;
 use holdfast_proto::fleet::transfer_request::Step;
@@ -31,7 +32,7 @@ pub fn receive(
         uid: TenantUid(number(&request.tenant_uid)?),
         id: number(&request.move_id)?,
     };
-    leader.linearize(call.uid)?;
+    call.linearize(request.step.as_ref())?;
     if let Some((CopyState::Open, _)) = call.copy() {
         // This answer can only close the source, so a restored target gives it, too.
         request.step = None;
@@ -58,6 +59,10 @@ pub fn receive(
         response.set_state(state);
         (response.revision, response.compacted) = (tenant.revision(), tenant.compacted().max(0));
         response.set_backup(leader.backup(tenant.id, call.id));
+        if tenant.quarantine.is_active() || tenant.serving.is(ServingState::AwaitingRollback) {
+            // The source's copy may be the last good one.
+            response.set_backup(BackupState::Pending);
+        }
     }
     if let Some((tenant, record)) = find(leader.tenants(), call.uid) {
         response.serves = Some(serves(&record));
@@ -84,6 +89,21 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
+    /// A tenant in quarantine applies nothing. A fenced source must still be able to abort or
+    /// complete its move, for which the registry suffices.
+    fn linearize(&self, step: Option<&Step>) -> Result<(), MoveError> {
+        let found = find(self.leader.tenants(), self.uid);
+        let Some(Err(error)) = found.map(|(tenant, _)| check_quarantine(&tenant)) else {
+            return self.leader.linearize(self.uid);
+        };
+        self.leader.linearize(TenantUid::default())?;
+        match (self.copy(), step) {
+            (None | Some((CopyState::Open | CopyState::Discarded, _)), _)
+            | (_, Some(Step::DiscardSeconds(_))) => Ok(()),
+            _ => Err(error),
+        }
+    }
+
     /// The copy of this move. No step reaches any other tenant.
     fn copy(&self) -> Option<(CopyState, Arc<Tenant>)> {
         let (tenant, record) = find(self.leader.tenants(), self.uid)?;

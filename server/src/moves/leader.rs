@@ -8,7 +8,9 @@ use crate::security::tls::ListenerTls;
 
 use holdfast_continuous_backup::Uploader;
 use holdfast_login::unix_now;
-use holdfast_moves::{Event, Leader, Link, MoveError, MoveProblem, PendingResponse};
+use holdfast_moves::{
+    Event, Leader, Link, MoveError, MoveProblem, PendingResponse, check_quarantine,
+};
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_proto::fleet::{BackupState, Offer, Protections, TransferRequest};
@@ -164,7 +166,11 @@ impl Leader for Task {
                 .with_uid(uid)
                 .map(|(id, _)| id);
             match id.and_then(|id| node.state.tenants.get(id)) {
-                Some(tenant) => node.until_applied(&tenant).await.map_err(failed),
+                Some(tenant) => {
+                    check_quarantine(&tenant)?;
+                    let applied = node.until_applied(&tenant).await;
+                    check_quarantine(&tenant).and(applied.map_err(failed))
+                }
                 None => Ok(()),
             }
         })()
