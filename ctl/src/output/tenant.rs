@@ -108,8 +108,19 @@ fn size(bytes: i64) -> String {
     human_size(u64::try_from(bytes).unwrap_or_default())
 }
 
+/// A member reports no usage of a tenant in quarantine, which must not look empty.
+fn known_usage(tenant: &Tenant) -> Option<holdfast_proto::admin::TenantUsage> {
+    tenant
+        .usage
+        .or_else(|| tenant.conditions.is_empty().then(Default::default))
+}
+
 pub(super) fn usage_row(tenant: &Tenant) -> Vec<String> {
-    let usage = tenant.usage.unwrap_or_default();
+    let Some(usage) = known_usage(tenant) else {
+        let mut row = vec![tenant.name.clone()];
+        row.resize(USAGE_COLUMNS.len(), "-".to_owned());
+        return row;
+    };
     vec![
         tenant.name.clone(),
         usage.keys.to_string(),
@@ -161,7 +172,6 @@ pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
 }
 
 pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
-    let usage = tenant.usage.unwrap_or_default();
     o.text("name", &tenant.name);
     o.number("id", tenant.id);
     o.text_unless_empty("uid", &tenant.uid);
@@ -192,6 +202,9 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
             o.text_unless_empty("message", &last.message);
         });
     }
+    let Some(usage) = known_usage(tenant) else {
+        return;
+    };
     o.object("usage", |o| {
         o.number("keys", usage.keys);
         o.number("bytes", usage.bytes);

@@ -22,8 +22,8 @@ use holdfast_node::admission::Admission;
 use holdfast_node::state::State;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Answer, Command, DEFAULT_LIMITS, Tenant, TenantChange, TenantError, TenantLimit, TenantLimits,
-    TenantMode, TenantRecord, TenantUid,
+    Answer, Command, DEFAULT_LIMITS, ServingState, Tenant, TenantChange, TenantError, TenantLimit,
+    TenantLimits, TenantMode, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
 use std::collections::{BTreeSet, HashMap};
@@ -132,7 +132,7 @@ impl<'a> TenantsService<'a> {
             let starting = found
                 .iter()
                 .filter_map(|(id, _)| self.state.tenants.get(*id))
-                .filter(|tenant| self.state.is_starting(tenant));
+                .filter(|tenant| self.state.is_starting(tenant) && !tenant.quarantine.is_active());
             let waits: Vec<_> = starting
                 .filter_map(|tenant| self.state.backlogs.when_applied(&tenant))
                 .collect();
@@ -386,7 +386,9 @@ impl<'a> TenantsService<'a> {
         let Some(tenant) = id.and_then(|id| self.state.tenants.get(id)) else {
             return Ok(());
         };
+        check_keys_known(&tenant)?;
         self.until_applied(&tenant).await?;
+        check_keys_known(&tenant)?;
         match tenant.keys() {
             0 => Ok(()),
             _ => Err(refused(TenantError::NotEmpty)),
@@ -448,7 +450,7 @@ impl<'a> TenantsService<'a> {
             .flat_map(|tenant| health_report::conditions(self.connection.node(), tenant));
         let conditions = problems.map(|problem| problem.kind).collect();
         let usage = tenant
-            .filter(|tenant| !tenant.index.is_loading())
+            .filter(|tenant| !tenant.index.is_loading() && !tenant.quarantine.is_active())
             .map(|tenant| pb::TenantUsage {
                 keys: tenant.keys() as i64,
                 bytes: tenant.size_bytes() as i64,
@@ -496,6 +498,16 @@ impl<'a> TenantsService<'a> {
             last_move: record.last_move.as_deref().map(moves::shown),
         }
     }
+}
+
+/// A damaged tenant may look empty.
+fn check_keys_known(tenant: &Tenant) -> Result<(), Status> {
+    if tenant.quarantine.is_active() || tenant.serving.is(ServingState::AwaitingRollback) {
+        return Err(Status::failed_precondition(
+            "etcdserver: the tenant is damaged, so its keys are unknown: delete it with --force",
+        ));
+    }
+    Ok(())
 }
 
 /// A move names the platform's addresses, and its messages may concern other tenants.
