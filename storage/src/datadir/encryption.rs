@@ -154,6 +154,12 @@ fn copy_data(dir: &DataDir, keyring: Arc<Keyring>) -> Result<(), Cause> {
     if lacks_log || lacks_store {
         return Err(INCOMPLETE.into());
     }
+    // The copy would lack the damaged rows, and look intact.
+    if let Some(damage) = store.damage().first() {
+        return Err(format!(
+            "{damage}; start without --encryption-key until that tenant is repaired, reset or deleted"
+        ).into());
+    }
     check_space([
         (dir.log.clone(), log.disk_bytes()),
         (dir.store_dir(), store.space().live_bytes),
