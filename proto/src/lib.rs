@@ -177,6 +177,10 @@ pub const MIGRATION_HEADER: &str = "holdfast-migration";
 /// it may leave out if they are in quarantine.
 pub const EXCLUDE_DAMAGED_HEADER: &str = "holdfast-exclude-damaged";
 
+/// With the value `true`, MemberRemove also removes a member with the last good copy of a tenant.
+/// etcd's request has no field for that.
+pub const FORCE_HEADER: &str = "holdfast-force";
+
 /// The header of a refusal that says whose limit is reached. The message must stay etcd's.
 pub const LIMIT_HEADER: &str = "holdfast-limit";
 

@@ -51,6 +51,9 @@ pub(crate) enum MemberCommand {
     Remove {
         /// The member's ID or name.
         member: String,
+        /// Also if it may have the only good copy of a tenant.
+        #[arg(long)]
+        force: bool,
     },
     /// Change the peer URLs of a member.
     Update {

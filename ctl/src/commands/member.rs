@@ -1,9 +1,11 @@
 //! member add, list, remove, update and promote, and move-leader
 
+use holdfast_proto::FORCE_HEADER;
 use holdfast_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     MoveLeaderRequest, ResponseHeader, StatusRequest,
 };
+use tonic::{Request, metadata::MetadataValue};
 
 use super::{Context, bad_arguments, is_serializable, members};
 use crate::{
@@ -26,7 +28,7 @@ pub(super) async fn run(context: &Context<'_>, command: &MemberCommand) -> Resul
             context.show(Answer::Members(&members(context, linearizable).await?))
         }
         MemberCommand::Promote { member } => promote(context, member).await,
-        MemberCommand::Remove { member } => remove(context, member).await,
+        MemberCommand::Remove { member, force } => remove(context, member, *force).await,
         MemberCommand::Update { member, peer_urls } => update(context, member, peer_urls).await,
     }
 }
@@ -83,12 +85,16 @@ fn setting(value: &str) -> String {
     }
 }
 
-async fn remove(context: &Context<'_>, member: &str) -> Result<(), Failure> {
+async fn remove(context: &Context<'_>, member: &str, force: bool) -> Result<(), Failure> {
     let id = member_id(context, member).await?;
     let send = |link: Link| async move {
-        link.cluster()
-            .member_remove(MemberRemoveRequest { id })
-            .await
+        let mut request = Request::new(MemberRemoveRequest { id });
+        if force {
+            request
+                .metadata_mut()
+                .insert(FORCE_HEADER, MetadataValue::from_static("true"));
+        }
+        link.cluster().member_remove(request).await
     };
     let response = context.client.call(Retry::Unsafe, send).await?;
     show(

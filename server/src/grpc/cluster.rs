@@ -11,7 +11,7 @@ use holdfast_connections::answer_body::Reply;
 use holdfast_grpc_api::status::refusal_of;
 use holdfast_node::Node;
 use holdfast_node::cluster::ChangeError;
-use holdfast_proto::{Rpc, etcdserverpb as pb};
+use holdfast_proto::{FORCE_HEADER, Rpc, etcdserverpb as pb};
 use holdfast_state::{Answer, Command, Member, Membership, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
@@ -133,9 +133,23 @@ impl<'a> ClusterService<'a> {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Reply<pb::MemberRemoveResponse>, Status> {
+        let is_forced = request
+            .metadata()
+            .get(FORCE_HEADER)
+            .is_some_and(|value| value == "true");
         let (call, wire) = Call::begin(self.connection, Rpc::MemberRemove, request).await;
-        call.entry().object(&format!("{:x}", wire.id));
+        let remark = if is_forced { ", forced" } else { "" };
+        call.entry().object(&format!("{:x}{remark}", wire.id));
         call.run(async {
+            call.check_policy().await?;
+            if !is_forced && let Some(tenant) = self.node.tenant_depending_on(wire.id).await {
+                return Err(Status::failed_precondition(format!(
+                    "etcdserver: member {:x} may have the only good copy of tenant {tenant}: keep \
+                     it running until the other members are repaired, or if its data is lost, use \
+                     `holdfastctl member remove --force`",
+                    wire.id
+                )));
+            }
             let command = Command::MemberRemove { id: wire.id };
             let members = self.change_members(&call, command).await?;
             Ok(pb::MemberRemoveResponse {

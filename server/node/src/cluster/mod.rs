@@ -6,6 +6,7 @@ mod changes;
 mod contacts;
 mod corruption;
 pub mod discovered_peers;
+mod good_copies;
 mod handler;
 mod health;
 mod leader;
